@@ -9,14 +9,16 @@ use crate::options::{FILES_RESERVED, MoreOptions, RunError, RunOptions};
 use crate::server::Sites;
 use crate::service::settings::ServiceSettings;
 use crate::service::store::{self, GossipLinks, StorePlace};
-use crate::storage::Storage;
+use crate::storage::{Storage, StorageError, WatchedFolder};
 use crate::{follow, task};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::{self, Io};
+use ringscrape_shard::log::folder::Folder;
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use ringscrape_shard::memory;
+use ringscrape_shard::orders::Order;
 use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -116,6 +118,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             shards.push(thread.map_err(failed)?);
         }
         drop(reports);
+        let storage_path = storage.path().to_owned();
+        let folder = watch(storage, &shards);
         let scheme = if sites.current().has_tls() {
             "https"
         } else {
@@ -141,14 +145,38 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             network,
             shards: Shards::new(shards, reported),
             gossip,
+            folder: folder.clone(),
         };
         Control::new((options, more), config, sites, threads, service)
             .run(listeners)
-            .await
+            .await?;
+        match folder.samples_unwritten() {
+            0 => Ok(()),
+            samples => Err(RunError::Storage(StorageError::Io {
+                action: "write the log in",
+                path: storage_path,
+                source: std::io::Error::other(format!("{samples} unsent samples are lost")),
+            })),
+        }
     });
     // Do not wait for blocking threads: a hung DNS lookup must not delay the exit.
     runtime.shutdown_background();
     result
+}
+
+/// Starts to watch the storage folder and the shards' logs.
+fn watch(storage: Storage, shards: &[ShardThread]) -> Arc<WatchedFolder> {
+    // Segments are kept open with up to a hundredth of the descriptors.
+    let share = nofile_limits().0 as usize / 100 / shards.len();
+    let folder = WatchedFolder::new(storage, share.clamp(4, 256));
+    // Open the files that are there already. `claim` logs its errors.
+    let _ = folder.claim();
+    for shard in shards {
+        // A shard that has ended reports that by itself.
+        let _ = shard.orders().send(Order::WatchLog(folder.clone()));
+    }
+    task::spawn(folder.clone().watch());
+    folder
 }
 
 /// The listen backlog: how many connections may wait to be accepted.

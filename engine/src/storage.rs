@@ -1,11 +1,14 @@
 //! Locks and prepares the `--storage.path` directory, and reads and writes small state files.
 
+mod watch;
+
 use ringscrape_shard::OldShardLog;
 use serde::de::DeserializeOwned;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
+pub(crate) use watch::WatchedFolder;
 
 /// Sanity limit on the saved shard count: more than any machine has cores.
 const SHARDS_MAX: usize = 4096;
@@ -19,7 +22,7 @@ const GENERATION_PREFIX: &str = "former-";
 #[derive(Debug)]
 pub struct Storage {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 /// Why the storage directory cannot be used.
@@ -115,7 +118,7 @@ impl Storage {
         let _ = writeln!(lock, "{}", std::process::id());
         Ok(Self {
             path: path.to_owned(),
-            _lock: lock,
+            lock,
         })
     }
 

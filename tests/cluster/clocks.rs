@@ -4,13 +4,13 @@
 //! Each node schedules by its own clock, so a target that moves to the node with the fast clock is
 //! scraped 2 s early once. Its samples still carry the scheduled time.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
+use ringscrape_tests::clock::faketime;
 use ringscrape_tests::load::Size;
 use ringscrape_tests::node;
 use ringscrape_tests::place::Place;
-use ringscrape_tests::{debian, wait};
+use ringscrape_tests::wait;
 
 use crate::Testbed;
 
@@ -21,19 +21,6 @@ const SIZE: Size = Size {
 };
 
 const LIMIT: Duration = Duration::from_secs(30);
-
-/// The library that shifts the wall clock of one process.
-fn faketime() -> Option<PathBuf> {
-    let directories = ["x86_64", "aarch64"].map(|cpu| format!("/usr/lib/{cpu}-linux-gnu/faketime"));
-    let library = directories
-        .iter()
-        .map(|dir| PathBuf::from(dir).join("libfaketimeMT.so.1"))
-        .find(|path| path.is_file());
-    if library.is_none() {
-        debian::skip("libfaketime is not installed (`cargo xtask test` installs it)");
-    }
-    library
-}
 
 #[test]
 fn clocks_2_s_apart_are_warned_of_and_miss_and_double_nothing() {

@@ -10,6 +10,7 @@
 //! 3. Every wait polls a condition, has a deadline, and describes the condition if it times out.
 
 pub mod certificates;
+pub mod clock;
 pub mod command;
 pub mod debian;
 pub mod engine;

@@ -3,6 +3,7 @@
 
 mod check_metrics;
 mod clients;
+mod clock;
 mod commands;
 mod configuration;
 mod conformance;
@@ -20,7 +21,9 @@ mod receivers;
 mod routes;
 mod scrape_client;
 mod scrape_keys;
+mod slow_clients;
 mod storage;
+mod storage_watch;
 mod targets;
 mod tutorial;
 mod version2;

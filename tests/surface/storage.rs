@@ -145,6 +145,57 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
 }
 
 #[test]
+fn a_stop_that_loses_samples_to_a_full_disk_fails() {
+    let Some(engine) = ringscrape() else { return };
+    let dir = temp_dir();
+    let Some(disk) = SmallDisk::mount(&dir.path().join("data"), 8 << 20) else {
+        return;
+    };
+    let exporter = Exporter::start(|scrape| {
+        let line = |series| format!("x{{series=\"{series}\"}} 0.{}7\n", scrape.number * series);
+        Page::text(String::from_iter((0..500).map(line)))
+    });
+    let recorder = Recorder::start();
+    recorder.set_unavailable(true);
+    let config = one_job(&recorder.url("w"), exporter.address());
+    let flags = ["--shards=1", "--remote.flush-deadline=1s"];
+    let mut running = Running::start(engine, dir.path(), &config, &flags).ready();
+    disk.fill();
+    running.wait_for_metric("ringscrape_wal_not_durable_records_total", &[], 2.0);
+    assert_eq!(running.process.terminate(LIMIT).code(), Some(1));
+    running.process.wait_for_log("unsent samples are lost");
+}
+
+#[test]
+fn a_folder_that_turns_read_only_is_reported() {
+    let Some(engine) = ringscrape() else { return };
+    let dir = temp_dir();
+    let Some(disk) = SmallDisk::mount(&dir.path().join("data"), 8 << 20) else {
+        return;
+    };
+    let running = Running::start(engine, dir.path(), "global: {}\n", &["--shards=1"]).ready();
+    // A file system with open files cannot be made read-only, but a mount on top of it can.
+    let path = CString::new(disk.0.as_os_str().as_bytes()).unwrap();
+    let bind = |flags| {
+        let (path, none) = (path.as_ptr(), std::ptr::null());
+        // SAFETY: the path is a NUL-terminated string that outlives the call; the rest may be null.
+        let result = unsafe { libc::mount(path, path, none, libc::MS_BIND | flags, none.cast()) };
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+    };
+    bind(0);
+    let on_top = SmallDisk(disk.0.clone());
+    bind(libc::MS_REMOUNT | libc::MS_RDONLY);
+    running
+        .process
+        .wait_for_line(&["ERROR", "turned read-only"]);
+    let faults = "ringscrape_storage_faults_total";
+    running.wait_for_metric(faults, &["cause=\"read_only\""], 1.0);
+    drop(on_top);
+    running.process.wait_for_log("writable again");
+    running.wait_for_metric("ringscrape_storage_usable", &[], 1.0);
+}
+
+#[test]
 fn a_storage_path_is_held_by_one_process() {
     // The Prometheus agent also reports the lock but does not exit, so test only ringscrape.
     let Some(engine) = ringscrape() else { return };

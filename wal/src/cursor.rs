@@ -213,6 +213,12 @@ impl CursorSet {
         self.changes != self.saved_changes
     }
 
+    /// Has the cursors saved again, because their file is gone.
+    #[doc(hidden)]
+    pub fn mark_unsaved(&mut self) {
+        self.changes += 1;
+    }
+
     /// Counts a failed save and returns the total.
     pub fn save_failed(&mut self) -> u64 {
         self.failed_saves += 1;

@@ -330,7 +330,7 @@ impl Segments {
         self.held = None;
     }
 
-    fn remove(&mut self, segment: u64) -> Option<SegmentInfo> {
+    pub(crate) fn remove(&mut self, segment: u64) -> Option<SegmentInfo> {
         let info = self.by_number.remove(&segment)?;
         self.bytes -= u64::from(info.bytes);
         Some(info)
@@ -344,7 +344,12 @@ impl SegmentInfo {
     }
 }
 
-fn lost_range(info: &SegmentInfo, low_water: Position, tail_start: Position) -> Option<(u32, u32)> {
+/// The offsets of the records that are neither acknowledged nor in memory.
+pub(crate) fn lost_range(
+    info: &SegmentInfo,
+    low_water: Position,
+    tail_start: Position,
+) -> Option<(u32, u32)> {
     let from = low_water.max(start_of(info.segment));
     let to = tail_start.min(Position::new(info.segment, info.readable_end()));
     (from < to && to.segment == info.segment).then_some((from.offset, to.offset))

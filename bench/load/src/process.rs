@@ -96,6 +96,11 @@ impl Process {
         }
     }
 
+    /// Whether the process's output contains `text`.
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
+        fs::read_to_string(&self.log).is_ok_and(|log| log.contains(text))
+    }
+
     fn ended(&self, status: ExitStatus) -> Error {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();

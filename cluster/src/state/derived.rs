@@ -3,6 +3,7 @@
 
 use super::crashes::Dead;
 use super::messages::Crash;
+use super::table::Table;
 use super::views::Tracks;
 use super::{Death, Event, State};
 use crate::now::Now;
@@ -72,6 +73,12 @@ impl Derived {
     /// in another one.
     pub(super) fn leave_cluster(&mut self) {
         self.tracks = Tracks::default();
+        self.mark_changed();
+    }
+
+    /// Lets each member's present state, or its death, apply to all earlier times too.
+    pub(super) fn forget_history(&mut self, table: &Table) {
+        self.tracks.forget_history(table, &self.dead);
         self.mark_changed();
     }
 

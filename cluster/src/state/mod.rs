@@ -10,6 +10,7 @@
 //! Each part of the state keeps its fields private to its module. Debug builds check the
 //! `invariants` between the parts.
 
+mod clock;
 mod crashes;
 mod derived;
 pub mod events;
@@ -36,7 +37,7 @@ mod views;
 pub use crate::compat::{Wish, state::Known};
 use crate::limits::is_incarnation;
 use crate::member::{HeavyTarget, JobVersion, Member};
-use crate::now::Now;
+use crate::now::{ClockWatch, Now};
 use crate::timeline::Timeline;
 use core::net::SocketAddr;
 use derived::Derived;
@@ -113,6 +114,7 @@ pub struct State {
     spread: Spread,
     quorum: Quorum,
     pause: Pause,
+    clock: ClockWatch,
     schedule: Schedule,
     history: History,
     events: Vec<Event>,
@@ -146,6 +148,7 @@ impl State {
             spread: Spread::default(),
             quorum: Quorum::default(),
             pause: Pause::default(),
+            clock: ClockWatch::new(now),
             schedule: Schedule::new(now),
             events: Vec::new(),
         }

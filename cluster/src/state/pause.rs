@@ -31,6 +31,7 @@ impl Pause {
 impl State {
     /// Detects that the process was paused. Every method that handles an input calls this first.
     pub(super) fn detect_pause(&mut self, now: Now) {
+        self.detect_clock_step(now);
         let late_ms = self.schedule.take_delay_ms(now);
         if late_ms <= self.own.detection_ms / 2 {
             return;

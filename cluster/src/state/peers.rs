@@ -2,7 +2,7 @@
 //! this node's member entry it has confirmed.
 
 use super::messages::Summary;
-use crate::now::Now;
+use crate::now::{CLOCK_WAIT_MS_MAX, Now};
 use core::net::SocketAddr;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -100,6 +100,11 @@ impl Peers {
         self.iter_mut().for_each(|peer| peer.seen = None);
     }
 
+    /// Forgets the measured clock skews, because this node's clock was set.
+    pub(super) fn forget_skews(&mut self) {
+        self.iter_mut().for_each(|peer| peer.skew_ms = None);
+    }
+
     /// Resets all retry timers.
     pub(super) fn reset_retries(&mut self) {
         self.iter_mut().for_each(|peer| peer.asked_ms = None);
@@ -188,6 +193,10 @@ impl Peer {
     pub(super) fn take(&mut self, theirs: &Summary, round_trip_ms: Option<u64>, now: Now) {
         self.record_contact(now);
         self.address = Some(theirs.gossip_address);
+        // If the peer's clock was set since, the old skew would lengthen the next lead time.
+        let ahead_ms = theirs.unix_ms.saturating_sub(now.unix_ms);
+        self.skew_ms
+            .take_if(|skew_ms| skew_ms.abs_diff(ahead_ms) > CLOCK_WAIT_MS_MAX as u64);
         if let Some(round_trip_ms) = round_trip_ms {
             self.round_trip_ms = Some(round_trip_ms);
             let half_way_ms = now.unix_ms.saturating_sub(round_trip_ms as i64 / 2);

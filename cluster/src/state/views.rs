@@ -8,12 +8,12 @@
 //! of their members' hashes, and reused.
 
 use super::crashes::Dead;
-use super::table::Table;
+use super::table::{Incarnation, Table};
 use crate::limits::WEIGHT_MAX;
 use crate::member::{Member, Stage};
 use crate::timeline::Timeline;
 use crate::view::{Active, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -34,6 +34,9 @@ pub(super) struct Tracks {
     /// The views (assignments of targets to members) that were last built, each with the sum of
     /// member hashes that identifies it.
     views: Vec<(Sum, Arc<View>)>,
+    /// The members that were dead when the clock was last set far back. They own nothing, whatever
+    /// the time of their death.
+    long_dead: BTreeSet<Incarnation>,
 }
 
 /// Finds existing views (assignments of targets to members) that can be reused while the sequence
@@ -127,6 +130,18 @@ impl Tracks {
         Timeline::new(before.me().clone(), views.collect())
     }
 
+    /// Drops all history. The next timeline is built from the table's entries alone.
+    pub(super) fn forget_history(&mut self, table: &Table, dead: &Dead) {
+        self.tracks.clear();
+        self.roster = None;
+        let all = table
+            .members()
+            .map(|one| (one.name.clone(), one.incarnation));
+        let is_dead =
+            |(name, incarnation): &Incarnation| dead.until_ms(name, *incarnation).is_some();
+        self.long_dead = all.filter(is_dead).collect();
+    }
+
     /// Updates the history of each member whose table entry has changed.
     fn follow(&mut self, table: &Table) {
         if self.roster != Some(table.roster()) {
@@ -146,6 +161,12 @@ impl Tracks {
             let is_current = |entry: &Arc<Member>| Arc::ptr_eq(entry, member);
             if !track.entry.as_ref().is_some_and(is_current) {
                 track.follow(member);
+                if self
+                    .long_dead
+                    .contains(&(member.name.clone(), member.incarnation))
+                {
+                    track.steps.clear();
+                }
                 track.entry = Some(member.clone());
             }
         }

@@ -103,10 +103,13 @@ metrics! {
     CONFIG_STORE_OPERATIONS = Counter "ringscrape_config_store_operations_total" ["operation", "result"]
         "Store requests by operation (read: fetch all configurations; apply: write a batch) and result: ok, not_connected, unconfirmed (the change may still be applied), conflict (a precondition failed), missing (nothing to delete), refused.";
 
+    CLOCK_SET_BACK = Counter "ringscrape_clock_set_back_total" []
+        "Times that the system clock was set back by more than a second.";
+
     WEB_CONNECTIONS = Gauge "ringscrape_web_connections" []
         "Open connections to the web server. The limit is 128.";
     WEB_EVICTED = Counter "ringscrape_web_connections_evicted_total" []
-        "Idle connections that were closed to make room for new ones.";
+        "Connections that were closed to make room for new ones, while they were idle or waited for their client or their turn.";
     WEB_CONFIG_SUCCESSFUL = Gauge "ringscrape_web_config_last_reload_successful" []
         "1 if the last load of the web configuration and its certificates succeeded, 0 if the old ones are still in use.";
     WEB_CONFIG_TIME = Gauge "ringscrape_web_config_last_reload_success_timestamp_seconds" []
@@ -226,6 +229,10 @@ metrics! {
         "Damage found in the log, by cause: truncated or skipped parts of segments, damaged cursor slots, missing segments, failed repairs.";
     WAL_DAMAGE = Counter "ringscrape_wal_damaged_frames_total" []
         "Frames that were found damaged and skipped.";
+    STORAGE_FAULTS = Counter "ringscrape_storage_faults_total" ["cause"]
+        "Faults of the storage folder, by cause: deleted, replaced, read_only, log_files (files of a shard's log were gone).";
+    STORAGE_USABLE = Gauge "ringscrape_storage_usable" []
+        "1 if the storage folder exists, is locked by this process and is not read-only.";
 
     RW_SAMPLES_IN = Counter "prometheus_remote_storage_samples_in_total" []
         "Samples and staleness markers logged for sending.";

@@ -135,6 +135,15 @@ impl TargetState {
         self.derivation = None;
     }
 
+    /// Forgets when the series were last written, because the clock has been set back. Their next
+    /// samples and staleness markers are then not dropped as out of order.
+    #[doc(hidden)]
+    pub fn forget_times(&mut self) {
+        self.times.clear();
+        self.written_ms = NEVER_MS;
+        self.written_each_ms = None;
+    }
+
     /// Restores the tracked series from the target's last record in the log. Returns `false` and
     /// does nothing after the first scrape, or if the record's target has different labels.
     pub fn restore(&mut self, scrape: &Scrape) -> bool {

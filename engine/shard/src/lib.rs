@@ -21,6 +21,7 @@ mod thread;
 mod waiting;
 
 // Which target is scraped when.
+mod clock_step;
 mod handovers;
 mod lifecycle;
 pub mod schedule;
@@ -63,6 +64,7 @@ use log::{SyncPolicy, prepare, restore, shard_dir};
 use mailbox::{EndpointLink, FromShard, ShardIndex, ToShard};
 use old_logs::OldShardLogs;
 use orders::Order;
+use ringscrape_cluster::now::ClockWatch;
 use ringscrape_fetch::{Epoll, FetcherLimits, Sockets, Uring};
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::scrape::Scrape;
@@ -150,6 +152,7 @@ struct Shard {
     turn_at_ms: u64,
     /// When the current iteration began.
     turn_began_ms: u64,
+    clock_watch: ClockWatch,
 }
 
 impl Shard {
@@ -234,6 +237,7 @@ impl Shard {
             restored_until_ms: clock::monotonic_ms() + RESTORE_AGE_MS_MAX as u64,
             turn_at_ms: clock::monotonic_ms(),
             turn_began_ms: clock::monotonic_ms(),
+            clock_watch: ClockWatch::new(clock_step::in_ms(scrapes::now())),
             options,
         })
     }
@@ -251,6 +255,7 @@ impl Shard {
                 ready = self.reports.try_send(message).is_ok();
             }
             self.turn_began_ms = now.monotonic_ns / 1_000_000;
+            self.follow_clock(now);
             self.take_messages();
             self.take_orders();
             // Check for a stall only after handling the messages: a queued `Resume` was sent before

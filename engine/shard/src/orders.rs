@@ -1,10 +1,11 @@
-//! Defines and handles the messages that a shard gets only in a cluster.
+//! Defines and handles further messages for a shard, most of them about the cluster.
 //!
 //! They have a mailbox of their own, because `ToShard` is public API and cannot get new variants. A
 //! shard handles them before it applies new endpoints or stops.
 
 use crate::Shard;
 use crate::figures::ShardFigures;
+use crate::log::folder::Folder;
 use crate::status::Health;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
@@ -25,6 +26,8 @@ pub enum Order {
     Condition(oneshot::Sender<Condition>),
     /// Asks for the shard's counters and gauges at the moment that it stops.
     LastFigures(oneshot::Sender<ShardFigures>),
+    /// Watch the log's files, which lie in this folder.
+    WatchLog(Arc<dyn Folder>),
 }
 
 /// A shard's health counters, by which a node compares itself with its peers.
@@ -53,6 +56,7 @@ impl Shard {
                 Order::WereDown(endpoints) => self.sending.were_down = endpoints,
                 // Ignore the error: the requester may have stopped waiting.
                 Order::Condition(answer) => drop(answer.send(self.condition())),
+                Order::WatchLog(folder) => self.driver.watch(folder),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),
             }
         }

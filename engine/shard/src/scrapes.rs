@@ -20,10 +20,7 @@ use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::sync::mpsc;
-use tracing::error;
 
-/// The minimum interval between two error logs about a clock that was set back.
-const CLOCK_QUIET_NS: u64 = 60_000_000_000;
 /// All state that a scrape uses, except the fetcher, which calls back into it.
 pub(super) struct Scrapes {
     pub(super) targets: Targets,
@@ -43,8 +40,6 @@ pub(super) struct Scrapes {
     standstill_ms: u64,
     due: Vec<Due>,
     pub(super) now: Now,
-    /// No error about a clock that was set back is logged before this time.
-    clock_quiet_until_ns: u64,
 }
 
 impl Scrapes {
@@ -71,7 +66,6 @@ impl Scrapes {
             standstill_ms,
             due: Vec::new(),
             now,
-            clock_quiet_until_ns: 0,
         }
     }
 
@@ -121,17 +115,6 @@ impl Scrapes {
         else {
             return self.end_assignment(index);
         };
-        let ahead_ms = next.at_ms.saturating_sub(now_ms.max(entry.from_ms));
-        if ahead_ms > 2 * entry.slots.interval_ms() as i64
-            && self.now.monotonic_ns >= self.clock_quiet_until_ns
-        {
-            self.clock_quiet_until_ns = self.now.monotonic_ns + CLOCK_QUIET_NS;
-            error!(
-                ahead_s = ahead_ms / 1_000,
-                "the system clock was set back: scraping pauses until it catches up, so that no \
-                 timestamp is scraped twice; restart to resume scraping immediately"
-            );
-        }
         self.set_timer(index, next.at_ms);
     }
 

@@ -5,6 +5,7 @@ use super::costs::Costs;
 use crate::mailbox::{Addresses, Assignment, CostReport, ForcedError, HostPort, Until};
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetMetadata, TargetStatus};
+use ringscrape_cluster::now::CLOCK_WAIT_MS_MAX;
 use ringscrape_cluster::slot::Slots;
 use ringscrape_fetch::{FetchRequest, Phase, RequestSettings};
 use ringscrape_scrape::TargetState;
@@ -145,6 +146,13 @@ impl TargetEntry {
         })
     }
 
+    /// Forgets when the target's series were last written.
+    pub(super) fn forget_times(&mut self) {
+        if let Some(state) = &mut self.state {
+            state.forget_times();
+        }
+    }
+
     /// The target's status for the API, or `None` if it has been removed.
     fn status(&self) -> Option<TargetStatus> {
         (!self.lifecycle.is_removed()).then(|| TargetStatus {
@@ -243,7 +251,9 @@ impl Targets {
             true => own.from_ms.max(now_ms),
             false => own.from_ms,
         };
-        let is_anew = rescheduled || own.after_crash;
+        // An assignment that was made before the clock was set back may not have begun.
+        let was_far_ahead = entry.from_ms > now_ms.saturating_add(CLOCK_WAIT_MS_MAX);
+        let is_anew = rescheduled || own.after_crash || was_far_ahead;
         entry.progress = entry
             .progress
             .no_earlier_than(&entry.slots, is_anew, first_ms);

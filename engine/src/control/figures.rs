@@ -8,6 +8,7 @@ use crate::metrics::endpoints::Speeds;
 use crate::metrics::table::*;
 use crate::metrics::{self, Exposition, ProcessFigures};
 use crate::task;
+use ringscrape_metrics::table::CLOCK_SET_BACK;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::mailbox::ToShard;
@@ -62,6 +63,7 @@ impl Control {
         self.write_process(&mut out);
         self.write_sources(&mut out);
         web_figures::write(&mut out, &self.sites.figures_now());
+        self.folder.write_metrics(&mut out);
         write_jobs(&mut out, &self.jobs.figures());
         let clustering = self.clustering.as_ref();
         let failed = clustering.map_or(0, |one| one.outgoing.failed());
@@ -110,6 +112,7 @@ impl Control {
         out.sample(&CPU_SECONDS, &[], process.cpu_seconds);
         out.sample(&RESIDENT_BYTES, &[], process.resident_bytes as f64);
         out.sample(&OPEN_FDS, &[], process.open_fds as f64);
+        out.sample(&CLOCK_SET_BACK, &[], self.clock_steps.count as f64);
         out.sample(&MAX_FDS, &[], process.max_fds as f64);
     }
 

@@ -5,6 +5,7 @@
 //! owns the affected state, and then calls [`Control::reconcile`]. Slow work runs in tasks.
 
 mod batching;
+mod clock_steps;
 mod cluster_figures;
 mod clustering;
 mod costs;
@@ -40,7 +41,9 @@ use crate::config::Config;
 use crate::discovery::{Discovery, JobUpdate};
 use crate::options::{MoreOptions, RunError, RunOptions};
 use crate::server::{self, Sites};
+use crate::storage::WatchedFolder;
 use crate::task;
+use clock_steps::ClockSteps;
 pub(crate) use clustering::Gossip;
 use clustering::{ClusterEvent, Clustering, Flush};
 use endpoints::Endpoints;
@@ -80,6 +83,7 @@ pub(crate) struct Threads {
     pub(crate) shards: Shards,
     /// `None` without a cluster.
     pub(crate) gossip: Option<Gossip>,
+    pub(crate) folder: Arc<WatchedFolder>,
 }
 
 /// The components of the control plane.
@@ -102,6 +106,8 @@ pub(crate) struct Control {
     routes: Routes,
     endpoints: Endpoints,
     shards: Shards,
+    clock_steps: ClockSteps,
+    folder: Arc<WatchedFolder>,
 
     // The API and what it shows.
     network: Background,
@@ -122,6 +128,8 @@ enum Event {
     Stored(StoreUpdate),
     /// The jobs found by `kubernetes_monitors` have changed.
     Monitors,
+    /// The wall clock was set far back.
+    ClockSetBack,
     Query(Query),
     Hangup,
     Loaded(Box<Loaded>),
@@ -140,6 +148,7 @@ impl Control {
             network,
             shards,
             gossip,
+            folder,
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
@@ -163,6 +172,8 @@ impl Control {
             jobs: Jobs::new(shards.len()),
             routes: Routes::default(),
             endpoints,
+            clock_steps: ClockSteps::new(),
+            folder,
             figures: ControlFigures::new(),
             pages: Pages::new(clock::now_ms()),
             config_changes: Arc::default(),
@@ -210,6 +221,7 @@ impl Control {
                 () = self.relabelling.turn() => Event::Relabel,
                 stored = Service::next(&mut self.service) => Event::Stored(stored),
                 () = monitors.changed() => Event::Monitors,
+                () = self.clock_steps.next_large() => Event::ClockSetBack,
                 Some(query) = asked.recv() => Event::Query(query),
                 _ = hangup.recv() => Event::Hangup,
                 Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
@@ -328,6 +340,13 @@ impl Control {
                 }));
             }
             Event::Monitors => return Ok(Continue(Changed::Everything)),
+            // In a cluster the gossip thread notices the step too, and sends a new timeline.
+            Event::ClockSetBack if self.clustering.is_some() => {}
+            Event::ClockSetBack => {
+                // Assignments that were on their way to a shard begin at the old time.
+                let changes = self.jobs.set_timeline(None, clock::now_ms());
+                self.shards.assign(changes).await;
+            }
             Event::Query(query) => self.answer(query).await,
             Event::Hangup => self.reloader.request(self.service.as_ref(), None),
             Event::Loaded(loaded) => self.relabelling.add_reload(*loaded),

@@ -4,7 +4,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Creates a directory that only its owner can access.
@@ -27,6 +27,14 @@ pub(super) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<File> {
     std::fs::rename(&new, path)?;
     sync_folder_of(path)?;
     Ok(file)
+}
+
+/// Whether `path` still names the open file.
+pub(super) fn is_at(file: &File, path: &Path) -> bool {
+    match (file.metadata(), std::fs::metadata(path)) {
+        (Ok(own), Ok(found)) => (own.dev(), own.ino()) == (found.dev(), found.ino()),
+        _ => false,
+    }
 }
 
 /// Reads a file. Returns `None` if it does not exist.

@@ -123,6 +123,8 @@ impl Log {
         all: impl Fn() -> T,
     ) -> Result<(), WriteError> {
         let payload = encode(batch).map_err(WriteError::NotWritten)?;
+        // What is appended to a file that was deleted or replaced would be lost at the next start.
+        self.file.take_if(|file| !files::is_at(file, &self.path));
         let is_long = self.bytes > 2 * self.compacted_bytes + SPARE_BYTES;
         if self.file.is_none() || is_long {
             let rewritten = self.rewrite(&all());
@@ -149,7 +151,8 @@ impl Log {
     fn rewrite<T: Serialize>(&mut self, all: &T) -> Result<(), String> {
         let mut frame = Vec::new();
         frames::push(&mut frame, &encode(all)?);
-        let replaced = files::replace(&self.path, &[&MAGIC, &frame]);
+        let made = self.path.parent().map_or(Ok(()), files::create_folder);
+        let replaced = made.and_then(|()| files::replace(&self.path, &[&MAGIC, &frame]));
         let file = replaced.map_err(|error| format!("{}: {error}", self.path.display()))?;
         self.file = Some(file);
         self.bytes = (MAGIC.len() + frame.len()) as u64;

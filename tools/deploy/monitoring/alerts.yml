@@ -88,6 +88,22 @@ groups:
     annotations:
       summary: "The log cannot be written."
       description: "Samples are in memory only. Free or repair the disk before a restart."
+  - alert: RingscrapeStorageFault
+    expr: increase(ringscrape_storage_faults_total[10m]) > 0 or ringscrape_storage_usable == 0
+    labels: {severity: critical}
+    annotations:
+      summary: "The storage folder was deleted, was replaced or is read-only."
+      description: "The process' log says which, and whether it is written anew. Do not restart before that."
+  - alert: RingscrapeLogDamaged
+    # Damage that is found at the start is counted before the first scrape.
+    expr: |
+      increase(ringscrape_wal_damage_total{cause!="torn_tail"}[10m]) > 0
+      or (ringscrape_wal_damage_total{cause!="torn_tail"} > 0
+        and on (job, instance) time() - process_start_time_seconds < 600)
+    labels: {severity: warning}
+    annotations:
+      summary: "A damaged part of the log was skipped ({{ $labels.cause }})."
+      description: "Run `ringscrape wal verify`, and check the disk."
   - alert: RingscrapeOpenFilesNearLimit
     expr: process_open_fds > 0.9 * process_max_fds and on (job, instance) ringscrape_build_info
     for: 15m

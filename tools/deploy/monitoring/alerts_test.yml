@@ -11,6 +11,9 @@ tests:
   - {series: 'ringscrape_wal_cap_ratio', values: 0.5x30 0.9x30}
   - {series: 'ringscrape_wal_lost_samples_total', values: 0x30 1+1x30}
   - {series: 'ringscrape_wal_not_durable_records_total', values: 0x30 1+1x30}
+  - {series: 'ringscrape_storage_faults_total{cause="deleted"}', values: 0x55 1x5}
+  - {series: 'ringscrape_wal_damage_total{cause="torn_tail"}', values: 0+1x60}
+  - {series: 'ringscrape_wal_damage_total{cause="frame"}', values: 0x55 1x5}
   - {series: 'process_max_fds', values: 100x30 100x30}
   - {series: 'process_open_fds', values: 50x30 95x30}
   - {series: 'ringscrape_cluster_unscraped_targets', values: 0x30 156x30}
@@ -30,6 +33,8 @@ tests:
     - {labels: '{alertname="RingscrapeLogNearCap"}', value: 1}
     - {labels: '{alertname="RingscrapeSamplesLost"}', value: 1}
     - {labels: '{alertname="RingscrapeLogNotWritten"}', value: 1}
+    - {labels: '{alertname="RingscrapeStorageFault"}', value: 1}
+    - {labels: '{alertname="RingscrapeLogDamaged"}', value: 1}
     - {labels: '{alertname="RingscrapeOpenFilesNearLimit"}', value: 1}
     - {labels: '{alertname="RingscrapeTargetsUnscraped"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeIsolated"}', value: 1}

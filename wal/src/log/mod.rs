@@ -26,6 +26,7 @@ mod endpoints;
 mod options;
 mod retain;
 mod thin;
+mod vanished;
 
 pub use endpoints::{Cut, EndpointCap, Loss, Uncounted};
 pub use options::{LogOptions, Write};

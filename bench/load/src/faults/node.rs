@@ -309,6 +309,14 @@ impl Node {
     pub(super) fn watch(&mut self) -> Option<String> {
         let complaint = match (self.process.as_mut()?.status(), self.stopping) {
             (Some(status), Some(_)) if status.success() => None,
+            // A stop on a full disk rightly fails if it loses samples.
+            (Some(status), Some(_))
+                if status.code() == Some(1)
+                    && self.disk.is_some()
+                    && self.process.as_ref()?.has_logged("unsent samples are lost") =>
+            {
+                None
+            }
             (Some(status), Some(_)) => Some(format!("stopped with {status}")),
             (Some(status), None) => Some(format!("ended by itself with {status}")),
             (None, Some(since)) if now() > since + PATIENCE => {

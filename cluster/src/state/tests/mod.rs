@@ -3,6 +3,7 @@
 mod aims;
 mod changes;
 mod chaos;
+mod clocks;
 mod faults;
 mod forged;
 mod forgetting;

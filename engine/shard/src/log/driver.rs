@@ -9,28 +9,30 @@
 //! is never repeated, because the kernel may have dropped the pages. `retry.rs` resumes writing.
 
 mod housekeeping;
+mod recover;
 mod retry;
 mod thinning;
+mod watch;
 
 use super::SyncPolicy;
 use super::disk::{Disk, Failed};
 use super::files::FileSystem;
+use super::folder::Folder;
 use super::gate::Gate;
 use super::pace::{LogState, Pace};
 use futures_util::future::join4;
 use ringscrape_wal::caps::CapAlarms;
-use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::log::{ShardLog, Write};
-use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Position;
-use ringscrape_wal::storage::Storage;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use thinning::ThinningTask;
-use tracing::{error, info, warn};
+use tracing::error;
+use watch::Watch;
 
 /// How often a failing disk is retried at shutdown.
 const STOP_ATTEMPTS: u32 = 3;
@@ -80,6 +82,7 @@ struct Shared<D: Disk> {
     /// After a failure, the time of the next attempt and the current backoff.
     retry: Cell<Option<(Instant, Duration)>>,
     thin: ThinningTask,
+    watch: Watch,
 }
 
 #[derive(Debug)]
@@ -139,7 +142,13 @@ impl<D: Disk> Driver<D> {
             cursor_file: RefCell::new(None),
             retry: Cell::new(None),
             thin: ThinningTask::default(),
+            watch: Watch::default(),
         }))
+    }
+
+    /// From now on, checks every second that the log's files are still there.
+    pub(crate) fn watch(&self, folder: Arc<dyn Folder>) {
+        self.0.watch.folder.replace(Some(folder));
     }
 
     /// Wakes the tasks whose work is due at `now`, and returns when more work will be due. Call it
@@ -187,55 +196,6 @@ impl<D: Disk> Shared<D> {
         self.dir().join(format!("{segment:020}.wal"))
     }
 
-    /// Loads the segments and cursors of previous runs into the log. Until then nothing is deleted
-    /// and no cursor is saved.
-    async fn recover(&self) {
-        loop {
-            let (dir, before) = (self.options.dir.clone(), self.options.first_segment);
-            let recover = move |storage: &dyn Storage| recovery::recover(storage, &dir, before);
-            let recovered = self.disk.blocking(recover).await;
-            match recovered {
-                Ok(recovered) => {
-                    report_damage(self.dir(), &recovered.damage);
-                    for (first, last) in &recovered.missing {
-                        warn!(
-                            dir = %self.dir().display(), first, last,
-                            "log segments are missing: they were deleted externally, or never \
-                             written because the disk failed"
-                        );
-                    }
-                    for error in &recovered.unrepaired {
-                        warn!(%error, "cannot repair the log; reading it unrepaired");
-                    }
-                    if recovered.cursor_slots_damaged > 0 {
-                        warn!(
-                            dir = %self.dir().display(),
-                            slots = recovered.cursor_slots_damaged,
-                            "cursor file damaged: acknowledged samples may be sent again"
-                        );
-                    }
-                    info!(
-                        dir = %self.dir().display(),
-                        segments = recovered.segments.count(),
-                        bytes = recovered.segments.bytes(),
-                        "log opened"
-                    );
-                    self.log.borrow_mut().adopt(recovered);
-                    return;
-                }
-                Err(error) => {
-                    error!(%error, "cannot recover the log; trying again in 10 s");
-                    for _ in 0..100 {
-                        if self.stop.get() {
-                            return;
-                        }
-                        self.disk.sleep(Duration::from_millis(100)).await;
-                    }
-                }
-            }
-        }
-    }
-
     fn poll(&self, now: Instant) -> Option<Instant> {
         let unsynced = self.is_unsynced();
         let view = {
@@ -272,8 +232,16 @@ impl<D: Disk> Shared<D> {
         while !self.stop.get() {
             self.writing.passed().await;
             self.active.update(|active| active + 1);
+            let before = self.log.borrow().written_end();
             self.write().await;
-            if self.housekeeping_due.take() {
+            // A new segment is opened for the watch at once: until then it cannot be copied back.
+            let end = self.log.borrow().written_end();
+            let is_new = end.segment != before.segment || (before.offset == 0 && end.offset > 0);
+            let is_due = self.housekeeping_due.take();
+            if is_new || is_due {
+                self.watch_files().await;
+            }
+            if is_due {
                 self.housekeep().await;
             }
             self.active.update(|active| active - 1);
@@ -304,6 +272,7 @@ impl<D: Disk> Shared<D> {
     }
 
     async fn finish(&self) {
+        self.watch_files().await;
         for _ in 0..STOP_ATTEMPTS {
             if self.options.sync != SyncPolicy::Never {
                 self.sync_all().await;
@@ -313,12 +282,15 @@ impl<D: Disk> Shared<D> {
             }
             self.write_last().await;
         }
-        let stats = self.log.borrow().stats();
-        if self.log.borrow().suspended() && stats.tail_records > 0 {
+        let samples = self.log.borrow().samples_only_in_memory();
+        if self.log.borrow().suspended() && samples > 0 {
+            if let Some(folder) = &*self.watch.folder.borrow() {
+                folder.count_unwritten(samples);
+            }
             error!(
                 dir = %self.dir().display(),
-                records = stats.tail_records,
-                "shutting down while the log cannot be written: unsent scrapes that are only in \
+                samples,
+                "shutting down while the log cannot be written: unsent samples that are only in \
                  memory are lost"
             );
         }
@@ -459,26 +431,5 @@ impl<D: Disk> Shared<D> {
         if let Ok(file) = Rc::try_unwrap(open.file) {
             self.disk.close(file).await;
         }
-    }
-}
-
-fn report_damage(dir: &Path, damage: &[Damage]) {
-    for place in damage {
-        let what = match place.kind {
-            DamageKind::Version => {
-                "skipped a segment written by a newer ringscrape version; run that version to \
-                 send it"
-            }
-            DamageKind::TornTail => "a segment ends in an incomplete write, which is discarded",
-            _ => "skipped damaged bytes in the log and copied them to the quarantine directory",
-        };
-        warn!(
-            dir = %dir.display(),
-            segment = place.segment,
-            from = place.from,
-            to = place.to,
-            kind = ?place.kind,
-            "{what}"
-        );
     }
 }

@@ -3,6 +3,8 @@
 pub mod disk;
 pub mod driver;
 pub mod files;
+#[doc(hidden)]
+pub mod folder;
 mod gate;
 mod pace;
 pub mod restore;

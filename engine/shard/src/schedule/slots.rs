@@ -1,6 +1,7 @@
 //! Chooses the slot and the timestamp of a target's next scrape.
 //!
-//! - The slot number only rises, even if the wall clock steps back.
+//! - The slot number only rises, even if the wall clock steps back. After a large step the shard
+//!   starts with a new `SlotProgress`.
 //! - Scrapes of one target never overlap. Slots that pass during a scrape count as overrun, unless
 //!   the last one can still start on time.
 //! - A late scrape is made for the current slot. Earlier slots count as missed.

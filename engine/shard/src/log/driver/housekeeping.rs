@@ -48,6 +48,7 @@ impl<D: Disk> Shared<D> {
             self.delete(deletion).await;
         }
         if !deletions.is_empty()
+            && !self.watch.is_lost()
             && self.options.sync != SyncPolicy::Never
             && let Err(failed) = self.disk.sync_dir(self.dir()).await
         {
@@ -135,7 +136,7 @@ impl<D: Disk> Shared<D> {
     pub(super) async fn save_cursors(&self) {
         let slot = {
             let mut log = self.log.borrow_mut();
-            if !log.adopted() || !log.cursors().dirty() {
+            if !log.adopted() || !log.cursors().dirty() || self.watch.is_lost() {
                 return;
             }
             log.cursors_mut().encode()

@@ -52,6 +52,9 @@ impl<D: Disk> Shared<D> {
     /// Probes the disk once the backoff is over, or immediately if `at_once` is set. Returns
     /// whether writing has resumed.
     pub(super) async fn resume(&self, at_once: bool) -> bool {
+        if self.watch.is_lost() {
+            return false;
+        }
         match self.retry.get() {
             Some((at, _)) if self.disk.now() < at && !at_once => return false,
             None if !at_once => {

@@ -51,7 +51,7 @@ impl<D: Disk> Shared<D> {
     pub(super) fn find_thinnable(&self) {
         let now = self.disk.now();
         let waits = self.thin.retry_at.get().is_some_and(|at| now < at);
-        if waits || self.stop.get() || self.thin.is_busy.get() {
+        if waits || self.watch.is_lost() || self.stop.get() || self.thin.is_busy.get() {
             return;
         }
         let Some(found) = self.log.borrow_mut().thinnable() else {

@@ -1,0 +1,49 @@
+//! Keeps the owners of targets as they are when the wall clock is set far back.
+//!
+//! Joins and crashes that have happened then seem to lie ahead. Without this module the node would
+//! go by the members of an earlier time, and could not propose a change until its clock caught up.
+
+use super::{Event, State};
+use crate::member::{Member, Stage};
+use crate::now::Now;
+
+impl State {
+    pub(super) fn detect_clock_step(&mut self, now: Now) {
+        let Some(step) = self.clock.observe(now).filter(|step| step.is_large) else {
+            return;
+        };
+        self.peers.forget_skews();
+        self.date_own_entry_anew(step.latest_ms, now);
+        self.derived.forget_history(&self.table);
+        // Even with the same owners, assignments that begin at the old time must be made anew.
+        self.events.push(Event::TimelineChanged);
+    }
+
+    /// Lets the state that was in force at `before_ms` begin now. A change that was planned for
+    /// later is dropped, and will be proposed again.
+    fn date_own_entry_anew(&mut self, before_ms: i64, now: Now) {
+        let Some(own) = self.table.member(&self.own.name).cloned() else {
+            return;
+        };
+        let is_current = self.start.is_published() && own.incarnation == self.own.incarnation;
+        if !is_current || (own.now.from_ms <= now.unix_ms && own.next.is_none()) {
+            return;
+        }
+        // Only a new incarnation may withdraw an agreed change.
+        self.raise_incarnation(now);
+        let incarnation = self.own.incarnation;
+        self.events.push(Event::IncarnationRaised(incarnation));
+        self.plan.drop_proposal();
+        let stage = own.stage_at(before_ms);
+        let member = Member {
+            incarnation,
+            now: Stage {
+                from_ms: stage.from_ms.min(now.unix_ms),
+                ..stage.clone()
+            },
+            next: None,
+            ..(*own).clone()
+        };
+        self.write(member, now);
+    }
+}

@@ -1,0 +1,68 @@
+//! Moves the targets' schedules to the true time after the wall clock has been set far back.
+//!
+//! After a small step nothing is done: each target waits for the slot after its last one, so that
+//! its samples stay in order.
+
+use crate::Shard;
+use crate::schedule::SlotProgress;
+use crate::targets::{Lifecycle, TargetEntry};
+use ringscrape_cluster::now::{CLOCK_WAIT_MS_MAX, Now, SetBack};
+
+pub(super) fn in_ms(now: ringscrape_fetch::Now) -> Now {
+    Now {
+        unix_ms: now.unix_ns / 1_000_000,
+        monotonic_ms: now.monotonic_ns / 1_000_000,
+    }
+}
+
+impl Shard {
+    /// Checks the clock. Call it first in each iteration of the loop.
+    pub(super) fn follow_clock(&mut self, now: ringscrape_fetch::Now) {
+        let step = self.clock_watch.observe(in_ms(now));
+        let Some(step) = step.filter(|step| step.is_large) else {
+            return;
+        };
+        let (scrapes, now_ms) = (&mut self.scrapes, in_ms(now).unix_ms);
+        scrapes.now = now;
+        let highest_ms = &mut scrapes.figures.highest_timestamp_ms;
+        *highest_ms = now_ms.min(*highest_ms);
+        let mut waiting = Vec::new();
+        for (index, entry) in &mut scrapes.targets.slab {
+            set_back(entry, step, now_ms);
+            let is_scraped = matches!(
+                entry.lifecycle,
+                Lifecycle::Assigned | Lifecycle::Ending { .. }
+            );
+            if is_scraped && entry.running.is_none() {
+                waiting.push(index);
+            }
+        }
+        for index in waiting {
+            scrapes.schedule(index);
+        }
+    }
+}
+
+fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
+    // If the assignment had not begun, the control loop decides anew when it does.
+    if entry.from_ms > step.latest_ms {
+        return;
+    }
+    entry.from_ms = entry.from_ms.min(now_ms);
+    // With a long interval, the last scrape may be so old that its next slot comes soon enough.
+    let wait_ms = entry.progress.next(&entry.slots, now_ms).at_ms - now_ms;
+    if wait_ms <= entry.slots.interval_ms() as i64 + CLOCK_WAIT_MS_MAX {
+        return;
+    }
+    let corrected = |ms: i64| ms.saturating_sub(step.latest_ms - now_ms);
+    entry.forget_times();
+    entry.last_scrape_ms = entry.last_scrape_ms.map(corrected);
+    entry.owner_crashed_ms = entry.owner_crashed_ms.map(corrected);
+    if let Lifecycle::Removed { stale_at_ms } = &mut entry.lifecycle {
+        *stale_at_ms = stale_at_ms.map(corrected);
+    }
+    entry.progress = SlotProgress::starting_at(&entry.slots, now_ms + 1);
+    if let Some(running) = &mut entry.running {
+        running.timestamp_ms = corrected(running.timestamp_ms).min(now_ms);
+    }
+}

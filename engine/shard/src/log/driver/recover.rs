@@ -1,0 +1,82 @@
+//! Loads what previous runs left in the log's directory, and logs the damage found there.
+
+use super::Shared;
+use crate::log::disk::Disk;
+use ringscrape_wal::error::{Damage, DamageKind};
+use ringscrape_wal::recovery;
+use ringscrape_wal::storage::Storage;
+use std::path::Path;
+use std::time::Duration;
+use tracing::{error, info, warn};
+
+impl<D: Disk> Shared<D> {
+    /// Loads the segments and cursors of previous runs into the log. Until then nothing is deleted
+    /// and no cursor is saved.
+    pub(super) async fn recover(&self) {
+        loop {
+            let (dir, before) = (self.options.dir.clone(), self.options.first_segment);
+            let recover = move |storage: &dyn Storage| recovery::recover(storage, &dir, before);
+            let recovered = self.disk.blocking(recover).await;
+            match recovered {
+                Ok(recovered) => {
+                    report_damage(self.dir(), &recovered.damage);
+                    for (first, last) in &recovered.missing {
+                        warn!(
+                            dir = %self.dir().display(), first, last,
+                            "log segments are missing: they were deleted externally, or never \
+                             written because the disk failed"
+                        );
+                    }
+                    for error in &recovered.unrepaired {
+                        warn!(%error, "cannot repair the log; reading it unrepaired");
+                    }
+                    if recovered.cursor_slots_damaged > 0 {
+                        warn!(
+                            dir = %self.dir().display(),
+                            slots = recovered.cursor_slots_damaged,
+                            "cursor file damaged: acknowledged samples may be sent again"
+                        );
+                    }
+                    info!(
+                        dir = %self.dir().display(),
+                        segments = recovered.segments.count(),
+                        bytes = recovered.segments.bytes(),
+                        "log opened"
+                    );
+                    self.log.borrow_mut().adopt(recovered);
+                    return;
+                }
+                Err(error) => {
+                    error!(%error, "cannot recover the log; trying again in 10 s");
+                    for _ in 0..100 {
+                        if self.stop.get() {
+                            return;
+                        }
+                        self.disk.sleep(Duration::from_millis(100)).await;
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn report_damage(dir: &Path, damage: &[Damage]) {
+    for place in damage {
+        let what = match place.kind {
+            DamageKind::Version => {
+                "skipped a segment written by a newer ringscrape version; run that version to \
+                 send it"
+            }
+            DamageKind::TornTail => "a segment ends in an incomplete write, which is discarded",
+            _ => "skipped damaged bytes in the log and copied them to the quarantine directory",
+        };
+        warn!(
+            dir = %dir.display(),
+            segment = place.segment,
+            from = place.from,
+            to = place.to,
+            kind = ?place.kind,
+            "{what}"
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Connects a shard's log with the watch over the whole storage folder, and copies deleted files
+//! back from open handles.
+
+use std::fmt::Debug;
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io::{self, ErrorKind, Seek};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+/// The storage folder, as all shards share it.
+pub trait Folder: Debug + Send + Sync {
+    /// Makes sure that the folder exists and that this process has its lock. Blocking.
+    ///
+    /// # Errors
+    /// It cannot be made. The kind is `ResourceBusy` if another process has the lock.
+    fn claim(&self) -> io::Result<()>;
+    /// How many files each shard may keep open in order to copy them back.
+    fn open_files_max(&self) -> usize;
+    /// Counts that files of a shard's log were gone.
+    fn count_fault(&self);
+    /// Counts unsent samples that were deleted with their files.
+    fn count_deleted(&self, samples: u64);
+    /// Counts unsent samples that were only in memory when a shard stopped.
+    fn count_unwritten(&self, samples: u64);
+}
+
+/// Whether `path` names the open file or directory.
+pub fn is_at(file: &File, path: &Path) -> bool {
+    let identity = |of: io::Result<Metadata>| of.ok().map(|of| (of.dev(), of.ino()));
+    let own = identity(file.metadata());
+    own.is_some() && own == identity(fs::metadata(path))
+}
+
+/// Writes the content of `file` to `path`, atomically and with the same permissions. A file that is
+/// there already is renamed to `PATH.replaced`. Returns the copy, open for reading.
+///
+/// # Errors
+/// The copy cannot be written.
+pub fn copy_back(mut file: &File, path: &Path) -> io::Result<File> {
+    let partial = path.with_added_extension("partial");
+    let mut write = || {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true);
+        let mut copy = options.mode(file.metadata()?.mode()).open(&partial)?;
+        file.rewind()?;
+        io::copy(&mut file, &mut copy)?;
+        copy.sync_all()?;
+        let readable = File::open(&partial)?;
+        match fs::rename(path, path.with_added_extension("replaced")) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        fs::rename(&partial, path)?;
+        Ok(readable)
+    };
+    // The first error is the one to report.
+    write().inspect_err(|_| drop(fs::remove_file(&partial)))
+}

@@ -1,0 +1,368 @@
+//! Watches the storage folder. If it is deleted or replaced, locks it again and writes its files
+//! anew from handles that were opened before.
+//!
+//! Each shard does the same for its own log, because it is writing to it.
+
+use super::{Storage, StorageError};
+use crate::metrics::Exposition;
+use crate::task;
+use nix::unistd::{AccessFlags, access};
+use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
+use ringscrape_shard::log::folder::{Folder, copy_back, is_at};
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tracing::{error, warn};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The state files that are kept open however low the limit on open files is.
+const STATE_FILES_MAX: usize = 12;
+/// Files and directories that are not copied back: they are unfinished, or were set aside.
+const SKIPPED_EXTENSIONS: [&str; 4] = ["new", "part", "partial", "replaced"];
+
+/// The storage folder of a running process.
+#[derive(Debug)]
+pub(crate) struct WatchedFolder {
+    path: PathBuf,
+    open_files_max: usize,
+    /// Locked during disk I/O, so only blocking threads take it.
+    handles: Mutex<Handles>,
+    is_usable: AtomicBool,
+    deleted: AtomicU64,
+    replaced: AtomicU64,
+    read_only: AtomicU64,
+    log_files: AtomicU64,
+    samples_deleted: AtomicU64,
+    samples_unwritten: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Handles {
+    lock: File,
+    /// All files except the lock and the shards' logs, by path.
+    files: BTreeMap<PathBuf, OpenFile>,
+    /// Whether the folder was lost and is not complete again.
+    is_lost: bool,
+    is_read_only: bool,
+    /// The last error that was logged.
+    error: String,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    file: File,
+    /// Whether the last check missed the file. It is kept for one more check, because the deletion
+    /// of the whole folder may have been under way.
+    was_missing: bool,
+}
+
+impl WatchedFolder {
+    /// `open_files_max` bounds the segments that are kept open, for each shard and once more for
+    /// the logs of earlier shard counts and of other nodes.
+    pub(crate) fn new(storage: Storage, open_files_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            path: storage.path,
+            open_files_max,
+            handles: Mutex::new(Handles {
+                lock: storage.lock,
+                files: BTreeMap::new(),
+                is_lost: false,
+                is_read_only: false,
+                error: String::new(),
+            }),
+            is_usable: AtomicBool::new(true),
+            deleted: AtomicU64::new(0),
+            replaced: AtomicU64::new(0),
+            read_only: AtomicU64::new(0),
+            log_files: AtomicU64::new(0),
+            samples_deleted: AtomicU64::new(0),
+            samples_unwritten: AtomicU64::new(0),
+        })
+    }
+
+    /// Checks the folder for ever.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let folder = self.clone();
+            // `claim` logs its errors.
+            let _ = task::blocking(move || folder.claim()).await;
+        }
+    }
+
+    /// The number of unsent samples that the shards could not write when they stopped.
+    pub(crate) fn samples_unwritten(&self) -> u64 {
+        self.samples_unwritten.load(Relaxed)
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        for (metric, cause, count) in [
+            (&STORAGE_FAULTS, "deleted", &self.deleted),
+            (&STORAGE_FAULTS, "replaced", &self.replaced),
+            (&STORAGE_FAULTS, "read_only", &self.read_only),
+            (&STORAGE_FAULTS, "log_files", &self.log_files),
+            (&WAL_LOST, "deleted", &self.samples_deleted),
+        ] {
+            out.sample(metric, &[("cause", cause)], count.load(Relaxed) as f64);
+        }
+        out.sample(&STORAGE_USABLE, &[], self.is_usable.load(Relaxed).into());
+    }
+
+    fn check(&self, handles: &mut Handles) -> Result<(), StorageError> {
+        let path = self.path.display();
+        if !handles.is_lost
+            && let Some((count, what)) = self.loss(handles)
+        {
+            handles.is_lost = true;
+            count.fetch_add(1, Relaxed);
+            error!(%path, "the storage folder was {what} while in use; writing it anew");
+        }
+        if handles.is_lost {
+            self.restore(handles)?;
+            handles.is_lost = false;
+            warn!(%path, "the storage folder is locked again and has its state files");
+        }
+        self.open_files(handles);
+        let refusal = refusal_to_write(&self.path);
+        let was_read_only = std::mem::replace(&mut handles.is_read_only, refusal.is_some());
+        match refusal {
+            Some(error) if !was_read_only => {
+                self.read_only.fetch_add(1, Relaxed);
+                error!(
+                    %path, %error,
+                    "the storage folder has turned read-only; make it writable before a restart"
+                );
+            }
+            None if was_read_only => warn!(%path, "the storage folder is writable again"),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// If the folder is no longer the one that was locked: the counter and the word for that.
+    fn loss(&self, handles: &Handles) -> Option<(&AtomicU64, &'static str)> {
+        let lock = self.path.join("lock");
+        // These are never deleted while the process runs.
+        let (shards, store) = (self.path.join("wal/shards"), self.path.join("service"));
+        let is_gone = |path: &Path| {
+            handles.files.keys().any(|file| file.starts_with(path)) && is_missing(path)
+        };
+        if lock.exists() && !is_at(&handles.lock, &lock) {
+            return Some((&self.replaced, "replaced"));
+        }
+        let is_deleted = is_missing(&lock) || is_gone(&shards) || is_gone(&store);
+        is_deleted.then_some((&self.deleted, "deleted"))
+    }
+
+    fn restore(&self, handles: &mut Handles) -> Result<(), StorageError> {
+        if !is_at(&handles.lock, &self.path.join("lock")) {
+            handles.lock = Storage::lock(&self.path)?.lock;
+        }
+        for (path, open) in &handles.files {
+            restore_file(&open.file, path).map_err(super::io("restore", path))?;
+        }
+        Ok(())
+    }
+
+    /// Opens the files that are new or were replaced, and closes those that are gone.
+    fn open_files(&self, handles: &mut Handles) {
+        let mut before = std::mem::take(&mut handles.files);
+        for path in list(&self.path, STATE_FILES_MAX + self.open_files_max) {
+            let file = match before.remove(&path).map(|open| open.file) {
+                Some(file) if is_at(&file, &path) => Some(file),
+                known => File::open(&path).ok().or(known),
+            };
+            let was_missing = false;
+            let open = file.map(|file| (path, OpenFile { file, was_missing }));
+            handles.files.extend(open);
+        }
+        before.retain(|_, open| !std::mem::replace(&mut open.was_missing, true));
+        handles.files.append(&mut before);
+    }
+}
+
+impl Folder for WatchedFolder {
+    fn claim(&self) -> io::Result<()> {
+        let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
+        let checked = self.check(&mut handles);
+        let is_usable = checked.is_ok() && !handles.is_read_only;
+        self.is_usable.store(is_usable, Relaxed);
+        let Err(error) = checked else {
+            handles.error.clear();
+            return Ok(());
+        };
+        if std::mem::replace(&mut handles.error, error.to_string()) != handles.error {
+            error!(%error, "cannot write the storage folder anew; trying again every second");
+        }
+        let kind = match &error {
+            StorageError::Io { source, .. } => source.kind(),
+            StorageError::Locked { .. } | StorageError::OfAgent { .. } => ErrorKind::ResourceBusy,
+        };
+        Err(io::Error::new(kind, error))
+    }
+
+    fn open_files_max(&self) -> usize {
+        self.open_files_max
+    }
+
+    fn count_fault(&self) {
+        self.log_files.fetch_add(1, Relaxed);
+    }
+
+    fn count_deleted(&self, samples: u64) {
+        self.samples_deleted.fetch_add(samples, Relaxed);
+    }
+
+    fn count_unwritten(&self, samples: u64) {
+        self.samples_unwritten.fetch_add(samples, Relaxed);
+    }
+}
+
+/// Whether nothing is at `path`. An error such as missing permission leaves that open.
+fn is_missing(path: &Path) -> bool {
+    let kind = fs::metadata(path).err().map(|error| error.kind());
+    matches!(kind, Some(ErrorKind::NotFound | ErrorKind::NotADirectory))
+}
+
+/// Copies a file back, unless the process has written a newer one since the folder was lost.
+fn restore_file(file: &File, path: &Path) -> io::Result<()> {
+    let own = file.metadata()?;
+    let is_kept = match path.ends_with("wal/shards") {
+        // Another shard count would make the next start misread the logs.
+        true => is_at(file, path),
+        false => fs::metadata(path).is_ok_and(|found| found.modified().ok() >= own.modified().ok()),
+    };
+    let Some(dir) = path.parent().filter(|_| !is_kept) else {
+        return Ok(());
+    };
+    // The directory of stored configurations is as private as its files.
+    let mode = if own.mode() & 0o077 == 0 {
+        0o700
+    } else {
+        0o777
+    };
+    DirBuilder::new().recursive(true).mode(mode).create(dir)?;
+    copy_back(file, path)?;
+    File::open(dir)?.sync_all()
+}
+
+/// Up to `count_max` files of the folder that this watch copies back, those near the top first.
+fn list(folder: &Path, count_max: usize) -> Vec<PathBuf> {
+    let wal = folder.join("wal");
+    let tops = [folder.to_owned(), folder.join("service"), wal.clone()];
+    let mut dirs = VecDeque::from(tops);
+    dirs.push_back(folder.join("adopted"));
+    let mut files = Vec::new();
+    while let Some(dir) = dirs.pop_front().filter(|_| files.len() < count_max) {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let (path, name) = (entry.path(), entry.file_name());
+            let extension = path.extension().and_then(|text| text.to_str());
+            let is_skipped = extension.is_some_and(|text| SKIPPED_EXTENSIONS.contains(&text))
+                || (dir == wal && name.as_encoded_bytes().starts_with(b"shard-"))
+                || name == "lock"
+                || name == "quarantine";
+            match entry.file_type() {
+                _ if is_skipped => {}
+                Ok(kind) if kind.is_file() => files.push(path),
+                Ok(kind) if kind.is_dir() && dir != folder => dirs.push_back(path),
+                _ => {}
+            }
+        }
+    }
+    files.truncate(count_max);
+    files
+}
+
+/// Why no file can be made in `folder`, unless it is for lack of space.
+fn refusal_to_write(folder: &Path) -> Option<io::Error> {
+    access(folder, AccessFlags::W_OK).err()?;
+    // `access` ignores the capabilities of a process that is not root's, so try it.
+    let trial = folder.join("trial.new");
+    let error = File::create(&trial)
+        .and_then(|_| fs::remove_file(&trial))
+        .err()?;
+    let kinds = [ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied];
+    kinds.contains(&error.kind()).then_some(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEPT: [&str; 5] = [
+        "incarnation",
+        "service/local",
+        "wal/shards",
+        "wal/former-000001/shard-000/cursors",
+        "adopted/01/wal/shard-000/cursors",
+    ];
+
+    fn write(folder: &Path, name: &str, text: &str) {
+        let path = folder.join(name);
+        fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
+        fs::write(path, text).expect("a file");
+    }
+
+    fn watched(path: &Path) -> Arc<WatchedFolder> {
+        let folder = WatchedFolder::new(Storage::lock(path).expect("it is free"), 4);
+        for name in KEPT
+            .into_iter()
+            .chain(["had-peers", "wal/shard-000/cursors"])
+        {
+            write(path, name, name);
+        }
+        folder.claim().expect("it is intact");
+        folder
+    }
+
+    #[test]
+    fn a_deleted_folder_gets_its_lock_and_files_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
+        let folder = watched(&path);
+        // The process deletes one file by itself; another goes first when the folder is deleted.
+        fs::remove_file(path.join("had-peers")).unwrap();
+        folder.claim().unwrap();
+        fs::remove_file(path.join("incarnation")).unwrap();
+        folder.claim().unwrap();
+        assert_eq!(folder.deleted.load(Relaxed), 0);
+        fs::remove_dir_all(&path).unwrap();
+        folder.claim().unwrap();
+        for name in KEPT {
+            assert_eq!(fs::read_to_string(path.join(name)).unwrap(), name);
+        }
+        assert!(!path.join("had-peers").exists() && !path.join("wal/shard-000").exists());
+        assert!(Storage::lock(&path).is_err());
+        for part in ["wal", "service"] {
+            fs::remove_dir_all(path.join(part)).unwrap();
+            folder.claim().unwrap();
+            assert!(KEPT.iter().all(|name| path.join(name).exists()), "{part}");
+        }
+        assert_eq!(folder.deleted.load(Relaxed), 3);
+    }
+
+    #[test]
+    fn a_folder_that_another_process_has_locked_is_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
+        let folder = watched(&path);
+        fs::rename(&path, dir.path().join("moved")).unwrap();
+        let other = Storage::lock(&path).unwrap();
+        write(&path, "wal/shards", "other");
+        assert_eq!(folder.claim().unwrap_err().kind(), ErrorKind::ResourceBusy);
+        assert!(!folder.is_usable.load(Relaxed) && !path.join("incarnation").exists());
+        // A child that another test is starting may hold a copy of the descriptor for a moment.
+        other.lock.unlock().unwrap();
+        folder.claim().unwrap();
+        let read = |name| fs::read_to_string(path.join(name)).unwrap();
+        assert_eq!(read("wal/shards"), "wal/shards");
+        assert_eq!(read("wal/shards.replaced"), "other");
+        assert_eq!(folder.replaced.load(Relaxed), 1);
+        assert!(folder.is_usable.load(Relaxed));
+    }
+}

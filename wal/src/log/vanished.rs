@@ -1,0 +1,50 @@
+//! Accounts for records that no file holds: their segment was deleted from outside, or the disk
+//! never took them.
+
+use super::ShardLog;
+use crate::codec::record::stale_count;
+use crate::error::WriteFailure;
+use crate::format::FRAMES_START;
+use crate::segments::{OnDisk, lost_range};
+
+impl ShardLog {
+    /// Forgets a segment whose file is gone. If some of its records are in memory, writing is
+    /// suspended, so that `resume` writes them again.
+    ///
+    /// Returns the number of unsent samples that are lost. If that is only a part of the segment,
+    /// the number is estimated from the part's size.
+    #[doc(hidden)]
+    pub fn segment_vanished(&mut self, segment: u64) -> u64 {
+        let in_memory_from = self.tail.start();
+        if segment >= in_memory_from.segment {
+            if !self.suspended() {
+                self.write_failed(WriteFailure::Io);
+            }
+            let from = self.rewrite_from.unwrap_or(in_memory_from);
+            self.rewrite_from = Some(from.min(in_memory_from));
+        }
+        let Some(info) = self.segments.remove(segment) else {
+            return 0;
+        };
+        self.stats.segments_missing += 1;
+        let low_water = self.cursors.low_water(self.end()).unwrap_or_default();
+        let Some((from, to)) = lost_range(&info, low_water, in_memory_from) else {
+            return 0;
+        };
+        let lost_bytes = to.saturating_sub(from.max(FRAMES_START));
+        let all_bytes = info.data_end.saturating_sub(FRAMES_START).max(1);
+        let samples = info.samples.saturating_mul(u64::from(lost_bytes));
+        samples.div_ceil(u64::from(all_bytes))
+    }
+
+    /// The number of unsent samples that would be lost if the process ended now.
+    #[doc(hidden)]
+    pub fn samples_only_in_memory(&self) -> u64 {
+        let low_water = self.cursors.low_water(self.end()).unwrap_or_default();
+        let unsent = self.tail.iter_from(low_water);
+        let unwritten = unsent.filter(|entry| self.segments.holds(entry.end) != OnDisk::Yes);
+        unwritten
+            .map(|entry| u64::from(entry.scrape.layout.len) + u64::from(stale_count(&entry.scrape)))
+            .sum()
+    }
+}
