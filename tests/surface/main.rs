@@ -3,6 +3,7 @@
 
 mod check_metrics;
 mod clients;
+mod clock;
 mod commands;
 mod configuration;
 mod conformance;
@@ -21,7 +22,9 @@ mod receivers;
 mod routes;
 mod scrape_client;
 mod scrape_keys;
+mod slow_clients;
 mod storage;
+mod storage_watch;
 mod target_changes;
 mod targets;
 mod terminal;
