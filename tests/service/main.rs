@@ -3,7 +3,9 @@
 mod agent;
 mod cluster;
 mod gossip;
+mod limits;
 mod one_node;
+mod passwords;
 
 use std::net::SocketAddr;
 use std::time::Duration;

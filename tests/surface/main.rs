@@ -3,6 +3,7 @@
 
 mod check_metrics;
 mod clients;
+mod clock;
 mod commands;
 mod configuration;
 mod conformance;
@@ -15,13 +16,18 @@ mod io;
 mod kubernetes;
 mod lifecycle;
 mod monitoring;
+mod names;
 mod operating;
 mod receivers;
 mod routes;
 mod scrape_client;
 mod scrape_keys;
+mod slow_clients;
 mod storage;
+mod storage_watch;
+mod target_changes;
 mod targets;
+mod terminal;
 mod tutorial;
 mod version2;
 mod victoria;

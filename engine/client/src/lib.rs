@@ -9,6 +9,7 @@ pub mod check;
 mod client;
 mod connect;
 pub mod credentials;
+mod crypto;
 pub mod explain;
 mod files;
 pub mod pem;
@@ -21,9 +22,12 @@ pub mod tls;
 mod tokens;
 mod transport;
 pub mod verify;
+mod x509;
 pub mod xml;
 
 pub use aws::aws_region;
+#[doc(hidden)]
+pub use aws::{aws_host, aws_uses_fips};
 pub use client::Client;
 pub use tokio_rustls::rustls;
 pub use transport::{Failure, Request, Response};

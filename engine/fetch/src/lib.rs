@@ -6,10 +6,11 @@
 //! Invariants:
 //!
 //! 1. Every started fetch ends in exactly one [`BodySink::done`], unless its id is forgotten.
-//! 2. An idle connection costs a file descriptor, a table entry and its TLS keys, but no buffer.
+//! 2. An idle connection costs a file descriptor, a table entry and its TLS keys, but no buffer,
+//!    unless it speaks HTTP/2.
 //! 3. [`FetcherLimits`] bounds the memory that a hostile server can occupy.
 //!
-//! Resolving names and reading credentials block, so the caller does them. HTTP/2 is not supported.
+//! Resolving names and reading credentials block, so the caller does them.
 
 mod admission;
 mod advice;
@@ -22,6 +23,7 @@ mod error;
 mod exchange;
 mod fetcher;
 pub mod fuzz;
+mod http2;
 pub mod inflate;
 mod limits;
 mod pool;
@@ -78,6 +80,11 @@ pub trait BodySink {
 
     /// Asks for the addresses of a redirect's host. Pass them to [`Fetcher::resolved`].
     fn need_address(&mut self, id: u32, host: &str, port: u16);
+
+    /// Asks for the addresses of the target's own host, if the fetch was started with expired ones.
+    /// Pass them to [`Fetcher::deliver_addresses`].
+    #[doc(hidden)]
+    fn need_current_addresses(&mut self, _id: u32) {}
 }
 
 /// Statistics of one fetch.

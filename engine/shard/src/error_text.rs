@@ -95,6 +95,10 @@ pub(super) fn scrape_error(error: &ScrapeError, is_stored: bool) -> String {
         }
         ScrapeError::Histogram(_) => "a native histogram is inconsistent".to_owned(),
         ScrapeError::Series(_) => "a series in the response has invalid labels".to_owned(),
+        // This reason names a rule, and quotes nothing of the response.
+        ScrapeError::LabelLimit(reason) if reason.starts_with("`metric_relabel_configs`") => {
+            reason.clone()
+        }
         ScrapeError::LabelLimit(_) => "label_limit, label_name_length_limit or \
                                        label_value_length_limit exceeded"
             .to_owned(),
@@ -103,6 +107,18 @@ pub(super) fn scrape_error(error: &ScrapeError, is_stored: bool) -> String {
         | ScrapeError::Incomplete
         | ScrapeError::Failed(_) => error.to_string(),
     })
+}
+
+/// Adds to a target's error, which may be empty, that it was scraped at an old address. The
+/// `reason` has the addresses of name servers, so it is left out for a stored configuration.
+pub(super) fn add_dns_failure(text: &mut String, reason: &str, is_stored: bool) {
+    if !text.is_empty() {
+        text.push_str("; ");
+    }
+    text.push_str("DNS fails, so the last known address is used");
+    if !is_stored {
+        text.push_str(&format!(" ({reason})"));
+    }
 }
 
 fn bounded(mut text: String) -> String {

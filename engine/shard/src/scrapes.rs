@@ -2,8 +2,8 @@
 
 use super::error_text;
 use super::handovers::Handovers;
-use super::names::HostCache;
-use super::targets::{Lifecycle, RunningScrape, TargetEntry, Targets};
+use super::lookups::Lookups;
+use super::targets::{Lifecycle, NameState, RunningScrape, TargetEntry, Targets};
 use crate::Fetcher;
 use crate::clock;
 use crate::failure_log::FailureLog;
@@ -20,10 +20,7 @@ use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::sync::mpsc;
-use tracing::error;
 
-/// The minimum interval between two error logs about a clock that was set back.
-const CLOCK_QUIET_NS: u64 = 60_000_000_000;
 /// All state that a scrape uses, except the fetcher, which calls back into it.
 pub(super) struct Scrapes {
     pub(super) targets: Targets,
@@ -32,7 +29,7 @@ pub(super) struct Scrapes {
     pub(super) log: Rc<RefCell<ShardLog>>,
     pub(super) figures: ShardFigures,
     pub(super) handovers: Handovers,
-    pub(super) names: HostCache,
+    pub(super) names: Lookups,
     pub(super) failure_log: FailureLog,
     pub(super) shard: ShardIndex,
     pub(super) reports: mpsc::Sender<(ShardIndex, FromShard)>,
@@ -43,8 +40,6 @@ pub(super) struct Scrapes {
     standstill_ms: u64,
     due: Vec<Due>,
     pub(super) now: Now,
-    /// No error about a clock that was set back is logged before this time.
-    clock_quiet_until_ns: u64,
 }
 
 impl Scrapes {
@@ -64,21 +59,20 @@ impl Scrapes {
             figures: ShardFigures::default(),
             handovers: Handovers::new(shard, reports.clone()),
             failure_log: FailureLog::default(),
-            names: HostCache::new(shard, reports.clone()),
+            names: Lookups::new(),
             shard,
             reports,
             is_paused: false,
             standstill_ms,
             due: Vec::new(),
             now,
-            clock_quiet_until_ns: 0,
         }
     }
 
     /// Handles the expired timers: starts scrapes, times them out and drops finished targets.
     pub(super) fn advance(&mut self, fetcher: &mut Fetcher, now: Now) {
         self.now = now;
-        self.names.ask();
+        self.poll_lookups(fetcher);
         let mut due = std::mem::take(&mut self.due);
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
         for due in due.drain(..) {
@@ -87,7 +81,11 @@ impl Scrapes {
                 continue;
             };
             entry.timer = None;
+            if entry.lifecycle.is_removed() {
+                entry.running = None;
+            }
             match entry.running.as_deref() {
+                Some(running) if running.name.is_check_due => self.check_progress(fetcher, index),
                 Some(&RunningScrape {
                     waits_for: Some(phase),
                     ..
@@ -121,17 +119,6 @@ impl Scrapes {
         else {
             return self.end_assignment(index);
         };
-        let ahead_ms = next.at_ms.saturating_sub(now_ms.max(entry.from_ms));
-        if ahead_ms > 2 * entry.slots.interval_ms() as i64
-            && self.now.monotonic_ns >= self.clock_quiet_until_ns
-        {
-            self.clock_quiet_until_ns = self.now.monotonic_ns + CLOCK_QUIET_NS;
-            error!(
-                ahead_s = ahead_ms / 1_000,
-                "the system clock was set back: scraping pauses until it catches up, so that no \
-                 timestamp is scraped twice; restart to resume scraping immediately"
-            );
-        }
         self.set_timer(index, next.at_ms);
     }
 
@@ -241,6 +228,7 @@ impl Scrapes {
             started_us,
             reader: None,
             waits_for: None,
+            name: NameState::default(),
         }));
         if let Some(reason) = entry.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
@@ -260,6 +248,11 @@ impl Scrapes {
         let Some(running) = entry.running.take() else {
             return;
         };
+        let is_removed = entry.lifecycle.is_removed();
+        if is_removed && result.is_err() {
+            // A target that has gone is expected to fail, and is not reported as down.
+            return;
+        }
         let now_ms = clock::now_ms();
         let duration_us = match &result {
             Ok(stats) => stats.duration_ns / 1_000,
@@ -284,6 +277,10 @@ impl Scrapes {
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
         let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
+        if let Some(reason) = &running.name.dns_failure {
+            let is_stored = entry.target.scrape_config.rules.is_stored();
+            error_text::add_dns_failure(&mut entry.last_error, reason, is_stored);
+        }
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
         entry.health = if is_up {
@@ -308,6 +305,9 @@ impl Scrapes {
             self.targets.record_cost(index, outcome.layout.len);
         }
         self.log_outcome(index, outcome, now_ms);
+        if is_removed {
+            return;
+        }
         let entry = &mut self.targets.slab[index];
         let until_ms = entry.lifecycle.until_ms();
         let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);
@@ -388,8 +388,14 @@ impl BodySink for Scrapes {
             host: host.into(),
             port,
         };
-        let now_ms = self.now.monotonic_ns / 1_000_000;
-        self.names.look_up_for(&name, id as usize, now_ms);
+        self.wait_for_lookup(id as usize, name);
+    }
+
+    fn need_current_addresses(&mut self, id: u32) {
+        let index = id as usize;
+        if let Some(name) = self.name_state(index).and_then(|state| state.own.clone()) {
+            self.wait_for_lookup(index, name);
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use super::costs::Costs;
 use crate::mailbox::{Addresses, Assignment, CostReport, ForcedError, HostPort, Until};
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetMetadata, TargetStatus};
+use ringscrape_cluster::now::CLOCK_WAIT_MS_MAX;
 use ringscrape_cluster::slot::Slots;
 use ringscrape_fetch::{FetchRequest, Phase, RequestSettings};
 use ringscrape_scrape::TargetState;
@@ -127,8 +128,25 @@ pub(super) struct RunningScrape {
     pub(super) started_us: u64,
     /// Reads the body. Set when the response head arrives.
     pub(super) reader: Option<ringscrape_scrape::BodyReader>,
-    /// Set while the fetch cannot start for lack of credentials or an address.
+    /// Set while the fetch cannot start for lack of credentials.
     pub(super) waits_for: Option<Phase>,
+    pub(super) name: NameState,
+}
+
+/// What a running scrape needs if it connects to a host name.
+#[derive(Default)]
+pub(super) struct NameState {
+    /// The name that the fetch began with. The target's may change while it runs.
+    pub(super) own: Option<HostPort>,
+    /// The name whose lookup the fetch waits for.
+    pub(super) awaited: Option<HostPort>,
+    /// Why the fetch uses addresses whose TTL has passed, if DNS is the cause.
+    pub(super) dns_failure: Option<Arc<str>>,
+    /// Whether the target's timer is set to check the fetch's progress, and not to its timeout.
+    pub(super) is_check_due: bool,
+    /// How many addresses the name has, and how often one was given up because it did not answer.
+    pub(super) addresses: usize,
+    pub(super) given_up: usize,
 }
 
 impl TargetEntry {
@@ -143,6 +161,13 @@ impl TargetEntry {
             let logged = wal::Target::new(self.target.key.0, self.target.labels.to_pairs());
             Box::new(TargetState::new(logged, self.target.rules()))
         })
+    }
+
+    /// Forgets when the target's series were last written.
+    pub(super) fn forget_times(&mut self) {
+        if let Some(state) = &mut self.state {
+            state.forget_times();
+        }
     }
 
     /// The target's status for the API, or `None` if it has been removed.
@@ -243,7 +268,9 @@ impl Targets {
             true => own.from_ms.max(now_ms),
             false => own.from_ms,
         };
-        let is_anew = rescheduled || own.after_crash;
+        // An assignment that was made before the clock was set back may not have begun.
+        let was_far_ahead = entry.from_ms > now_ms.saturating_add(CLOCK_WAIT_MS_MAX);
+        let is_anew = rescheduled || own.after_crash || was_far_ahead;
         entry.progress = entry
             .progress
             .no_earlier_than(&entry.slots, is_anew, first_ms);

@@ -1,8 +1,9 @@
 //! Tests fetching through TLS and proxies, with input that is split, truncated or corrupted.
 
 use super::sink::Lines;
-use super::tls_peers::{Damage, Layer, Line, Peers, client_config, server_config, suites};
+use super::tls_peers::{Damage, Layer, Line, Peers};
 use super::{GZIP, exposition, gzip, ok, request};
+use crate::fuzz::tls_configs::{client_config, server_config, suites};
 use crate::*;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -359,5 +360,30 @@ fn a_job_that_is_bound_to_networks_leaves_no_name_to_a_proxy() {
     ] {
         let request = FetchRequest::new(host, "/", settings.clone()).unwrap();
         assert_eq!(request.via(transport.clone()).is_ok(), is_allowed, "{host}");
+    }
+}
+
+#[test]
+fn a_refusal_of_http1_is_repeated_once_an_hour_if_http2_is_enabled() {
+    for (is_enabled, expected) in [(true, [2, 1, 1, 2]), (false, [1; 4])] {
+        let mut client = Client::usual(Some(ProxyKind::Https));
+        let mut config = client_config();
+        if is_enabled {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        let server_name = None;
+        client.access.tls = Some(Arc::new(Tls {
+            config,
+            server_name,
+        }));
+        client.peers().response = b"HTTP/1.0 505 No\r\nContent-Length: 0\r\n\r\n".to_vec();
+        let connections = [0, 1, 59, 61].map(|minutes| {
+            client.now.monotonic_ns = minutes * 60_000_000_000;
+            let error = client.fetch().unwrap_err().to_string();
+            assert!(error.contains("505"), "{error}");
+            assert_eq!(error.contains("enable_http2"), !is_enabled, "{error}");
+            std::mem::take(&mut client.peers().hellos)
+        });
+        assert_eq!(connections, expected);
     }
 }
