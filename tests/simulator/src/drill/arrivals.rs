@@ -190,14 +190,10 @@ impl Drill {
                 target.instance
             ),
         );
-        let is_blind = self
-            .blind(target.instance)
-            .any(|one| one.node == Some(id) && one.from_ms <= self.now_ms);
-        let exists = matches!(verdict, Verdict::GoesTo(_) | Verdict::Exists);
-        if (is_blind || exists) && self.is_rolling(AROUND_MS) {
-            self.books
-                .note_limit(&target, Limit::UnclaimedInRollout, self.now_ms);
-        }
+        let witnesses = peers.iter().zip(&answers);
+        let witnesses = witnesses.filter(|(_, answer)| **answer == Some(&Owner::NotFound));
+        let witnesses = Vec::from_iter(witnesses.map(|(peer, _)| *peer));
+        self.note_unclaimed_limits((id, &witnesses), &target, verdict);
         match verdict {
             Verdict::GoesTo(owner) if self.nodes[id_of(owner)].is_serving() => {
                 self.pass_on((id, batch.handover.id), id_of(owner), last);
@@ -211,6 +207,30 @@ impl Drill {
                 self.on_shard(id, |shard, io| shard.end_unclaimed(&last, io));
             }
             Verdict::Ended | Verdict::Dropped => {}
+        }
+    }
+
+    /// Notes the known limits of a verdict by node `id`. The `witnesses` have not found the target.
+    fn note_unclaimed_limits(
+        &mut self,
+        (id, witnesses): (NodeId, &[NodeId]),
+        target: &Target,
+        verdict: Verdict<'_>,
+    ) {
+        let is_blind = |id: &NodeId| {
+            let mut faults = self.blind(target.instance);
+            faults.any(|one| one.node == Some(*id) && one.from_ms <= self.now_ms)
+        };
+        let exists = matches!(verdict, Verdict::GoesTo(_) | Verdict::Exists);
+        let is_in_rollout = (exists || is_blind(&id)) && self.is_rolling(AROUND_MS);
+        let is_misled = !witnesses.is_empty() && witnesses.iter().all(is_blind);
+        if is_in_rollout {
+            self.books
+                .note_limit(target, Limit::UnclaimedInRollout, self.now_ms);
+        }
+        if is_misled && verdict == Verdict::Ended {
+            self.books
+                .note_limit(target, Limit::BlindWitness, self.now_ms);
         }
     }
 

@@ -24,6 +24,8 @@ pub enum Limit {
     PassedOnLate,
     /// During a rollout, a target that goes on is handed to a node that has not found it.
     UnclaimedInRollout,
+    /// The only peers that can tell whether a target exists have faulty discovery.
+    BlindWitness,
     /// A target's old labels are marked stale a few seconds before a rollout changes them.
     MarkedBeforeSwitch,
     /// A target that is down is removed between a handover and the new owner's first scrape.

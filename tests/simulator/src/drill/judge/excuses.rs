@@ -10,8 +10,8 @@ use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
 use crate::drill::{Drill, Ms, SECOND};
 use std::collections::BTreeSet;
 
-/// A node steps back only if at least this many of its targets are down.
-const TARGETS_DOWN_MIN: u64 = 10;
+/// A node that reaches none of its targets steps back only if it has at least this many.
+const TARGETS_DOWN_MIN: u64 = 4;
 /// The time from having that many until other nodes have sent samples of them.
 const STEP_BACK_MS: Ms = 35 * SECOND;
 
@@ -33,6 +33,7 @@ impl Drill {
             Limit::UnclaimedInRollout => {
                 matches!(rule, Refused | NoMarker | Uncounted | Overcounted)
             }
+            Limit::BlindWitness => rule == FalseMarker,
             Limit::DownTargetRemoved => rule == NoMarker,
             _ => false,
         };
