@@ -71,6 +71,8 @@ pub use options::{MoreOptions, RunError, RunOptions};
 #[doc(hidden)]
 pub use ringscrape_api::cluster::fitness::FitnessView;
 pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
+#[doc(hidden)]
+pub use ringscrape_shard::budget::set_limit as set_memory_limit;
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
 pub use run::{run, run_with};

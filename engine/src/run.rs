@@ -128,6 +128,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             version = env!("CARGO_PKG_VERSION"),
             shards = shard_count,
             io = io.as_str(),
+            memory_limit = %ringscrape_shard::budget::limit(),
             api = %format_args!("{scheme}://{address}{}", more.mount.route_prefix()),
             storage = %options.storage_path.display(),
             config = %options.config_file.display(),

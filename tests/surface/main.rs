@@ -14,6 +14,7 @@ mod histograms;
 mod io;
 mod kubernetes;
 mod lifecycle;
+mod memory;
 mod monitoring;
 mod operating;
 mod receivers;

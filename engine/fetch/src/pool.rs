@@ -12,6 +12,8 @@ pub(super) const WINDOW_BYTES: usize = 128 * 1024;
 const POOLED_BYTES_MAX: usize = 256 * 1024;
 /// The pool keeps at most this many buffers, and as many gzip decoder states.
 const POOLED_MAX: usize = 64;
+/// An incomplete line up to this size is kept even if those of all bodies exceed their limit.
+const SHORT_LINE_BYTES_MAX: usize = 16 << 10;
 /// When unused memory is freed, this many buffers are kept, and as many gzip decoder states.
 const POOLED_MIN: usize = 2;
 /// The size of a gzip decoder state: 32 KiB of history, a margin and the Huffman tables.
@@ -156,10 +158,11 @@ impl BodyPool {
     }
 
     /// Updates the total size of all bodies' incomplete lines: one body's share changes from
-    /// `counted` to `bytes`. Returns false if the total exceeds its limit.
+    /// `counted` to `bytes`. Returns false if the total exceeds its limit and this body's line is
+    /// long, so that the long lines of some targets do not fail the others.
     pub(super) fn count_carry(&mut self, counted: &mut usize, bytes: usize) -> bool {
         recount(&mut self.carry_bytes, counted, bytes);
-        self.carry_bytes <= self.limits.carry_bytes_max
+        self.carry_bytes <= self.limits.carry_bytes_max || bytes <= SHORT_LINE_BYTES_MAX
     }
 
     /// Updates the total size of all bodies' buffered compressed data: one body's share changes
@@ -217,6 +220,15 @@ fn recount(total: &mut usize, counted: &mut usize, bytes: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_lines_of_some_bodies_leave_room_for_the_short_ones_of_others() {
+        let mut pool = BodyPool::new(FetcherLimits::default());
+        let all = pool.carry_bytes_max();
+        assert!(pool.count_carry(&mut 0, all));
+        assert!(pool.count_carry(&mut 0, 100));
+        assert!(!pool.count_carry(&mut 0, 1 << 20));
+    }
 
     #[test]
     fn what_a_burst_left_is_given_back() {

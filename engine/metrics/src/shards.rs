@@ -3,7 +3,7 @@
 use crate::table::*;
 use crate::{Exposition, Latency, ShardFigures};
 use ringscrape_shard::intervals::Intervals;
-use ringscrape_shard::memory;
+use ringscrape_shard::{budget, memory};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::error::DamageKind;
 use std::collections::BTreeMap;
@@ -97,6 +97,15 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
     }
     let program = crate::process::program_bytes();
     out.sample(&TABLE_BYTES, &[("purpose", "program")], program as f64);
+    let limit = budget::limit();
+    let source = [("source", limit.source.name())];
+    out.sample(&MEMORY_LIMIT, &source, limit.bytes as f64);
+    out.sample(&MEMORY_CLAIMED, &[], budget::claimed_bytes() as f64);
+    out.sample(
+        &MEMORY_REFUSED_TARGETS,
+        &[],
+        budget::targets_refused() as f64,
+    );
     out.sample(&WAL_SYNC_SECONDS, &[], sum(&|s| s.log.sync_us) / 1e6);
     let newest_ms = shards.iter().map(|s| s.highest_timestamp_ms).max();
     out.sample(&HIGHEST_TIMESTAMP, &[], newest_ms.unwrap_or(0) as f64 / 1e3);

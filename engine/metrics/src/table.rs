@@ -183,6 +183,12 @@ metrics! {
         "Samples whose explicit timestamp is more than ten minutes ahead.";
     TABLE_BYTES = Gauge "ringscrape_memory_bytes" ["purpose"]
         "Memory by purpose, in bytes, as accounted by the program.";
+    MEMORY_LIMIT = Gauge "ringscrape_memory_limit_bytes" ["source"]
+        "Resident memory that the process may use. The source is flag, cgroup, host or unknown.";
+    MEMORY_CLAIMED = Gauge "ringscrape_memory_claimed_bytes" []
+        "Memory that the large scrapes in progress are expected to need at their peak.";
+    MEMORY_REFUSED_TARGETS = Gauge "ringscrape_memory_refused_targets" []
+        "Discovered targets, before relabelling, that are left out for lack of memory.";
 
     WAL_RECORDS = Counter "ringscrape_wal_records_total" []
         "Scrapes appended to the log.";

@@ -24,7 +24,7 @@ use super::pack::Pack;
 use super::references::References;
 use super::request::Uses;
 use super::wire::{Malformed, get_label, put_label};
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::relabel::{Rules, Verdict};
 use ringscrape_model::settings::Endpoint;
@@ -65,6 +65,10 @@ pub struct KnownTarget {
     /// The index of the target's `Shape`: its label names, plus the values that write relabelling
     /// reads. Always 0 if the endpoint has no external labels and no write relabelling.
     shape: u32,
+    /// The shape itself; `None` if the endpoint has no external labels and no write relabelling.
+    names: Option<Arc<Shape>>,
+    /// The target, if `Deriver::sweep` is to evict this entry once the target is dropped.
+    source: Option<Weak<Target>>,
 }
 
 /// A target's label names, each with its value if a write relabelling rule reads it.
@@ -76,7 +80,8 @@ pub struct Deriver {
     external_labels: Labels,
     rules: Rules,
     shapes: AHashMap<Arc<Shape>, u32>,
-    shapes_by_index: Vec<Arc<Shape>>,
+    /// The index of the next new shape. An index is not used again while a cache has it.
+    next_shape: u32,
     targets: Generations<Id, Arc<KnownTarget>>,
     blocks: Generations<(Id, u32), Arc<Block>>,
     edits: Generations<(Id, u32), Arc<Edits>>,
@@ -107,7 +112,7 @@ impl Deriver {
             external_labels: endpoint.external_labels.clone(),
             rules: endpoint.write_relabel_configs.clone(),
             shapes: AHashMap::new(),
-            shapes_by_index: Vec::new(),
+            next_shape: 0,
             targets: Generations::new(TARGETS_MAX),
             blocks: Generations::new(DERIVED_BYTES_MAX),
             edits: Generations::new(EDITS_BYTES_MAX),
@@ -243,17 +248,23 @@ impl Deriver {
     /// Returns the target's encoded labels and the index of its `Shape` (its label names and the
     /// values that relabelling reads), from the cache if possible.
     pub fn target(&mut self, target: &Target) -> Arc<KnownTarget> {
-        if let Some(known) = self.targets.get(&target.id) {
-            return known;
-        }
-        let shape = if self.is_identity() {
-            0
-        } else {
-            self.shape(target)
-        };
+        let known = self.targets.get(&target.id);
+        known.unwrap_or_else(|| self.add_target(target, None))
+    }
+
+    /// Like `target`, but `sweep` evicts the entry once the target has been dropped.
+    pub(super) fn shared_target(&mut self, target: &Arc<Target>) -> Arc<KnownTarget> {
+        let known = self.targets.get(&target.id);
+        known.unwrap_or_else(|| self.add_target(target, Some(Arc::downgrade(target))))
+    }
+
+    fn add_target(&mut self, target: &Target, source: Option<Weak<Target>>) -> Arc<KnownTarget> {
+        let (names, shape) = (!self.is_identity()).then(|| self.shape(target)).unzip();
         let known = Arc::new(KnownTarget {
             labels: TargetLabels::new(target),
-            shape,
+            shape: shape.unwrap_or(0),
+            names,
+            source,
         });
         self.targets.insert(target.id, known.clone(), 1);
         known
@@ -274,7 +285,7 @@ impl Deriver {
                 derived
             }
             None => {
-                let shape = &self.shapes_by_index[target.shape as usize];
+                let shape = target.names.as_deref()?;
                 let derived = derive(block, shape, &self.external_labels, &self.rules);
                 Arc::new(derived.unwrap_or_else(|Malformed| {
                     self.malformed_blocks += 1;
@@ -294,13 +305,23 @@ impl Deriver {
         Some(derived)
     }
 
-    /// Evicts the cache entries of blocks that no longer exist. Also empties the cache of
-    /// differences between consecutive series' labels if it is rarely used.
+    /// Evicts the cache entries of blocks and targets that no longer exist. Also empties the cache
+    /// of differences between consecutive series' labels if it is rarely used.
     pub fn sweep(&mut self) {
+        let exists = |target: &Weak<Target>| target.strong_count() > 0;
+        self.targets
+            .retain(&|_, known| known.source.as_ref().is_none_or(exists));
+        self.shapes.retain(|shape, _| Arc::strong_count(shape) > 1);
+        let room = 2 * self.shapes.len();
+        self.shapes.shrink_to(room);
+        let shapes: AHashSet<u32> = self.shapes.values().copied().collect();
+        let is_identity = self.is_identity();
         self.sources.retain(|_, block| block.strong_count() > 0);
         let room = 2 * self.sources.len();
         self.sources.shrink_to(room);
-        let lives = |key: &(Id, u32)| self.sources.contains_key(&key.0);
+        let lives = |(block, shape): &(Id, u32)| {
+            self.sources.contains_key(block) && (is_identity || shapes.contains(shape))
+        };
         let (with_edits, runs) = std::mem::take(&mut self.runs);
         self.edits
             .retain(&|key, _| with_edits * EDITS_SHARE >= runs && lives(key));
@@ -323,14 +344,6 @@ impl Deriver {
             + self.references.cost()
     }
 
-    /// Frees the cached data that was needed only while sending a backlog. Keeps the `Pack`s
-    /// (series compressed in advance) of blocks that still exist, because rebuilding them could
-    /// make the endpoint fall behind again.
-    pub(super) fn end_backlog(&mut self) {
-        self.targets.clear();
-        self.sweep();
-    }
-
     /// Clears the caches, for when the IDs of blocks and targets are no longer valid.
     pub fn forget(&mut self) {
         self.targets.clear();
@@ -340,28 +353,27 @@ impl Deriver {
         self.references.clear();
     }
 
-    fn shape(&mut self, target: &Target) -> u32 {
+    fn shape(&mut self, target: &Target) -> (Arc<Shape>, u32) {
         let shape: Shape = target
             .labels
             .iter()
             .map(|(name, value)| (name.clone(), self.rules.reads(name).then(|| value.clone())))
             .collect();
-        if let Some(index) = self.shapes.get(&shape) {
-            return *index;
+        if let Some((shape, index)) = self.shapes.get_key_value(&shape) {
+            return (shape.clone(), *index);
         }
         // Targets share a `Shape` if relabelling cannot tell them apart. If a rule reads a label
         // such as `instance`, each target has its own, so clear the caches to bound their number.
-        if self.shapes_by_index.len() >= TARGETS_MAX {
+        if self.shapes.len() >= TARGETS_MAX || self.next_shape == u32::MAX {
             self.shapes.clear();
-            self.shapes_by_index.clear();
+            self.next_shape = 0;
             self.forget();
             self.seen.fill(None);
         }
-        let index = self.shapes_by_index.len() as u32;
-        let shape = Arc::new(shape);
-        self.shapes_by_index.push(shape.clone());
-        self.shapes.insert(shape, index);
-        index
+        let (shape, index) = (Arc::new(shape), self.next_shape);
+        self.next_shape += 1;
+        self.shapes.insert(shape.clone(), index);
+        (shape, index)
     }
 }
 

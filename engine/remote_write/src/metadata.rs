@@ -15,6 +15,8 @@ use std::sync::OnceLock;
 pub const FAMILIES_PER_REQUEST_MAX: usize = 2_000;
 /// The maximum number of families stored. Further ones are ignored and counted.
 const FAMILIES_MAX: usize = 100_000;
+/// The maximum size of the stored families' texts. Further families are ignored and counted.
+const TEXT_BYTES_MAX: usize = 32 << 20;
 /// A family is forgotten after this many metadata intervals without being seen. Several are needed
 /// because a scrape interval may be longer than the metadata interval.
 const ROUNDS_KEPT: u64 = 10;
@@ -23,6 +25,7 @@ const ROUNDS_KEPT: u64 = 10;
 #[derive(Debug, Default)]
 pub struct Metadata {
     families: AHashMap<Box<str>, (Family, u64)>,
+    text_bytes: usize,
     layouts_seen: AHashSet<Id>,
     blocks_seen: AHashSet<Id>,
     round: u64,
@@ -47,12 +50,15 @@ impl Metadata {
 
     fn insert(&mut self, family: &Family) {
         let round = self.round;
+        let with_it = self.text_bytes + text_bytes(family);
         if let Some((known, seen)) = self.families.get_mut(&family.name) {
             *seen = round;
-            if known != family {
+            if known != family && with_it - text_bytes(known) <= TEXT_BYTES_MAX {
+                self.text_bytes = with_it - text_bytes(known);
                 *known = family.clone();
             }
-        } else if self.families.len() < FAMILIES_MAX {
+        } else if self.families.len() < FAMILIES_MAX && with_it <= TEXT_BYTES_MAX {
+            self.text_bytes = with_it;
             self.families
                 .insert(family.name.clone(), (family.clone(), round));
         } else {
@@ -98,6 +104,8 @@ impl Metadata {
     pub fn end_round(&mut self) {
         self.families
             .retain(|_, (_, seen)| *seen + ROUNDS_KEPT > self.round);
+        let families = self.families.values();
+        self.text_bytes = families.map(|(family, _)| text_bytes(family)).sum();
         self.round += 1;
         self.layouts_seen.clear();
         self.blocks_seen.clear();
@@ -118,6 +126,10 @@ impl Metadata {
             })
             .collect()
     }
+}
+
+fn text_bytes(family: &Family) -> usize {
+    family.name.len() + family.help.len() + family.unit.len()
 }
 
 /// The metadata of a series that every scrape adds, such as `up`.

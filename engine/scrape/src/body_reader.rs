@@ -1,21 +1,21 @@
 //! Reads a scrape's response body chunk by chunk and builds its record for the write-ahead log.
 
-use super::change::{Change, Tracking, known_apart};
+use super::change::{Change, known_apart};
+use super::commit::{commit, success};
+use super::excess::{Checks, Excess};
 use super::limits;
+use super::need::{Allows, Need};
 use super::outcome::{Outcome, Report, ScrapeError, Stats};
-use super::protobuf::Reader;
-use super::report::{AutomaticValues, nothing_seen, push_automatic};
+use super::protobuf::{Output, Reader};
+use super::report::{AutomaticValues, nothing_seen};
 use super::rollback::{self, Partial};
-use super::series_added;
 use super::sides::sides;
-use super::staleness;
 use super::target_state::TargetState;
 use super::text_converter::TextConverter;
-use super::timestamps::{self, Judged};
-use crate::matcher::{Derivation, Layout, Matcher, Parts, Scratch, Segment, Source, Tables, kinds};
+use super::timestamps::Judged;
+use crate::matcher::{Derivation, Layout, Matcher, Parts, Segment, Source, Tables, kinds};
 use ringscrape_exposition::Dialect;
 use ringscrape_wal::definition::next_id;
-use ringscrape_wal::scrape::OptionalColumns;
 use std::rc::Rc;
 use std::slice;
 
@@ -36,6 +36,9 @@ pub struct BodyReader {
     /// compared with those of the previous scrape.
     converter: Option<Box<TextConverter>>,
     error: Option<ScrapeError>,
+    /// See `Need::line_bytes`.
+    line_bytes: usize,
+    checks: Checks,
 }
 
 impl BodyReader {
@@ -54,6 +57,8 @@ impl BodyReader {
             protobuf,
             converter: TextConverter::new(&state.rules, dialect),
             error: None,
+            line_bytes: Need::line_bytes(state.target.labels.len()),
+            checks: Checks::default(),
         }
     }
 
@@ -67,6 +72,8 @@ impl BodyReader {
             protobuf: None,
             converter: None,
             error: None,
+            line_bytes: Need::line_bytes(0),
+            checks: Checks::default(),
         }
     }
 
@@ -78,11 +85,31 @@ impl BodyReader {
     /// # Errors
     /// The body has a syntax error. The rest need not be fed, and `finish` reports the error too.
     pub fn feed(&mut self, window: &[u8], last: bool) -> Result<usize, ScrapeError> {
+        self.feed_within(window, last, &mut |_| true)
+    }
+
+    /// Like `feed`, but asks `allows` before a window expands to many times its size. If that
+    /// refuses, the reader should be dropped. Otherwise `need` tells what the window has cost.
+    ///
+    /// # Errors
+    /// The body has a syntax error, or `allows` has refused.
+    #[doc(hidden)]
+    pub fn feed_within(
+        &mut self,
+        window: &[u8],
+        last: bool,
+        allows: Allows<'_>,
+    ) -> Result<usize, ScrapeError> {
         if self.error.is_some() {
             return Ok(window.len());
         }
         if let Some(reader) = &mut self.protobuf {
-            let fed = reader.walk(&mut self.matcher, window, last);
+            let mut output = Output {
+                matcher: &mut self.matcher,
+                line_bytes: self.line_bytes,
+                allows,
+            };
+            let fed = reader.walk(&mut output, window, last);
             self.error = fed.as_ref().err().cloned();
             return fed.map(|()| window.len());
         }
@@ -102,6 +129,37 @@ impl BodyReader {
         })
     }
 
+    /// The memory that the scrape needs for what has been read. Cheap to compute.
+    #[doc(hidden)]
+    pub fn need(&self) -> Need {
+        let converted = match (&self.protobuf, &self.converter) {
+            (Some(reader), _) => reader.need(),
+            (None, Some(converter)) => converter.need(),
+            (None, None) => Need::default(),
+        };
+        self.matcher.need(self.line_bytes) + converted
+    }
+
+    /// Whether `check` should be called, now that the scrape has this `need`.
+    #[doc(hidden)]
+    pub fn is_check_due(&self, need: Need) -> bool {
+        self.checks.is_due(need.peak_bytes()) && self.error.is_none() && !self.matcher.ended()
+    }
+
+    /// Finds out whether the scrape fails whatever the rest of its body is.
+    #[doc(hidden)]
+    pub fn check(&mut self, tables: &mut Tables, state: &mut TargetState) -> Option<Excess> {
+        let need_bytes = self.need().peak_bytes();
+        self.checks
+            .run(&mut self.matcher, tables, state, need_bytes)
+    }
+
+    /// Whether `check` has returned `Excess::Limit`.
+    #[doc(hidden)]
+    pub fn is_past_limit(&self) -> bool {
+        self.checks.is_past_limit
+    }
+
     /// Builds the scrape's record and updates `state` for the next scrape.
     pub fn finish(
         mut self,
@@ -109,7 +167,7 @@ impl BodyReader {
         state: &mut TargetState,
         report: &Report,
     ) -> Outcome {
-        if self.error.is_none() && !self.matcher.ended() {
+        if self.error.is_none() && !self.matcher.ended() && !self.is_past_limit() {
             self.error = Some(ScrapeError::Incomplete);
         }
         self.matcher.close();
@@ -287,7 +345,7 @@ impl BodyReader {
         }
         let stats = self.stats();
         let scratch = &self.matcher.scratch;
-        let partial = |segments, error| Partial {
+        let partial = |segments, seen, error| Partial {
             segments,
             dialect,
             seen,
@@ -296,7 +354,7 @@ impl BodyReader {
             stats,
         };
         if let Some(error) = error {
-            let partial = partial(segments, error);
+            let partial = partial(segments, seen, error);
             return rollback::roll_back(tables, state, &derivation, scratch, partial, report);
         }
         let parts = Parts {
@@ -318,12 +376,23 @@ impl BodyReader {
                 samples: layout.counted(),
                 limit,
             };
-            let partial = partial(segments, error);
+            if self.checks.is_past_limit {
+                // Cache no line beyond the limit. Cached lines cost the next scrape nothing, so it
+                // would read further, and each scrape would cache more.
+                seen = limits::first_beyond(&layout, seen, limit).map_or(seen, |raw| raw + 1);
+                truncate(&mut segments, seen);
+            }
+            let partial = partial(segments, seen, error);
             return rollback::roll_back(tables, state, &derivation, scratch, partial, report);
         }
         if limits::has_too_many_buckets(&layout, &scratch.histograms) {
             let limit = state.rules.native_histogram_bucket_limit;
-            let partial = partial(segments, ScrapeError::BucketLimit { limit });
+            let partial = partial(segments, seen, ScrapeError::BucketLimit { limit });
+            return rollback::roll_back(tables, state, &derivation, scratch, partial, report);
+        }
+        if self.checks.is_past_limit {
+            // A part of a body must never pass for the whole.
+            let partial = partial(segments, seen, ScrapeError::Incomplete);
             return rollback::roll_back(tables, state, &derivation, scratch, partial, report);
         }
         match &old {
@@ -333,126 +402,6 @@ impl BodyReader {
         let target = state.target.clone();
         let change = Change::new(old.as_deref(), &layout, &segments, &target, tables.hasher());
         commit(tables, state, &change, &layout, scratch, report, stats)
-    }
-}
-
-/// Finishes a successful scrape that cannot take the fast path, for example because the body's
-/// lines changed or the previous scrape failed.
-fn commit(
-    tables: &Tables,
-    state: &mut TargetState,
-    change: &Change<'_>,
-    layout: &Rc<Layout>,
-    scratch: &Scratch,
-    report: &Report,
-    mut stats: Stats,
-) -> Outcome {
-    let len = layout.len();
-    let mut judged = timestamps::judge(change, state, &scratch.stamps, len, report);
-    let added = series_added::count(change, state, len, len, &judged.rejected);
-    let track_stamped = state.rules.track_timestamps_staleness;
-    let before = change.old.map(|old| Tracking {
-        layout: old,
-        to: state.tracked_to,
-        except: &state.untracked,
-        stamped: state.tracked_stamped,
-    });
-    let now = Tracking {
-        layout,
-        to: len,
-        except: &judged.rejected,
-        stamped: track_stamped,
-    };
-    let stale = staleness::ended_series(
-        change,
-        before.as_ref(),
-        &state.restored,
-        &now,
-        &state.times,
-        report.timestamp_ms,
-    );
-    stats.series_added = added.count;
-    stats.stale_markers = stale.count;
-    stats.out_of_order = judged.out_of_order;
-    stats.out_of_bounds = judged.out_of_bounds;
-    let mut times = std::mem::take(&mut judged.times);
-    if !layout.stamped.is_empty() || !times.is_empty() {
-        // A series may get a staleness marker and still continue with explicit timestamps. The
-        // marker has the scrape's time, so that becomes the series' last timestamp.
-        let canonical = |&raw: &u32| change.old.map(|old| (old.canonical(raw), ()));
-        for series in change
-            .carry(&stale.raw.iter().filter_map(canonical).collect())
-            .into_keys()
-        {
-            let last_ms = times.entry(series).or_insert(report.timestamp_ms);
-            *last_ms = report.timestamp_ms.max(*last_ms);
-        }
-    }
-    state.exemplars = change.carry(&state.exemplars);
-    let sides = sides(layout, scratch, state, tables, &judged, report, &mut stats);
-
-    if state.layout.is_none() && len > 0 {
-        tables.note_recent(layout);
-    }
-    state.layout = Some(layout.clone());
-    state.tracked_to = len;
-    state.tracked_stamped = track_stamped;
-    state.untracked = judged.rejected;
-    state.counts_as_added = added.counts_as_added;
-    state.patched = false;
-    state.restored.clear();
-    state.taken_over.clear();
-    state.times = times;
-    state.written_ms = report.timestamp_ms;
-    state.written_each_ms = None;
-    state.successful_len = len;
-    let mut outcome = success(tables, state, layout, scratch, sides, report, stats);
-    outcome.stale = stale.runs.into();
-    outcome
-}
-
-/// Builds the record of a successful scrape, without staleness markers.
-fn success(
-    tables: &Tables,
-    state: &TargetState,
-    layout: &Layout,
-    scratch: &Scratch,
-    sides: Option<Box<OptionalColumns>>,
-    report: &Report,
-    mut stats: Stats,
-) -> Outcome {
-    let logged = layout.logged();
-    let mut values = tables.values(logged.layout.len);
-    let ranges = logged.ranges.iter();
-    let ranges = ranges.map(|&(from, to)| &scratch.values[from as usize..to as usize]);
-    if logged.order.is_empty() {
-        ranges.for_each(|range| values.extend_from_slice(range));
-    } else {
-        values.resize(logged.order.len(), 0.0);
-        for (value, place) in ranges.flatten().zip(&logged.order) {
-            values[*place as usize] = *value;
-        }
-    }
-    let duplicates = layout.collisions.same.iter().filter(|same| same.duplicate);
-    stats.duplicates = duplicates.count() as u32;
-    stats.samples_scraped = layout.len();
-    stats.samples_post_relabel = layout.kept;
-    let automatic_values = AutomaticValues {
-        up: true,
-        scraped: stats.samples_scraped,
-        post_relabel: stats.samples_post_relabel,
-        added: stats.series_added,
-        body_bytes: report.body_bytes as f64,
-    };
-    push_automatic(&mut values, state, report, &automatic_values);
-    Outcome {
-        timestamp_ms: report.timestamp_ms,
-        layout: logged.layout.clone(),
-        values,
-        stale: Box::default(),
-        sides,
-        error: None,
-        stats,
     }
 }
 

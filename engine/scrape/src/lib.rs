@@ -23,6 +23,8 @@
 
 mod body_reader;
 mod change;
+mod commit;
+mod excess;
 mod exemplars;
 pub mod fuzz;
 mod handover;
@@ -32,6 +34,7 @@ pub mod matcher;
 // The functions of `model` and `fuzz` are `#[inline]`: they are then compiled only into the tests
 // that call them, which saves a fifth of this crate's build time.
 pub mod model;
+mod need;
 mod outcome;
 mod protobuf;
 mod report;
@@ -48,6 +51,10 @@ mod zero_samples;
 mod tests;
 
 pub use body_reader::BodyReader;
+#[doc(hidden)]
+pub use excess::Excess;
+#[doc(hidden)]
+pub use need::Need;
 pub use outcome::{Failure, Outcome, Report, ScrapeError, Stats};
 pub use report::{end_of_run, fail};
 pub use target_state::TargetState;

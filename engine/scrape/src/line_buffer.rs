@@ -4,7 +4,8 @@
 //! Every line ends in the value 0, so two scrapes give identical lines as long as their series are
 //! the same. The real values and all other data are stored separately, by line number.
 
-use crate::matcher::{RawExemplar, RawHistogram, Scratch};
+use crate::matcher::{HistogramFault, RawExemplar, RawHistogram, Scratch};
+use crate::need::Need;
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_model::names::Validation;
 
@@ -19,7 +20,9 @@ pub(crate) struct LineBuffer {
     pub(crate) starts: Vec<(u32, i64)>,
     pub(crate) exemplars: Vec<RawExemplar>,
     pub(crate) arena: Vec<u8>,
-    pub(crate) histograms: Vec<RawHistogram>,
+    histograms: Vec<RawHistogram>,
+    /// The size of the encoded `histograms`.
+    histogram_bytes: usize,
 }
 
 impl LineBuffer {
@@ -32,6 +35,27 @@ impl LineBuffer {
             .push(if value.is_nan() { NORMAL_NAN } else { value });
         self.stamps.extend(timestamp_ms.map(|ms| (raw, ms)));
         raw
+    }
+
+    /// Adds the native histogram of line `raw`.
+    pub(crate) fn push_histogram(&mut self, raw: u32, form: Result<Box<[u8]>, HistogramFault>) {
+        self.histogram_bytes += match &form {
+            Ok(bytes) => bytes.len(),
+            Err(HistogramFault::Invalid(reason)) => reason.len(),
+            Err(HistogramFault::Buckets) => 0,
+        };
+        self.histograms.push(RawHistogram { raw, form });
+    }
+
+    /// The memory needed for the samples so far, without their lines in the matcher.
+    pub(crate) fn need(&self) -> Need {
+        let logged = size_of_val(&*self.stamps)
+            + size_of_val(&*self.starts)
+            + size_of_val(&*self.exemplars)
+            + size_of_val(&*self.histograms)
+            + self.arena.len()
+            + self.histogram_bytes;
+        Need::buffer(self.text.len() + size_of_val(&*self.values)) + Need::logged(logged)
     }
 
     /// Moves the values, timestamps, exemplars and histograms into `scratch`.

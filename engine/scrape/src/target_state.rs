@@ -135,6 +135,15 @@ impl TargetState {
         self.derivation = None;
     }
 
+    /// Frees the lines of the last body. Call it only after `fail`, which has ended their series.
+    #[doc(hidden)]
+    pub fn forget_lines(&mut self) {
+        *self = Self {
+            reported: self.reported,
+            ..Self::new(self.target.clone(), self.rules.clone())
+        };
+    }
+
     /// Restores the tracked series from the target's last record in the log. Returns `false` and
     /// does nothing after the first scrape, or if the record's target has different labels.
     pub fn restore(&mut self, scrape: &Scrape) -> bool {

@@ -5,7 +5,8 @@
 //! Source of the semantics: Prometheus model/textparse, nhcbparse.go and openmetricsparse.go.
 
 use crate::line_buffer::{LineBuffer, put_label, put_name};
-use crate::matcher::{BodyError, HistogramFault, Matcher, RawExemplar, RawHistogram, Scratch};
+use crate::matcher::{BodyError, HistogramFault, Matcher, RawExemplar, Scratch};
+use crate::need::Need;
 use crate::protobuf::nhcb::Classic;
 use ahash::{AHashMap, RandomState};
 use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed, Next, Piece};
@@ -130,6 +131,15 @@ impl TextConverter {
             Ok(_) => Ok(window.len()),
             Err(error) => Err(BodyError::new(self.lines + 1, &window[at..], error)),
         }
+    }
+
+    /// The memory needed for the samples so far, without their lines in the matcher.
+    pub(crate) fn need(&self) -> Need {
+        let open = self.histogram.as_ref().map_or(0, |open| {
+            size_of_val(&*open.classic.buckets) + size_of_val(&*open.exemplars)
+        });
+        let starts = size_of_val(&*self.members) + 2 * self.starts.len() * size_of::<(u64, i64)>();
+        self.out.need() + Need::logged(open) + Need::buffer(starts)
     }
 
     /// Moves the values, timestamps, exemplars and histograms into `scratch`.
@@ -260,7 +270,7 @@ impl TextConverter {
         }
         put_series(&mut self.out.text, &self.family.0, &open.metric);
         let raw = self.out.end_line(0.0, open.timestamp_ms);
-        self.out.histograms.push(RawHistogram { raw, form });
+        self.out.push_histogram(raw, form);
         open.exemplars.sort_by_key(|one| one.timestamp_ms);
         self.out.exemplars.extend(
             open.exemplars

@@ -10,6 +10,8 @@
 //! received bytes.
 
 // Starting a shard, and its loop.
+#[doc(hidden)]
+pub mod budget;
 pub mod executor;
 pub mod mailbox;
 pub mod memory;
@@ -28,6 +30,8 @@ mod targets;
 
 // Scraping.
 pub mod access;
+mod charges;
+mod charging;
 mod clients;
 mod connect;
 mod names;
@@ -174,6 +178,7 @@ impl Shard {
                     .ok()
                     .filter(|max| *max > 0),
                 hold_until_synced: options.sync != SyncPolicy::Never,
+                tail_bytes_max: tail_bytes_max(options.shard_count),
                 salt: salt(),
                 ..LogOptions::default()
             },
@@ -270,6 +275,7 @@ impl Shard {
             if self.fetcher.activity() != activity {
                 self.urgent_until_ms = clock::monotonic_ms() + URGENT_MS;
             }
+            self.keep_budget();
             more |= self.scrapes.hand_over_some();
             if self.scrapes.handovers.take_needs_flush() {
                 self.sending.hurry();
@@ -323,8 +329,10 @@ impl Shard {
         let now_ms = clock::monotonic_ms();
         if now_ms >= self.sweep_at_ms {
             self.sweep_at_ms = now_ms + SWEEP_MS;
-            self.scrapes.tables.sweep();
-            self.sending.sweep();
+            if self.options.shard == 0 {
+                budget::refresh_limit();
+            }
+            self.sweep_series();
             self.scrapes.targets.clients.sweep();
             self.scrapes.names.sweep(now_ms);
             self.scrapes.expire_handovers(now_ms);
@@ -341,6 +349,13 @@ impl Shard {
         if now_ms >= self.restored_until_ms {
             self.scrapes.handovers.forget_restored();
         }
+    }
+
+    /// Frees the series that no target has any more.
+    fn sweep_series(&mut self) {
+        self.scrapes.tables.sweep();
+        self.sending.sweep();
+        self.scrapes.charges.note_sweep();
     }
 
     /// Returns the memory used by a burst, a backlog or new targets to the operating system.
@@ -390,6 +405,13 @@ async fn read_last_scrapes(
             .insert(entry.scrape.target.key, entry.scrape);
     })
     .await;
+}
+
+/// The most memory for one shard's unsent records, which is reached only while the disk fails. All
+/// shards together get at most an eighth of the memory limit.
+fn tail_bytes_max(shard_count: usize) -> u64 {
+    let share = budget::limit().bytes / 8 / shard_count.max(1) as u64;
+    share.min(LogOptions::default().tail_bytes_max)
 }
 
 /// A random number that salts the log's checksums in this run.

@@ -1,10 +1,12 @@
 //! Starts the scrapes that are due, reads their bodies and appends the results to the log.
 
+use super::charges::Charges;
 use super::error_text;
 use super::handovers::Handovers;
 use super::names::HostCache;
 use super::targets::{Lifecycle, RunningScrape, TargetEntry, Targets};
 use crate::Fetcher;
+use crate::budget::Claim;
 use crate::clock;
 use crate::failure_log::FailureLog;
 use crate::figures::ShardFigures;
@@ -28,6 +30,7 @@ const CLOCK_QUIET_NS: u64 = 60_000_000_000;
 pub(super) struct Scrapes {
     pub(super) targets: Targets,
     pub(super) tables: Tables,
+    pub(super) charges: Charges,
     pub(super) wheel: Wheel,
     pub(super) log: Rc<RefCell<ShardLog>>,
     pub(super) figures: ShardFigures,
@@ -59,6 +62,7 @@ impl Scrapes {
         Self {
             targets: Targets::default(),
             tables,
+            charges: Charges::new(),
             wheel: Wheel::new(now.monotonic_ns / 1_000_000),
             log,
             figures: ShardFigures::default(),
@@ -240,11 +244,15 @@ impl Scrapes {
             timestamp_ms: begun.timestamp_ms,
             started_us,
             reader: None,
+            claim: Claim::default(),
             waits_for: None,
         }));
         if let Some(reason) = entry.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
             let error = FetchError::Body { cause, message };
+            return self.finish(index, Err(error));
+        }
+        if let Some(error) = self.charges.eviction(entry, self.now.monotonic_ns) {
             return self.finish(index, Err(error));
         }
         let timeout_ms = entry.target.timeout_ms as i64;
@@ -284,6 +292,8 @@ impl Scrapes {
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
         let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
+        let sizes = (running.claim.peak_bytes, body_bytes);
+        self.charges.note(entry, &outcome, cause, sizes);
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
         entry.health = if is_up {
@@ -365,15 +375,7 @@ impl BodySink for Scrapes {
     }
 
     fn window(&mut self, id: u32, bytes: &[u8], last: bool) -> Result<usize, FetchError> {
-        let entry = self.targets.slab.get_mut(id as usize);
-        let reader = entry
-            .and_then(|entry| entry.running.as_mut())
-            .and_then(|f| f.reader.as_mut());
-        // An invalid body is still read to its end. That keeps the connection usable, and tells a
-        // parse error from a truncated response.
-        Ok(reader
-            .and_then(|reader| reader.feed(bytes, last).ok())
-            .unwrap_or(bytes.len()))
+        self.read(id as usize, bytes, last)
     }
 
     fn done(&mut self, id: u32, result: Result<FetchStats, FetchError>) {
@@ -402,7 +404,9 @@ fn outcome(
     report: Report,
 ) -> (Outcome, &'static str) {
     let is_stored = entry.target.scrape_config.rules.is_stored();
+    let is_cut = reader.as_ref().is_some_and(BodyReader::is_past_limit);
     let outcome = match (result, reader) {
+        (Err(_), Some(reader)) if is_cut => reader.finish(tables, entry.state(), &report),
         (Ok(_), Some(reader)) => reader.finish(tables, entry.state(), &report),
         (Ok(_), None) => {
             let failure = Failure::Other("BUG: the response ended before its headers".to_owned());
@@ -436,6 +440,9 @@ fn outcome(
         .as_ref()
         .map(|error| error_text::scrape_error(error, is_stored))
         .unwrap_or_default();
+    if is_cut {
+        entry.last_error += "; the rest of the body was not read";
+    }
     (outcome, cause)
 }
 

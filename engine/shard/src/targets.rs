@@ -2,6 +2,7 @@
 
 use super::clients::{Client, Clients};
 use super::costs::Costs;
+use crate::budget::Claim;
 use crate::mailbox::{Addresses, Assignment, CostReport, ForcedError, HostPort, Until};
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetMetadata, TargetStatus};
@@ -50,6 +51,8 @@ pub(super) struct TargetEntry {
     pub(super) last_start_us: u64,
     /// The number of series in the last scrape, including automatic ones such as `up`.
     pub(super) series: u32,
+    /// The size of the last body and its series, by which the memory budget ranks targets.
+    pub(super) held_bytes: u64,
 }
 
 /// A target's lifecycle state on this shard.
@@ -127,6 +130,8 @@ pub(super) struct RunningScrape {
     pub(super) started_us: u64,
     /// Reads the body. Set when the response head arrives.
     pub(super) reader: Option<ringscrape_scrape::BodyReader>,
+    /// The memory that `reader` may use.
+    pub(super) claim: Claim,
     /// Set while the fetch cannot start for lack of credentials or an address.
     pub(super) waits_for: Option<Phase>,
 }
@@ -290,6 +295,7 @@ impl Targets {
             last_duration_s: 0.0,
             last_start_us: 0,
             series: 0,
+            held_bytes: 0,
         });
         self.by_key.insert(key, index);
         self.index_placement_key(index);

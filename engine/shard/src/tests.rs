@@ -445,3 +445,27 @@ fn a_full_mailbox_keeps_handovers_waiting() {
     assert!(shard.handed_over().is_some());
     assert!(!shard.scrapes.handovers.is_waiting());
 }
+
+#[test]
+fn the_largest_target_fails_when_memory_is_full() {
+    let mut shard = Shard::new(0);
+    let mut assignment = assignment("1h", slots(current_ms(&shard), None));
+    assignment.forced_error = None;
+    let now_ms = shard.now_ms();
+    let (index, _) = shard.scrapes.targets.add(assignment, now_ms);
+    shard.scrapes.schedule(index);
+    shard.scrapes.targets.slab[index].held_bytes = 3 << 20;
+    shard.scrapes.charges.fails_from_bytes = 3 << 20;
+    shard.at_once();
+    assert_eq!(shard.scrapes.figures.scrapes.get("memory_limit"), Some(&1));
+    let entry = shard.entry();
+    assert!(
+        entry
+            .last_error
+            .contains("is the largest, with a body and series of 3.0 MiB")
+    );
+    assert_eq!(
+        (entry.held_bytes, shard.scrapes.charges.fails_from_bytes),
+        (0, u64::MAX)
+    );
+}

@@ -28,6 +28,7 @@ mod routes;
 mod service;
 mod shards;
 mod store_figures;
+mod target_room;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trial;
@@ -158,7 +159,7 @@ impl Control {
             service,
             discovery: Discovery::new(discovered),
             updates,
-            relabelling: Relabelling::default(),
+            relabelling: Relabelling::new(clustering.is_some()),
             clustering,
             jobs: Jobs::new(shards.len()),
             routes: Routes::default(),

@@ -6,6 +6,7 @@
 
 use super::jobs::Jobs;
 use super::reloading::Loaded;
+use super::target_room::{self, TargetRoom};
 use crate::discovery::JobUpdate;
 use crate::target::Progress;
 use std::collections::VecDeque;
@@ -22,10 +23,13 @@ pub(super) struct Relabelling {
     updates: VecDeque<Update>,
     /// Pending reloads, in the order in which they were read.
     reloads: VecDeque<Reload>,
+    room: TargetRoom,
 }
 
 struct Update {
     update: JobUpdate,
+    /// Whether its new targets have been found to fit into memory.
+    fits: bool,
     progress: Progress,
     /// The job's latest update that arrived while `update` was being relabelled. It must not
     /// replace `update`: a job that changes faster than it is relabelled would never get its
@@ -40,12 +44,21 @@ struct Reload {
 }
 
 impl Relabelling {
+    pub(super) fn new(is_clustered: bool) -> Self {
+        Self {
+            room: TargetRoom::new(is_clustered),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn add_update(&mut self, update: JobUpdate) {
+        self.room.outdate(&update.job_name);
         let mut waiting = self.updates.iter_mut();
         match waiting.find(|one| one.update.job_name == update.job_name) {
             Some(waiting) => waiting.next = Some(update),
             None => self.updates.push_back(Update {
                 update,
+                fits: false,
                 progress: Progress::default(),
                 next: None,
             }),
@@ -60,11 +73,14 @@ impl Relabelling {
         });
     }
 
-    /// Completes after yielding if there is relabelling to do; otherwise never completes.
+    /// Completes after yielding if there is relabelling to do, or else when the updates that did
+    /// not fit into memory are to be tried again.
     pub(super) async fn turn(&self) {
-        match self.updates.is_empty() && self.reloads.is_empty() {
-            true => std::future::pending().await,
-            false => tokio::task::yield_now().await,
+        let is_idle = self.updates.is_empty() && self.reloads.is_empty();
+        match (is_idle, self.room.retry_at) {
+            (true, None) => std::future::pending().await,
+            (true, Some(at)) => tokio::time::sleep_until(at).await,
+            (false, _) => tokio::task::yield_now().await,
         }
     }
 
@@ -76,7 +92,18 @@ impl Relabelling {
         has_time: &dyn Fn() -> bool,
     ) -> Vec<JobUpdate> {
         let mut ready = Vec::new();
+        for update in self.room.take_due(tokio::time::Instant::now()) {
+            self.add_update(update);
+        }
         while let Some(mut one) = self.updates.pop_front() {
+            if !one.fits {
+                let admitted = self.room.admit(one.update, jobs, &target_room::room_bytes);
+                let Some(update) = admitted else {
+                    one.next.into_iter().for_each(|next| self.add_update(next));
+                    continue;
+                };
+                (one.update, one.fits) = (update, true);
+            }
             if let Some(job) = jobs.named(&one.update.job_name)
                 && !job.prepare_groups(&one.update.groups, &mut one.progress, has_time)
             {

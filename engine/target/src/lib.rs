@@ -12,6 +12,7 @@ pub mod explain;
 pub mod groups;
 mod histograms;
 mod objects;
+mod sample;
 #[cfg(test)]
 mod tests;
 mod url;
@@ -21,6 +22,8 @@ pub use discovered::Discovered;
 pub use groups::TargetGroup;
 pub use histograms::Histograms;
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};
+#[doc(hidden)]
+pub use sample::sample;
 pub use url::TargetUrl;
 
 use ringscrape_cluster::member::{JobId, ZoneId};

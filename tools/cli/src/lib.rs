@@ -43,6 +43,9 @@ pub fn main() -> ExitCode {
             for note in &filtered.notes {
                 tracing::warn!("{note}");
             }
+            if let Some(bytes) = arguments.memory_limit_bytes {
+                ringscrape_engine::set_memory_limit(bytes);
+            }
             let flags = flag_values::of_run(&matches);
             let (options, more) = arguments
                 .more_options(filtered.features, flags.values)

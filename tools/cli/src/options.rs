@@ -358,6 +358,11 @@ pub(crate) struct RunArguments {
         value_parser = seconds_or_duration_ms
     )]
     flush_deadline_ms: Option<u64>,
+    /// Memory that the process may use, such as 2GB. Defaults to its cgroup's limit or the host's.
+    ///
+    /// When it runs short, the largest scrapes fail and the others go on.
+    #[arg(long = "memory.limit", value_name = "BYTES", value_parser = memory_bytes)]
+    pub(crate) memory_limit_bytes: Option<u64>,
     /// I/O interface for scrapes and the write-ahead log.
     #[arg(long, value_enum, default_value = "auto")]
     io: IoChoice,
@@ -439,6 +444,11 @@ fn size_bytes(text: &str) -> Result<u64, String> {
     plain
         .or_else(|| parse_size_bytes(text))
         .ok_or_else(|| "neither a number of bytes nor a size such as 512MB or 10GB".to_owned())
+}
+
+fn memory_bytes(text: &str) -> Result<u64, String> {
+    let bytes = Some(size_bytes(text)?).filter(|bytes| *bytes >= 64 << 20);
+    bytes.ok_or_else(|| "the process needs at least 64MB".to_owned())
 }
 
 /// Parses a listen address such as `127.0.0.1:9095`, `[::1]:9095`, `localhost:9095` or `:9095`.

@@ -53,6 +53,7 @@ probeScheme: HTTP
 
 # Scrape threads. Without the flag there would be one for each core of the host.
 shards: 2
+# The agent finds its memory limit by itself, and fails the largest scrapes to stay below it.
 resources:
   requests: {cpu: 200m, memory: 256Mi}
   limits: {memory: 2Gi}

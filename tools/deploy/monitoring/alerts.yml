@@ -88,6 +88,16 @@ groups:
     annotations:
       summary: "The log cannot be written."
       description: "Samples are in memory only. Free or repair the disk before a restart."
+  - alert: RingscrapeMemoryShort
+    expr: |
+      process_resident_memory_bytes > ignoring (source) (0.8 * ringscrape_memory_limit_bytes)
+      or ringscrape_memory_refused_targets > 0
+      or sum without (result) (increase(ringscrape_scrapes_total{result="memory_limit"}[5m])) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "Memory is short: large scrapes fail or new targets are left out."
+      description: "The log names the target or job. Repair it or raise the limit; see the runbook."
   - alert: RingscrapeOpenFilesNearLimit
     expr: process_open_fds > 0.9 * process_max_fds and on (job, instance) ringscrape_build_info
     for: 15m

@@ -11,6 +11,8 @@ tests:
   - {series: 'ringscrape_wal_cap_ratio', values: 0.5x30 0.9x30}
   - {series: 'ringscrape_wal_lost_samples_total', values: 0x30 1+1x30}
   - {series: 'ringscrape_wal_not_durable_records_total', values: 0x30 1+1x30}
+  - {series: 'ringscrape_memory_limit_bytes{source="cgroup"}', values: 100x30 100x30}
+  - {series: 'process_resident_memory_bytes', values: 70x30 85x30}
   - {series: 'process_max_fds', values: 100x30 100x30}
   - {series: 'process_open_fds', values: 50x30 95x30}
   - {series: 'ringscrape_cluster_unscraped_targets', values: 0x30 156x30}
@@ -30,6 +32,7 @@ tests:
     - {labels: '{alertname="RingscrapeLogNearCap"}', value: 1}
     - {labels: '{alertname="RingscrapeSamplesLost"}', value: 1}
     - {labels: '{alertname="RingscrapeLogNotWritten"}', value: 1}
+    - {labels: '{alertname="RingscrapeMemoryShort"}', value: 1}
     - {labels: '{alertname="RingscrapeOpenFilesNearLimit"}', value: 1}
     - {labels: '{alertname="RingscrapeTargetsUnscraped"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeIsolated"}', value: 1}

@@ -34,6 +34,7 @@ impl ShardLog {
         let timestamp_ms_max = open.index.timestamp_ms_max();
         let (running, fixed) = (open.running_bytes, open.fixed_bytes);
         let full = appended.is_none()
+            || open.is_mostly_past()
             || end >= self.options.segment_bytes_max.min(SEGMENT_BYTES_MAX)
             || (end >= self.options.segment_bytes_min
                 && running >= fixed * u64::from(self.options.definition_ratio))

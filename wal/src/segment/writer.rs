@@ -58,6 +58,9 @@ pub(crate) struct Appended {
     pub(crate) definition_bytes: u32,
 }
 
+/// Fewer targets than this that are no longer scraped take too little memory to close a segment for.
+const FORGOTTEN_MIN: usize = 10_000;
+
 /// The writer of the open segment. It holds the bytes not yet written, and the offsets of the
 /// targets, series and sets of endpoints already defined in the segment.
 #[derive(Debug)]
@@ -73,6 +76,8 @@ pub(crate) struct SegmentWriter {
     layouts: AHashMap<Id, u32>,
     routes: AHashMap<Id, u32>,
     targets: AHashMap<Id, WrittenTarget>,
+    /// How many of `targets` are no longer scraped.
+    forgotten: usize,
     pub(crate) index: IndexBuilder,
     /// The bytes that every segment must repeat: the definitions (such as labels), and each
     /// target's first record, which is stored in full.
@@ -98,6 +103,7 @@ impl SegmentWriter {
             layouts: AHashMap::new(),
             routes: AHashMap::new(),
             targets: AHashMap::new(),
+            forgotten: 0,
             index: IndexBuilder::for_records(records),
             fixed_bytes: 0,
             running_bytes: 0,
@@ -136,8 +142,14 @@ impl SegmentWriter {
     /// Frees a target's keyframe, the values that its later records would be delta-encoded against.
     pub(crate) fn forget_target(&mut self, target_id: Id) {
         if let Some(state) = self.targets.get_mut(&target_id) {
-            state.keyframe = None;
+            self.forgotten += usize::from(state.keyframe.take().is_some());
         }
+    }
+
+    /// Whether most of the segment's targets are no longer scraped. Their entries here and in the
+    /// index are freed only when the segment is closed.
+    pub(crate) fn is_mostly_past(&self) -> bool {
+        self.forgotten >= FORGOTTEN_MIN && self.forgotten > self.targets.len() / 4 * 3
     }
 
     /// Appends a record, preceded by the definitions it needs (such as its target's labels) that

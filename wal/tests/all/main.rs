@@ -7,6 +7,7 @@ mod damage;
 mod endpoint_caps;
 mod import;
 mod live;
+mod past;
 mod roundtrip;
 mod thin;
 mod tools;

@@ -110,7 +110,7 @@ impl ShardQueue {
         let samples_max = self.size.samples();
         let fits = |samples: u32| samples <= samples_max;
         let was_empty = self.open.is_empty();
-        let target = self.deriver.target(&scrape.target);
+        let target = self.deriver.shared_target(&scrape.target);
         if !was_empty && !fits(self.open.samples + (to - from)) {
             // These samples may still fit once write relabelling has dropped some series.
             let kept = self.deriver.kept(scrape, &target, from..to);
@@ -302,10 +302,10 @@ impl ShardQueue {
 
     /// Frees the cached labels and encodings that were needed only while sending a backlog.
     pub fn forget_derived(&mut self) {
-        self.deriver.end_backlog();
+        self.deriver.sweep();
     }
 
-    /// Frees the cache entries of blocks that no longer exist. Call this every few seconds.
+    /// Frees the cache entries of blocks and targets that no longer exist. Call it regularly.
     pub fn sweep_derived(&mut self) {
         self.deriver.sweep();
     }

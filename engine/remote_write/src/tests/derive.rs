@@ -208,3 +208,33 @@ fn a_block_that_cannot_be_read_drops_its_series_and_is_counted() {
     assert_eq!(counts.relabel_dropped, 1);
     assert_eq!(deriver.malformed_blocks(), 1);
 }
+
+#[test]
+fn nothing_stays_of_targets_that_are_gone() {
+    let labels = |number: u64| map(&[("instance", &number.to_string()), ("job", "node")]);
+    let names: Vec<String> = labels(0).keys().cloned().collect();
+    let shared = block(&names, &[map(&[("__name__", "up")])], &[]);
+    let reads_instance = Rules::new(vec![RuleConfig {
+        source_labels: Some(vec!["instance".to_owned()]),
+        target_label: "copy".to_owned(),
+        ..RuleConfig::default()
+    }]);
+    for rules in [Rules::default(), reads_instance.unwrap()] {
+        let mut deriver = deriver(&map(&[]), &rules);
+        let stays = target(0, &labels(0));
+        let known = deriver.shared_target(&stays);
+        let derived = deriver.block(&shared, &known);
+        let bytes = deriver.memory_bytes();
+        for number in 1..100 {
+            let known = deriver.shared_target(&target(number, &labels(number)));
+            deriver.block(&shared, &known);
+        }
+        assert!(deriver.memory_bytes() > 50 * bytes);
+        deriver.sweep();
+        assert_eq!(deriver.memory_bytes(), bytes);
+        let again = deriver.block(&shared, &known);
+        let [again, derived] =
+            [&again, &derived].map(|one| one.as_ref().map(std::sync::Arc::as_ptr));
+        assert_eq!(again, derived);
+    }
+}

@@ -96,3 +96,18 @@ fn automatic_series_have_a_type() {
     }
     assert!(metadata.family(&[], "upper").is_none());
 }
+
+#[test]
+fn long_texts_are_kept_only_up_to_a_size() {
+    let mut metadata = Metadata::default();
+    let help = "h".repeat(1 << 20);
+    for number in 0..40 {
+        let one = block(&[], &[], &[family(&format!("a{number}"), &help)]);
+        metadata.observe(&layout(&[whole(&one)]));
+    }
+    assert_eq!(metadata.refused(), 9);
+    (0..20).for_each(|_| metadata.end_round());
+    let one = block(&[], &[], &[family("b", &help)]);
+    metadata.observe(&layout(&[whole(&one)]));
+    assert!(metadata.family(&[], "b").is_some());
+}

@@ -188,7 +188,7 @@ fn a_compressed_block_is_packed_when_it_comes_again_and_its_pack_goes_with_it() 
         request.encode(&scrape, &target.labels, 0..2_000, options, |_| own.clone());
         assert!(uncompress(&request.finish(&mut Compressor::new()), Compression::Zstd) == raw);
     }
-    deriver.end_backlog();
+    deriver.sweep();
     deriver.target(&scrape.target);
     assert!(deriver.memory_bytes() > empty);
     drop(scrape);

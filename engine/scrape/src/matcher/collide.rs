@@ -104,7 +104,10 @@ pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Colli
     retain_repeated(&mut members);
     let same = group(subject, shared, members);
     let mut automatic = automatic(subject);
-    automatic.retain(|&(raw, _)| !same.iter().any(|same| same.raw == raw && same.duplicate));
+    automatic.retain(|&(raw, _)| {
+        let found = same.binary_search_by_key(&raw, |same| same.raw);
+        !found.is_ok_and(|index| same[index].duplicate)
+    });
     Collisions {
         same: same.into(),
         automatic: automatic.into(),
@@ -279,7 +282,7 @@ fn automatic(subject: &Subject<'_>) -> Vec<(u32, u32)> {
         return found;
     }
     each(subject.runs, |raw, run, _, kept| {
-        let like = run.derived.automatic_like.contains(&kept);
+        let like = run.derived.automatic_like.binary_search(&kept).is_ok();
         if like {
             let block = &subject.derivation.automatic;
             if want.is_empty() {

@@ -27,6 +27,7 @@ mod interner;
 pub(crate) mod kinds;
 mod layout;
 mod lines;
+mod preview;
 mod regroup;
 mod resync;
 mod scratch;

@@ -362,6 +362,11 @@ impl Fresh {
         hash.finish()
     }
 
+    /// The hash of each line's text before its value.
+    pub(super) fn hashes(&self) -> impl Iterator<Item = u64> + '_ {
+        self.entries.iter().map(|entry| entry.hash)
+    }
+
     /// The text of the sample lines `from..to`, without their values.
     pub(crate) fn text(&self, from: u32, to: u32) -> &[u8] {
         &self.text[self.start(from)..self.start(to)]

@@ -4,7 +4,7 @@ use super::message::{Bucket, Exemplar, Family, Histogram, Metric, Type};
 use super::native::{self, Limits};
 use super::nhcb::Classic;
 use crate::line_buffer::{LineBuffer, put_escaped, put_label, put_name};
-use crate::matcher::{HistogramFault, RawExemplar, RawHistogram};
+use crate::matcher::{HistogramFault, RawExemplar};
 use ringscrape_exposition::bound;
 use ringscrape_model::names::Validation;
 
@@ -199,7 +199,7 @@ impl Lines {
             }
             HistogramFault::Buckets => fault,
         });
-        self.out.histograms.push(RawHistogram { raw, form });
+        self.out.push_histogram(raw, form);
         let of_buckets: Vec<_> = match histogram.exemplars.is_empty() {
             true => histogram
                 .buckets

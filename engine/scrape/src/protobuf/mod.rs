@@ -19,9 +19,10 @@ pub(super) mod tests;
 
 use super::outcome::ScrapeError;
 use crate::matcher::{Matcher, Scratch};
+use crate::need::{Allows, Need};
 use lines::{Lines, Options};
 use message::{Family, Metric};
-use ringscrape_exposition::protobuf::get_varint;
+use ringscrape_exposition::protobuf::{Fields, get_varint};
 use ringscrape_model::settings::ScrapeRules;
 
 /// The maximum size of one message, in bytes.
@@ -30,6 +31,11 @@ const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 const TEXT_BYTES: usize = 128 << 10;
 /// The maximum size of a message's varint length prefix.
 const LENGTH_BYTES_MAX: usize = 5;
+/// A metric takes up to this many times its size while it is decoded: an empty bucket has
+/// two bytes, and a native one has one.
+const DECODED_PER_BYTE: usize = 32;
+/// Memory is not asked for in advance for a step that takes less than this.
+const UNASKED_BYTES_MAX: usize = 128 << 10;
 
 /// An error in a protobuf body: bad framing or an invalid family.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,11 +54,25 @@ pub(super) struct Reader {
     pending: Vec<u8>,
     /// The number of body bytes that precede the incomplete message in `pending`.
     offset: u64,
+    /// The bytes of the messages that are being decoded, and of their list of metrics.
+    decoding_bytes: usize,
 }
 
-/// A callback that consumes lines and returns the bytes it used. It may leave the last line for
-/// later.
-type Take<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize, String>;
+/// Where the generated lines go, and who is asked for memory.
+pub(super) struct Output<'a> {
+    pub(super) matcher: &'a mut Matcher,
+    /// See `Need::line_bytes`.
+    pub(super) line_bytes: usize,
+    pub(super) allows: Allows<'a>,
+}
+
+impl Output<'_> {
+    /// Consumes lines and returns the bytes used. It may leave the last line for later.
+    fn take(&mut self, lines: &[u8], last: bool) -> Result<usize, String> {
+        let taken = self.matcher.feed(lines, last);
+        taken.map_err(|error| format!("as a line: {}", error.reason))
+    }
+}
 
 impl Reader {
     pub(super) fn new(rules: &ScrapeRules) -> Self {
@@ -70,24 +90,21 @@ impl Reader {
             lines: Lines::default(),
             pending: Vec::new(),
             offset: 0,
+            decoding_bytes: 0,
         }
     }
 
-    /// Decodes all of `window` and feeds the lines to `matcher`. `last` marks the end of the body.
+    /// Decodes all of `window` and feeds the lines to `output`. `last` marks the end of the body.
     ///
     /// # Errors
-    /// The body is invalid. The lines before the error have been fed.
+    /// The body is invalid, or memory was refused. The lines before the error have been fed.
     pub(super) fn walk(
         &mut self,
-        matcher: &mut Matcher,
+        output: &mut Output<'_>,
         window: &[u8],
         last: bool,
     ) -> Result<(), ScrapeError> {
-        let mut take = |lines: &[u8], last| {
-            let taken = matcher.feed(lines, last);
-            taken.map_err(|error| format!("as a line: {}", error.reason))
-        };
-        let fed = self.feed(window, last, &mut |lines| take(lines, false));
+        let fed = self.feed(window, last, output);
         let ended = fed.and_then(|()| {
             if !last {
                 return Ok(());
@@ -97,7 +114,7 @@ impl Reader {
             let offset = self.offset;
             let text = &mut self.lines.out.text;
             text.extend_from_slice(if offset == 0 { b"" } else { b"# EOF\n" });
-            let ended = take(text, true).map(|_| ());
+            let ended = output.take(text, true).map(|_| ());
             text.clear();
             ended.map_err(|reason| Fault { offset, reason })
         });
@@ -108,8 +125,8 @@ impl Reader {
     /// end of the body.
     ///
     /// # Errors
-    /// The body is invalid. The lines before the error have been passed to `take`.
-    fn feed(&mut self, window: &[u8], last: bool, take: Take<'_>) -> Result<(), Fault> {
+    /// The body is invalid. The lines before the error have been passed to `output`.
+    fn feed(&mut self, window: &[u8], last: bool, output: &mut Output<'_>) -> Result<(), Fault> {
         let mut pending = std::mem::take(&mut self.pending);
         let bytes = match pending.is_empty() {
             true => window,
@@ -126,16 +143,18 @@ impl Reader {
             }) else {
                 break;
             };
-            result = self.family(&bytes[at + from..at + to], take);
+            self.decoding_bytes = pending.len();
+            result = self.family(&bytes[at + from..at + to], output);
             if result.is_ok() {
                 at += to;
             }
         }
+        self.decoding_bytes = 0;
         if last && result.is_ok() && at < bytes.len() {
             result = Err("the body ends in the middle of a message".to_owned());
         }
         if !self.lines.out.text.is_empty() {
-            result = self.flush(take).and(result);
+            result = self.flush(output).and(result);
         }
         self.offset += at as u64;
         match pending.is_empty() {
@@ -151,31 +170,64 @@ impl Reader {
         })
     }
 
+    /// The memory needed for the samples so far, without their lines in the matcher.
+    pub(super) fn need(&self) -> Need {
+        self.lines.out.need() + Need::buffer(self.pending.len() + self.decoding_bytes)
+    }
+
+    /// Asks for the memory needed so far plus `more_bytes`. A small message can expand a lot, so
+    /// asking after each window would be too late.
+    fn ask(&self, output: &mut Output<'_>, more_bytes: usize) -> Result<(), String> {
+        let need = output.matcher.need(output.line_bytes) + self.need() + Need::later(more_bytes);
+        match (output.allows)(need) {
+            true => Ok(()),
+            false => Err("there is not enough memory".to_owned()),
+        }
+    }
+
     /// Moves the values, timestamps, exemplars and histograms into `scratch`.
     pub(super) fn give(self, scratch: &mut Scratch) {
         self.lines.out.give(scratch);
     }
 
-    fn family(&mut self, message: &[u8], take: Take<'_>) -> Result<(), String> {
+    fn family(&mut self, message: &[u8], output: &mut Output<'_>) -> Result<(), String> {
+        if message.len() > UNASKED_BYTES_MAX {
+            let fields = Fields::new(message).take_while(Result::is_ok).count();
+            self.ask(output, fields * size_of::<&[u8]>() + message.len())?;
+        }
         let family = Family::read(message).map_err(|error| error.to_string())?;
+        self.decoding_bytes += size_of_val(&*family.metrics);
         self.lines.grant(message.len());
         if family.metrics.is_empty() {
             return Ok(());
         }
         let kind = self.lines.begin(&family)?;
-        for metric in &family.metrics {
-            let metric = Metric::read(metric).map_err(|error| error.to_string())?;
+        for bytes in &family.metrics {
+            let decoded_bytes = bytes.len() * DECODED_PER_BYTE;
+            if decoded_bytes > UNASKED_BYTES_MAX {
+                self.ask(output, decoded_bytes)?;
+            }
+            let metric = Metric::read(bytes).map_err(|error| error.to_string())?;
+            // Each bucket or quantile becomes a line that repeats the name and the labels.
+            let lines = metric.histogram.buckets.len() + metric.summary.quantiles.len();
+            if lines * (family.name.len() + bytes.len()) > UNASKED_BYTES_MAX {
+                let label_bytes = |(name, value): &(&[u8], &[u8])| name.len() + value.len();
+                let labels: usize = metric.labels.iter().map(label_bytes).sum();
+                let text = Need::logged(family.name.len() + labels).peak_bytes();
+                self.ask(output, decoded_bytes + lines * (text + output.line_bytes))?;
+            }
             self.lines.metric(kind, &metric, &self.options)?;
             if self.lines.out.text.len() >= TEXT_BYTES {
-                self.flush(take)?;
+                self.flush(output)?;
+                self.ask(output, 0)?;
             }
         }
         Ok(())
     }
 
-    fn flush(&mut self, take: Take<'_>) -> Result<(), String> {
+    fn flush(&mut self, output: &mut Output<'_>) -> Result<(), String> {
         let text = &mut self.lines.out.text;
-        let taken = take(text);
+        let taken = output.take(text, false);
         text.drain(..*taken.as_ref().unwrap_or(&text.len()));
         taken.map(|_| ())
     }

@@ -3,6 +3,7 @@
 
 mod converted;
 mod differential;
+mod excess;
 mod families;
 mod generate;
 mod handover;

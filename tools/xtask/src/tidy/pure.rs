@@ -29,6 +29,7 @@ const PURE: &[&str] = &[
     "engine/remote_write/src/stats.rs",
     "engine/remote_write/src/wire.rs",
     "engine/scrape/src/",
+    "engine/shard/src/budget/ledger.rs",
     "engine/shard/src/costs.rs",
     "engine/shard/src/schedule/",
     "engine/api/src/configs/access_file.rs",

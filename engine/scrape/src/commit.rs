@@ -1,0 +1,133 @@
+//! Builds the record of a successful scrape, and updates the target's state.
+
+use super::change::{Change, Tracking};
+use super::outcome::{Outcome, Report, Stats};
+use super::report::{AutomaticValues, push_automatic};
+use super::series_added;
+use super::sides::sides;
+use super::staleness;
+use super::target_state::TargetState;
+use super::timestamps;
+use crate::matcher::{Layout, Scratch, Tables};
+use ringscrape_wal::scrape::OptionalColumns;
+use std::rc::Rc;
+
+/// Finishes a successful scrape that cannot take the fast path, for example because the body's
+/// lines changed or the previous scrape failed.
+pub(super) fn commit(
+    tables: &Tables,
+    state: &mut TargetState,
+    change: &Change<'_>,
+    layout: &Rc<Layout>,
+    scratch: &Scratch,
+    report: &Report,
+    mut stats: Stats,
+) -> Outcome {
+    let len = layout.len();
+    let mut judged = timestamps::judge(change, state, &scratch.stamps, len, report);
+    let added = series_added::count(change, state, len, len, &judged.rejected);
+    let track_stamped = state.rules.track_timestamps_staleness;
+    let before = change.old.map(|old| Tracking {
+        layout: old,
+        to: state.tracked_to,
+        except: &state.untracked,
+        stamped: state.tracked_stamped,
+    });
+    let now = Tracking {
+        layout,
+        to: len,
+        except: &judged.rejected,
+        stamped: track_stamped,
+    };
+    let stale = staleness::ended_series(
+        change,
+        before.as_ref(),
+        &state.restored,
+        &now,
+        &state.times,
+        report.timestamp_ms,
+    );
+    stats.series_added = added.count;
+    stats.stale_markers = stale.count;
+    stats.out_of_order = judged.out_of_order;
+    stats.out_of_bounds = judged.out_of_bounds;
+    let mut times = std::mem::take(&mut judged.times);
+    if !layout.stamped.is_empty() || !times.is_empty() {
+        // A series may get a staleness marker and still continue with explicit timestamps. The
+        // marker has the scrape's time, so that becomes the series' last timestamp.
+        let canonical = |&raw: &u32| change.old.map(|old| (old.canonical(raw), ()));
+        for series in change
+            .carry(&stale.raw.iter().filter_map(canonical).collect())
+            .into_keys()
+        {
+            let last_ms = times.entry(series).or_insert(report.timestamp_ms);
+            *last_ms = report.timestamp_ms.max(*last_ms);
+        }
+    }
+    state.exemplars = change.carry(&state.exemplars);
+    let sides = sides(layout, scratch, state, tables, &judged, report, &mut stats);
+
+    if state.layout.is_none() && len > 0 {
+        tables.note_recent(layout);
+    }
+    state.layout = Some(layout.clone());
+    state.tracked_to = len;
+    state.tracked_stamped = track_stamped;
+    state.untracked = judged.rejected;
+    state.counts_as_added = added.counts_as_added;
+    state.patched = false;
+    state.restored.clear();
+    state.taken_over.clear();
+    state.times = times;
+    state.written_ms = report.timestamp_ms;
+    state.written_each_ms = None;
+    state.successful_len = len;
+    let mut outcome = success(tables, state, layout, scratch, sides, report, stats);
+    outcome.stale = stale.runs.into();
+    outcome
+}
+
+/// Builds the record of a successful scrape, without staleness markers.
+pub(super) fn success(
+    tables: &Tables,
+    state: &TargetState,
+    layout: &Layout,
+    scratch: &Scratch,
+    sides: Option<Box<OptionalColumns>>,
+    report: &Report,
+    mut stats: Stats,
+) -> Outcome {
+    let logged = layout.logged();
+    let mut values = tables.values(logged.layout.len);
+    let ranges = logged.ranges.iter();
+    let ranges = ranges.map(|&(from, to)| &scratch.values[from as usize..to as usize]);
+    if logged.order.is_empty() {
+        ranges.for_each(|range| values.extend_from_slice(range));
+    } else {
+        values.resize(logged.order.len(), 0.0);
+        for (value, place) in ranges.flatten().zip(&logged.order) {
+            values[*place as usize] = *value;
+        }
+    }
+    let duplicates = layout.collisions.same.iter().filter(|same| same.duplicate);
+    stats.duplicates = duplicates.count() as u32;
+    stats.samples_scraped = layout.len();
+    stats.samples_post_relabel = layout.kept;
+    let automatic_values = AutomaticValues {
+        up: true,
+        scraped: stats.samples_scraped,
+        post_relabel: stats.samples_post_relabel,
+        added: stats.series_added,
+        body_bytes: report.body_bytes as f64,
+    };
+    push_automatic(&mut values, state, report, &automatic_values);
+    Outcome {
+        timestamp_ms: report.timestamp_ms,
+        layout: logged.layout.clone(),
+        values,
+        stale: Box::default(),
+        sides,
+        error: None,
+        stats,
+    }
+}

@@ -1,0 +1,103 @@
+//! Finds out while a large body is being read that its scrape will fail, so that the rest of the
+//! body need not be kept.
+//!
+//! Limits apply after relabelling, which is usually done once the body has ended. Doing it here too
+//! costs time, so only bodies with many new lines are checked, each time that they have doubled.
+
+use crate::matcher::{Matcher, Tables};
+use crate::target_state::TargetState;
+use ahash::AHashSet;
+
+/// A body that needs less memory than this is read to its end, so that `scrape_samples_scraped`
+/// tells its full size, as in Prometheus. This is about 50,000 new lines.
+const UNCHECKED_BYTES_MAX: usize = 32 << 20;
+/// A body fails if it has more than this many new lines without a timestamp, and fewer than one in
+/// `REPEATS_MAX` of them is distinct. No limit of a job applies to repeated lines.
+const REPEATED_LINES_MIN: usize = 1_000_000;
+const REPEATS_MAX: usize = 16;
+
+/// Why the rest of a body need not be read.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Excess {
+    /// A series is invalid or a limit of the job is passed. `BodyReader::finish` tells which.
+    #[error("the rest of the body was not read")]
+    Limit,
+    /// The body is nearly all repetition. The reader should be dropped.
+    #[error(
+        "the body repeats the same few series in {lines} lines, so the rest was not read: repair \
+         the target, which must expose each series once"
+    )]
+    Repeats {
+        /// The number of lines so far.
+        lines: usize,
+    },
+}
+
+/// How far a body has been checked.
+#[derive(Debug, Default)]
+pub(crate) struct Checks {
+    /// The body is checked again once it needs twice as many bytes as this.
+    checked_bytes: usize,
+    /// The number of new lines that have been relabelled.
+    lines: u32,
+    /// Hashes of the distinct series among these lines. Collisions can only make it too small.
+    series: Option<AHashSet<u32>>,
+    /// Whether `Excess::Limit` was found.
+    pub(crate) is_past_limit: bool,
+}
+
+impl Checks {
+    pub(crate) fn is_due(&self, need_bytes: usize) -> bool {
+        need_bytes > UNCHECKED_BYTES_MAX.max(2 * self.checked_bytes)
+    }
+
+    pub(crate) fn run(
+        &mut self,
+        matcher: &mut Matcher,
+        tables: &mut Tables,
+        state: &mut TargetState,
+        need_bytes: usize,
+    ) -> Option<Excess> {
+        self.checked_bytes = need_bytes;
+        self.is_past_limit = self.passes_limit(matcher, tables, state);
+        if self.is_past_limit {
+            return Some(Excess::Limit);
+        }
+        let scratch = &matcher.scratch;
+        let lines = (scratch.fresh.len() as usize).saturating_sub(scratch.stamps.len());
+        let repeats = lines > REPEATED_LINES_MIN && matcher.distinct_fresh() < lines / REPEATS_MAX;
+        repeats.then_some(Excess::Repeats { lines })
+    }
+
+    fn passes_limit(
+        &mut self,
+        matcher: &mut Matcher,
+        tables: &mut Tables,
+        state: &mut TargetState,
+    ) -> bool {
+        let limit = state.rules.sample_limit;
+        let may_be_too_many = limit > 0 && u64::from(matcher.scratch.fresh.len()) > limit;
+        let rules = &state.rules;
+        let label_limits = [
+            rules.label_limit,
+            rules.label_name_length_limit,
+            rules.label_value_length_limit,
+        ];
+        if !may_be_too_many && label_limits == [0; 3] {
+            return false;
+        }
+        let derivation = state.derivation(tables);
+        let series = self.series.get_or_insert_default();
+        let (from, mut is_past) = (self.lines, false);
+        self.lines = matcher.scratch.fresh.len();
+        matcher.relabel_fresh(from, &derivation, &mut |ids, has_reject| {
+            if limit > 0 {
+                series.extend(ids);
+            }
+            is_past = has_reject || series.len() as u64 > limit;
+            !is_past
+        });
+        is_past
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides which scrapes fail when memory is short.
+//!
+//! A claim is the memory that a running scrape needs at its peak. While resident memory and claims
+//! together pass their share of the limit, the largest claim is refused. Targets that are being
+//! scraped already keep their series unless these alone fill the budget: otherwise each attempt of
+//! a target with an endless body could push out a large one that works.
+
+use super::limit::Limit;
+use std::collections::BTreeMap;
+
+/// Large claims are granted up to this share of the limit. That leaves room for the small ones.
+const LARGE_PERCENT: u64 = 80;
+/// The budget is full at this share of the limit. The rest is for errors of the estimates, and for
+/// the kernel's socket buffers and unwritten pages, which count towards a cgroup's limit.
+const FULL_PERCENT: u64 = 90;
+/// A claim is small up to this part of the limit.
+const SMALL_ONE_IN: u64 = 32;
+/// A target that holds less than this part of the limit is never failed for what it holds, because
+/// that would not help.
+const HOLDER_ONE_IN: u64 = 100;
+
+/// The target that a scrape belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Owner {
+    pub(crate) shard: usize,
+    /// The target's index in the shard's table.
+    pub(crate) index: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Reading,
+    /// The body is complete and its record is being built, which cannot be stopped.
+    Settled,
+    /// The scrape has to fail, and its buffers will soon be freed.
+    Refused,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The part of `peak_bytes` that is resident already.
+    now_bytes: u64,
+    peak_bytes: u64,
+    state: State,
+}
+
+/// The claims of all shards.
+#[derive(Debug)]
+pub(super) struct Ledger {
+    pub(super) limit: Limit,
+    /// How many claims have been refused.
+    pub(super) refusals: u64,
+    claims: BTreeMap<Owner, Entry>,
+    /// The size of each shard's largest target, while the budget is full.
+    largest: BTreeMap<usize, u64>,
+}
+
+impl Ledger {
+    pub(super) fn new(limit: Limit) -> Self {
+        Self {
+            limit,
+            refusals: 0,
+            claims: BTreeMap::new(),
+            largest: BTreeMap::new(),
+        }
+    }
+
+    fn share(&self, percent: u64) -> u64 {
+        self.limit.bytes / 100 * percent
+    }
+
+    /// The resident memory without the buffers of running scrapes.
+    fn lasting_bytes(&self, resident_bytes: u64) -> u64 {
+        let buffers = self.claims.values().map(|claim| claim.now_bytes);
+        resident_bytes.saturating_sub(buffers.sum())
+    }
+
+    pub(super) fn claimed_bytes(&self) -> u64 {
+        let claims = self.claims.values();
+        let granted = claims.filter(|claim| claim.state != State::Refused);
+        granted.map(|claim| claim.peak_bytes).sum()
+    }
+
+    pub(super) fn room_bytes(&self, resident_bytes: u64) -> u64 {
+        self.share(FULL_PERCENT)
+            .saturating_sub(self.lasting_bytes(resident_bytes))
+    }
+
+    /// Raises a claim, and refuses the largest ones until the others fit. Returns whether this one
+    /// is granted.
+    pub(super) fn claim(
+        &mut self,
+        owner: Owner,
+        now_bytes: u64,
+        peak_bytes: u64,
+        resident_bytes: u64,
+    ) -> bool {
+        let known = self.claims.get(&owner);
+        let state = known.map_or(State::Reading, |claim| claim.state);
+        let entry = Entry {
+            now_bytes,
+            peak_bytes,
+            state,
+        };
+        self.claims.insert(owner, entry);
+        if state == State::Refused {
+            return false;
+        }
+        let mut used_bytes = self.lasting_bytes(resident_bytes) + self.claimed_bytes();
+        let marks = [LARGE_PERCENT, FULL_PERCENT].map(|percent| self.share(percent));
+        let small_bytes = self.limit.bytes / SMALL_ONE_IN;
+        while used_bytes > marks[0] {
+            let claims = self.claims.iter_mut();
+            let reading = claims.filter(|(_, claim)| claim.state == State::Reading);
+            let Some((&largest, claim)) = reading.max_by_key(|(_, claim)| claim.peak_bytes) else {
+                break;
+            };
+            if claim.peak_bytes <= small_bytes && used_bytes <= marks[1] {
+                break;
+            }
+            claim.state = State::Refused;
+            self.refusals += 1;
+            used_bytes -= claim.peak_bytes;
+            if largest == owner {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Protects a claim from being refused. Returns false if it has been already.
+    pub(super) fn settle(&mut self, owner: Owner) -> bool {
+        match self.claims.get_mut(&owner) {
+            Some(claim) if claim.state == State::Refused => return false,
+            Some(claim) => claim.state = State::Settled,
+            None => {}
+        }
+        true
+    }
+
+    pub(super) fn release(&mut self, owner: Owner) {
+        self.claims.remove(&owner);
+    }
+
+    pub(super) fn refused_in(&self, shard: usize) -> Vec<usize> {
+        let claims = self.claims.iter();
+        claims
+            .filter(|(owner, claim)| owner.shard == shard && claim.state == State::Refused)
+            .map(|(owner, _)| owner.index)
+            .collect()
+    }
+
+    pub(super) fn fails_from_bytes(&mut self, shard: usize, largest_bytes: u64) -> u64 {
+        self.largest.insert(shard, largest_bytes);
+        let least = self.limit.bytes / HOLDER_ONE_IN;
+        self.largest.values().copied().fold(least, u64::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::limit::Source;
+    use super::*;
+
+    fn ledger() -> Ledger {
+        Ledger::new(Limit {
+            bytes: 10_000,
+            source: Source::Flag,
+        })
+    }
+
+    fn owner(shard: usize, index: usize) -> Owner {
+        Owner { shard, index }
+    }
+
+    #[test]
+    fn the_largest_claim_is_refused_whoever_asks() {
+        let mut ledger = ledger();
+        assert!(ledger.claim(owner(0, 7), 1_000, 5_000, 2_000));
+        assert!(ledger.claim(owner(1, 3), 0, 2_000, 2_000));
+        assert_eq!((ledger.refusals, ledger.claimed_bytes()), (0, 7_000));
+        assert!(ledger.claim(owner(1, 3), 0, 2_100, 2_000));
+        assert_eq!(
+            (ledger.refused_in(0), ledger.refused_in(1)),
+            (vec![7], vec![])
+        );
+        assert!(!ledger.settle(owner(0, 7)));
+        assert!(!ledger.claim(owner(0, 7), 1_000, 1_000, 2_000));
+        ledger.release(owner(0, 7));
+        assert!(ledger.claim(owner(1, 3), 0, 7_000, 1_000));
+        assert!(!ledger.claim(owner(1, 3), 0, 7_001, 1_000));
+    }
+
+    #[test]
+    fn small_claims_are_granted_beyond_the_share_of_large_ones() {
+        let mut ledger = ledger();
+        assert!(!ledger.claim(owner(0, 0), 0, 400, 8_500));
+        assert!(ledger.claim(owner(0, 1), 0, 300, 8_500));
+        assert!(!ledger.claim(owner(0, 2), 0, 301, 8_500));
+        assert!(ledger.settle(owner(0, 1)));
+    }
+
+    #[test]
+    fn a_complete_body_keeps_its_claim() {
+        let mut ledger = ledger();
+        assert!(ledger.claim(owner(0, 0), 0, 6_000, 1_000));
+        assert!(ledger.settle(owner(0, 0)));
+        assert!(!ledger.claim(owner(1, 0), 0, 2_000, 1_000));
+        assert!(ledger.refused_in(0).is_empty());
+    }
+
+    #[test]
+    fn buffers_do_not_fill_the_budget_and_only_the_largest_target_fails_when_it_is_full() {
+        let mut ledger = ledger();
+        assert!(ledger.claim(owner(0, 0), 1_000, 1_000, 2_000));
+        assert_eq!(ledger.room_bytes(9_500), 500);
+        assert_eq!(ledger.fails_from_bytes(0, 50), 100);
+        assert_eq!(ledger.fails_from_bytes(1, 700), 700);
+        assert_eq!(ledger.fails_from_bytes(0, 300), 700);
+        assert_eq!(ledger.fails_from_bytes(1, 0), 300);
+    }
+}

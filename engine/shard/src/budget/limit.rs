@@ -1,0 +1,178 @@
+//! Finds how much memory the process may use: the limit of its cgroup, or else the host's memory.
+//!
+//! Source of the formats: cgroups(7), proc_pid_mountinfo(5), and the kernel's
+//! `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/memory.rst`.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+/// Returns the text of a file.
+type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
+
+/// Where a limit comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// `--memory.limit`.
+    Flag,
+    /// The process' cgroup or one above it.
+    Cgroup,
+    /// The size of the host's memory.
+    Host,
+    /// `/proc` cannot be read, so there is no limit.
+    Unknown,
+}
+
+impl Source {
+    /// The name in metrics and messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Flag => "flag",
+            Self::Cgroup => "cgroup",
+            Self::Host => "host",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// The memory that the process may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limit {
+    /// The limit on resident memory.
+    pub bytes: u64,
+    /// Where it comes from.
+    pub source: Source,
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = self.bytes >> 20;
+        match self.source {
+            Source::Flag => write!(f, "{mib} MiB (--memory.limit)"),
+            Source::Cgroup => write!(f, "{mib} MiB (the cgroup's limit)"),
+            Source::Host => write!(f, "{mib} MiB (the host's memory)"),
+            Source::Unknown => write!(f, "none (/proc cannot be read)"),
+        }
+    }
+}
+
+impl Limit {
+    pub(super) fn find(read: Read<'_>) -> Self {
+        let found = [
+            (of_host(read), Source::Host),
+            (of_cgroup(read), Source::Cgroup),
+        ];
+        let known = found
+            .into_iter()
+            .filter_map(|(bytes, source)| Some((bytes?, source)));
+        let least = known.min_by_key(|(bytes, _)| *bytes);
+        let (bytes, source) = least.unwrap_or((u64::MAX, Source::Unknown));
+        Self { bytes, source }
+    }
+}
+
+fn of_host(read: Read<'_>) -> Option<u64> {
+    let text = read(Path::new("/proc/meminfo"))?;
+    let total = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+/// The lowest limit of the process' cgroups and of all above them that are visible.
+fn of_cgroup(read: Read<'_>) -> Option<u64> {
+    let groups = read(Path::new("/proc/self/cgroup"))?;
+    let mounts = read(Path::new("/proc/self/mountinfo"))?;
+    let files = mounts
+        .lines()
+        .filter_map(|mount| limit_files(mount, &groups));
+    // A cgroup without a limit has the word `max`, or in version 1 a number above any memory.
+    let bytes = |file: PathBuf| read(&file)?.trim().parse().ok();
+    files.flatten().filter_map(bytes).min()
+}
+
+/// The files below one mount point that can hold a limit for the process.
+fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
+    let (place, kind) = mount.split_once(" - ")?;
+    let mut place = place.split(' ').skip(3);
+    let (root, point) = (place.next()?, Path::new(place.next()?));
+    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    let (is_v2, names): (bool, &[&str]) = match *kind.split(' ').collect::<Vec<_>>() {
+        // Above `memory.high` the kernel stalls the process, which misses scrapes too.
+        ["cgroup2", ..] => (true, &["memory.max", "memory.high"]),
+        ["cgroup", _, options] if has_memory(options) => (false, &["memory.limit_in_bytes"]),
+        _ => return None,
+    };
+    let group = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let is_wanted = if is_v2 {
+            controllers.is_empty()
+        } else {
+            has_memory(controllers)
+        };
+        is_wanted.then_some(Path::new(path))
+    })?;
+    // A container may have only its own cgroup mounted, under a root that it cannot name.
+    let below = group.strip_prefix(root).unwrap_or(Path::new(""));
+    let dirs = below.ancestors().map(|dir| point.join(dir));
+    Some(
+        dirs.flat_map(|dir| names.iter().map(move |name| dir.join(name)))
+            .collect(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V2: &str = "30 25 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw\n";
+
+    fn find(groups: &str, mounts: &str, files: &[(&str, &str)]) -> (u64, Source) {
+        let proc = [
+            ("/proc/meminfo", "MemTotal:        1000 kB\nMemFree: 5 kB\n"),
+            ("/proc/self/cgroup", groups),
+            ("/proc/self/mountinfo", mounts),
+        ];
+        let limit = Limit::find(&|path| {
+            let mut all = proc.iter().chain(files);
+            let found = all.find(|(name, _)| Path::new(name) == path);
+            found.map(|(_, text)| (*text).to_owned())
+        });
+        (limit.bytes, limit.source)
+    }
+
+    #[test]
+    fn the_lowest_limit_of_version_2_counts() {
+        let files = [
+            ("/sys/fs/cgroup/a.slice/b.service/memory.max", "max\n"),
+            ("/sys/fs/cgroup/a.slice/b.service/memory.high", "7000\n"),
+            ("/sys/fs/cgroup/a.slice/memory.max", "5000\n"),
+            ("/sys/fs/cgroup/other/memory.max", "10\n"),
+        ];
+        let group = "0::/a.slice/b.service\n";
+        assert_eq!(find(group, V2, &files), (5_000, Source::Cgroup));
+        assert_eq!(find(group, V2, &files[..2]), (7_000, Source::Cgroup));
+        assert_eq!(find(group, V2, &files[..1]), (1_024_000, Source::Host));
+        let container = [("/sys/fs/cgroup/memory.max", "4096\n")];
+        assert_eq!(find("0::/\n", V2, &container), (4_096, Source::Cgroup));
+    }
+
+    #[test]
+    fn a_container_of_version_1_sees_its_cgroup_at_the_mount_point() {
+        let groups = "5:cpu,cpuacct:/x\n4:memory:/docker/abc\n0::/\n";
+        let mounts = "39 36 0:35 /x /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      40 36 0:36 /docker/abc /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n";
+        let file = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
+        assert_eq!(
+            find(groups, mounts, &[(file, "8192\n")]),
+            (8_192, Source::Cgroup)
+        );
+        let unlimited = [(file, "9223372036854771712\n")];
+        assert_eq!(find(groups, mounts, &unlimited), (1_024_000, Source::Host));
+    }
+
+    #[test]
+    fn without_proc_there_is_no_limit() {
+        assert_eq!(Limit::find(&|_| None).source, Source::Unknown);
+    }
+}
