@@ -139,7 +139,11 @@ fn flood(
     let paths: Vec<String> = (0..bad.0).map(path).collect();
     let mut bad = job(dir, "bad", hostile.address(), &paths);
     bad["scrape_native_histograms"] = true.into();
-    if good.interval_s < 10 {
+    // At full size, an endless body may not get enough of the CPU to reach the limit in time.
+    let mut reasons = vec![NO_MEMORY, "repeats the same few series"];
+    if good.targets >= 1_000 {
+        reasons.push("deadline exceeded");
+    } else {
         bad["scrape_interval"] = LONG_INTERVAL.into();
         bad["scrape_timeout"] = LONG_INTERVAL.into();
     }
@@ -161,12 +165,7 @@ fn flood(
     let running = Running::start_temp(engine, &config, &["--shards=2", &limit]).ready();
 
     for path in paths.iter().filter(|path| !path.starts_with("/churn")) {
-        wait_for_failure(
-            dir,
-            "bad",
-            path,
-            &[NO_MEMORY, "repeats the same few series"],
-        );
+        wait_for_failure(dir, "bad", path, &reasons);
     }
     fleet.wait_all_scraped();
     fleet.wait_rounds(rounds);

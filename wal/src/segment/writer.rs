@@ -58,7 +58,7 @@ pub(crate) struct Appended {
     pub(crate) definition_bytes: u32,
 }
 
-/// Fewer targets than this that are no longer scraped take too little memory to close a segment for.
+/// A segment is not closed for fewer past targets than this, because they take little memory.
 const FORGOTTEN_MIN: usize = 10_000;
 
 /// The writer of the open segment. It holds the bytes not yet written, and the offsets of the
