@@ -218,7 +218,7 @@ impl Clustering {
             leave,
             self.joining.due(),
             self.unclaimed.due(),
-            self.fitness.due,
+            self.fitness.due(),
         ];
         timers
             .into_iter()

@@ -2,9 +2,11 @@
 
 #![forbid(unsafe_code)]
 
-use clap::{Parser, ValueEnum};
+mod seeds;
+
+use clap::{Parser, Subcommand, ValueEnum};
 use ringscrape_simulator::time::{MILLI, SECOND, text};
-use ringscrape_simulator::{Links, Round, Shape, Simulation};
+use ringscrape_simulator::{Links, Round, Shape, Simulation, steady_traffic};
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -19,8 +21,10 @@ The last one needs 7 GiB and some ten minutes of one core.";
 
 /// Runs a simulated cluster and prints its measurements. The same flags give the same run.
 #[derive(Debug, Parser)]
-#[command(version, after_help = EXAMPLES)]
+#[command(version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 struct Flags {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The seed of all random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -73,6 +77,14 @@ struct Flags {
     agree_within_s: u64,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Runs five nodes with discovery, logs and senders under overlapping faults, for many seeds.
+    Drill(seeds::Seeds),
+    /// Measures the bytes per node and second between 100 healthy nodes with 2,048 jobs.
+    Traffic,
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Quality {
     /// A fast, lossless local network.
@@ -86,6 +98,11 @@ const FAULTS: u32 = 20;
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
+    match &flags.command {
+        Some(Command::Drill(seeds)) => return seeds.run(),
+        Some(Command::Traffic) => return print_traffic(),
+        None => {}
+    }
     let simulation = Simulation::new(shape(&flags));
     let mut shown = Instant::now();
     let result = simulation.run(|at, figures| {
@@ -118,6 +135,17 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn print_traffic() -> ExitCode {
+    let written = match steady_traffic(100, 2_048) {
+        Ok(traffic) => writeln!(std::io::stdout().lock(), "{traffic:.0?}").is_ok(),
+        Err(breach) => {
+            eprintln!("{breach}");
+            false
+        }
+    };
+    ExitCode::from(u8::from(!written))
 }
 
 fn shape(flags: &Flags) -> Shape {

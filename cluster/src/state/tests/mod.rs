@@ -8,6 +8,8 @@ mod faults;
 mod forged;
 mod forgetting;
 mod network;
+mod rejections;
+mod returns;
 mod starts;
 mod tables;
 

@@ -8,11 +8,12 @@ use super::gossip::GossipPeers;
 use super::predecessors::Predecessors;
 use super::requests::{self, Request};
 use crate::api::cluster::peers::AskError;
-use crate::control::jobs::{Jobs, Owner};
+use crate::control::jobs::Jobs;
 use crate::control::shards::Shards;
 use crate::task;
 use futures_util::future::join_all;
 use ringscrape_cluster::View;
+use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdict};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -21,16 +22,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// The time before the peers are first asked, and between two questions. A handover can arrive
-/// early, by at most the time between agreeing on a change and its taking effect.
-const PAUSE: Duration = Duration::from_secs(4);
-/// The time that peers get to learn of a change of owners before they are asked.
-const SPREAD: Duration = Duration::from_millis(150);
-/// After this long, receivers treat a series as ended without a marker.
-const KEPT_MAX: Duration = Duration::from_secs(600);
-/// How long a target is kept while no peer can tell whether it exists.
-const UNDECIDED_MAX: Duration = Duration::from_secs(20);
-const PEERS_MAX: usize = 6;
+const PAUSE: Duration = Duration::from_millis(unclaimed::PAUSE_MS);
+const SPREAD: Duration = Duration::from_millis(unclaimed::SPREAD_MS);
+const KEPT_MAX: Duration = Duration::from_millis(unclaimed::KEPT_MS_MAX);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The last scrapes of the unknown targets of one handover.
@@ -135,32 +129,24 @@ impl Unclaimed {
     /// Marks the batch's targets as stale, passes them to their owners, or keeps them.
     pub(super) fn conclude(&mut self, mut batch: Batch, view: &View, jobs: &Jobs, shards: &Shards) {
         let (mut ended, mut by_owner) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
-        let (age, is_patient) = (
-            batch.arrived.elapsed(),
-            batch.confirmed.elapsed() < UNDECIDED_MAX,
-        );
+        let ages = Ages {
+            arrived_ms: batch.arrived.elapsed().as_millis() as u64,
+            confirmed_ms: batch.confirmed.elapsed().as_millis() as u64,
+        };
         let own = jobs.owners(&keys_and_jobs(&batch.scrapes), view);
         for (index, scrape) in std::mem::take(&mut batch.scrapes).into_iter().enumerate() {
-            let has_found = matches!(own[index], Owner::Node(_));
-            let of_peers = || batch.answers.iter().filter_map(|all| all.get(index));
-            let is_undecided =
-                !batch.answers.is_empty() && of_peers().all(|one| *one == Owner::Undecided);
-            match if has_found {
-                Some(&own[index])
-            } else {
-                elect(of_peers())
-            } {
-                Some(Owner::Node(owner)) if has_found || **owner != *self.peers.me => {
-                    by_owner.entry(owner.clone()).or_default().push(scrape);
+            let of_peers = Vec::from_iter(batch.answers.iter().map(|all| all.get(index)));
+            match unclaimed::decide((&self.peers.me, &own[index]), &of_peers, ages) {
+                Verdict::GoesTo(owner) => {
+                    by_owner.entry(owner.to_owned()).or_default().push(scrape)
                 }
-                _ if age > KEPT_MAX => {}
-                Some(_) => {
+                Verdict::Exists => {
                     batch.confirmed = Instant::now();
                     batch.scrapes.push(scrape);
                 }
-                None if age < PAUSE || is_undecided && is_patient => batch.scrapes.push(scrape),
-                None if jobs.is_in_use(scrape.target.key) => {}
-                None => ended.push(scrape),
+                Verdict::Open => batch.scrapes.push(scrape),
+                Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
+                Verdict::Ended | Verdict::Dropped => {}
             }
         }
         end_series(ended, jobs, shards);
@@ -171,11 +157,8 @@ impl Unclaimed {
             }
         }
         if !batch.scrapes.is_empty() {
-            batch.due = if age < PAUSE {
-                batch.arrived
-            } else {
-                Instant::now()
-            } + PAUSE;
+            batch.due =
+                Instant::now() + Duration::from_millis(unclaimed::pause_ms(ages.arrived_ms));
             self.waiting.push(batch);
         }
     }
@@ -229,18 +212,6 @@ async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
     answers.into_iter().map(Result::unwrap_or_default).collect()
 }
 
-/// An answer that names a target's owner, if at least half of the peers that can tell have found
-/// the target. Peers may know different agreements for a moment, so all must name the same owner;
-/// if they do not, the result is `Undecided`.
-fn elect<'a>(answers: impl Iterator<Item = &'a Owner>) -> Option<&'a Owner> {
-    let (unknown, found): (Vec<_>, Vec<_>) = answers
-        .filter(|answer| **answer != Owner::Undecided)
-        .partition(|answer| **answer == Owner::NotFound);
-    let first = *found.first().filter(|_| found.len() >= unknown.len())?;
-    let is_agreed = found.iter().all(|answer| *answer == first);
-    Some(if is_agreed { first } else { &Owner::Undecided })
-}
-
 /// Writes staleness markers. A handover from an older release does not say which endpoints get the
 /// series, so they are marked only if all jobs here send to the same endpoints.
 fn end_series(scrapes: Vec<Arc<Scrape>>, jobs: &Jobs, shards: &Shards) {
@@ -264,24 +235,4 @@ fn rerouted(scrape: &Scrape, route: Arc<Route>) -> Arc<Scrape> {
         route,
         ..scrape.clone()
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use Owner::*;
-
-    #[test]
-    fn a_target_exists_if_half_of_the_peers_that_can_tell_have_found_it() {
-        let [a, b] = ["a", "b"].map(|name| move || Node(name.to_owned()));
-        for (answers, expected) in [
-            (vec![], None),
-            (vec![Undecided], None),
-            (vec![a(), NotFound, NotFound], None),
-            (vec![a(), NotFound, Undecided, Undecided], Some(a())),
-            (vec![a(), b()], Some(Undecided)),
-        ] {
-            assert_eq!(elect(answers.iter()), expected.as_ref(), "{answers:?}");
-        }
-    }
 }

@@ -9,10 +9,10 @@ use crate::labels::Labels;
 use crate::target::{Target, TargetGroup};
 use ahash::AHashMap;
 use ringscrape_cluster::View;
+use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_cluster::member::JobId;
 use ringscrape_runtime::clock;
 use ringscrape_wal::definition::Route;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// What discovery has found for a clustered job.
@@ -28,17 +28,6 @@ pub(in crate::control) struct Found {
     /// The longest `refresh_interval` of the job's sources that poll; 0 if all report changes at
     /// once.
     pub(in crate::control) poll_ms: u64,
-}
-
-/// What a node knows of a target's owner.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::control) enum Owner {
-    Node(String),
-    /// The node's discovery has not found the target.
-    NotFound,
-    /// The node cannot tell, for example because it has other settings for the job than the
-    /// cluster has agreed on.
-    Undecided,
 }
 
 /// The number of targets before relabelling.

@@ -1,0 +1,286 @@
+//! Models how targets come to a node by a handover or after a crash, after the engine's
+//! `clustering/{handover,arrivals,unclaimed}.rs`.
+
+use super::job::Change;
+use super::judge::AROUND_MS;
+use super::limits::Limit;
+use super::log::{Source, Wait};
+use super::node::{Handover, Unclaimed, id_of};
+use super::shard::Last;
+use super::targets::{Target, job_id};
+use super::{Drill, Ms, SECOND};
+use crate::network::NodeId;
+use crate::process::name;
+use ringscrape_cluster::View;
+use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, Verdict};
+use std::collections::BTreeMap;
+
+/// For how long a handover is retried if it is refused, and if the new owner is paused.
+const RETRY_MS: Ms = 800;
+const RETRY_PAUSED_MS: Ms = 15 * SECOND;
+
+fn owner(view: &View, target: &Target) -> Option<NodeId> {
+    (view.owner_of(job_id(target.job()), &target.placement())).map(id_of)
+}
+
+impl Drill {
+    /// Delivers the handovers of the last step, and gathers new ones.
+    pub(super) fn send_handovers(&mut self, id: NodeId) {
+        for handover in std::mem::take(&mut self.nodes[id].handovers) {
+            let (to, waited_ms) = (&self.nodes[handover.to], self.now_ms - handover.since_ms);
+            if to.is_serving() {
+                self.receive_handover(id, handover);
+            } else if waited_ms < RETRY_MS || to.paused_ms.is_some() && waited_ms < RETRY_PAUSED_MS
+            {
+                self.nodes[id].handovers.push(handover);
+            } else {
+                self.note(id, format_args!("cannot hand over to node-{}", handover.to));
+                for last in &handover.scrapes {
+                    self.books
+                        .note_limit(&last.target, Limit::HandoverFailed, self.now_ms);
+                }
+            }
+        }
+        let node = &mut self.nodes[id];
+        while let Some((to, _)) = node.shard.outgoing.first().cloned() {
+            let scrapes = node
+                .shard
+                .outgoing
+                .extract_if(.., |(other, _)| *other == to);
+            let handover = Handover {
+                id: self.random.next(),
+                to: id_of(&to),
+                scrapes: scrapes.map(|(_, last)| last).collect(),
+                since_ms: self.now_ms,
+            };
+            node.logs[0].record_mark(handover.id, self.now_ms);
+            node.handovers.push(handover);
+        }
+    }
+
+    fn receive_handover(&mut self, from: NodeId, mut handover: Handover) {
+        self.take(
+            handover.to,
+            (Some(Source::own_log_of(from)), handover.id),
+            &handover.scrapes,
+        );
+        let node = &mut self.nodes[handover.to];
+        (handover.scrapes)
+            .retain(|last| !node.jobs[last.target.job()].version.has(last.target.key));
+        self.keep_unclaimed(Some(from), handover);
+    }
+
+    fn keep_unclaimed(&mut self, from: Option<NodeId>, mut handover: Handover) {
+        if !handover.scrapes.is_empty() {
+            handover.since_ms = self.now_ms;
+            self.nodes[handover.to].unclaimed.push(Unclaimed {
+                from,
+                handover,
+                confirmed_ms: self.now_ms,
+                due_ms: self.now_ms + unclaimed::PAUSE_MS as Ms,
+            });
+        }
+    }
+
+    /// Gives last scrapes to a node. It holds back their targets until the log `unsent_in` is sent.
+    fn take(&mut self, id: NodeId, (unsent_in, handover): (Option<Source>, u64), scrapes: &[Last]) {
+        if let Some(source) = unsent_in {
+            self.follow(
+                id,
+                (source, handover),
+                scrapes.iter().map(|last| last.target),
+                false,
+            );
+        }
+        scrapes
+            .iter()
+            .for_each(|last| self.nodes[id].shard.inherit(*last));
+    }
+
+    /// Holds back the records of `targets` from now on, until the log `source` is sent.
+    fn follow(
+        &mut self,
+        id: NodeId,
+        (source, handover): (Source, u64),
+        targets: impl Iterator<Item = Target> + Clone,
+        is_after_crash: bool,
+    ) {
+        let instances = Vec::from_iter(targets.clone().map(|one| one.instance));
+        self.note(id, format_args!("holds {instances:?} for {source:?}"));
+        let log = &mut self.nodes[id].logs[0];
+        let wait = Wait {
+            source,
+            source_since_ms: self.now_ms,
+            id: handover,
+            mark: None,
+            keys: targets.map(|one| one.key).collect(),
+            from: log.end(),
+            is_after_crash,
+            answered_ms: self.now_ms,
+            patient_until_ms: self.now_ms,
+            poll_ms: self.now_ms,
+            pause_ms: 0,
+        };
+        log.waits.push(wait);
+        self.save_waits(id);
+    }
+
+    /// What a node knows of a target's future owner.
+    fn owner_known_to(&self, id: NodeId, target: &Target) -> Owner {
+        let (job, view) = (
+            &self.nodes[id].jobs[target.job()],
+            self.nodes[id].applied.view_at(Ms::MAX),
+        );
+        match view.job(job_id(target.job())) {
+            None if self.nodes[id].jobs.iter().any(|one| !one.has_answered) => Owner::Undecided,
+            Some(ring) if ring.config_hash != job.version.hash || !job.has_answered => {
+                Owner::Undecided
+            }
+            _ => {
+                let owner = view.owner_of(job_id(target.job()), &target.placement());
+                let owner = owner.filter(|_| job.version.has(target.key));
+                owner.map_or(Owner::NotFound, |name| Owner::Node(name.to_owned()))
+            }
+        }
+    }
+
+    /// Asks the peers about the handed-over targets that this node has not found, if that is due.
+    pub(super) fn settle_unclaimed(&mut self, id: NodeId) {
+        let now_ms = self.now_ms;
+        while let Some(index) = self.nodes[id]
+            .unclaimed
+            .iter()
+            .position(|one| one.due_ms <= now_ms)
+        {
+            let mut batch = self.nodes[id].unclaimed.remove(index);
+            let mut peers = Vec::from_iter(self.running(id).into_iter().map(|(peer, _)| peer));
+            peers.retain(|peer| Some(*peer) != batch.from);
+            let ages = Ages {
+                arrived_ms: (now_ms - batch.handover.since_ms).unsigned_abs(),
+                confirmed_ms: (now_ms - batch.confirmed_ms).unsigned_abs(),
+            };
+            for last in std::mem::take(&mut batch.handover.scrapes) {
+                self.settle(&mut batch, last, &peers, ages);
+            }
+            if !batch.handover.scrapes.is_empty() {
+                batch.due_ms = now_ms + unclaimed::pause_ms(ages.arrived_ms) as Ms;
+                self.nodes[id].unclaimed.push(batch);
+            }
+        }
+    }
+
+    /// Passes on a target's last scrape, marks its series stale, or puts it back into `batch`.
+    fn settle(&mut self, batch: &mut Unclaimed, last: Last, peers: &[NodeId], ages: Ages) {
+        let (id, target) = (batch.handover.to, last.target);
+        let ask = |peer: &NodeId| {
+            self.nodes[*peer]
+                .is_serving()
+                .then(|| self.owner_known_to(*peer, &target))
+        };
+        let (own, answers) = (
+            self.owner_known_to(id, &target),
+            Vec::from_iter(peers.iter().map(ask)),
+        );
+        let answers = Vec::from_iter(answers.iter().map(Option::as_ref));
+        let verdict = unclaimed::decide((&name(id), &own), &answers, ages);
+        self.note(
+            id,
+            format_args!(
+                "judges t{} by {own:?} {answers:?}: {verdict:?}",
+                target.instance
+            ),
+        );
+        let witnesses = peers.iter().zip(&answers);
+        let witnesses = witnesses.filter(|(_, answer)| **answer == Some(&Owner::NotFound));
+        let witnesses = Vec::from_iter(witnesses.map(|(peer, _)| *peer));
+        self.note_unclaimed_limits((id, &witnesses), &target, verdict);
+        match verdict {
+            Verdict::GoesTo(owner) if self.nodes[id_of(owner)].is_serving() => {
+                self.pass_on((id, batch.handover.id), id_of(owner), last);
+            }
+            Verdict::GoesTo(_) | Verdict::Exists => {
+                batch.confirmed_ms = self.now_ms;
+                batch.handover.scrapes.push(last);
+            }
+            Verdict::Open => batch.handover.scrapes.push(last),
+            Verdict::Ended if !self.nodes[id].jobs[target.job()].version.has(target.key) => {
+                self.on_shard(id, |shard, io| shard.end_unclaimed(&last, io));
+            }
+            Verdict::Ended | Verdict::Dropped => {}
+        }
+    }
+
+    /// Notes the known limits of a verdict by node `id`. The `witnesses` have not found the target.
+    fn note_unclaimed_limits(
+        &mut self,
+        (id, witnesses): (NodeId, &[NodeId]),
+        target: &Target,
+        verdict: Verdict<'_>,
+    ) {
+        let is_blind = |id: &NodeId| {
+            let mut faults = self.blind(target.instance);
+            faults.any(|one| one.node == Some(*id) && one.from_ms <= self.now_ms)
+        };
+        let exists = matches!(verdict, Verdict::GoesTo(_) | Verdict::Exists);
+        let is_in_rollout = (exists || is_blind(&id)) && self.is_rolling(AROUND_MS);
+        let is_misled = !witnesses.is_empty() && witnesses.iter().all(is_blind);
+        if is_in_rollout {
+            self.books
+                .note_limit(target, Limit::UnclaimedInRollout, self.now_ms);
+        }
+        if is_misled && verdict == Verdict::Ended {
+            self.books
+                .note_limit(target, Limit::BlindWitness, self.now_ms);
+        }
+    }
+
+    /// Gives a last scrape to its target's owner, which counts the slots that were missed since.
+    fn pass_on(&mut self, (from, id): (NodeId, u64), to: NodeId, last: Last) {
+        let (target, since_ms) = (last.target, self.now_ms);
+        if to != from {
+            let wait = self.nodes[from].logs[0]
+                .waits
+                .iter()
+                .find(|wait| wait.id == id);
+            self.take(to, (wait.map(|wait| wait.source), id), &[last]);
+        }
+        if self.owner_known_to(to, &target) != Owner::Node(name(to)) {
+            let scrapes = vec![last];
+            return self.keep_unclaimed(
+                None,
+                Handover {
+                    id,
+                    to,
+                    scrapes,
+                    since_ms,
+                },
+            );
+        }
+        let sent = self.nodes[to].jobs[target.job()].sent.get(&target.key);
+        let (slots, from_ms) = (
+            target.slots(),
+            sent.map_or(self.now_ms, |(_, own)| own.from_ms),
+        );
+        if from_ms < self.now_ms && to != from {
+            self.books
+                .note_limit(&target, Limit::PassedOnLate, self.now_ms);
+        }
+        let missed = slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1;
+        self.books.count_missed(&target, missed);
+    }
+
+    /// Holds back the targets that `change` takes over from crashed nodes. `before` has their
+    /// owners before the crash was known.
+    pub(super) fn hold_orphans(&mut self, id: NodeId, change: &Change, before: &View) {
+        let mut by_owner = BTreeMap::<NodeId, Vec<Target>>::new();
+        for (target, _) in change.added.iter().filter(|(_, own)| own.after_crash) {
+            if let Some(owner) = owner(before, target).filter(|owner| *owner != id) {
+                by_owner.entry(owner).or_default().push(*target);
+            }
+        }
+        for (owner, targets) in by_owner {
+            let from = (Source::own_log_of(owner), self.random.next());
+            self.follow(id, from, targets.into_iter(), true);
+        }
+    }
+}

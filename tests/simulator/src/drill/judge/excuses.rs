@@ -1,0 +1,256 @@
+//! Recognises the known limits of the product, each by its cause and only for the rules that it
+//! can break.
+
+use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
+use crate::drill::books::{Fate, Record};
+use crate::drill::limits::Limit;
+use crate::drill::node::Phase;
+use crate::drill::plan::{Fault, KILLS, Kind, NODES, SICKNESSES};
+use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
+use crate::drill::{Drill, Ms, SECOND};
+use std::collections::BTreeSet;
+
+/// A node that reaches none of its targets steps back only if it has at least this many.
+const TARGETS_DOWN_MIN: u64 = 4;
+/// The time from having that many until other nodes have sent samples of them.
+const STEP_BACK_MS: Ms = 35 * SECOND;
+
+impl Drill {
+    /// The limit that explains why `rule` is broken for an instance from this time on, if any.
+    pub(super) fn excuse(
+        &self,
+        rule: Rule,
+        (instance, from_ms): (usize, Ms),
+        watch: &Watch,
+    ) -> Option<Limit> {
+        use Rule::*;
+        let covers = |limit| match limit {
+            Limit::OwnerWithoutScrape | Limit::HandoverFailed | Limit::PassedOnLate => {
+                matches!(rule, Refused | NoMarker)
+            }
+            Limit::StartMovedEarlier => rule == Uncounted,
+            Limit::UnclaimedLost => matches!(rule, Refused | NoMarker | Uncounted),
+            Limit::UnclaimedInRollout => {
+                matches!(rule, Refused | NoMarker | Uncounted | Overcounted)
+            }
+            Limit::BlindWitness => rule == FalseMarker,
+            Limit::DownTargetRemoved => rule == NoMarker,
+            _ => false,
+        };
+        // A limit also harms the older records that are still unsent when it is met, and the next
+        // ones.
+        let mut noted = self.books.accounts[instance].limits.iter();
+        let noted =
+            noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + 2 * INTERVAL_MS);
+        noted.map(|(limit, _)| *limit).or_else(|| match rule {
+            Stale => self.excuse_stale(instance, from_ms, watch),
+            Unsent => self.blocked_by(watch),
+            NoMarker
+                if self.is_around(&[Kind::FullDisk], from_ms)
+                    && self.has_lost_after(instance, from_ms) =>
+            {
+                Some(Limit::MemoryOnFullDisk)
+            }
+            Refused | NoMarker | FalseMarker if self.was_marked_before_switch(instance) => {
+                Some(Limit::MarkedBeforeSwitch)
+            }
+            // New labels make a new target.
+            Uncounted
+                if self.blind(instance).count() > 0 && self.faults.iter().any(Fault::relabels) =>
+            {
+                Some(Limit::NewTargetUnseen)
+            }
+            _ if self.has_flipped_back(instance) => Some(Limit::SettingsFlipBack),
+            _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
+            Uncounted | Overcounted if self.was_killed_during(&[Kind::FullDisk]) => {
+                Some(Limit::KillOnFullDisk)
+            }
+            Uncounted | Overcounted if self.has_crash_without_discovery(instance) => {
+                Some(Limit::TakeoverWithoutDiscovery)
+            }
+            _ => None,
+        })
+    }
+
+    fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
+        let records = self.books.records.iter();
+        records.filter(move |one| one.target.instance == instance && one.samples != 0)
+    }
+
+    /// Whether the record that follows this time has not reached the receiver.
+    fn has_lost_after(&self, instance: usize, at_ms: Ms) -> bool {
+        let mut records = self.books.records.iter();
+        let next = records.find(|one| one.target.instance == instance && one.timestamp_ms > at_ms);
+        next.is_some_and(|one| one.fate != Fate::Delivered)
+    }
+
+    /// Whether the old labels were scraped after their markers, and then replaced soon.
+    fn was_marked_before_switch(&self, instance: usize) -> bool {
+        let mut records = self.books.records.iter();
+        let markers = records.find(|one| one.target.instance == instance && one.samples == 0);
+        markers.is_some_and(|markers| {
+            let mut later = self
+                .scrapes_of(instance)
+                .filter(|one| one.timestamp_ms > markers.timestamp_ms - INTERVAL_MS);
+            let is_soon = |one: &Record| one.timestamp_ms < markers.timestamp_ms + AROUND_MS;
+            later.any(|one| one.target.key == markers.target.key)
+                && later.any(|one| one.target.is_relabelled && is_soon(one))
+        })
+    }
+
+    /// Whether any instance of this one's job went back from the new labels to the old ones.
+    fn has_flipped_back(&self, instance: usize) -> bool {
+        let records = self.books.records.iter();
+        let of_job = records.filter(|one| one.samples != 0 && one.target.job() == job_of(instance));
+        let mut later = of_job.skip_while(|one| !one.target.is_relabelled);
+        later.next().is_some_and(|first| {
+            later.any(|one| !one.target.is_relabelled && one.logged_ms > first.logged_ms + 100)
+        })
+    }
+
+    fn was_revived(&self, instance: usize) -> bool {
+        let Some(removed_ms) = self.world.lives[instance].removed_ms else {
+            return false;
+        };
+        let scrapes = Vec::from_iter(self.scrapes_of(instance));
+        let is_new = |pair: &[&Record]| {
+            pair[0].node != pair[1].node
+                || pair[1].logged_ms - pair[0].logged_ms > 2 * INTERVAL_MS - SECOND
+        };
+        scrapes
+            .windows(2)
+            .any(|pair| pair[1].logged_ms > removed_ms && is_new(pair))
+    }
+
+    /// Whether a node was killed while it had a fault of one of these kinds.
+    fn was_killed_during(&self, kinds: &[Kind]) -> bool {
+        let mut faults = self.faults.iter().filter(|one| kinds.contains(&one.kind));
+        faults.any(|one| {
+            self.kills.iter().any(|(id, at_ms)| {
+                one.node == Some(*id) && (one.from_ms..one.to_ms + SECOND).contains(at_ms)
+            })
+        })
+    }
+
+    /// The faults of discovery that affect the instance's job.
+    pub(in crate::drill) fn blind(&self, instance: usize) -> impl Iterator<Item = &Fault> {
+        let of_job = self
+            .faults
+            .iter()
+            .filter(move |one| one.affects_job(job_of(instance)));
+        of_job.filter(|one| matches!(one.kind, Kind::DiscoveryEmpty | Kind::DiscoveryLate))
+    }
+
+    fn has_crash_without_discovery(&self, instance: usize) -> bool {
+        let crashes = || {
+            self.faults
+                .iter()
+                .filter(|one| KILLS.contains(&one.kind) || one.kind == Kind::Pause)
+        };
+        let mut blind = self.blind(instance);
+        blind.any(|one| {
+            crashes()
+                .any(|crash| crash.from_ms < one.to_ms && one.from_ms < crash.to_ms + AROUND_MS)
+        })
+    }
+
+    fn excuse_stale(&self, instance: usize, newest_ms: Ms, watch: &Watch) -> Option<Limit> {
+        let mut since = self
+            .scrapes_of(instance)
+            .rev()
+            .take_while(|one| one.logged_ms > newest_ms);
+        if let Some(failed) = since.find(|one| one.samples == AUTOMATIC) {
+            let node = &self.nodes[failed.node];
+            if watch
+                .has_given_up_targets((failed.node, node.started_ms), failed.logged_ms - RETRY_MS)
+            {
+                return Some(Limit::TargetsTriedAgain);
+            } else if self.now_ms - watch.few_down_ms < STEP_BACK_MS {
+                return Some(Limit::FewTargets);
+            }
+        }
+        let is_unsent = self
+            .scrapes_of(instance)
+            .next_back()
+            .is_some_and(|one| one.fate == Fate::Unsent);
+        if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
+            return Some(limit);
+        }
+        // The faults that may have kept the instance from being scraped or sent since `newest_ms`.
+        let lasting = || self.faults.iter().filter(|one| one.from_ms <= self.now_ms);
+        let sicknesses =
+            || lasting().filter(|one| SICKNESSES.contains(&one.kind) && newest_ms < one.to_ms);
+        let is_forgotten = |one: &Fault| {
+            let started_ms = one.node.map_or(Ms::MIN, |id| self.nodes[id].started_ms);
+            one.kind != Kind::CrashLoop
+                && started_ms > one.from_ms
+                && self.now_ms < started_ms + SICK_MS
+        };
+        if sicknesses().any(is_forgotten) {
+            return Some(Limit::SicknessForgotten);
+        } else if sicknesses().next().is_some() && self.is_rolling(SICK_MS) {
+            return Some(Limit::SickInRollout);
+        }
+        let gone = lasting().filter(|one| {
+            matches!(one.kind, Kind::Leave | Kind::KillForGood) || SICKNESSES.contains(&one.kind)
+        });
+        let unwell = BTreeSet::from_iter(gone.filter_map(|one| one.node));
+        (sicknesses().next().is_some() && unwell.len() >= 3).then_some(Limit::TooFewWell)
+    }
+
+    /// The limit for which records were held back a moment ago.
+    fn blocked_by(&self, watch: &Watch) -> Option<Limit> {
+        let mut held = watch.held_for.iter();
+        held.find_map(|(limit, at_ms)| (self.now_ms - at_ms < AROUND_MS).then_some(*limit))
+    }
+
+    /// Notes the causes of limits that can be seen only while they last.
+    pub(super) fn note_causes(&mut self) {
+        // For each node, the nodes that it has been waiting for.
+        let mut awaited = [0u8; NODES + 1];
+        for (id, node) in self.nodes.iter().enumerate().filter(|(_, one)| one.is_up()) {
+            for wait in node.logs.iter().flat_map(|log| &log.waits) {
+                let is_silent = self.nodes[wait.source.node].phase == Phase::Off
+                    && self.now_ms - wait.answered_ms > AROUND_MS;
+                if is_silent && !wait.is_after_crash {
+                    self.watch
+                        .held_for
+                        .insert(Limit::SilentNodeAwaited, self.now_ms);
+                } else if wait.is_after_crash && node.is_crash_looping(self.now_ms) {
+                    self.watch
+                        .held_for
+                        .insert(Limit::CrashLoopAwaited, self.now_ms);
+                } else if self.now_ms - wait.source_since_ms > AROUND_MS {
+                    awaited[id] |= 1 << wait.source.node;
+                }
+            }
+            let (up, down) = node.shard.up_and_down();
+            if down > 0 && up + down < TARGETS_DOWN_MIN {
+                self.watch.few_down_ms = self.now_ms;
+            }
+        }
+        if self.crashes() >= 2 && has_circle(awaited) {
+            self.watch.held_for.insert(Limit::CircularWait, self.now_ms);
+        }
+    }
+
+    /// The number of kills and pauses.
+    pub(super) fn crashes(&self) -> usize {
+        let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
+        self.kills.len() + pauses.count()
+    }
+}
+
+/// Whether a graph has a cycle. Each node's successors are given as bits.
+fn has_circle(mut successors: [u8; NODES + 1]) -> bool {
+    for through in 0..successors.len() {
+        let further = successors[through];
+        for reached in successors
+            .iter_mut()
+            .filter(|one| **one & (1 << through) != 0)
+        {
+            *reached |= further;
+        }
+    }
+    (successors.iter().enumerate()).any(|(id, reached)| reached & (1 << id) != 0)
+}

@@ -1,0 +1,76 @@
+//! Checks that the nodes have counted the slots that none of them scraped.
+
+use super::{Rule, Watch};
+use crate::drill::books::Record;
+use crate::drill::limits::Limit;
+use crate::drill::plan::WARM_MS;
+use crate::drill::targets::INTERVAL_MS;
+use crate::drill::{Drill, Ms, SECOND, START_MS};
+
+/// A crash is dated back to the last contact, which may be this many slots before it.
+const SLOTS_PER_CRASH: i64 = 2;
+/// How long discovery may take to report a change.
+const DISCOVERY_MS: Ms = SECOND;
+
+impl Drill {
+    pub(super) fn check_slots(&self, watch: &mut Watch) {
+        let mut scrapes = vec![Vec::<&Record>::new(); self.world.lives.len()];
+        for record in self.books.records.iter().filter(|one| one.samples != 0) {
+            scrapes[record.target.instance].push(record);
+        }
+        let crashes = self.crashes() as i64;
+        for (instance, scrapes) in scrapes.iter().enumerate() {
+            // The slots that were certainly missed, and those that may have been.
+            let (mut missed, mut doubtful, mut at_ms) = (0, 0, self.now_ms);
+            for pair in scrapes.windows(2) {
+                let (slots, [from_ms, to_ms]) = (
+                    pair[0].target.slots(),
+                    [0, 1].map(|at| pair[at].timestamp_ms),
+                );
+                let count = if pair[0].target.key == pair[1].target.key {
+                    slots.number_at(to_ms) - slots.number_at(from_ms) - 1
+                } else {
+                    // New labels shift the slots.
+                    doubtful += i64::from(to_ms - from_ms > INTERVAL_MS);
+                    (to_ms - from_ms) / INTERVAL_MS - 1
+                };
+                if count > 0 && to_ms > START_MS + WARM_MS {
+                    (missed, at_ms) = (missed + count, from_ms);
+                }
+            }
+            // Discovery takes time, so the slots just after an instance was added or before it was
+            // removed may count or not.
+            let life = self.world.lives[instance];
+            let end_ms = life
+                .removed_ms
+                .map_or(self.now_ms, |at_ms| at_ms + INTERVAL_MS);
+            let [first_ms, last_ms] = [scrapes.first(), scrapes.last()]
+                .map(|one| one.map_or(end_ms, |one| one.timestamp_ms));
+            doubtful += (first_ms - life.added_ms).max(0) / INTERVAL_MS
+                + (end_ms - last_ms).max(0) / INTERVAL_MS;
+            // Slots of a new instance that are due after discovery should have found it.
+            let unseen_ms = first_ms - life.added_ms.max(START_MS + WARM_MS) - DISCOVERY_MS;
+            let is_shifted = scrapes.first().is_some_and(|one| one.target.is_relabelled);
+            let unseen = (unseen_ms / INTERVAL_MS - i64::from(is_shifted)).max(0);
+            let counted = self.books.accounts[instance].missed as i64;
+            let (rule, off) = match counted < missed + unseen {
+                true => (Rule::Uncounted, missed + unseen - counted),
+                false => (Rule::Overcounted, counted - missed - doubtful),
+            };
+            if off > 0 {
+                let limit = if off <= SLOTS_PER_CRASH * crashes {
+                    Some(Limit::SlotsAfterCrash)
+                } else if rule == Rule::Uncounted
+                    && off <= unseen
+                    && self.blind(instance).count() > 0
+                {
+                    Some(Limit::NewTargetUnseen)
+                } else {
+                    // The count has no times, so anything in the run may explain it.
+                    self.excuse(rule, (instance, START_MS), watch)
+                };
+                watch.add(rule, (instance, at_ms), limit);
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Names the known limits of the product. A run that meets one passes, and is counted.
+
+/// A case in which a rule is known not to hold. `README.md` says what each may excuse.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Limit {
+    /// A series ends around a kill or a pause.
+    MarkersAfterCrash,
+    /// A crash is dated back to the last contact, so the count of missed slots is inexact.
+    SlotsAfterCrash,
+    /// A process ends while its disk is full, with records that are only in memory.
+    MemoryOnFullDisk,
+    /// A process is killed while its disk is full, so the next does not learn when.
+    KillOnFullDisk,
+    /// A node owns a target so briefly that it does not scrape it, and breaks the chain of
+    /// handovers.
+    OwnerWithoutScrape,
+    /// An assignment that has not begun is moved to an earlier time, and keeps the later start.
+    StartMovedEarlier,
+    /// The new owner of a target does not answer its handover.
+    HandoverFailed,
+    /// A process ends while it keeps a handed-over target that it has not found.
+    UnclaimedLost,
+    /// A handed-over target that a node has not found reaches its owner after the first slot.
+    PassedOnLate,
+    /// During a rollout, a target that goes on is handed to a node that has not found it.
+    UnclaimedInRollout,
+    /// The only peers that can tell whether a target exists have faulty discovery.
+    BlindWitness,
+    /// A target's old labels are marked stale a few seconds before a rollout changes them.
+    MarkedBeforeSwitch,
+    /// A target that is down is removed between a handover and the new owner's first scrape.
+    DownTargetRemoved,
+    /// A node with faulty discovery takes over from a crashed one, or is restarted.
+    TakeoverWithoutDiscovery,
+    /// A new target's owner has not found it, so no node counts its missed slots.
+    NewTargetUnseen,
+    /// A node with late discovery scrapes a removed target that had another owner.
+    RemovedTargetRevived,
+    /// During a rollout, the old settings regain the majority.
+    SettingsFlipBack,
+    /// A sick node is restarted, and takes targets until it has noticed again.
+    SicknessForgotten,
+    /// During a rollout, too few peers have targets or a sick node's settings to compare with.
+    SickInRollout,
+    /// A node that keeps crashing steps back before it has heard of all others that have.
+    StepOnPartialView,
+    /// Three nodes are sick or gone, so a sick one may not step back.
+    TooFewWell,
+    /// A node has too few targets to tell that it is the one that cannot reach them.
+    FewTargets,
+    /// A node that could not reach its targets takes them back to try again.
+    TargetsTriedAgain,
+    /// Records are held back for a node that ended while it had no targets, and so is never
+    /// declared dead.
+    SilentNodeAwaited,
+    /// After two crashes, nodes hold records back for each other in a circle.
+    CircularWait,
+    /// Records are held back for a node that keeps crashing before it releases its own.
+    CrashLoopAwaited,
+}
