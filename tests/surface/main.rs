@@ -15,6 +15,7 @@ mod histograms;
 mod io;
 mod kubernetes;
 mod lifecycle;
+mod memory;
 mod monitoring;
 mod names;
 mod operating;

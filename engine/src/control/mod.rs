@@ -31,6 +31,7 @@ mod routes;
 mod service;
 mod shards;
 mod store_figures;
+mod target_room;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trial;
@@ -169,7 +170,7 @@ impl Control {
             service,
             discovery: Discovery::new(discovered),
             updates,
-            relabelling: Relabelling::default(),
+            relabelling: Relabelling::new(clustering.is_some()),
             clustering,
             jobs: Jobs::new(shards.len()),
             routes: Routes::open(&options.storage_path),

@@ -13,6 +13,7 @@ pub mod groups;
 mod histograms;
 mod identity;
 mod objects;
+mod sample;
 mod size;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,8 @@ pub use histograms::Histograms;
 #[doc(hidden)]
 pub use identity::Identity;
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};
+#[doc(hidden)]
+pub use sample::sample;
 pub use url::TargetUrl;
 
 use ringscrape_cluster::member::{JobId, ZoneId};

@@ -14,6 +14,8 @@ tests:
   - {series: 'ringscrape_storage_faults_total{cause="deleted"}', values: 0x55 1x5}
   - {series: 'ringscrape_wal_damage_total{cause="torn_tail"}', values: 0+1x60}
   - {series: 'ringscrape_wal_damage_total{cause="frame"}', values: 0x55 1x5}
+  - {series: 'ringscrape_memory_limit_bytes{source="cgroup"}', values: 100x30 100x30}
+  - {series: 'process_resident_memory_bytes', values: 70x30 85x30}
   - {series: 'process_max_fds', values: 100x30 100x30}
   - {series: 'process_open_fds', values: 50x30 95x30}
   - {series: 'ringscrape_cluster_unscraped_targets', values: 0x30 156x30}
@@ -38,6 +40,7 @@ tests:
     - {labels: '{alertname="RingscrapeLogNotWritten"}', value: 1}
     - {labels: '{alertname="RingscrapeStorageFault"}', value: 1}
     - {labels: '{alertname="RingscrapeLogDamaged"}', value: 1}
+    - {labels: '{alertname="RingscrapeMemoryShort"}', value: 1}
     - {labels: '{alertname="RingscrapeOpenFilesNearLimit"}', value: 1}
     - {labels: '{alertname="RingscrapeTargetsUnscraped"}', value: 1}
     - {labels: '{alertname="RingscrapeNodeIsolated"}', value: 1}
