@@ -43,13 +43,22 @@ pub fn run(options: RunOptions) -> Result<(), RunError> {
 pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> {
     memory::give_large_back();
     crate::discovery::register_kinds();
+    let cores = usable_cores();
+    let shard_count = options
+        .shards
+        .unwrap_or_else(|| shards_default(&cores))
+        .max(1);
+    // Pin shards to cores only if there is a shard for every core. Otherwise several processes
+    // might all pin their shards to the same few cores.
+    let are_pinned = shard_count >= cores.len();
+    let uring_refused = || executor::uring_refused_for(shard_count, are_pinned);
     let (io, refused) = match more.io {
-        Some(Io::Uring) => match executor::uring_refused() {
+        Some(Io::Uring) => match uring_refused() {
             None => (Io::Uring, None),
             Some(reason) => return Err(RunError::start("on io_uring", &reason)),
         },
         Some(Io::Epoll) => (Io::Epoll, None),
-        None => Io::find(),
+        None => uring_refused().map_or((Io::Uring, None), |reason| (Io::Epoll, Some(reason))),
     };
     let config = options.load_config(&more)?;
     let sites = Sites::load(options.web_config_file.as_deref());
@@ -84,11 +93,6 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             let checked = crate::unclustered::check(settings).await;
             checked.map_err(|reason| RunError::Cluster { reason })?;
         }
-        let cores = usable_cores();
-        let shard_count = options
-            .shards
-            .unwrap_or_else(|| shards_default(&cores))
-            .max(1);
         let former: Arc<[OldShardLog]> = storage.former_logs(shard_count)?.into();
         let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);
         let connections_max = connections_max(shard_count);
@@ -102,9 +106,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
                 shard,
                 shard_count,
                 io,
-                // Pin shards to cores only if there is a shard for every core. Otherwise several
-                // processes might all pin their shards to the same few cores.
-                core: (shard_count >= cores.len()).then(|| cores[shard % cores.len()]),
+                core: are_pinned.then(|| cores[shard % cores.len()]),
                 former: former.clone(),
                 storage_path: storage.path().to_owned(),
                 sync: options.sync,

@@ -116,6 +116,8 @@ fn a_folder_that_is_swapped_for_another_is_written_anew() {
         // SAFETY: both pointers are to NUL-terminated strings that outlive the call.
         let result = unsafe { libc::renameat2(here, a.as_ptr(), here, b.as_ptr(), swap) };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+        let aside = data.join(format!("wal/shard-000.replaced/{:020}.wal", 1));
+        wait::until_true("the other log is set aside", LIMIT, || aside.exists());
     });
 }
 

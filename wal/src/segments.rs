@@ -119,6 +119,8 @@ pub struct Segments {
     unknown_below: u64,
     /// The segment that must not be deleted while its file is replaced.
     held: Option<u64>,
+    /// Whether a segment whose file is deleted from outside will be copied back or removed here.
+    pub(crate) is_watched: bool,
 }
 
 impl Segments {

@@ -97,12 +97,15 @@ pub fn log_dirs(storage: &dyn Storage, path: &Path) -> Result<Vec<(String, PathB
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         return Ok(vec![(name.into_owned(), path.to_path_buf())]);
     }
+    // A directory that was in the way of a running process's log is no part of it.
+    let is_named =
+        |name: &str, start: &str| name.starts_with(start) && !name.ends_with(".replaced");
     let below = path.join("wal");
     for (dir, entries) in [(&below, list(&below)?), (&path.to_path_buf(), here)] {
         let below = |start: &str| {
             let folders = entries.iter().filter(|entry| entry.is_dir);
             let mut names: Vec<String> = folders.map(|entry| entry.name.clone()).collect();
-            names.retain(|name| name.starts_with(start));
+            names.retain(|name| is_named(name, start));
             names.sort_unstable();
             names
         };
@@ -111,7 +114,7 @@ pub fn log_dirs(storage: &dyn Storage, path: &Path) -> Result<Vec<(String, PathB
             let shards = list(&dir.join(&former))?;
             let shards = shards
                 .iter()
-                .filter(|entry| entry.name.starts_with("shard-"));
+                .filter(|entry| is_named(&entry.name, "shard-"));
             logs.extend(shards.map(|shard| format!("{former}/{}", shard.name)));
         }
         logs.sort_unstable();

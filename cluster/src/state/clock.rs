@@ -14,7 +14,7 @@ impl State {
         };
         self.peers.forget_skews();
         self.date_own_entry_anew(step.latest_ms, now);
-        self.derived.forget_history(&self.table);
+        self.derived.forget_history();
         // Even with the same owners, assignments that begin at the old time must be made anew.
         self.events.push(Event::TimelineChanged);
     }

@@ -8,6 +8,7 @@
 
 use super::messages::Crash;
 use super::table::Incarnation;
+use crate::now::CLOCK_WAIT_MS_MAX;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,6 +33,10 @@ pub(super) struct DeathTimes {
 #[derive(Debug, Default)]
 pub(super) struct Dead {
     by_incarnation: HashMap<Incarnation, Vec<Arc<Crash>>>,
+    /// The latest time, up to the present, at which a declaration stopped being far ahead.
+    since_ms: Option<i64>,
+    /// The next time at which one will.
+    next_ms: Option<i64>,
 }
 
 impl Dead {
@@ -58,6 +63,21 @@ impl Dead {
         dead
     }
 
+    /// Notes which declarations are far ahead of the wall clock. These deaths have happened all the
+    /// same, so they apply to all times.
+    pub(super) fn seen_at(mut self, now_ms: i64) -> Self {
+        let crashes = self.by_incarnation.values().flatten();
+        let times = crashes.map(|crash| far_ahead_until_ms(crash.made_ms));
+        self.since_ms = times.clone().filter(|ms| *ms <= now_ms).max();
+        self.next_ms = times.filter(|ms| *ms > now_ms).min();
+        self
+    }
+
+    /// Whether other declarations are far ahead at `now_ms` than at the time given to `seen_at`.
+    pub(super) fn is_outdated(&self, now_ms: i64) -> bool {
+        self.since_ms.is_some_and(|ms| now_ms < ms) || self.next_ms.is_some_and(|ms| now_ms >= ms)
+    }
+
     /// For each incarnation that is dead in `self` but not in `before`, the first valid declaration
     /// of its death.
     pub(super) fn beyond(&self, before: &Self) -> impl Iterator<Item = &Arc<Crash>> {
@@ -82,6 +102,12 @@ impl Dead {
         let until_ms = self.until_ms(name, incarnation)?;
         let entries = self.of(name, incarnation).iter();
         let first_ms = entries.map(|crash| crash.made_ms).min()?;
+        if (self.next_ms).is_some_and(|next_ms| far_ahead_until_ms(first_ms) >= next_ms) {
+            return Some(DeathTimes {
+                until_ms: i64::MIN,
+                levelled_ms: i64::MIN,
+            });
+        }
         let earliest_ms = first_ms.max(until_ms).saturating_add(INTERIM_MS);
         let steps = earliest_ms.div_euclid(LEVEL_GRID_MS).saturating_add(1);
         Some(DeathTimes {
@@ -95,6 +121,11 @@ impl Dead {
         let entries = self.of(name, incarnation).iter();
         entries.map(|crash| crash.until_ms).min()
     }
+}
+
+/// Before this time, a declaration made at `made_ms` is further ahead than clocks usually differ.
+fn far_ahead_until_ms(made_ms: i64) -> i64 {
+    made_ms.saturating_sub(CLOCK_WAIT_MS_MAX)
 }
 
 /// The rank of the partition side that wrote a crash entry. In a conflict, the lower value wins.

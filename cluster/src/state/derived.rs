@@ -3,7 +3,6 @@
 
 use super::crashes::Dead;
 use super::messages::Crash;
-use super::table::Table;
 use super::views::Tracks;
 use super::{Death, Event, State};
 use crate::now::Now;
@@ -76,9 +75,9 @@ impl Derived {
         self.mark_changed();
     }
 
-    /// Lets each member's present state, or its death, apply to all earlier times too.
-    pub(super) fn forget_history(&mut self, table: &Table) {
-        self.tracks.forget_history(table, &self.dead);
+    /// Lets each member's present state apply to all earlier times too.
+    pub(super) fn forget_history(&mut self) {
+        self.tracks.forget_history();
         self.mark_changed();
     }
 
@@ -87,7 +86,8 @@ impl Derived {
     fn take_refresh_turn(&mut self, members: usize, is_large: bool, now: Now) -> bool {
         let every_ms = REFRESH_MS.max((members as f64 * REFRESH_MS_PER_MEMBER) as u64);
         let is_late = now.monotonic_ms.saturating_sub(self.refreshed_ms) >= every_ms;
-        let is_due = self.is_changed || self.is_stale && (is_late || !is_large);
+        let is_outdated = self.dead.is_outdated(now.unix_ms);
+        let is_due = self.is_changed || is_outdated || self.is_stale && (is_late || !is_large);
         if is_due {
             self.is_changed = false;
             self.is_stale = false;
@@ -117,7 +117,8 @@ impl State {
         if !self.derived.take_refresh_turn(members, is_large, now) {
             return;
         }
-        let before = std::mem::replace(&mut self.derived.dead, Dead::new(self.table.crashes()));
+        let dead = Dead::new(self.table.crashes()).seen_at(now.unix_ms);
+        let before = std::mem::replace(&mut self.derived.dead, dead);
         for crash in self.derived.dead.beyond(&before) {
             let is_me = crash.name == self.own.name;
             if !is_me && self.start.is_published() {

@@ -8,12 +8,12 @@
 //! of their members' hashes, and reused.
 
 use super::crashes::Dead;
-use super::table::{Incarnation, Table};
+use super::table::Table;
 use crate::limits::WEIGHT_MAX;
 use crate::member::{Member, Stage};
 use crate::timeline::Timeline;
 use crate::view::{Active, View};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -34,9 +34,6 @@ pub(super) struct Tracks {
     /// The views (assignments of targets to members) that were last built, each with the sum of
     /// member hashes that identifies it.
     views: Vec<(Sum, Arc<View>)>,
-    /// The members that were dead when the clock was last set far back. They own nothing, whatever
-    /// the time of their death.
-    long_dead: BTreeSet<Incarnation>,
 }
 
 /// Finds existing views (assignments of targets to members) that can be reused while the sequence
@@ -131,15 +128,9 @@ impl Tracks {
     }
 
     /// Drops all history. The next timeline is built from the table's entries alone.
-    pub(super) fn forget_history(&mut self, table: &Table, dead: &Dead) {
+    pub(super) fn forget_history(&mut self) {
         self.tracks.clear();
         self.roster = None;
-        let all = table
-            .members()
-            .map(|one| (one.name.clone(), one.incarnation));
-        let is_dead =
-            |(name, incarnation): &Incarnation| dead.until_ms(name, *incarnation).is_some();
-        self.long_dead = all.filter(is_dead).collect();
     }
 
     /// Updates the history of each member whose table entry has changed.
@@ -161,12 +152,6 @@ impl Tracks {
             let is_current = |entry: &Arc<Member>| Arc::ptr_eq(entry, member);
             if !track.entry.as_ref().is_some_and(is_current) {
                 track.follow(member);
-                if self
-                    .long_dead
-                    .contains(&(member.name.clone(), member.incarnation))
-                {
-                    track.steps.clear();
-                }
                 track.entry = Some(member.clone());
             }
         }

@@ -7,14 +7,16 @@
 
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Extensions, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
 use ringscrape_runtime::task;
 use ringscrape_server::{CONNECTIONS_MAX, Connection, Kept};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 const READY_TURNS: usize = 8;
 const METRICS_TURNS: usize = 4;
@@ -68,13 +70,8 @@ impl Held {
     }
 
     async fn take_bytes(&self, free: &Arc<Semaphore>, bytes: usize) {
-        let Some(more) = take(free, bytes).await else {
-            return;
-        };
-        match &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).0 {
-            Some(held) => held.merge(more),
-            none => *none = Some(more),
-        }
+        let memory = take(free, bytes).await;
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).0 = memory;
     }
 }
 
@@ -87,7 +84,7 @@ async fn take(free: &Arc<Semaphore>, count: usize) -> Option<OwnedSemaphorePermi
 /// Runs a request when it is its turn.
 pub(super) async fn take_turn(
     State(turns): State<Turns>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -105,7 +102,9 @@ pub(super) async fn take_turn(
                 held.take_turn(&turns.other, connection.as_ref()).await;
                 request.map(|_| Body::empty())
             } else {
-                request.map(|body| take_turn_at_end(body, turns.clone(), held.clone(), connection))
+                let (turns, held) = (turns.clone(), held.clone());
+                request.extensions_mut().insert(Upload { turns, held });
+                request
             };
             let response = next.run(request).await;
             let response = charge(response, &turns.answer_bytes).await;
@@ -157,24 +156,59 @@ async fn run_to_end(
     answered.await.unwrap_or_else(failed)
 }
 
-/// Wraps a request's body. Reading it takes memory, and reading its end takes a turn.
-fn take_turn_at_end(body: Body, turns: Turns, held: Held, connection: Option<Connection>) -> Body {
-    let start = (body.into_data_stream(), 0, turns, held, connection);
-    let parts = stream::unfold(
-        start,
-        |(mut parts, read, turns, held, connection)| async move {
-            let Some(part) = parts.next().await else {
-                held.take_turn(&turns.other, connection.as_ref()).await;
-                return None;
-            };
-            let len = part.as_ref().map_or(0, Bytes::len);
-            if read + len > SMALL_BYTES_MAX {
-                held.take_bytes(&turns.body_bytes, len).await;
-            }
-            Some((part, (parts, read + len, turns, held, connection)))
-        },
-    );
-    Body::from_stream(parts.fuse())
+/// What a request with a body needs to take its memory and its turn. It is an extension of the
+/// request.
+#[derive(Clone)]
+struct Upload {
+    turns: Turns,
+    held: Held,
+}
+
+/// Why a request's body was not read.
+#[derive(Debug)]
+pub(crate) enum BodyError {
+    TooSlow,
+    TooLong,
+    Broken(axum::Error),
+}
+
+/// Reads a request's body, and then waits for the request's turn. `patience` bounds the time spent
+/// waiting for the client, and not that for memory or the turn.
+pub(crate) async fn read_body(
+    extensions: &Extensions,
+    body: Body,
+    bytes_max: u64,
+    patience: Duration,
+) -> Result<Vec<u8>, BodyError> {
+    let upload = extensions.get::<Upload>();
+    let declared = body.size_hint().exact();
+    let needed = declared.map_or(bytes_max, |declared| declared.min(bytes_max));
+    let mut deadline = Instant::now() + patience;
+    let (mut bytes, mut parts) = (Vec::new(), body.into_data_stream());
+    loop {
+        let part = timeout_at(deadline, parts.next()).await;
+        let Some(part) = part.map_err(|_| BodyError::TooSlow)? else {
+            break;
+        };
+        let part = part.map_err(BodyError::Broken)?;
+        let len = bytes.len() + part.len();
+        if len as u64 > bytes_max {
+            return Err(BodyError::TooLong);
+        }
+        // Take all memory at once: bodies that each hold a part would wait for one another. Take it
+        // only now, so that a small body never waits and a mere header holds none.
+        let turns_large = bytes.len() <= SMALL_BYTES_MAX && len > SMALL_BYTES_MAX;
+        if let Some(Upload { turns, held }) = upload.filter(|_| turns_large) {
+            let since = Instant::now();
+            held.take_bytes(&turns.body_bytes, needed as usize).await;
+            deadline += since.elapsed();
+        }
+        bytes.extend_from_slice(&part);
+    }
+    if let Some(Upload { turns, held }) = upload {
+        held.take_turn(&turns.other, extensions.get()).await;
+    }
+    Ok(bytes)
 }
 
 /// The bytes of an answer, and the memory that they are charged with until they are sent.

@@ -103,6 +103,7 @@ metrics! {
     CONFIG_STORE_OPERATIONS = Counter "ringscrape_config_store_operations_total" ["operation", "result"]
         "Store requests by operation (read: fetch all configurations; apply: write a batch) and result: ok, not_connected, unconfirmed (the change may still be applied), conflict (a precondition failed), missing (nothing to delete), refused.";
 
+    #[doc(hidden)]
     CLOCK_SET_BACK = Counter "ringscrape_clock_set_back_total" []
         "Times that the system clock was set back by more than a second.";
 
@@ -229,8 +230,10 @@ metrics! {
         "Damage found in the log, by cause: truncated or skipped parts of segments, damaged cursor slots, missing segments, failed repairs.";
     WAL_DAMAGE = Counter "ringscrape_wal_damaged_frames_total" []
         "Frames that were found damaged and skipped.";
+    #[doc(hidden)]
     STORAGE_FAULTS = Counter "ringscrape_storage_faults_total" ["cause"]
         "Faults of the storage folder, by cause: deleted, replaced, read_only, log_files (files of a shard's log were gone).";
+    #[doc(hidden)]
     STORAGE_USABLE = Gauge "ringscrape_storage_usable" []
         "1 if the storage folder exists, is locked by this process and is not read-only.";
 

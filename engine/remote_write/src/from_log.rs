@@ -164,7 +164,7 @@ impl LogSource for FromLog<'_> {
             TailRead::Behind => match self.log.segments().readable_from(from) {
                 DiskRead::Segment(readable) => {
                     let next = next_of(&readable, self.log);
-                    reader.read(&readable, from, next)
+                    reader.read(&readable, from, next, self.log.is_watched())
                 }
                 // The log's recovery after a restart has not yet checked this segment, so it cannot
                 // be read yet.
@@ -184,7 +184,7 @@ pub struct FromFiles<'a> {
 impl LogSource for FromFiles<'_> {
     fn next(&mut self, from: Position) -> Next {
         match self.segments.readable_from(from) {
-            DiskRead::Segment(readable) => self.reader.read(&readable, from, readable.next),
+            DiskRead::Segment(readable) => self.reader.read(&readable, from, readable.next, false),
             DiskRead::Nothing => {
                 self.reader.stuck_at = None;
                 Next::End
@@ -196,8 +196,15 @@ impl LogSource for FromFiles<'_> {
 
 impl EndpointReader {
     /// Reads the endpoint's next record at or after `from` from a segment file. `next` is the
-    /// position to continue at if the file has no more records.
-    fn read(&mut self, readable: &Readable, from: Position, next: Position) -> Next {
+    /// position to continue at if the file has no more records. A missing file of a log that
+    /// `is_watched` is waited for: it comes back, or the log counts and forgets its segment.
+    fn read(
+        &mut self,
+        readable: &Readable,
+        from: Position,
+        next: Position,
+        is_watched: bool,
+    ) -> Next {
         self.behind = true;
         let (identities, all_until) = (&self.identities, self.all_until);
         let mut wanted = |route: &Route| from < all_until || has(route, identities);
@@ -212,7 +219,11 @@ impl EndpointReader {
             Ok(None) if next > from => Next::Skip { next },
             Ok(None) => Next::Pending,
             // The file was deleted, so its records are lost and retrying is pointless.
-            Err(error) if error.source.kind() == std::io::ErrorKind::NotFound && next > from => {
+            Err(error)
+                if error.source.kind() == std::io::ErrorKind::NotFound
+                    && next > from
+                    && !is_watched =>
+            {
                 self.segments_missing += 1;
                 self.error = Some(error);
                 Next::Skip { next }

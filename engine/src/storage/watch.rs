@@ -9,6 +9,7 @@ use crate::task;
 use nix::unistd::{AccessFlags, access};
 use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
 use ringscrape_shard::log::folder::{Folder, copy_back, is_at};
+use ringscrape_store::note_storage_lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -65,6 +66,7 @@ impl WatchedFolder {
     /// `open_files_max` bounds the segments that are kept open, for each shard and once more for
     /// the logs of earlier shard counts and of other nodes.
     pub(crate) fn new(storage: Storage, open_files_max: usize) -> Arc<Self> {
+        note_storage_lock(&storage.path, &storage.lock);
         Arc::new(Self {
             path: storage.path,
             open_files_max,
@@ -162,6 +164,7 @@ impl WatchedFolder {
     fn restore(&self, handles: &mut Handles) -> Result<(), StorageError> {
         if !is_at(&handles.lock, &self.path.join("lock")) {
             handles.lock = Storage::lock(&self.path)?.lock;
+            note_storage_lock(&self.path, &handles.lock);
         }
         for (path, open) in &handles.files {
             restore_file(&open.file, path).map_err(super::io("restore", path))?;
@@ -264,6 +267,8 @@ fn list(folder: &Path, count_max: usize) -> Vec<PathBuf> {
             let extension = path.extension().and_then(|text| text.to_str());
             let is_skipped = extension.is_some_and(|text| SKIPPED_EXTENSIONS.contains(&text))
                 || (dir == wal && name.as_encoded_bytes().starts_with(b"shard-"))
+                // NFS renames a deleted file to `.nfsNNN` for as long as it is open.
+                || name.as_encoded_bytes().starts_with(b".")
                 || name == "lock"
                 || name == "quarantine";
             match entry.file_type() {
@@ -318,6 +323,20 @@ mod tests {
         }
         folder.claim().expect("it is intact");
         folder
+    }
+
+    #[test]
+    fn hidden_files_and_what_was_set_aside_are_not_kept_open() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in [
+            ".nfs01",
+            "service/.nfs02",
+            "service/a.2.replaced",
+            "service/a",
+        ] {
+            write(dir.path(), name, "");
+        }
+        assert_eq!(list(dir.path(), 9), [dir.path().join("service/a")]);
     }
 
     #[test]

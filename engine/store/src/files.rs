@@ -2,13 +2,15 @@
 //!
 //! Only the owner may read these files, because configurations may hold passwords.
 
+use super::lock;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Creates a directory that only its owner can access.
 pub(super) fn create_folder(folder: &Path) -> io::Result<()> {
+    lock::check(folder)?;
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o700).create(folder)
 }
@@ -16,14 +18,29 @@ pub(super) fn create_folder(folder: &Path) -> io::Result<()> {
 /// Atomically and durably replaces a file with `parts`. Returns the open file, positioned at its
 /// end.
 pub(super) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<File> {
+    replace_keeping(path, parts, false)
+}
+
+/// Like `replace`. If `keeps_old` is set, the old file is renamed to `PATH.replaced`, or to
+/// `PATH.N.replaced` if that exists.
+pub(super) fn replace_keeping(path: &Path, parts: &[&[u8]], keeps_old: bool) -> io::Result<File> {
+    lock::check(path)?;
     let new = path.with_extension("new");
     let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&new)?;
+    options.read(true).write(true).create(true).truncate(true);
+    let mut file = options.mode(0o600).open(&new)?;
     for part in parts {
         file.write_all(part)?;
     }
     file.sync_all()?;
+    if keeps_old {
+        let (mut aside, mut number) = (path.with_added_extension("replaced"), 1);
+        while aside.exists() {
+            number += 1;
+            aside = path.with_added_extension(format!("{number}.replaced"));
+        }
+        std::fs::rename(path, aside)?;
+    }
     std::fs::rename(&new, path)?;
     sync_folder_of(path)?;
     Ok(file)
@@ -35,6 +52,20 @@ pub(super) fn is_at(file: &File, path: &Path) -> bool {
         (Ok(own), Ok(found)) => (own.dev(), own.ino()) == (found.dev(), found.ino()),
         _ => false,
     }
+}
+
+/// Whether `path` holds something else than the open file or a copy of it.
+pub(super) fn is_foreign(own: Option<&File>, path: &Path) -> bool {
+    let len = std::fs::metadata(path).map_or(0, |found| found.len());
+    let is_copy = |own: &File| -> io::Result<bool> {
+        if own.metadata()?.len() != len {
+            return Ok(false);
+        }
+        let mut bytes = vec![0; len as usize];
+        own.read_exact_at(&mut bytes, 0)?;
+        Ok(bytes == std::fs::read(path)?)
+    };
+    len > 0 && !own.is_some_and(|own| is_at(own, path) || is_copy(own).unwrap_or(false))
 }
 
 /// Reads a file. Returns `None` if it does not exist.

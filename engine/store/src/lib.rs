@@ -19,6 +19,7 @@ mod frames;
 mod gossip;
 mod kv;
 mod local;
+mod lock;
 mod log;
 mod plan;
 mod record;
@@ -29,6 +30,8 @@ mod tests;
 
 pub use figures::{StoreCounters, StoreFigures};
 pub use gossip::GossipLinks;
+#[doc(hidden)]
+pub use lock::note_storage_lock;
 
 use cache::Cache;
 use driver::Publisher;

@@ -21,6 +21,9 @@ pub(super) struct Log {
     /// The open file. `None` if it is unknown where its valid data ends; the file must then be
     /// rewritten.
     file: Option<File>,
+    /// The file that was last appended to, while `file` is `None`. It tells this log's file from
+    /// one that was put in its place.
+    former: Option<File>,
     bytes: u64,
     /// The size after the last compaction.
     compacted_bytes: u64,
@@ -92,6 +95,7 @@ impl Log {
         let mut log = Self {
             path,
             file: None,
+            former: None,
             bytes: whole_bytes as u64,
             compacted_bytes: whole_bytes as u64,
         };
@@ -101,12 +105,17 @@ impl Log {
                 let reason = format!("{}: {error}", log.path.display());
                 return Err(OpenError { batches, reason });
             }
+        } else {
+            log.former = File::open(&log.path).ok();
         }
         Ok((log, batches))
     }
 
     fn continue_at(&mut self, whole_bytes: u64, end: End) -> std::io::Result<()> {
-        let file = OpenOptions::new().append(true).open(&self.path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .append(true)
+            .open(&self.path)?;
         if end != End::Whole {
             file.set_len(whole_bytes)?;
             file.sync_all()?;
@@ -124,7 +133,9 @@ impl Log {
     ) -> Result<(), WriteError> {
         let payload = encode(batch).map_err(WriteError::NotWritten)?;
         // What is appended to a file that was deleted or replaced would be lost at the next start.
-        self.file.take_if(|file| !files::is_at(file, &self.path));
+        if let Some(file) = self.file.take_if(|file| !files::is_at(file, &self.path)) {
+            self.former = Some(file);
+        }
         let is_long = self.bytes > 2 * self.compacted_bytes + SPARE_BYTES;
         if self.file.is_none() || is_long {
             let rewritten = self.rewrite(&all());
@@ -140,7 +151,7 @@ impl Log {
         };
         if let Err(error) = file.write_all(&frame).and_then(|()| file.sync_data()) {
             // After a failed sync the file's content is unknown, so stop appending to it.
-            self.file = None;
+            self.former = self.file.take();
             let reason = format!("{}: {error}", self.path.display());
             return Err(WriteError::MaybeWritten(reason));
         }
@@ -152,9 +163,12 @@ impl Log {
         let mut frame = Vec::new();
         frames::push(&mut frame, &encode(all)?);
         let made = self.path.parent().map_or(Ok(()), files::create_folder);
-        let replaced = made.and_then(|()| files::replace(&self.path, &[&MAGIC, &frame]));
+        let own = self.file.as_ref().or(self.former.as_ref());
+        let is_foreign = files::is_foreign(own, &self.path);
+        let replace = |()| files::replace_keeping(&self.path, &[&MAGIC, &frame], is_foreign);
+        let replaced = made.and_then(replace);
         let file = replaced.map_err(|error| format!("{}: {error}", self.path.display()))?;
-        self.file = Some(file);
+        (self.file, self.former) = (Some(file), None);
         self.bytes = (MAGIC.len() + frame.len()) as u64;
         self.compacted_bytes = self.bytes;
         Ok(())
@@ -179,5 +193,49 @@ pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
         Ok((batch, [])) => Ok(batch),
         Ok(_) => Err("a frame has trailing bytes".to_owned()),
         Err(error) => Err(format!("a frame cannot be decoded: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lock::note_storage_lock;
+    use std::fs;
+
+    #[test]
+    fn a_replaced_folder_is_written_only_when_locked_and_keeps_what_is_in_the_way() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let path = data.join("service/local");
+        let make = || {
+            fs::create_dir_all(data.join("service")).unwrap();
+            File::create(data.join("lock")).unwrap()
+        };
+        let put = |bytes: &[u8]| {
+            fs::remove_file(&path).unwrap();
+            fs::write(&path, bytes).unwrap();
+        };
+        note_storage_lock(&data, &make());
+        let (mut log, _) = Log::open::<u8>(path.clone()).unwrap();
+        log.add(&1, || 0u8).unwrap();
+
+        fs::rename(&data, dir.path().join("old")).unwrap();
+        let lock = make();
+        fs::write(&path, "first").unwrap();
+        let error = log.add(&2, || 1u8).unwrap_err().to_string();
+        assert!(error.contains("has not locked it"), "{error}");
+        assert_eq!(fs::read(&path).unwrap(), b"first");
+
+        note_storage_lock(&data, &lock);
+        log.add(&2, || 1u8).unwrap();
+        // A copy of the log's own file is not worth keeping.
+        put(&fs::read(&path).unwrap());
+        log.add(&3, || 2u8).unwrap();
+        put(b"second");
+        log.add(&4, || 3u8).unwrap();
+        let kept = |end| fs::read(path.with_extension(end)).unwrap();
+        assert_eq!(kept("replaced"), b"first");
+        assert_eq!(kept("2.replaced"), b"second");
+        assert_eq!(Log::open::<u8>(path).unwrap().1, [3, 4]);
     }
 }

@@ -8,6 +8,19 @@ use crate::format::FRAMES_START;
 use crate::segments::{OnDisk, lost_range};
 
 impl ShardLog {
+    /// Promises that each segment whose file is deleted from outside will be copied back, or
+    /// reported to `segment_vanished`. Readers then wait for it.
+    #[doc(hidden)]
+    pub fn set_watched(&mut self) {
+        self.segments.is_watched = true;
+    }
+
+    /// Whether `set_watched` was called.
+    #[doc(hidden)]
+    pub fn is_watched(&self) -> bool {
+        self.segments.is_watched
+    }
+
     /// Forgets a segment whose file is gone. If some of its records are in memory, writing is
     /// suspended, so that `resume` writes them again.
     ///

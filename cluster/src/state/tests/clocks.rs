@@ -54,3 +54,32 @@ fn a_node_that_started_an_hour_ahead_joins_once_its_clock_is_corrected() {
         }
     }
 }
+
+#[test]
+fn a_node_that_starts_after_the_step_agrees_on_a_crash_before_it() {
+    let mut network = Network::cluster(1, 4);
+    network.kill(3);
+    network.run(DETECTION_MS + 15_000);
+    for index in 0..3 {
+        network.nodes[index].skew_ms -= 150_000;
+    }
+    network.run(1_000);
+    let late = network.start("z", network.nodes[0].skew_ms, &[0]);
+    network.set_desired(late, desired(1, 7));
+    network.run(15_000);
+    let living = [0, 1, 2, late];
+    for index in living {
+        assert_eq!(owners(&mut network, index), names(&network, &living));
+    }
+    // Once the crash is less than a minute ahead, all go by its own time, as a node that hears of
+    // it only then does.
+    network.run(75_000);
+    for index in living {
+        let all = names(&network, &[0, 1, 2, 3, late]);
+        assert_eq!(owners(&mut network, index), all);
+    }
+    network.run(60_000);
+    for index in living {
+        assert_eq!(owners(&mut network, index), names(&network, &living));
+    }
+}

@@ -82,7 +82,7 @@ pub(super) async fn put(context: State<Context>, request: Request) -> Result<Res
     if let Some(label) = &managed_by {
         changes::check_label(label).map_err(answers::bad_request)?;
     }
-    let text = body::text(body, asked.service.config_bytes_max).await?;
+    let text = body::text(&asked.parts, body, asked.service.config_bytes_max).await?;
     let wanted = RequestedChange {
         condition: asked.condition(&name)?,
         name: name.into(),
@@ -130,7 +130,7 @@ pub(super) async fn delete(context: State<Context>, request: Request) -> Result<
 
 pub(super) async fn batch(context: State<Context>, request: Request) -> Result<Response, Refusal> {
     let (asked, body) = WriteRequest::read(&context, request).await?;
-    let text = body::text(body, BATCH_BYTES_MAX).await?;
+    let text = body::text(&asked.parts, body, BATCH_BYTES_MAX).await?;
     let wanted = run_blocking(move || of_text(&text)).await??;
     let view = change(&context, asked, wanted, Kind::Batch).await?;
     run_blocking(move || answers::data(&view)).await

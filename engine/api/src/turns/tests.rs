@@ -7,7 +7,6 @@ use axum::routing::{get, put};
 use ringscrape_server::{Sites, serve};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -19,6 +18,12 @@ const LARGE: usize = 32 << 20;
 
 /// One test runs at a time, so that their connections stay within a limit of 1,024 open files.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+async fn echo(request: Request) -> Vec<u8> {
+    let (head, body) = request.into_parts();
+    let read = read_body(&head.extensions, body, 64 << 20, 4 * LIMIT).await;
+    read.unwrap_or_default()
+}
 
 struct Server {
     _alone: tokio::sync::MutexGuard<'static, ()>,
@@ -32,7 +37,8 @@ impl Server {
     async fn start() -> Self {
         let (turns, stuck) = (Turns::new(), Arc::new(AtomicUsize::new(0)));
         let count = stuck.clone();
-        let hang = move |_body: String| async move {
+        let hang = move |request: Request| async move {
+            echo(request).await;
             count.fetch_add(1, Relaxed);
             std::future::pending::<()>().await
         };
@@ -44,7 +50,7 @@ impl Server {
             .route("/api/v1/targets", get(hang.clone()))
             .route("/api/v1/metadata", get(move || async move { page }))
             .route("/hang", get(hang.clone()).put(hang))
-            .route("/echo", put(|body: String| async move { body }))
+            .route("/echo", put(echo))
             .layer(from_fn_with_state(turns.clone(), take_turn));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -168,7 +174,47 @@ async fn a_large_unfinished_body_is_charged_until_its_client_leaves() {
     let head = "PUT /echo HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n";
     let client = server.send(&(head.to_owned() + &"a".repeat(1 << 20))).await;
     let used = || LARGE_BYTES_MAX - server.turns.body_bytes.available_permits();
-    until("it is charged", || used() >= (1 << 20) - SMALL_BYTES_MAX).await;
+    until("it is charged", || used() == 2_000_000).await;
     drop(client);
     until("the memory is free", || used() == 0).await;
+}
+
+/// Reads a body of unknown length as a request of its own would.
+async fn upload(turns: &Turns, body: Body, patience: Duration) -> Result<usize, BodyError> {
+    let mut extensions = Extensions::new();
+    let (turns, held) = (turns.clone(), Held::default());
+    extensions.insert(Upload { turns, held });
+    let read = read_body(&extensions, body, 64 << 20, patience).await;
+    read.map(|bytes| bytes.len())
+}
+
+#[tokio::test]
+async fn bodies_that_do_not_fit_together_are_read_in_turn() {
+    let turns = Turns::new();
+    let one = || {
+        let parts = futures_util::stream::iter(0..60).then(|_| async {
+            tokio::task::yield_now().await;
+            std::io::Result::Ok(vec![0u8; 1 << 20])
+        });
+        upload(&turns, Body::from_stream(parts), 4 * LIMIT)
+    };
+    let all = futures_util::future::join_all([one(), one(), one()]);
+    for read in timeout(LIMIT, all).await.unwrap() {
+        assert_eq!(read.unwrap(), 60 << 20);
+    }
+}
+
+#[tokio::test]
+async fn small_bodies_need_no_memory_and_waiting_is_not_held_against_the_client() {
+    let (turns, patience) = (Turns::new(), Duration::from_millis(10));
+    let memory = take(&turns.body_bytes, LARGE_BYTES_MAX).await;
+    assert_eq!(upload(&turns, "a".into(), patience).await.unwrap(), 1);
+    let all_turns = take(&turns.other, OTHER_TURNS).await;
+    let large = vec![0u8; SMALL_BYTES_MAX + 1];
+    let mut large = std::pin::pin!(upload(&turns, large.into(), patience));
+    for held in [memory, all_turns] {
+        assert!(timeout(3 * patience, &mut large).await.is_err());
+        drop(held);
+    }
+    assert_eq!(large.await.unwrap(), SMALL_BYTES_MAX + 1);
 }

@@ -268,3 +268,31 @@ fn a_file_that_cannot_be_read_holds_back_and_one_that_is_gone_is_passed_over() {
     assert!(!world.sent.is_empty() && world.sent.len() < world.logged.len());
     assert!(world.logged.ends_with(&world.sent));
 }
+
+#[test]
+fn a_deleted_file_of_a_watched_log_is_waited_for_until_it_is_back_or_given_up() {
+    for comes_back in [true, false] {
+        let mut world = World::new(3);
+        world.log.set_watched();
+        let first = world.log.end().segment;
+        while world.log.stats().records < 600 {
+            world.now_ms += 1;
+            world.append();
+            world.write();
+        }
+        let (path, away) = (dir().join(format!("{first:020}.wal")), dir().join("away"));
+        world.storage.rename(&path, &away).unwrap();
+        for _ in 0..20 {
+            world.poll();
+        }
+        assert!(world.sent.is_empty() && world.reader.take_error().is_some());
+        match comes_back {
+            true => world.storage.rename(&away, &path).unwrap(),
+            false => assert!(world.log.segment_vanished(first) > 0),
+        }
+        let world = world.drained();
+        assert_eq!(world.reader.segments_missing(), 0);
+        assert!(!world.sent.is_empty() && world.logged.ends_with(&world.sent));
+        assert_eq!(world.sent.len() == world.logged.len(), comes_back);
+    }
+}

@@ -61,7 +61,13 @@ impl Io {
 
 /// Why this process cannot use io_uring, or `None` if it can.
 pub fn uring_refused() -> Option<String> {
-    probe::run(RING_DEPTH as u32).err()
+    uring_refused_for(1, false)
+}
+
+/// Like [`uring_refused`], for this many shards, which may be pinned to cores.
+#[doc(hidden)]
+pub fn uring_refused_for(shards: usize, are_pinned: bool) -> Option<String> {
+    probe::run(RING_DEPTH as u32, shards, are_pinned).err()
 }
 
 /// The handle of a running executor thread.

@@ -36,8 +36,8 @@ const OPERATIONS: [u8; 24] = [
     opcode::Tee::CODE,
 ];
 
-/// Returns the reason if glommio cannot run with rings of `depth` entries.
-pub(super) fn run(depth: u32) -> Result<(), String> {
+/// Returns the reason if glommio cannot run `shards` executors with rings of `depth` entries.
+pub(super) fn run(depth: u32, shards: usize, are_pinned: bool) -> Result<(), String> {
     check_locked_memory(LOCKED_BYTES_MIN)?;
     let refused = |what: &'static str| move |error| format!("the kernel refuses {what}: {error}");
     let mut ring = IoUring::new(depth).map_err(refused("io_uring_setup"))?;
@@ -49,14 +49,16 @@ pub(super) fn run(depth: u32) -> Result<(), String> {
     check_operations(|code| probe.is_supported(code))?;
     if !ring.params().is_feature_native_workers() {
         // Before Linux 5.12 the rings themselves count as locked memory, and each shard has some.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        check_locked_memory(LOCKED_BYTES_MIN * cores as u64)?;
+        check_locked_memory(LOCKED_BYTES_MIN.saturating_mul(shards as u64))?;
     }
     let polled: std::io::Result<IoUring> = IoUring::builder().setup_iopoll().build(depth);
     polled.map_err(refused("a ring for polled I/O"))?;
     // SAFETY: this operation refers to no memory. The queue is empty, so it has room.
     let _ = unsafe { ring.submission().push(&opcode::Nop::new().build()) };
     ring.submit().map_err(refused("io_uring_enter"))?;
+    if !are_pinned {
+        return Ok(());
+    }
     // glommio reads the layout of the cores to pin a thread.
     let cores = glommio::CpuSet::online().map(drop);
     cores.map_err(|error| format!("cannot read the cores in /sys/devices/system: {error}"))

@@ -149,6 +149,7 @@ impl<D: Disk> Driver<D> {
     /// From now on, checks every second that the log's files are still there.
     pub(crate) fn watch(&self, folder: Arc<dyn Folder>) {
         self.0.watch.folder.replace(Some(folder));
+        self.0.log.borrow_mut().set_watched();
     }
 
     /// Wakes the tasks whose work is due at `now`, and returns when more work will be due. Call it

@@ -31,8 +31,18 @@ pub fn is_at(file: &File, path: &Path) -> bool {
     own.is_some() && own == identity(fs::metadata(path))
 }
 
+/// Renames a file or directory to `PATH.replaced`, or to `PATH.N.replaced` if that exists.
+pub(super) fn set_aside(path: &Path) -> io::Result<()> {
+    let (mut aside, mut number) = (path.with_added_extension("replaced"), 1);
+    while aside.exists() {
+        number += 1;
+        aside = path.with_added_extension(format!("{number}.replaced"));
+    }
+    fs::rename(path, aside)
+}
+
 /// Writes the content of `file` to `path`, atomically and with the same permissions. A file that is
-/// there already is renamed to `PATH.replaced`. Returns the copy, open for reading.
+/// there already is set aside. Returns the copy, open for reading.
 ///
 /// # Errors
 /// The copy cannot be written.
@@ -46,7 +56,7 @@ pub fn copy_back(mut file: &File, path: &Path) -> io::Result<File> {
         io::copy(&mut file, &mut copy)?;
         copy.sync_all()?;
         let readable = File::open(&partial)?;
-        match fs::rename(path, path.with_added_extension("replaced")) {
+        match set_aside(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }

@@ -24,7 +24,8 @@ pub(super) fn list(storage_path: &Path) -> io::Result<Vec<(String, u64)>> {
             Ok(_) => {
                 for entry in fs::read_dir(&path)? {
                     let inner = entry?.file_name().into_string().ok();
-                    let inner = inner.filter(|inner| inner != "quarantine");
+                    let is_aside = |name: &str| name == "quarantine" || name.ends_with(".replaced");
+                    let inner = inner.filter(|inner| !is_aside(inner));
                     open.extend(inner.map(|inner| format!("{name}/{inner}")));
                 }
             }

@@ -6,7 +6,7 @@
 
 use super::Shared;
 use crate::log::disk::{Disk, Failed};
-use crate::log::folder::{Folder, copy_back, is_at};
+use crate::log::folder::{Folder, copy_back, is_at, set_aside};
 use ringscrape_wal::format::{CURSOR_FILE, SEGMENT_HEADER_BYTES};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashSet};
@@ -55,19 +55,34 @@ struct Expected {
     folder: Arc<dyn Folder>,
 }
 
+impl Expected {
+    fn has(&self, segment: u64) -> bool {
+        let found = self
+            .segments
+            .binary_search_by_key(&segment, |(one, _)| *one);
+        found.is_ok()
+    }
+}
+
 impl Handles {
     /// Returns whether all files are there. If so, opens new segments and closes those that the log
     /// has deleted.
     fn check(&mut self, expected: &Expected) -> bool {
         let paths = fs::read_dir(&expected.dir).and_then(|entries| {
+            // A link may lead nowhere.
+            let is_link = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|is| is.is_symlink());
+            let entries = entries.filter(|entry| !entry.as_ref().is_ok_and(is_link));
             let paths = entries.map(|entry| Ok(entry?.path()));
             paths.collect::<io::Result<HashSet<PathBuf>>>()
         });
         let paths = match paths {
             Ok(paths) => paths,
-            // Other errors, such as too many open files, say nothing about the files.
-            Err(error) => {
-                return !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+            Err(error) if is_missing(&error) => return false,
+            // Other errors, such as too many open files, say nothing about the files. Readers wait
+            // for a missing segment, so it must be noticed even then.
+            Err(_) => {
+                let is_gone = |path| fs::metadata(path).is_err_and(|error| is_missing(&error));
+                return !expected.segments.iter().any(|(_, path)| is_gone(path));
             }
         };
         // A listing may miss a file that thinning is replacing just then.
@@ -100,7 +115,17 @@ impl Handles {
 
     /// Makes the directory again, and copies back the open segments that it lacks.
     fn restore(&mut self, expected: &Expected) -> io::Result<()> {
+        // Segments that the log has deleted meanwhile may take the space that the copies need.
+        self.segments.retain(|segment, _| expected.has(*segment));
         expected.folder.claim()?;
+        let is_other = (self.dir.as_ref()).is_some_and(|dir| !is_at(dir, &expected.dir));
+        if is_other && self.finds_foreign_log(expected) {
+            set_aside(&expected.dir)?;
+            warn!(
+                dir = %expected.dir.display(),
+                "another log was in the way; its directory's name now ends in .replaced"
+            );
+        }
         crate::log::prepare(&expected.dir).map_err(|error| error.source)?;
         for (segment, path) in &expected.segments {
             if let Some(file) = self.segments.get_mut(segment)
@@ -119,15 +144,43 @@ impl Handles {
         self.dir = Some(dir);
         Ok(())
     }
+
+    /// Whether the directory has segments and is not a copy of this log: it shares none with the
+    /// log, or goes beyond it. A copy is kept, because it may have segments that are not open.
+    fn finds_foreign_log(&self, expected: &Expected) -> bool {
+        let entries = fs::read_dir(&expected.dir).into_iter().flatten().flatten();
+        let found = Vec::from_iter(entries.filter_map(|entry| {
+            let segment = entry
+                .file_name()
+                .to_str()?
+                .strip_suffix(".wal")?
+                .parse::<u64>();
+            Some((segment.ok()?, entry.path()))
+        }));
+        let is_shared = |(segment, path): &(u64, PathBuf)| {
+            let own = self.segments.get(segment).and_then(header);
+            own.is_some() && own == File::open(path).ok().as_ref().and_then(header)
+        };
+        let last = expected.segments.last().map(|(segment, _)| *segment);
+        let goes_beyond = found.iter().any(|(segment, _)| Some(*segment) > last);
+        goes_beyond || !(found.is_empty() || found.iter().any(is_shared))
+    }
 }
 
-/// Whether `path` holds the same segment, as far as it is written. The header has a random salt.
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// A segment's header, which has a random salt.
+fn header(file: &File) -> Option<[u8; SEGMENT_HEADER_BYTES]> {
+    let mut header = [0; SEGMENT_HEADER_BYTES];
+    file.read_exact_at(&mut header, 0).ok()?;
+    Some(header)
+}
+
+/// Whether `path` holds the same segment, as far as it is written.
 fn is_copy(segment: &File, path: &Path) -> bool {
-    let describe = |file: &File| {
-        let mut header = [0; SEGMENT_HEADER_BYTES];
-        file.read_exact_at(&mut header, 0).ok()?;
-        Some((header, file.metadata().ok()?.len()))
-    };
+    let describe = |file: &File| Some((header(file)?, file.metadata().ok()?.len()));
     File::open(path).is_ok_and(|other| describe(&other) == describe(segment))
 }
 
@@ -161,7 +214,7 @@ impl<D: Disk> Shared<D> {
         };
         match self.with_handles(&folder, restore).await {
             Ok(missing) => {
-                self.give_up(&missing, &*folder);
+                self.give_up(&missing, &*folder).await;
                 self.watch.lost_since.set(None);
                 self.close_cursor_file().await;
                 self.log.borrow_mut().cursors_mut().mark_unsaved();
@@ -169,11 +222,11 @@ impl<D: Disk> Shared<D> {
                 let segments = self.log.borrow().segments().count();
                 warn!(dir = %self.dir().display(), segments, "the log is on the disk again");
             }
-            Err(error) => self.cannot_restore(error, &*folder),
+            Err(error) => self.cannot_restore(error, &*folder).await,
         }
     }
 
-    fn cannot_restore(&self, error: io::Error, folder: &dyn Folder) {
+    async fn cannot_restore(&self, error: io::Error, folder: &dyn Folder) {
         let since = self.watch.lost_since.get();
         let is_overdue = since.is_some_and(|since| self.disk.now() >= since + PATIENCE);
         let is_taken = error.kind() == ErrorKind::ResourceBusy;
@@ -185,15 +238,15 @@ impl<D: Disk> Shared<D> {
             // A directory that is still this process's keeps the segments that are left in it.
             let gone = all.into_iter();
             let gone = gone.filter(|segment| is_taken || !self.segment_path(*segment).exists());
-            self.give_up(&Vec::from_iter(gone), folder);
+            self.give_up(&Vec::from_iter(gone), folder).await;
         }
     }
 
-    fn give_up(&self, segments: &[u64], folder: &dyn Folder) {
-        let mut samples = 0;
+    async fn give_up(&self, segments: &[u64], folder: &dyn Folder) {
+        let (mut samples, mut files) = (0, Vec::new());
         for segment in segments {
             samples += self.log.borrow_mut().segment_vanished(*segment);
-            self.watch.handles.borrow_mut().segments.remove(segment);
+            files.extend(self.watch.handles.borrow_mut().segments.remove(segment));
         }
         if samples > 0 {
             folder.count_deleted(samples);
@@ -206,6 +259,10 @@ impl<D: Disk> Shared<D> {
                 samples,
                 "unsent samples are lost: their segments were deleted and cannot be written anew"
             );
+        }
+        if !files.is_empty() {
+            // Closing a deleted file frees its blocks, which can take long.
+            self.disk.blocking(move |_| drop(files)).await;
         }
     }
 
@@ -234,5 +291,77 @@ impl<D: Disk> Shared<D> {
         let (handles, result) = working.await;
         self.watch.handles.replace(handles);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A storage folder that can be claimed or not.
+    #[derive(Debug)]
+    struct Claimable(bool);
+
+    impl Folder for Claimable {
+        fn claim(&self) -> io::Result<()> {
+            self.0.then_some(()).ok_or(ErrorKind::StorageFull.into())
+        }
+        fn open_files_max(&self) -> usize {
+            2
+        }
+        fn count_fault(&self) {}
+        fn count_deleted(&self, _: u64) {}
+        fn count_unwritten(&self, _: u64) {}
+    }
+
+    fn write(dir: &Path, segments: &[u64], byte: u8) -> Vec<(u64, PathBuf)> {
+        fs::create_dir(dir).expect("a directory");
+        let write = |segment: &u64| {
+            let path = dir.join(format!("{segment:020}.wal"));
+            fs::write(&path, [byte; SEGMENT_HEADER_BYTES]).expect("a file");
+            (*segment, path)
+        };
+        segments.iter().map(write).collect()
+    }
+
+    /// A log of three segments, of which two are open, after its directory was moved away.
+    fn lost(top: &Path) -> (Handles, Expected) {
+        let dir = top.join("shard-000");
+        let expected = Expected {
+            segments: write(&dir, &[2, 3, 4], 1),
+            dir,
+            has_cursors: false,
+            folder: Arc::new(Claimable(true)),
+        };
+        let mut handles = Handles::default();
+        assert!(handles.check(&expected));
+        fs::rename(&expected.dir, top.join("away")).expect("it moves");
+        assert!(!handles.check(&expected));
+        (handles, expected)
+    }
+
+    #[test]
+    fn released_segments_are_closed_while_the_log_cannot_be_restored() {
+        let top = tempfile::tempdir().unwrap();
+        let (mut handles, mut expected) = lost(top.path());
+        expected.folder = Arc::new(Claimable(false));
+        expected.segments.drain(..2);
+        assert!(handles.restore(&expected).is_err());
+        assert_eq!(Vec::from_iter(handles.segments.into_keys()), [4]);
+    }
+
+    #[test]
+    fn a_foreign_log_is_set_aside_as_a_whole_and_a_copy_is_completed() {
+        for (found, byte, is_foreign) in [([1, 2], 9, true), ([3, 5], 1, true), ([2, 3], 1, false)]
+        {
+            let top = tempfile::tempdir().unwrap();
+            let (mut handles, expected) = lost(top.path());
+            write(&expected.dir, &found, byte);
+            handles.restore(&expected).unwrap();
+            let count = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
+            let aside = top.path().join("shard-000.replaced");
+            let counts = (count(&expected.dir), count(&aside));
+            assert_eq!(counts, if is_foreign { (2, 2) } else { (3, 0) });
+        }
     }
 }
