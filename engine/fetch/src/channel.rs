@@ -3,6 +3,7 @@
 
 use crate::error::{FetchError, Phase};
 use crate::http2::Http2;
+use crate::http2_offer::Http2Offer;
 use crate::pool::BodyPool;
 use crate::route::{Route, TlsPeer};
 use crate::tls::{Input, Session, Tls};
@@ -12,9 +13,6 @@ use std::sync::Arc;
 /// How many bytes one handshake step counts as, in the budget that limits the work of a
 /// `Fetcher::poll` call. Two steps use up the default budget.
 const HANDSHAKE_STEP_BYTES: usize = 128 << 10;
-/// For how long HTTP/2 is offered to a target that has refused HTTP/1.1. After that the faster way
-/// gets another try.
-const HTTP2_PERIOD_NS: u64 = 3_600_000_000_000;
 
 /// The TLS and proxy layers of one target's connection, and the TLS sessions cached for resumption.
 #[derive(Default)]
@@ -26,8 +24,7 @@ pub(crate) struct Channel {
     tunnel: Option<Box<Tunnel>>,
     tls: Option<Tls>,
     http2: Option<Box<Http2>>,
-    /// Until when new connections offer HTTP/2.
-    http2_until_ns: u64,
+    pub(crate) offer: Http2Offer,
     layer: Layer,
     /// Bytes waiting to be sent. Holds no memory when empty.
     pub(crate) output: Vec<u8>,
@@ -86,13 +83,8 @@ impl Channel {
         self.layers().all(Tls::is_reusable) && self.http2.as_ref().is_none_or(|h2| !h2.is_last)
     }
 
-    /// Makes the next connections offer HTTP/2. Returns false if they already do.
-    pub(crate) fn offer_http2(&mut self, now_ns: u64) -> bool {
-        let is_new = now_ns >= self.http2_until_ns;
-        if is_new {
-            self.http2_until_ns = now_ns.saturating_add(HTTP2_PERIOD_NS);
-        }
-        is_new
+    pub(crate) fn is_http2(&self) -> bool {
+        self.http2.is_some()
     }
 
     /// Fails if EOF here would truncate a TLS record. As in Go, EOF between two records is accepted
@@ -146,7 +138,7 @@ impl Channel {
         if self.layer == Layer::Tunnel && self.tunnel.is_none() {
             self.layer = Layer::Tls;
             if let Some(peer) = &route.tls {
-                let offers_http2 = now_ns < self.http2_until_ns;
+                let offers_http2 = self.offer.holds(now_ns);
                 let tls = connect(peer, &mut self.session, offers_http2, &mut output);
                 self.tls = Some(tls.map_err(FetchError::of_tls)?);
             }
@@ -194,7 +186,7 @@ impl Channel {
         let Some(http2) = &mut self.http2 else {
             return Ok(());
         };
-        http2.is_last |= now_ns >= self.http2_until_ns;
+        http2.is_last |= !self.offer.outlasts(now_ns);
         let frames = http2.receive(input, pool)?;
         self.encrypt(&frames)
     }

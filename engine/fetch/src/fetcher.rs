@@ -389,6 +389,7 @@ impl<D: Driver> Fetcher<D> {
                 Ok(Turn::Ended { keep_alive }) => match exchange.take_after_drain() {
                     None => {
                         let stats = exchange.stats(now);
+                        self.note_success(id, &exchange);
                         self.end(id, exchange, keep_alive);
                         return sink.done(id, Ok(stats));
                     }

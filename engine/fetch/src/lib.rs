@@ -24,6 +24,7 @@ mod exchange;
 mod fetcher;
 pub mod fuzz;
 mod http2;
+mod http2_offer;
 pub mod inflate;
 mod limits;
 mod pool;

@@ -12,7 +12,8 @@ fn a_port_with_only_http2_is_scraped_within_the_same_limits() {
     let line = |n| format!("# {comment}\nlarge{{n=\"{n}\"}} 1\n");
     site.write("large", &(0..90).map(line).collect::<String>());
     let old = site.demand("$server_protocol", "HTTP/1.1");
-    let kept = site.demand("$connection_requests", "([3-9]|..+)");
+    // Only a connection that is kept gets to a third request, which this refuses.
+    let kept = site.demand("$connection_requests", "[12]");
     let fields = site.demand("$http_authorization,$args", "Bearer hush,a=b");
     let only_http2 = |address, refusal: &str| {
         format!(
@@ -37,7 +38,7 @@ fn a_port_with_only_http2_is_scraped_within_the_same_limits() {
     let off = "enable_http2: false";
     site.job(closing, &[TLS, off], "EOF*enable_http2");
     site.job(forbidding, &[TLS, off], "403*enable_http2");
-    site.job(closing, &[TLS, &kept], UP);
+    site.job(closing, &[TLS, &kept], "401 Unauthorized");
     site.job(closing, &[TLS, &fields], "401 Unauthorized");
     let more = "bearer_token: hush, params: {a: [b]}";
     site.job(closing, &[TLS, &fields, more], UP);

@@ -27,7 +27,26 @@ impl<D: Driver> Fetcher<D> {
         exchange.request.allows_http2() == Some(true)
             && !exchange.reused
             && refuses_http1(error, !keep_alive)
-            && channel.is_some_and(|channel| channel.offer_http2(exchange.started.monotonic_ns))
+            && channel.is_some_and(|channel| channel.offer.begin(exchange.started.monotonic_ns))
+    }
+
+    /// Forgets a target's refusals of HTTP/1.1 if a fetch has succeeded without the offer.
+    pub(super) fn note_success(&mut self, id: u32, exchange: &Exchange) {
+        if let Some(channel) = &mut self.entries[id as usize].channel
+            && !channel.is_http2()
+            && !channel.offer.holds(exchange.started.monotonic_ns)
+        {
+            channel.offer.reset();
+        }
+    }
+
+    /// Makes the next fetch begin with HTTP/1.1. Returns whether the connection suits that.
+    pub(super) fn drop_offer(&mut self, id: u32) -> bool {
+        let Some(channel) = &mut self.entries[id as usize].channel else {
+            return true;
+        };
+        channel.offer.reset();
+        !channel.is_http2()
     }
 
     /// Sends the request again on a new connection, within the same timeout.

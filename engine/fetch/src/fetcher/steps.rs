@@ -152,7 +152,8 @@ impl<D: Driver> Fetcher<D> {
             return self.start_again(id, exchange);
         }
         let error = advice::explain(error, &exchange.request, !keep_alive);
-        self.end(id, exchange, keep_alive);
+        let is_http1 = self.drop_offer(id);
+        self.end(id, exchange, keep_alive && is_http1);
         sink.done(id, Err(error));
     }
 

@@ -19,6 +19,17 @@ const END_HEADERS: u8 = 4;
 /// `:status: 200` and `content-type: a/b` in HPACK.
 const HEAD: &[u8] = b"\x88\x0f\x10\x03a/b";
 
+/// All that a server sends for one response with `body`. `status` is encoded in HPACK.
+pub(super) fn response(status: u8, body: &[u8]) -> Vec<u8> {
+    let head = [&[status], &b"\x0f\x10\x0atext/plain"[..]].concat();
+    [
+        frame(SETTINGS, 0, 0, b""),
+        frame(HEADERS, END_HEADERS, 1, &head),
+        frame(DATA, END_STREAM, 1, body),
+    ]
+    .concat()
+}
+
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     let len = (payload.len() as u32).to_be_bytes();
     [&len[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()

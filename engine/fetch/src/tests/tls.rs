@@ -363,8 +363,8 @@ fn a_job_that_is_bound_to_networks_leaves_no_name_to_a_proxy() {
 }
 
 #[test]
-fn a_refusal_of_http1_is_repeated_once_an_hour_if_http2_is_enabled() {
-    for (is_enabled, expected) in [(true, [2, 1, 1, 2]), (false, [1; 4])] {
+fn a_refusal_of_http1_is_repeated_once_in_a_fetch_if_http2_is_enabled() {
+    for (is_enabled, expected) in [(true, [2; 4]), (false, [1; 4])] {
         let mut client = Client::usual(Some(ProxyKind::Https));
         let mut config = client_config();
         if is_enabled {
@@ -384,5 +384,60 @@ fn a_refusal_of_http1_is_repeated_once_an_hour_if_http2_is_enabled() {
             std::mem::take(&mut client.peers().hellos)
         });
         assert_eq!(connections, expected);
+    }
+}
+
+/// A client with `enable_http2`, and a server that chooses HTTP/2 if it is offered.
+fn with_both_protocols() -> Client {
+    let protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let (mut server, mut config) = (server_config(suites()[0], None), client_config());
+    Arc::make_mut(&mut server).alpn_protocols = protocols.clone();
+    Arc::make_mut(&mut config).alpn_protocols = protocols;
+    let mut client = Client::new(server, None, FetcherLimits::default());
+    let server_name = None;
+    client.access.tls = Some(Arc::new(Tls {
+        config,
+        server_name,
+    }));
+    client
+}
+
+#[test]
+fn http2_is_kept_only_while_it_works_and_http1_is_refused_again_and_again() {
+    // The statuses 200 and 500 in HPACK.
+    let (good, bad) = (0x88, 0x8e);
+    let (old, new, failed) = (Some("old 1\n"), Some("new 1\n"), None);
+    let mut client = with_both_protocols();
+    for (second, takes_http1, status, body, connections) in [
+        // Single refusals, as by an exporter that restarts, count only for their own fetch.
+        (0, false, good, new, 2),
+        (1, true, good, old, 1),
+        (2, false, good, new, 2),
+        (3, true, good, old, 1),
+        (4, false, bad, failed, 2),
+        (5, true, good, old, 1),
+        // Refusals in a row count for one minute, then for four.
+        (10, false, good, new, 2),
+        (11, false, good, new, 2),
+        (70, false, good, new, 1),
+        (72, false, good, new, 2),
+        (300, true, good, new, 1),
+        // A failure ends the offer at once.
+        (301, true, bad, failed, 1),
+        (302, true, good, old, 1),
+    ] {
+        client.now.monotonic_ns = second * 1_000_000_000;
+        let peers = client.peers();
+        peers.frames = super::http2::response(status, b"new 1\n");
+        peers.response = match takes_http1 {
+            true => ok("", b"old 1\n"),
+            false => b"HTTP/1.0 505 No\r\nContent-Length: 0\r\n\r\n".to_vec(),
+        };
+        // The server answers only the first request of a connection in HTTP/2.
+        peers.closes = status == good;
+        let got = client.fetch().ok().map(|(body, _)| body);
+        assert_eq!(got.as_deref(), body.map(str::as_bytes), "second {second}");
+        let hellos = std::mem::take(&mut client.peers().hellos);
+        assert_eq!(hellos, connections, "second {second}");
     }
 }

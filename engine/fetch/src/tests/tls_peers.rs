@@ -125,6 +125,8 @@ pub(super) enum Damage {
 pub(super) struct Peers {
     pub(super) layers: Vec<Layer>,
     pub(super) response: Vec<u8>,
+    /// The frames that answer the first request of a connection in HTTP/2.
+    pub(super) frames: Vec<u8>,
     /// The sizes of successive reads by the client, used cyclically.
     pub(super) cuts: Vec<usize>,
     pub(super) damage: Option<Damage>,
@@ -162,6 +164,7 @@ impl Peers {
         let mut output = Vec::new();
         match layers {
             _ if bytes.is_empty() => {}
+            [] if bytes.starts_with(b"PRI * HTTP/2.0") => output.clone_from(&self.frames),
             [] => {
                 self.requests.extend(bytes);
                 if self.requests.ends_with(b"\r\n\r\n") {
