@@ -29,6 +29,8 @@ pub use aws::aws_region;
 pub use client::Client;
 pub use tokio_rustls::rustls;
 pub use transport::{Failure, Request, Response};
+#[doc(hidden)]
+pub use x509::fuzz;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

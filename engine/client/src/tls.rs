@@ -151,12 +151,7 @@ fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCert
         .map_err(|cause| format!("{cert}: {cause}"))?;
     let private = pem::private_key(texts.key.expose().as_bytes())
         .map_err(|cause| format!("{key}: {cause}"))?;
-    let signer = private_key::load(&private).ok_or_else(|| {
-        format!(
-            "{key}: the key is damaged or not supported: it must be RSA of 1024 to 8192 bits, \
-             ECDSA P-256, P-384 or P-521, or Ed25519"
-        )
-    })?;
+    let signer = private_key::load(&private).map_err(|cause| format!("{key}: {cause}"))?;
     let pair = CertifiedKey::new(chain, signer);
     // Ignore other errors: rustls cannot parse X.509 v1 certificates, but a server may accept them.
     if pair.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {

@@ -106,6 +106,18 @@ impl Cases {
         self.chain(&[(CA, ""), (&authority, ""), (&server, "")], expected);
     }
 
+    /// Adds a case in which a self-signed certificate is issued again with the same key, and the
+    /// old one, which has expired, is trusted.
+    fn renewed(&mut self, extensions: &str, expected: &'static str) {
+        let old = self.issue(&[(extensions, PAST)]).remove(0);
+        self.site.write(&format!("{old}.old"), &self.pem(&old));
+        self.run(&format!(
+            "openssl x509 -in {old}.old -signkey {old}.key -days 2 -out {old}.pem"
+        ));
+        let keys = format!("ca_file: {old}.old");
+        self.serve(&[old], "", &keys, expected);
+    }
+
     fn check(mut self) {
         self.site.nginx(&self.servers);
         self.site.engine("auto").expect(&self.site.expected);
@@ -180,6 +192,46 @@ fn certificates_that_go_accepts_are_accepted() {
     let bundle = damaged + &cases.pem(&past[0]) + &cases.pem(&chain[0]);
     cases.site.write("bundle.pem", &bundle);
     cases.serve(&chain, "", "ca_file: bundle.pem", UP);
+    // More authorities have the issuer's name than a search checks signatures.
+    let named = format!("{CA} subjectKeyIdentifier=hash");
+    let server = format!("{HERE} authorityKeyIdentifier=keyid:always");
+    let chain = cases.issue(&[(&named, ""), (&server, "")]);
+    let crowd = cases.pem(&past[0]).repeat(150) + &cases.pem(&chain[0]);
+    cases.site.write("crowd.pem", &crowd);
+    cases.serve(&chain, "", "ca_file: crowd.pem", UP);
+    cases.check();
+}
+
+#[test]
+fn certificates_that_only_releases_with_webpki_accepted_keep_working() {
+    let Some(mut cases) = Cases::new() else {
+        return;
+    };
+    let (ca, here) = ((CA, ""), (HERE, ""));
+    for root in [
+        (CA, PAST),
+        (CA, FUTURE),
+        ("basicConstraints=CA:FALSE", ""),
+        ("keyUsage=digitalSignature", ""),
+        ("extendedKeyUsage=clientAuth", ""),
+        ("1.2.3=critical,DER:0500", ""),
+        ("basicConstraints=CA:TRUE,pathlen:0", ""),
+        ("subjectAltName=DNS:ü.test,email:ü@a.test", ""),
+        ("certificatePolicies=DER:0500", ""),
+        ("nameConstraints=critical,permitted;RID:1.2.3", ""),
+    ] {
+        cases.chain(&[root, ca, here], UP);
+    }
+    cases.below("keyUsage=digitalSignature", "", UP);
+    let client = format!("{HERE} {CA} extendedKeyUsage=clientAuth");
+    cases.chain(&[(&client, "")], UP);
+    cases.renewed(HERE, UP);
+    let addresses = "nameConstraints=critical,permitted;IP:127.0.0.0/255.0.0.0";
+    for name in [",DNS:ü.test", ",email:ü@a.test", ",URI:urn:a"] {
+        cases.below(addresses, name, UP);
+    }
+    let beside = [ca, ("subjectAltName=DNS:ü.test,DNS:a.test", "")];
+    cases.chain_with(&beside, "", "server_name: a.test", UP);
     cases.check();
 }
 
@@ -208,17 +260,22 @@ fn certificates_that_go_refuses_are_refused_with_their_true_cause() {
     cases.chain(&[(HERE, PAST)], "\"the server's certificate expired at 2");
     cases.chain(&[ca, (HERE, FUTURE)], "is not valid before 2");
     cases.chain(&[ca, (CA, PAST), here], "the issuer of*expired at 2");
-    cases.chain(&[(CA, PAST), ca, here], "issuer 2 steps above*expired at 2");
+    cases.chain(
+        &[ca, (CA, PAST), ca, here],
+        "issuer 2 steps above*expired at 2",
+    );
 
     for lesser in ["basicConstraints=CA:FALSE", "keyUsage=keyCertSign"] {
         cases.chain(&[ca, (lesser, ""), here], "the issuer of*not an authority");
-        cases.chain(&[(lesser, ""), here], "the issuer of*not an authority");
     }
     let last = ("basicConstraints=CA:TRUE,pathlen:0", "");
     cases.chain(&[ca, last, ca, here], "at most 0 intermediate");
-    cases.chain(&[last, ca, here], "at most 0 intermediate");
 
-    cases.below("keyUsage=digitalSignature", "", "lacks keyCertSign");
+    let unfit = format!("{CA} keyUsage=digitalSignature");
+    let marked = format!("{HERE} {CA}");
+    for server in [(&*marked, ""), (HERE, "-sha512"), (HERE, P521)] {
+        cases.chain(&[ca, (&unfit, ""), server], "lacks keyCertSign");
+    }
     cases.below(
         "extendedKeyUsage=clientAuth",
         "",
@@ -227,12 +284,25 @@ fn certificates_that_go_refuses_are_refused_with_their_true_cause() {
     cases.below("", " extendedKeyUsage=clientAuth", "lacks serverAuth");
     let client = format!("{HERE} extendedKeyUsage=clientAuth");
     cases.chain(&[(&client, "")], "lacks serverAuth");
+    let marked_client = format!("{client} {CA}");
+    cases.chain(&[ca, (&marked_client, "")], "lacks serverAuth");
+    cases.chain(&[(&marked_client, P521)], "lacks serverAuth");
+    cases.chain(&[(&marked_client, PAST)], "expired at 2");
+    cases.renewed(&marked, "unknown authority");
 
     for (constraint, name, expected) in [
         ("permitted;IP:10.0.0.0/255.0.0.0", "", "not allow an IP"),
         ("excluded;IP:127.0.0.0/255.0.0.0", "", "not allow an IP"),
         ("permitted;DNS:a.test", ",DNS:ba.test", "not allow a DNS"),
         ("excluded;DNS:a.test", ",DNS:*.test", "not allow a DNS"),
+        ("excluded;DNS:a.test", ",DNS:ü.test", "not allow a DNS"),
+        ("excluded;email:a.test", ",email:ü@b.test", "an email"),
+        (
+            "excluded;IP:10.0.0.0/255.0.0.0",
+            ",IP:::ffff:10.0.0.1",
+            "an IP",
+        ),
+        ("critical,permitted;RID:1.2.3", ",RID:1.2.4", "(2.5.29.30)"),
         ("permitted;URI:a.test", ",URI:x://b.test", "not allow a URI"),
         ("permitted;email:a.test", ",email:a@b.test", "an email"),
         ("critical,permitted;dirName:dn", "", "extension (2.5.29.30)"),
@@ -241,6 +311,8 @@ fn certificates_that_go_refuses_are_refused_with_their_true_cause() {
     }
     let limited = format!("{CA} nameConstraints=permitted;IP:10.0.0.0/255.0.0.0");
     cases.chain(&[(&limited, ""), ca, here], "2 steps above*not allow an IP");
+    let limited = format!("{CA} nameConstraints=critical,permitted;dirName:dn");
+    cases.chain(&[(&limited, ""), here], "the issuer of*(2.5.29.30)");
 
     cases.below("", " 1.2.3=critical,DER:0500", "critical extension (1.2.3)");
     cases.below("1.2.3=critical,DER:0500", "", "the issuer of*(1.2.3)");
@@ -302,7 +374,7 @@ fn client_keys_and_protocols_work_or_say_what_is_not_supported() {
         (P384, "ec -no_public"),
         (P521, "ec -no_public"),
         (P521, "pkey"),
-        (RSA1024, "rsa -traditional"),
+        ("-newkey rsa:2048", "rsa -traditional"),
     ] {
         let name = cases.issue(&[(CA, key)]).remove(0);
         cases.run(&format!("openssl {form} -in {name}.key -out {name}.1"));
@@ -316,6 +388,19 @@ fn client_keys_and_protocols_work_or_say_what_is_not_supported() {
         }
         let keys = format!("{trusting}, cert_file: client.pem, key_file: {name}.2");
         cases.serve(&server, "", &keys, "is not the key of");
+    }
+    let small = cases.issue(&[(CA, RSA1024)]).remove(0);
+    cases.run(&format!(
+        "openssl rsa -traditional -in {small}.key -out {small}.1"
+    ));
+    for file in ["key", "1"] {
+        let keys = format!("{trusting}, cert_file: {small}.pem, key_file: {small}.{file}");
+        cases.serve(
+            &server,
+            "",
+            &keys,
+            "has 1024 bits*below 2048 bits is refused",
+        );
     }
     cases.run("openssl pkey -in client.key -aes128 -passout pass:hush -out locked.key");
     let keys = format!("{trusting}, cert_file: client.pem, key_file: locked.key");

@@ -23,6 +23,7 @@ const TARGETS: &[&str] = &[
     "agent_log",
     "gossip_packet",
     "exchange_frames",
+    "certificates",
 ];
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 const FLAGS: &str = "-Zsanitizer=address -Cpasses=sancov-module \

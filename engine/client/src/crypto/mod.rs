@@ -1,7 +1,7 @@
 //! Completes ring with the algorithms that Go's TLS client has too.
 //!
 //! ring does all that it can, because it is faster. The RustCrypto crates do P-521, ECDSA with
-//! SHA-512, and RSA keys of unusual sizes.
+//! SHA-512, and the verification of signatures by small RSA keys.
 
 mod key_exchange;
 pub(crate) mod private_key;

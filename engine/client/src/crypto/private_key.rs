@@ -1,22 +1,53 @@
 //! Loads the key of a client certificate, and signs handshakes with keys that ring does not take.
+//!
+//! RSA keys are left to ring: the timing of the `rsa` crate can leak them (RUSTSEC-2023-0071).
 
-use super::signature::{Algorithm, Hash};
+use super::signature::RING_RSA_BITS_MIN;
 use crate::rustls::crypto::ring::sign::any_supported_type;
 use crate::rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use crate::rustls::sign::{Signer, SigningKey};
 use crate::rustls::{Error, SignatureAlgorithm, SignatureScheme};
+use der::Decode;
+use der::asn1::{AnyRef, UintRef};
 use p521::ecdsa::signature::Signer as _;
 use p521::pkcs8::{DecodePrivateKey, EncodePrivateKey, EncodePublicKey};
-use rsa::pkcs1::DecodeRsaPrivateKey;
-use rsa::sha2::Sha256;
 use std::fmt;
 use std::sync::Arc;
 
-/// Returns `None` if the key is damaged or of an unsupported kind.
-pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
-    if let Ok(key) = any_supported_type(key) {
-        return Some(key);
+/// Why a client's key cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error(
+        "the RSA key has {0} bits, and a client's key below 2048 bits is refused: issue the \
+         certificate again with a larger key"
+    )]
+    SmallRsa(usize),
+    #[error(
+        "the key is damaged or not supported: it must be RSA of 2048 to 4096 bits, ECDSA P-256, \
+         P-384 or P-521, or Ed25519"
+    )]
+    Unsupported,
+}
+
+pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, KeyError> {
+    let loaded = any_supported_type(key).ok().or_else(|| load_ecdsa(key));
+    loaded.ok_or_else(|| match rsa_bits(key) {
+        Some(bits) if bits < RING_RSA_BITS_MIN => KeyError::SmallRsa(bits),
+        _ => KeyError::Unsupported,
+    })
+}
+
+/// The size of an RSA key in PKCS #1 (RFC 8017, appendix A.1.2), which PKCS #8 may wrap.
+fn rsa_bits(key: &PrivateKeyDer<'_>) -> Option<usize> {
+    let mut fields = Vec::<AnyRef<'_>>::from_der(key.secret_der()).ok()?;
+    if let PrivateKeyDer::Pkcs8(_) = key {
+        fields = Vec::from_der(fields.get(2)?.value()).ok()?;
     }
+    let modulus = fields.get(1)?.decode_as::<UintRef<'_>>().ok()?.as_bytes();
+    Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
+}
+
+fn load_ecdsa(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     let bytes = key.secret_der();
     macro_rules! on {
         ($curve:ident) => {
@@ -31,53 +62,31 @@ pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     if let Some(complete) = with_point.or_else(|| on!(p384).map(|key| key.to_pkcs8_der())) {
         return any_supported_type(&PrivateKeyDer::Pkcs8(complete.ok()?.as_bytes().into())).ok();
     }
-    let (public, secret) = match on!(p521) {
-        Some(key) => (
-            key.public_key().to_public_key_der(),
-            Secret::P521(key.into()),
-        ),
-        None => {
-            let key = match key {
-                PrivateKeyDer::Pkcs1(_) => rsa::PrivateKey::from_pkcs1_der(bytes).ok()?,
-                _ => rsa::PrivateKey::from_pkcs8_der(bytes).ok()?,
-            };
-            (key.as_public_key().to_public_key_der(), Secret::Rsa(key))
-        }
-    };
-    Some(Arc::new(Key {
-        secret: Arc::new(secret),
-        public: public.ok()?.into_vec(),
+    let key = on!(p521)?;
+    Some(Arc::new(P521Key {
+        public: key.public_key().to_public_key_der().ok()?.into_vec(),
+        secret: Arc::new(key.into()),
     }))
 }
 
-enum Secret {
-    P521(p521::ecdsa::SigningKey),
-    Rsa(rsa::PrivateKey),
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
-#[derive(Debug)]
-struct Key {
-    secret: Arc<Secret>,
+#[derive(Clone)]
+struct P521Key {
+    secret: Arc<p521::ecdsa::SigningKey>,
     public: Vec<u8>,
 }
 
-impl SigningKey for Key {
+impl fmt::Debug for P521Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("P521Key")
+    }
+}
+
+impl SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        let own: &[_] = match *self.secret {
-            Secret::P521(_) => &[SignatureScheme::ECDSA_NISTP521_SHA512],
-            Secret::Rsa(_) => &[
-                SignatureScheme::RSA_PSS_SHA256,
-                SignatureScheme::RSA_PKCS1_SHA256,
-            ],
-        };
-        let scheme = *own.iter().find(|scheme| offered.contains(scheme))?;
-        Some(Box::new(Chosen(self.secret.clone(), scheme)))
+        match offered.contains(&self.scheme()) {
+            true => Some(Box::new(self.clone())),
+            false => None,
+        }
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
@@ -85,32 +94,18 @@ impl SigningKey for Key {
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
-        match *self.secret {
-            Secret::P521(_) => SignatureAlgorithm::ECDSA,
-            Secret::Rsa(_) => SignatureAlgorithm::RSA,
-        }
+        SignatureAlgorithm::ECDSA
     }
 }
 
-#[derive(Debug)]
-struct Chosen(Arc<Secret>, SignatureScheme);
-
-impl Signer for Chosen {
+impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature = match (&*self.0, Algorithm::of(self.1)) {
-            (Secret::P521(key), _) => {
-                let signature: Option<p521::ecdsa::Signature> = key.try_sign(message).ok();
-                signature.map(|signature| signature.to_der().as_bytes().to_vec())
-            }
-            (Secret::Rsa(key), Some(Algorithm::RsaPss(Hash::Sha256))) => {
-                key.pss_sign::<Sha256>(message).ok()
-            }
-            (Secret::Rsa(key), _) => key.pkcs1v15_sign::<Sha256>(message).ok(),
-        };
+        let signature: Option<p521::ecdsa::Signature> = self.secret.try_sign(message).ok();
+        let signature = signature.map(|signature| signature.to_der().as_bytes().to_vec());
         signature.ok_or_else(|| Error::General("cannot sign with the client's key".to_owned()))
     }
 
     fn scheme(&self) -> SignatureScheme {
-        self.1
+        SignatureScheme::ECDSA_NISTP521_SHA512
     }
 }

@@ -7,7 +7,7 @@ use rsa::pkcs1::DecodeRsaPublicKey;
 use rsa::sha2::{Sha256, Sha384, Sha512};
 
 /// The smallest RSA key that ring takes with every padding and hash.
-const RING_RSA_BITS_MIN: usize = 2048;
+pub(super) const RING_RSA_BITS_MIN: usize = 2048;
 
 /// The kind of a public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +81,26 @@ impl Algorithm {
 }
 
 impl PublicKey<'_> {
+    /// Whether ring supports keys of this kind and size.
+    pub(crate) fn is_in_ring(self) -> bool {
+        match self.kind {
+            KeyKind::Rsa { bits } => bits >= RING_RSA_BITS_MIN,
+            kind => kind != KeyKind::P521,
+        }
+    }
+
+    /// Whether this is ECDSA that ring cannot verify, which takes many times as long.
+    pub(crate) fn is_slow(self, algorithm: Algorithm) -> bool {
+        matches!(
+            (self.kind, algorithm),
+            (KeyKind::P521, Algorithm::Ecdsa(_))
+                | (
+                    KeyKind::P256 | KeyKind::P384,
+                    Algorithm::Ecdsa(Hash::Sha512)
+                )
+        )
+    }
+
     /// Whether `signature` is this key's signature of `message`.
     pub(crate) fn signed(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         if let Some(known) = in_ring(self.kind, algorithm) {

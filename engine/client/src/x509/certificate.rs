@@ -2,11 +2,11 @@
 
 use super::algorithms;
 use super::constraints::Constraints;
-use super::names::{Name, address};
+use super::names::{Kinds, Name};
 use super::policies::Policies;
 use super::refusal::Fault;
 use super::schema::{self, AlgorithmIdentifier, Content, Extension, Pair, Signed};
-use crate::crypto::signature::PublicKey;
+use crate::crypto::signature::{Algorithm, PublicKey};
 use der::asn1::{AnyRef, BitStringRef, GeneralizedTime, ObjectIdentifier, UtcTime};
 use der::{Decode, Encode, Tag, Tagged};
 use std::collections::BTreeSet;
@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 const SERVER_PURPOSES: [&[u8]; 2] = [&[0x2b, 6, 1, 5, 5, 7, 3, 1], &[0x55, 0x1d, 0x25, 0]];
 /// The position of `keyCertSign` in the key usage.
 const KEY_CERT_SIGN: usize = 5;
+/// The encoded identifier of the extension with name constraints.
+const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 /// How version 3, the first with extensions, is encoded.
 const VERSION_3: u8 = 2;
 
@@ -23,6 +25,11 @@ pub(crate) struct Certificate<'a> {
     content: Content<'a>,
     /// The subject alternative names.
     pub(crate) names: Vec<Name<'a>>,
+    /// The kinds of its names that are not in `names`. The subject is one of them.
+    pub(super) other_names: Kinds,
+    /// The identifiers of its own key and of its issuer's. They are only hints.
+    pub(super) key_id: Option<&'a [u8]>,
+    pub(super) issuer_key_id: Option<&'a [u8]>,
     pub(super) is_ca: bool,
     pub(super) path_length: Option<u64>,
     pub(super) may_sign_certificates: bool,
@@ -41,6 +48,16 @@ pub(crate) fn key_of(der: &[u8]) -> Result<PublicKey<'_>, Fault> {
 
 impl<'a> Certificate<'a> {
     pub(crate) fn read(der: &'a [u8]) -> Result<Self, Fault> {
+        Self::read_with(der, |_| true)
+    }
+
+    /// Reads a trusted issuer, of whose extensions only the name constraints must be valid.
+    pub(super) fn read_trusted(der: &'a [u8]) -> Result<Self, Fault> {
+        Self::read_with(der, |id| id == NAME_CONSTRAINTS)
+    }
+
+    /// `must_be_valid` is given the encoded identifier of an extension.
+    fn read_with(der: &'a [u8], must_be_valid: fn(&[u8]) -> bool) -> Result<Self, Fault> {
         let signed = Signed::from_der(der)?;
         let mut content: Content<'a> = signed.content.decode_as()?;
         let extensions = content.extensions.take().unwrap_or_default();
@@ -53,6 +70,9 @@ impl<'a> Certificate<'a> {
         }
         let mut certificate = Self {
             names: Vec::new(),
+            other_names: Kinds::DIRECTORY,
+            key_id: None,
+            issuer_key_id: None,
             is_ca: false,
             path_length: None,
             may_sign_certificates: true,
@@ -68,10 +88,12 @@ impl<'a> Certificate<'a> {
         };
         let mut seen = BTreeSet::new();
         for extension in extensions {
-            if !seen.insert(identifier(extension.id)?) {
-                return Err(Fault::Malformed);
-            }
-            if !certificate.read_extension(&extension)? && extension.is_critical == Some(true) {
+            let id = identifier(extension.id)?;
+            let is_understood = match seen.insert(id) {
+                true => certificate.read_extension(&extension),
+                false => Err(Fault::Malformed),
+            };
+            if must_be_valid(id) && !is_understood? && extension.is_critical == Some(true) {
                 certificate.unknown_critical = Some(extension.id);
             }
         }
@@ -86,6 +108,17 @@ impl<'a> Certificate<'a> {
             return Ok(false);
         };
         match number {
+            // Neither key identifier may be critical, so they do not count as understood.
+            14 => {
+                self.key_id = AnyRef::from_der(value).ok().map(|id| id.value());
+                return Ok(false);
+            }
+            35 => {
+                let fields = Vec::<AnyRef<'a>>::from_der(value).unwrap_or_default();
+                let id = fields.first().filter(|id| id.tag().number().value() == 0);
+                self.issuer_key_id = id.map(|id| id.value());
+                return Ok(false);
+            }
             15 => {
                 let usage = BitStringRef::from_der(value)?;
                 self.may_sign_certificates =
@@ -93,11 +126,9 @@ impl<'a> Certificate<'a> {
             }
             17 => {
                 for name in Vec::<AnyRef<'a>>::from_der(value)? {
-                    match Name::read(name)? {
-                        Some(Name::Ip(ip)) if address(ip).is_none() => {
-                            return Err(Fault::Malformed);
-                        }
-                        name => self.names.extend(name),
+                    match Name::read(name) {
+                        Some(name) => self.names.push(name),
+                        None => self.other_names.add(name),
                     }
                 }
                 return Ok(!self.names.is_empty());
@@ -107,8 +138,8 @@ impl<'a> Certificate<'a> {
                 (self.is_ca, self.path_length) = (basic.is_ca == Some(true), basic.path_length);
             }
             30 => {
-                self.constraints = Constraints::read(value)?;
-                return Ok(!self.constraints.has_unknown);
+                let is_critical = extension.is_critical == Some(true);
+                self.constraints = Constraints::read(value, is_critical)?;
             }
             // Where revocation lists are. As in Go, they are not fetched.
             31 => {}
@@ -147,11 +178,6 @@ impl<'a> Certificate<'a> {
         self.content.issuer.value()
     }
 
-    /// Whether the certificate is of a version that cannot say whether it is an authority.
-    pub(super) fn predates_extensions(&self) -> bool {
-        self.content.version != Some(VERSION_3)
-    }
-
     /// Whether both are for the same subject and key, as cross-signed certificates are.
     pub(super) fn is_like(&self, other: &Certificate<'a>) -> bool {
         self.subject() == other.subject()
@@ -177,8 +203,12 @@ impl<'a> Certificate<'a> {
         algorithms::public_key(&self.content.key)
     }
 
+    pub(super) fn algorithm(&self) -> Result<Algorithm, Fault> {
+        algorithms::signature(self.signed.algorithm)
+    }
+
     pub(super) fn check_signature(&self, issuer: PublicKey<'_>) -> Result<(), Fault> {
-        let algorithm = algorithms::signature(self.signed.algorithm)?;
+        let algorithm = self.algorithm()?;
         let signature = self.signed.signature.as_bytes().ok_or(Fault::Malformed)?;
         match issuer.signed(algorithm, &self.signed.content.to_der()?, signature) {
             true => Ok(()),

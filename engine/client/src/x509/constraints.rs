@@ -1,31 +1,35 @@
 //! Checks the name constraints of an authority (RFC 5280, section 4.2.1.10) as Go reads them.
 
-use super::names::Name;
+use super::names::{Kinds, Name, address};
 use super::refusal::Fault;
 use super::schema::{NameConstraints, Subtree};
 use der::Decode;
+use der::asn1::ObjectIdentifier;
 use std::mem::discriminant;
 use std::net::IpAddr;
+
+const EXTENSION: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.30");
 
 #[derive(Default)]
 pub(super) struct Constraints<'a> {
     permitted: Vec<Name<'a>>,
     excluded: Vec<Name<'a>>,
-    /// Whether there are constraints that are not checked, such as those on directory names.
-    pub(super) has_unknown: bool,
+    /// The kinds of the constraints that cannot be checked, such as those on directory names.
+    unknown: Kinds,
+    is_critical: bool,
 }
 
 impl<'a> Constraints<'a> {
-    pub(super) fn read(extension: &'a [u8]) -> Result<Self, Fault> {
+    pub(super) fn read(extension: &'a [u8], is_critical: bool) -> Result<Self, Fault> {
         let given = NameConstraints::from_der(extension)?;
-        let mut has_unknown = false;
+        let mut unknown = Kinds::default();
         let mut read = |subtrees: Option<Vec<Subtree<'a>>>| {
             let mut names = Vec::new();
             for subtree in subtrees.unwrap_or_default() {
-                match Name::read(subtree.base)? {
+                match Name::read(subtree.base) {
                     Some(name) if is_constraint(name) => names.push(name),
                     Some(_) => return Err(Fault::Malformed),
-                    None => has_unknown = true,
+                    None => unknown.add(subtree.base),
                 }
             }
             Ok(names)
@@ -33,9 +37,10 @@ impl<'a> Constraints<'a> {
         let constraints = Self {
             permitted: read(given.permitted)?,
             excluded: read(given.excluded)?,
-            has_unknown,
+            unknown,
+            is_critical,
         };
-        match constraints.count() > 0 || has_unknown {
+        match constraints.count() > 0 || unknown != Kinds::default() {
             true => Ok(constraints),
             false => Err(Fault::Malformed),
         }
@@ -45,10 +50,31 @@ impl<'a> Constraints<'a> {
         self.permitted.len() + self.excluded.len()
     }
 
+    /// Refuses names of these kinds if a critical constraint on them cannot be checked.
+    pub(super) fn check_other_kinds(&self, kinds: Kinds) -> Result<(), Fault> {
+        match self.is_critical && self.unknown.overlaps(kinds) {
+            true => Err(Fault::CriticalExtension(Some(EXTENSION))),
+            false => Ok(()),
+        }
+    }
+
     /// Checks one name of a certificate below the authority.
     pub(super) fn check(&self, name: Name<'_>) -> Result<(), Fault> {
+        // An IPv4-mapped address also matches the server with that IPv4 address.
+        if let Name::Ip(bytes) = name
+            && let Some(IpAddr::V6(ip)) = address(bytes)
+            && let Some(ip) = ip.to_ipv4_mapped()
+        {
+            self.check(Name::Ip(&ip.octets()))?;
+        }
+        let is_of_kind = |base: &&Name<'_>| discriminant(*base) == discriminant(&name);
+        let mut permitted = self.permitted.iter().filter(is_of_kind).peekable();
+        let mut excluded = self.excluded.iter().filter(is_of_kind).peekable();
+        if permitted.peek().is_none() && excluded.peek().is_none() {
+            return Ok(());
+        }
         let (what, host) = match name {
-            Name::Ip(_) => ("an IP address", Some("")),
+            Name::Ip(bytes) => ("an IP address", address(bytes).map(|_| "")),
             Name::Dns(host) => ("a DNS name", Some(host)),
             Name::Email(address) => ("an email address", mailbox(address).map(|(_, host)| host)),
             Name::Uri(uri) => ("a URI", host_of(uri)),
@@ -57,11 +83,8 @@ impl<'a> Constraints<'a> {
         let Some(host) = host.filter(|host| is_domain(host)) else {
             return Err(refusal);
         };
-        let is_of_kind = |base: &&Name<'_>| discriminant(*base) == discriminant(&name);
-        let mut permitted = self.permitted.iter().filter(is_of_kind).peekable();
         let is_permitted =
             permitted.peek().is_none() || permitted.any(|base| covers(*base, name, host));
-        let mut excluded = self.excluded.iter().filter(is_of_kind);
         let is_excluded = excluded.any(|base| covers(*base, name, host) || overlaps(*base, host));
         match is_permitted && !is_excluded {
             true => Ok(()),
@@ -154,6 +177,9 @@ mod tests {
     #[test]
     fn a_constraint_covers_whole_labels_of_its_own_kind() {
         let network = Ip(&[10, 0, 0, 0, 255, 254, 0, 0]);
+        let mapped = std::net::Ipv4Addr::new(10, 1, 2, 3)
+            .to_ipv6_mapped()
+            .octets();
         for (base, name, is_permitted, is_excluded) in [
             (Dns("a.test"), Dns("A.test"), true, true),
             (Dns("a.test"), Dns("b.a.test"), true, true),
@@ -168,6 +194,10 @@ mod tests {
             (network, Ip(&[10, 1, 2, 3]), true, true),
             (network, Ip(&[10, 2, 0, 0]), false, false),
             (network, Ip(&[10; 16]), false, false),
+            (network, Ip(&mapped), false, true),
+            (Ip(&[0; 32]), Ip(&mapped), false, true),
+            (network, Ip(&[10; 5]), false, true),
+            (Dns("a.test"), Uri("urn:a"), true, false),
             (Uri("a.test"), Uri("spiffe://A.test:1/b"), true, true),
             (Uri("a.test"), Uri("https://a.test@b.test/"), false, false),
             (Uri("a.test"), Uri("spiffe://10.0.0.1/"), false, true),
@@ -182,7 +212,7 @@ mod tests {
                 let constraints = Constraints {
                     permitted,
                     excluded,
-                    has_unknown: false,
+                    ..Constraints::default()
                 };
                 constraints.check(name).is_ok()
             };

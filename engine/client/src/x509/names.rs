@@ -1,10 +1,28 @@
 //! Reads the names in a certificate, and matches them with the server's name.
 
-use super::refusal::Fault;
 use crate::rustls::pki_types::ServerName;
 use der::asn1::AnyRef;
 use der::{Tag, Tagged};
 use std::net::IpAddr;
+
+/// Stands for a name that is not ASCII. It matches no server, and satisfies no constraint.
+const NOT_ASCII: &str = "\u{fffd}";
+
+/// A set of kinds of `GeneralName`, with one bit for each tag number.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Kinds(u16);
+
+impl Kinds {
+    pub(super) const DIRECTORY: Self = Self(1 << 4);
+
+    pub(super) fn add(&mut self, name: AnyRef<'_>) {
+        self.0 |= 1 << name.tag().number().value().min(15);
+    }
+
+    pub(super) fn overlaps(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+}
 
 /// A `GeneralName` of a kind that is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,23 +36,23 @@ pub(crate) enum Name<'a> {
 
 impl<'a> Name<'a> {
     /// Returns `None` for a name of another kind.
-    pub(super) fn read(name: AnyRef<'a>) -> Result<Option<Self>, Fault> {
+    pub(super) fn read(name: AnyRef<'a>) -> Option<Self> {
         let Tag::ContextSpecific {
             constructed: false,
             number,
         } = name.tag()
         else {
-            return Ok(None);
+            return None;
         };
         let text = str::from_utf8(name.value()).ok();
-        let text = text.filter(|text| text.is_ascii()).ok_or(Fault::Malformed);
-        Ok(Some(match number.value() {
-            1 => Name::Email(text?),
-            2 => Name::Dns(text?),
-            6 => Name::Uri(text?),
+        let text = text.filter(|text| text.is_ascii()).unwrap_or(NOT_ASCII);
+        Some(match number.value() {
+            1 => Name::Email(text),
+            2 => Name::Dns(text),
+            6 => Name::Uri(text),
             7 => Name::Ip(name.value()),
-            _ => return Ok(None),
-        }))
+            _ => return None,
+        })
     }
 
     /// Whether a certificate with this name is valid for `server`.
