@@ -25,6 +25,7 @@ const TARGETS: &[&str] = &[
     "exchange_frames",
     "tls_records",
     "zstd_encoder",
+    "certificates",
 ];
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 const FLAGS: &str = "-Zsanitizer=address -Cpasses=sancov-module \
