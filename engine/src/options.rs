@@ -12,7 +12,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// File descriptors reserved for the API, remote write, discovery and the log.
-pub(crate) const FILES_RESERVED: u64 = 192;
+const FILES_RESERVED: u64 = 192;
+
+/// How many of `limit` file descriptors are left for the shards.
+pub(crate) fn files_for_shards(limit: u64) -> u64 {
+    limit.saturating_sub(FILES_RESERVED + ringscrape_shard::lookup_sockets_max(limit))
+}
 
 /// The command line options of `ringscrape run`.
 #[derive(Debug, Clone)]

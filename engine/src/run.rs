@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::control::{Control, Gossip, Service, Shards, Threads};
 use crate::gossip::{ClusterOptions, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::metrics::{nofile_limits, raise_nofile_limit};
-use crate::options::{FILES_RESERVED, MoreOptions, RunError, RunOptions};
+use crate::options::{MoreOptions, RunError, RunOptions, files_for_shards};
 use crate::server::Sites;
 use crate::service::settings::ServiceSettings;
 use crate::service::store::{self, GossipLinks, StorePlace};
@@ -213,11 +213,11 @@ fn serve(
 const FILES_PER_SHARD: u64 = 16;
 
 /// How many connections one shard may keep open: its share of the process's open file limit, after
-/// reserving descriptors for the log, the API and remote write.
+/// reserving descriptors for the log, the API, remote write and lookups of host names.
 fn connections_max(shard_count: usize) -> usize {
     let (limit, _) = nofile_limits();
-    let reserved = FILES_RESERVED + FILES_PER_SHARD * shard_count as u64;
-    let usable = limit.saturating_sub(reserved) as usize;
+    let reserved = FILES_PER_SHARD * shard_count as u64;
+    let usable = files_for_shards(limit).saturating_sub(reserved) as usize;
     if limit < 1024 {
         warn!(
             limit,
@@ -260,5 +260,16 @@ mod tests {
             (shards_default(&cores), cores)
         });
         assert_eq!(pinned.join().unwrap(), (1, vec![last]));
+    }
+
+    #[test]
+    fn scrapes_leave_descriptors_for_lookups_and_the_log() {
+        let (limit, _) = nofile_limits();
+        let lookups = ringscrape_shard::lookup_sockets_max(limit);
+        assert!(connections_max(1) as u64 + lookups + 192 <= limit);
+        assert_eq!(
+            [100, 1_024, 262_144].map(files_for_shards),
+            [0, 768, 253_760]
+        );
     }
 }

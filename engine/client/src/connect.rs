@@ -30,6 +30,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for the TCP connection to a host name. Its addresses share it evenly, so that one that
 /// drops packets leaves time for the others and for the request.
 const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(10);
+/// The least share of one address, as in RFC 8305.
+const ADDRESS_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// The idle time before a keep-alive probe.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The size limit for a proxy's response to CONNECT.
@@ -102,14 +104,19 @@ impl Connector {
     }
 
     /// A TCP connector, if `host` is allowed.
-    fn tcp(&self, host: &str) -> Result<HttpConnector<Resolver>, String> {
+    async fn tcp(&self, host: &str) -> Result<HttpConnector<Resolved>, String> {
         // IP addresses bypass the resolver, so they are checked here.
         if let Some(networks) = &self.resolver.networks {
             reach::check_host(networks, host)?;
         }
-        let mut tcp = HttpConnector::new_with_resolver(self.resolver.clone());
-        if host.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
-            tcp.set_connect_timeout(Some(self.timeout.min(ADDRESSES_TIMEOUT)));
+        let found = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(_) => Ok(Vec::new()),
+            Err(_) => self.resolver.resolve(host).await,
+        };
+        let count = found.as_ref().map_or(0, Vec::len);
+        let mut tcp = HttpConnector::new_with_resolver(Resolved(found));
+        if count > 0 {
+            tcp.set_connect_timeout(Some(self.timeout.min(addresses_timeout(count))));
         }
         tcp.set_nodelay(true);
         tcp.set_keepalive(Some(KEEP_ALIVE));
@@ -125,7 +132,7 @@ impl Connector {
                 Err(error) => Err(format!("cannot connect to {}: {error}", path.display())),
             };
         }
-        let stream = self.tcp(host)?.call(uri(host, port)?).await;
+        let stream = self.tcp(host).await?.call(uri(host, port)?).await;
         Ok(Box::new(
             stream.map_err(|error| causes(&error))?.into_inner(),
         ))
@@ -142,7 +149,8 @@ impl Connector {
             reach::check_proxied(networks, host).await?;
         }
         if proxy.kind == ProxyKind::Socks5 {
-            let mut socks = SocksV5::new(uri(&proxy.host, proxy.port)?, self.tcp(&proxy.host)?);
+            let mut socks =
+                SocksV5::new(uri(&proxy.host, proxy.port)?, self.tcp(&proxy.host).await?);
             if let Some((user, password)) = &proxy.user {
                 if user.len().max(password.expose().len()) > usize::from(u8::MAX) {
                     return Err("user name and password are limited to 255 bytes each".to_owned());
@@ -172,6 +180,11 @@ impl Connector {
         }
         Ok(io)
     }
+}
+
+/// The time that `count` addresses of a host name share.
+fn addresses_timeout(count: usize) -> Duration {
+    ADDRESSES_TIMEOUT.max(ADDRESS_TIMEOUT_MIN * count as u32)
 }
 
 fn uri(host: &str, port: u16) -> Result<Uri, String> {
@@ -225,6 +238,11 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
+    async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, String> {
+        let found = reach::resolve(self.networks.as_deref(), host).await?;
+        Ok(self.ordered(found))
+    }
+
     /// Returns the addresses in the order in which to try them.
     fn ordered(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if self.shuffles {
@@ -235,21 +253,22 @@ impl Resolver {
     }
 }
 
-impl Service<Name> for Resolver {
+/// Hands hyper the result of a lookup, which is made first because the connect timeout depends on
+/// the number of addresses.
+#[derive(Debug, Clone)]
+struct Resolved(Result<Vec<SocketAddr>, String>);
+
+impl Service<Name> for Resolved {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = String;
-    type Future = Pending<'static, Self::Response>;
+    type Future = std::future::Ready<Result<Self::Response, String>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, name: Name) -> Self::Future {
-        let resolver = self.clone();
-        Box::pin(async move {
-            let found = reach::resolve(resolver.networks.as_deref(), name.as_str()).await?;
-            Ok(resolver.ordered(found).into_iter())
-        })
+    fn call(&mut self, _: Name) -> Self::Future {
+        std::future::ready(self.0.clone().map(Vec::into_iter))
     }
 }
 
@@ -341,5 +360,11 @@ mod tests {
                 .collect();
             assert_eq!(first.len(), count);
         }
+    }
+
+    #[test]
+    fn each_of_many_addresses_gets_a_quarter_of_a_second() {
+        let seconds = [1, 40, 100].map(|count| addresses_timeout(count).as_secs());
+        assert_eq!(seconds, [10, 10, 25]);
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The sources are `/etc/hosts`, then DNS, then the C library if it has others. Nothing is cached.
 
-pub use crate::found::{Found, LookupError};
+pub use crate::found::{Family, Found, LookupError, in_turns};
+pub use crate::sockets::lookup_sockets_max;
 
 use crate::candidates::candidates;
 use crate::lanes::Lanes;
@@ -14,17 +15,20 @@ use nix::unistd::Pid;
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::task;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::pin::pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long a lookup may take if the caller has no limit of its own.
 const LIMIT: Duration = Duration::from_secs(30);
-/// How long the C library may take for a name that DNS did not supply.
+/// How long DNS may be silent before the C library is asked too.
+const DNS_HEAD_START: Duration = Duration::from_secs(2);
+/// How long the C library may take once DNS has not supplied the name.
 const C_LIBRARY_LIMIT: Duration = Duration::from_secs(2);
 
-static LANES: LazyLock<Lanes> = LazyLock::new(|| Lanes::new(*FILES_MAX));
+static LANES: LazyLock<Lanes> = LazyLock::new(|| Lanes::new(lookup_sockets_max(*FILES_MAX)));
 /// Each call of the C library blocks a thread.
 static C_LIBRARY_CALLS: Semaphore = Semaphore::const_new(8);
 
@@ -45,7 +49,8 @@ pub fn look_up(
     };
     task::spawn(async move {
         let late = |_| LookupError::Failed(format!("no answer from DNS within {limit:?}"));
-        let found = timeout(limit, find(&host, known_as.as_deref())).await;
+        let deadline = Instant::now() + limit;
+        let found = timeout_at(deadline, find(&host, known_as.as_deref(), deadline)).await;
         done(found.map_err(late).flatten());
     });
 }
@@ -83,10 +88,10 @@ fn thread() -> std::io::Result<&'static Background> {
     Ok(thread)
 }
 
-async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> {
+async fn find(host: &str, known_as: Option<&str>, deadline: Instant) -> Result<Found, LookupError> {
     // Only the C library reads addresses such as `fe80::1%eth0` and `127.1`.
     if host.contains('%') || host.bytes().all(|one| one.is_ascii_digit() || one == b'.') {
-        return ask_c_library(host).await.ok_or(LookupError::NoSuchHost);
+        return ask_c_library(host).await.or(Err(LookupError::NoSuchHost));
     }
     let settings = Settings::current().map_err(LookupError::Failed)?;
     let mut listed = settings.listed(host);
@@ -97,29 +102,83 @@ async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> 
     if let Some(found) = without_ttl(listed) {
         return Ok(found);
     }
+    if settings.servers.count() == 0 {
+        return ask_c_library(host).await;
+    }
     let search = Search {
+        lanes: &LANES,
+        deadline,
         servers: &settings.servers,
         candidates: &candidates(&settings.config, host),
         known_as,
         asks_for_ipv6: !settings.config.no_aaaa,
     };
-    match LANES.run(|| search.run()).await {
-        Err(error) if settings.has_other_sources && known_as.is_none() => {
-            let found = timeout(C_LIBRARY_LIMIT, ask_c_library(host)).await;
-            found.ok().flatten().ok_or(error)
-        }
-        result => result,
+    match settings.has_other_sources && known_as.is_none() {
+        true => from_either(search.run(), ask_c_library(host)).await,
+        false => search.run().await,
     }
 }
 
-async fn ask_c_library(host: &str) -> Option<Found> {
+/// Asks DNS, and the C library too if DNS is silent or does not supply the name.
+async fn from_either(
+    dns: impl Future<Output = Result<Found, LookupError>>,
+    c_library: impl Future<Output = Result<Found, LookupError>>,
+) -> Result<Found, LookupError> {
+    let (mut dns, mut c_library) = (pin!(dns), pin!(c_library));
+    let (of_dns, of_c_library) = match timeout(DNS_HEAD_START, &mut dns).await {
+        Ok(result) => (result, None),
+        Err(_) => tokio::select! {
+            biased;
+            result = &mut dns => (result, None),
+            result = &mut c_library => match result {
+                Ok(found) => return Ok(found),
+                failed => (dns.await, Some(failed)),
+            },
+        },
+    };
+    let Err(of_dns) = of_dns else {
+        return of_dns;
+    };
+    let late = || format!("no answer from the C library within {C_LIBRARY_LIMIT:?}");
+    let of_c_library = match of_c_library {
+        Some(result) => result,
+        None => (timeout(C_LIBRARY_LIMIT, c_library).await)
+            .unwrap_or_else(|_| Err(LookupError::Failed(late()))),
+    };
+    // The name does not exist only if both say so.
+    of_c_library.map_err(|error| match of_dns {
+        LookupError::NoSuchHost => error,
+        failed => failed,
+    })
+}
+
+async fn ask_c_library(host: &str) -> Result<Found, LookupError> {
     let permit = C_LIBRARY_CALLS.acquire().await;
     let host = host.to_owned();
     let found = task::blocking(move || {
         let _permit = permit;
         (host, 0).to_socket_addrs()
     });
-    without_ttl(found.await.ok()?.ok()?.collect())
+    match found.await {
+        Ok(Ok(addresses)) => without_ttl(addresses.collect()).ok_or(LookupError::NoSuchHost),
+        Ok(Err(cause)) => Err(c_library_error(cause.to_string())),
+        Err(cause) => Err(LookupError::Failed(cause.to_string())),
+    }
+}
+
+/// Classifies an error of `getaddrinfo`, of which the standard library passes on only the text.
+fn c_library_error(text: String) -> LookupError {
+    // `EAI_NONAME` and `EAI_NODATA`, in glibc and in musl.
+    let denials = [
+        "Name or service not known",
+        "No address associated with hostname",
+        "Name does not resolve",
+        "Name has no usable address",
+    ];
+    match denials.iter().any(|denial| text.ends_with(denial)) {
+        true => LookupError::NoSuchHost,
+        false => LookupError::Failed(text),
+    }
 }
 
 /// The result for a source that has no TTL, unless `addresses` is empty.
@@ -128,12 +187,15 @@ fn without_ttl(addresses: Vec<SocketAddr>) -> Option<Found> {
         addresses,
         ttl: CHECK_INTERVAL,
         full_name: None,
+        unanswered: None,
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use LookupError::{Failed, NoSuchHost};
+    use std::future::{pending, ready};
 
     #[tokio::test]
     async fn addresses_in_other_notations_and_localhost_need_no_dns() {
@@ -145,5 +207,30 @@ mod tests {
         ] {
             assert_eq!(addresses(host, 9).await.unwrap()[0].to_string(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn the_c_library_is_asked_while_dns_is_silent() {
+        let found = from_either(pending(), ask_c_library("127.1"));
+        let found = timeout(Duration::from_secs(60), found).await.unwrap();
+        assert_eq!(found.unwrap().addresses[0].to_string(), "127.0.0.1:0");
+    }
+
+    #[tokio::test]
+    async fn a_name_is_gone_only_if_dns_and_the_c_library_deny_it() {
+        let (denied, failed) = (|| ready(Err(NoSuchHost)), || ready(Err(Failed("x".into()))));
+        assert_eq!(from_either(denied(), denied()).await, Err(NoSuchHost));
+        assert_eq!(from_either(failed(), denied()).await, failed().await);
+        assert_eq!(from_either(denied(), failed()).await, failed().await);
+        let late = from_either(denied(), pending()).await;
+        assert!(matches!(late, Err(Failed(_))), "{late:?}");
+    }
+
+    #[tokio::test]
+    async fn a_denial_by_the_c_library_differs_from_its_failure() {
+        // An address with an unknown zone is denied without a query.
+        assert_eq!(ask_c_library("fe80::1%no-such-zone").await, Err(NoSuchHost));
+        let again = "Temporary failure in name resolution";
+        assert_eq!(c_library_error(again.into()), Failed(again.into()));
     }
 }

@@ -1,22 +1,17 @@
-//! Limits the lookups in flight, each of which holds sockets, so that those without an answer do
+//! Limits the queries in flight, each of which holds sockets, so that those without an answer do
 //! not hold up the others.
 //!
-//! A lookup starts in the quick lane and may stay there only briefly. Then it moves to the slow
-//! lane. If that is full, the lookup is cancelled, and starts again when either lane has room.
+//! A query starts in the quick lane and may stay there only briefly. Then it moves to the slow
+//! lane. If that is full, the query is cancelled, and starts again when either lane has room.
 
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// How long a lookup may stay in the quick lane. No query is sent again within this time.
+/// How long a query may stay in the quick lane. It is not sent again within this time.
 const QUICK: Duration = Duration::from_millis(250);
-/// The most sockets that lookups are meant to hold.
-const SOCKETS_MAX: u64 = 16_384;
-/// The sockets of a lookup in the quick lane: an A and an AAAA query to two name servers.
-const SOCKETS_OF_QUICK: u64 = 4;
-/// The sockets of a lookup in the slow lane, where each query is sent three times.
-const SOCKETS_OF_SLOW: u64 = 3 * SOCKETS_OF_QUICK;
 
+/// Each permit stands for a socket.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     quick: Semaphore,
@@ -24,38 +19,37 @@ pub(crate) struct Lanes {
 }
 
 impl Lanes {
-    /// Lanes whose lookups hold about an eighth of `files_max` descriptors when both are full.
-    pub(crate) fn new(files_max: u64) -> Self {
-        let half = (files_max / 8).min(SOCKETS_MAX) / 2;
-        let lane = |sockets: u64| Semaphore::new((half / sockets).max(4) as usize);
+    /// Lanes whose queries hold `sockets_max` sockets when both are full.
+    pub(crate) fn new(sockets_max: u64) -> Self {
+        let lane = || Semaphore::new(sockets_max as usize / 2);
         Self {
-            quick: lane(SOCKETS_OF_QUICK),
-            slow: lane(SOCKETS_OF_SLOW),
+            quick: lane(),
+            slow: lane(),
         }
     }
 
-    /// Runs a lookup, which `start` may have to start more than once.
-    pub(crate) async fn run<F: Future>(&self, start: impl Fn() -> F) -> F::Output {
-        let mut quick = self.quick.acquire().await.ok();
+    /// Runs a query that holds up to `sockets` sockets. It may have to be started more than once.
+    pub(crate) async fn run<F: Future>(&self, sockets: u32, start: impl Fn() -> F) -> F::Output {
+        let mut quick = self.quick.acquire_many(sockets).await.ok();
         let mut pause = QUICK;
         loop {
             if let Some(quick) = quick {
-                // Boxed, so that a lookup is small while it waits for room.
-                let mut lookup = Box::pin(start());
-                if let Ok(result) = timeout(QUICK, &mut lookup).await {
+                // Boxed, so that a query is small while it waits for room.
+                let mut query = Box::pin(start());
+                if let Ok(result) = timeout(QUICK, &mut query).await {
                     return result;
                 }
                 drop(quick);
-                if let Ok(_slow) = self.slow.try_acquire() {
-                    return lookup.await;
+                if let Ok(_slow) = self.slow.try_acquire_many(sockets) {
+                    return query.await;
                 }
             }
-            if let Ok(_slow) = timeout(pause, self.slow.acquire()).await {
+            if let Ok(_slow) = timeout(pause, self.slow.acquire_many(sockets)).await {
                 return Box::pin(start()).await;
             }
             pause = pause.saturating_mul(2);
-            // This never takes the place of a new lookup that waits.
-            quick = self.quick.try_acquire().ok();
+            // This never takes the place of a new query that waits.
+            quick = self.quick.try_acquire_many(sockets).ok();
         }
     }
 }
@@ -69,8 +63,8 @@ mod tests {
     use std::rc::Rc;
 
     #[tokio::test]
-    async fn lookups_without_an_answer_are_bounded_and_do_not_stop_others() {
-        let lanes = Lanes::new(0);
+    async fn queries_without_an_answer_are_bounded_and_do_not_stop_others() {
+        let lanes = Lanes::new(16);
         let (in_flight, most) = (Rc::new(()), Cell::new(0));
         let silent = || async {
             let _held = in_flight.clone();
@@ -86,8 +80,8 @@ mod tests {
         };
         tokio::select! {
             biased;
-            _ = join_all((0..12).map(|_| lanes.run(silent))) => panic!("there is no answer"),
-            () = lanes.run(answered) => {}
+            _ = join_all((0..12).map(|_| lanes.run(2, silent))) => panic!("there is no answer"),
+            () = lanes.run(2, answered) => {}
         }
         assert_eq!((most.get(), starts.get()), (8, 2));
     }

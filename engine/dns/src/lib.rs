@@ -21,11 +21,8 @@ pub use hickory_resolver::proto::rr::{RData, RecordType};
 use candidates::{candidates, service_candidates};
 use futures_util::future::select_ok;
 use hickory_resolver::proto::rr::Record;
-use query::{Options, UNFRAGMENTED_BYTES};
+use query::{DATAGRAM_BYTES, Options, UNFRAGMENTED_BYTES};
 use std::net::SocketAddr;
-
-/// The largest answer that discovery reads over UDP.
-const DATAGRAM_BYTES: u16 = 4096;
 
 /// The name servers and search domains of the system.
 #[derive(Debug)]

@@ -1,19 +1,23 @@
-//! Sends one DNS query to one name server with hickory, which resends lost queries, checks the
-//! response and falls back to TCP.
+//! Sends one DNS query to one name server, over UDP with a fallback to TCP.
+//!
+//! hickory's own client is not used: it cuts UDP responses at the advertised size, ignores those
+//! without a question, and hides the flags of empty ones.
 
-use crate::sockets::Sockets;
-use futures_util::StreamExt;
+use crate::sockets;
 use futures_util::future::BoxFuture;
-use hickory_resolver::config::{NameServerConfig, ResolverOpts};
-use hickory_resolver::net::{DnsError, DnsHandle, NetError};
-use hickory_resolver::proto::op::{DnsRequestOptions, Query, ResponseCode};
+use hickory_resolver::proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
-use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
+use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
+/// When a query is first sent again. Each further wait is twice as long.
+const RESEND_AFTER: Duration = Duration::from_millis(333);
+/// The largest response that is read over UDP. Some servers send more than was advertised.
+pub(crate) const DATAGRAM_BYTES: u16 = 4096;
 /// The largest UDP payload that fits IPv6's minimum MTU without fragmentation.
 pub(crate) const UNFRAGMENTED_BYTES: u16 = 1232;
 
@@ -29,6 +33,9 @@ pub(crate) struct Options {
     pub(crate) timeout: Duration,
     pub(crate) attempts: u32,
     pub(crate) is_tcp_only: bool,
+    /// Whether an empty response is a failure if the server neither has authority nor recurses, as
+    /// in glibc and Go. Prometheus's DNS discovery accepts it.
+    pub(crate) refuses_referrals: bool,
 }
 
 impl Options {
@@ -39,6 +46,7 @@ impl Options {
             timeout: Duration::from_secs(2),
             attempts: 1,
             is_tcp_only: false,
+            refuses_referrals: false,
         }
     }
 }
@@ -53,16 +61,14 @@ pub(crate) fn ask(
     options: Options,
 ) -> BoxFuture<'_, Answer> {
     Box::pin(async move {
-        let query = Query::query(parse_name(name)?, kind);
+        let question = Query::query(parse_name(name)?, kind);
         for _ in 0..options.attempts {
-            let cause = match timeout(options.timeout, exchange(server, &query, options)).await {
-                Ok(Ok(records)) => return Ok(records),
-                Err(_) | Ok(Err(NetError::Timeout)) => continue,
-                Ok(Err(NetError::Dns(DnsError::ResponseCode(code)))) => code.to_string(),
-                Ok(Err(NetError::Io(cause))) => cause.to_string(),
-                Ok(Err(cause)) => cause.to_string(),
-            };
-            return Err(format!("{server}: {cause}"));
+            let attempt = timeout(options.timeout, exchange(server, &question, options));
+            if let Ok(response) = attempt.await {
+                let response = response.map_err(|cause| cause.to_string());
+                let answer = response.and_then(|response| answer_in(response, options));
+                return answer.map_err(|cause| format!("{server}: {cause}"));
+            }
         }
         let waited = options.timeout * options.attempts;
         Err(format!("{server}: no answer within {waited:?}"))
@@ -78,55 +84,95 @@ pub(crate) fn parse_name(name: &str) -> Result<Name, String> {
         .map_err(|cause| cause.to_string())
 }
 
-async fn exchange(
-    server: SocketAddr,
-    query: &Query,
-    options: Options,
-) -> Result<Option<Vec<Record>>, NetError> {
-    let mut config = match options.is_tcp_only {
-        true => NameServerConfig::tcp(server.ip()),
-        false => NameServerConfig::udp_and_tcp(server.ip()),
-    };
-    for connection in &mut config.connections {
-        connection.port = server.port();
-    }
-    let mut settings = ResolverOpts::default();
-    settings.timeout = options.timeout;
-    settings.os_port_selection = true;
-    // Each query has a pool of its own. A pool that is kept takes negative answers for a sign of a
-    // slow server, and then waits seconds before it resends a lost query.
-    let context = Arc::new(PoolContext::new(settings, TlsConfig::new()?));
-    let pool = NameServerPool::from_config([config], context, Sockets::default());
-    let mut request = DnsRequestOptions::default();
-    request.use_edns = options.edns_bytes.is_some();
-    request.edns_payload_len = options.edns_bytes.unwrap_or(UNFRAGMENTED_BYTES);
-    let response = pool.lookup(query.clone(), request).next().await;
-    let (code, records) = match response.unwrap_or(Err(NetError::Timeout)) {
-        Ok(response) => {
-            let message = response.into_message();
-            (message.metadata.response_code, message.answers)
+fn answer_in(response: Message, options: Options) -> Answer {
+    let header = response.metadata;
+    let is_referral =
+        response.answers.is_empty() && !header.authoritative && !header.recursion_available;
+    match header.response_code {
+        ResponseCode::NoError if is_referral && options.refuses_referrals => {
+            Err("the server does not know the name and offers no recursion".to_owned())
         }
-        Err(NetError::Dns(DnsError::NoRecordsFound(none))) => (none.response_code, Vec::new()),
-        Err(error) => return Err(error),
-    };
-    match code {
-        ResponseCode::NoError => Ok(Some(records)),
+        ResponseCode::NoError => Ok(Some(response.answers)),
         ResponseCode::NXDomain => Ok(None),
-        code => Err(DnsError::ResponseCode(code).into()),
+        code => Err(code.to_string()),
     }
+}
+
+/// Asks over UDP, and over TCP if that response is truncated or unusable.
+async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io::Result<Message> {
+    let mut query = Message::query();
+    query.metadata.recursion_desired = true;
+    query.add_query(question.clone());
+    if let Some(bytes) = options.edns_bytes {
+        let mut edns = Edns::new();
+        edns.set_max_payload(bytes);
+        query.set_edns(edns);
+    }
+    let sent = query.to_vec().map_err(io::Error::other)?;
+    // A response that only reports an error may lack the question.
+    let fits = |response: &Message| {
+        response.metadata.id == query.metadata.id
+            && response.queries.iter().all(|one| one == question)
+    };
+    if !options.is_tcp_only
+        && let Ok(response) = Message::from_vec(&over_udp(server, &sent).await?)
+        && !response.metadata.truncation
+        && fits(&response)
+    {
+        return Ok(response);
+    }
+    let response = Message::from_vec(&over_tcp(server, &sent).await?).map_err(io::Error::other)?;
+    match fits(&response) {
+        true => Ok(response),
+        false => Err(io::Error::other("the response is for another query")),
+    }
+}
+
+/// Sends `query` until a response arrives.
+async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let socket = sockets::connect(server).await?;
+    let mut wait = RESEND_AFTER;
+    loop {
+        socket.send(query).await?;
+        if let Ok(response) = timeout(wait, receive(&socket, query)).await {
+            return response;
+        }
+        wait = wait.saturating_mul(2);
+    }
+}
+
+/// Waits for the response to `query`, recognised by the transaction ID in its first two bytes.
+async fn receive(socket: &UdpSocket, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(DATAGRAM_BYTES.into());
+    while bytes.get(..2) != query.get(..2) {
+        bytes.clear();
+        socket.recv_buf(&mut bytes).await?;
+    }
+    Ok(bytes)
+}
+
+async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    let length = (query.len() as u16).to_be_bytes();
+    stream.write_all(&[&length, query].concat()).await?;
+    let mut bytes = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut bytes).await?;
+    Ok(bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hickory_resolver::proto::op::Message;
-    use tokio::net::UdpSocket;
+    use hickory_resolver::proto::rr::RData;
+    use std::net::IpAddr;
+    use tokio::net::TcpListener;
 
     const PATIENT: Options = Options {
         edns_bytes: None,
         timeout: Duration::from_secs(60),
         attempts: 1,
         is_tcp_only: false,
+        refuses_referrals: true,
     };
 
     #[tokio::test]
@@ -142,8 +188,7 @@ mod tests {
                 (!query.metadata.id, ResponseCode::Refused),
                 (query.metadata.id, ResponseCode::NXDomain),
             ] {
-                let mut answer = Message::error_msg(id, query.metadata.op_code, code);
-                answer.add_queries(query.queries.clone());
+                let answer = Message::error_msg(id, query.metadata.op_code, code);
                 let answer = answer.to_vec().unwrap();
                 server.send_to(&answer, client).await.unwrap();
             }
@@ -174,6 +219,96 @@ mod tests {
         for label in ["a_b", "-a", "a-", "a+b"] {
             let name = parse_name(&format!("{label}.test.")).unwrap();
             assert_eq!(name.iter().next(), Some(label.as_bytes()));
+        }
+    }
+
+    /// A response with 100 addresses, which take more than 512 bytes.
+    fn large(query: &[u8]) -> Vec<u8> {
+        let mut response = Message::from_vec(query)
+            .expect("it is valid")
+            .into_response();
+        let name = response.queries[0].name().clone();
+        for last in 0..100 {
+            let address = RData::from(IpAddr::from([192, 0, 2, last]));
+            response.add_answer(Record::from_rdata(name.clone(), 1, address));
+        }
+        response.to_vec().expect("it is valid")
+    }
+
+    /// Asks a server that sends `respond`'s bytes over UDP, and one address fewer than [`large`]
+    /// over TCP. Returns the number of records.
+    async fn count(respond: impl Fn(&[u8]) -> Vec<u8>) -> Result<usize, String> {
+        let (udp, tcp) = loop {
+            let udp = UdpSocket::bind("127.0.0.1:0")
+                .await
+                .expect("the exchange works");
+            if let Ok(tcp) = TcpListener::bind(udp.local_addr().expect("the exchange works")).await
+            {
+                break (udp, tcp);
+            }
+        };
+        let serve = async {
+            let mut query = Vec::with_capacity(512);
+            let (_, client) = udp
+                .recv_buf_from(&mut query)
+                .await
+                .expect("the exchange works");
+            udp.send_to(&respond(&query), client)
+                .await
+                .expect("the exchange works");
+            let (mut stream, _) = tcp.accept().await.expect("the exchange works");
+            query.resize(
+                stream.read_u16().await.expect("the exchange works").into(),
+                0,
+            );
+            stream
+                .read_exact(&mut query)
+                .await
+                .expect("the exchange works");
+            let mut response = Message::from_vec(&large(&query)).expect("the exchange works");
+            response.answers.pop();
+            let response = response.to_vec().expect("the exchange works");
+            stream
+                .write_u16(response.len() as u16)
+                .await
+                .expect("the exchange works");
+            stream
+                .write_all(&response)
+                .await
+                .expect("the exchange works");
+            std::future::pending().await
+        };
+        tokio::select! {
+            answer = ask(udp.local_addr().expect("the exchange works"), "a.test.", RecordType::A, PATIENT) => {
+                answer.map(|records| records.expect("the exchange works").len())
+            }
+            never = serve => never,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_large_datagram_is_read_and_a_cut_one_is_asked_for_over_tcp() {
+        assert_eq!(count(large).await, Ok(100));
+        assert_eq!(count(|query| large(query)[..510].to_vec()).await, Ok(99));
+        let truncated = |query: &[u8]| {
+            let mut response = Message::from_vec(query).unwrap().into_response();
+            response.metadata.truncation = true;
+            response.to_vec().unwrap()
+        };
+        assert_eq!(count(truncated).await, Ok(99));
+    }
+
+    #[tokio::test]
+    async fn an_error_without_the_question_fails_the_query() {
+        for code in [ResponseCode::Refused, ResponseCode::FormErr] {
+            let header = |query: &[u8]| {
+                let query = Message::from_vec(query).unwrap().metadata;
+                Message::error_msg(query.id, query.op_code, code)
+                    .to_vec()
+                    .unwrap()
+            };
+            let error = count(header).await.unwrap_err();
+            assert!(error.ends_with(&code.to_string()), "{error}");
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Finds a host's addresses in DNS: tries the candidate names in order, each for IPv4 and IPv6.
 
-use crate::found::{Found, LookupError};
+use crate::found::{Family, Found, LookupError, in_turns};
+use crate::lanes::Lanes;
 use crate::query::{Answer, parse_name};
-use crate::servers::Servers;
+use crate::servers::{Negative, Servers};
 use hickory_resolver::proto::rr::RecordType;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long the AAAA query may take after the A query has settled whether the name exists. Some
 /// name servers and firewalls drop AAAA queries.
@@ -19,10 +21,16 @@ const PARTIAL_TTL_MAX: Duration = Duration::from_secs(5);
 /// How long the other candidates may take after the name under which the host was known is gone.
 /// Until the search ends, its old addresses can still be used.
 const AFTER_DELETION: Duration = Duration::from_secs(2);
+/// How long a query may take if further candidates wait. It leaves the second name server, which
+/// may be asked only after 2 s, time to answer.
+const CANDIDATE_LIMIT: Duration = Duration::from_millis(2_250);
 
 /// One search for a host's addresses.
 pub(crate) struct Search<'a> {
     pub(crate) servers: &'a Servers,
+    pub(crate) lanes: &'a Lanes,
+    /// When the caller stops waiting.
+    pub(crate) deadline: Instant,
     /// The fully qualified names to try.
     pub(crate) candidates: &'a [String],
     /// The candidate that had the addresses the last time.
@@ -39,14 +47,22 @@ impl Search<'_> {
     pub(crate) async fn run(&self) -> Result<Found, LookupError> {
         let is_known = |name: &String| Some(name.as_str()) == self.known_as;
         let Some(at) = self.candidates.iter().position(is_known) else {
-            return self.first_of(self.candidates).await;
+            return self.first_of(self.candidates, Negative::Hold).await;
         };
-        if let Ok(found) = self.first_of(&self.candidates[..at]).await {
+        // These did not exist the last time either, so a silent name server must not delay each.
+        if let Ok(found) = self
+            .first_of(&self.candidates[..at], Negative::Accept)
+            .await
+        {
             return Ok(found);
         }
-        match self.first_of(&self.candidates[at..=at]).await {
+        match self
+            .first_of(&self.candidates[at..=at], Negative::Hold)
+            .await
+        {
             Err(LookupError::NoSuchHost) => {
-                let later = timeout(AFTER_DELETION, self.first_of(&self.candidates[at + 1..]));
+                let later = self.first_of(&self.candidates[at + 1..], Negative::Hold);
+                let later = timeout(AFTER_DELETION, later);
                 let found = later.await.ok().and_then(Result::ok);
                 found.ok_or(LookupError::NoSuchHost)
             }
@@ -54,11 +70,11 @@ impl Search<'_> {
         }
     }
 
-    async fn first_of(&self, names: &[String]) -> Result<Found, LookupError> {
+    async fn first_of(&self, names: &[String], negative: Negative) -> Result<Found, LookupError> {
         let mut error = LookupError::NoSuchHost;
         // A name that DNS cannot hold, such as one that is too long, does not exist.
         for name in names.iter().filter(|name| parse_name(name).is_ok()) {
-            let (v4, v6) = self.ask(name).await;
+            let (v4, v6) = self.ask(name, negative).await;
             match combine(name, v4, v6) {
                 Ok(found) => return Ok(found),
                 Err(LookupError::NoSuchHost) => {}
@@ -68,13 +84,35 @@ impl Search<'_> {
         Err(error)
     }
 
+    /// Runs one query in the lanes.
+    async fn query(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
+        let started = Notify::new();
+        let answer = self.lanes.run(self.servers.count(), || {
+            started.notify_one();
+            self.servers.ask(name, kind, negative)
+        });
+        let is_last = self.candidates.last().is_some_and(|last| last == name);
+        // The wait for room in the lanes does not count, because it says nothing about the domain.
+        let limit = async {
+            started.notified().await;
+            sleep(CANDIDATE_LIMIT).await;
+        };
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            () = limit, if !is_last && self.known_as != Some(name) => {
+                Err(format!("no answer for {name} within {CANDIDATE_LIMIT:?}"))
+            }
+        }
+    }
+
     /// Sends the A and the AAAA query at the same time.
-    async fn ask(&self, name: &str) -> (Answer, Answer) {
-        let mut v4 = Box::pin(self.servers.ask(name, RecordType::A));
+    async fn ask(&self, name: &str, negative: Negative) -> (Answer, Answer) {
+        let mut v4 = Box::pin(self.query(name, RecordType::A, negative));
         if !self.asks_for_ipv6 {
             return (v4.await, Ok(Some(Vec::new())));
         }
-        let mut v6 = Box::pin(self.servers.ask(name, RecordType::AAAA));
+        let mut v6 = Box::pin(self.query(name, RecordType::AAAA, negative));
         let late = |kind| Err(format!("no answer to the {kind} query"));
         tokio::select! {
             biased;
@@ -84,10 +122,11 @@ impl Search<'_> {
                 (v4, v6.unwrap_or_else(|_| late("AAAA")))
             }
             v6 = &mut v6 => {
-                if addresses(&v6).next().is_none() {
-                    return (v4.await, v6);
-                }
-                (timeout(LONG_GRACE, v4).await.unwrap_or_else(|_| late("A")), v6)
+                let until = match addresses(&v6).next() {
+                    Some(_) => Instant::now() + LONG_GRACE,
+                    None => self.deadline,
+                };
+                (timeout_at(until, v4).await.unwrap_or_else(|_| late("A")), v6)
             }
         }
     }
@@ -100,29 +139,35 @@ fn addresses(answer: &Answer) -> impl Iterator<Item = SocketAddr> {
 
 /// Makes one result of the answers to the A and the AAAA query.
 fn combine(name: &str, v4: Answer, v6: Answer) -> Result<Found, LookupError> {
-    // The families alternate, so that a broken one delays a connection only once.
-    let (mut first, mut second) = (addresses(&v4).fuse(), addresses(&v6).fuse());
-    let mut all = Vec::new();
-    while let pair @ ([Some(_), _] | [_, Some(_)]) = [first.next(), second.next()] {
-        all.extend(pair.into_iter().flatten());
-    }
+    let all = in_turns(addresses(&v4), addresses(&v6));
+    let failed = match (&v4, &v6) {
+        (Err(cause), Err(_)) => return Err(LookupError::Failed(cause.clone())),
+        (Err(cause), Ok(_)) => Some((Family::V4, cause)),
+        (Ok(_), Err(cause)) => Some((Family::V6, cause)),
+        (Ok(_), Ok(_)) => None,
+    };
     if all.is_empty() {
-        return Err(match (&v4, &v6) {
-            (Ok(None), _) | (Ok(_), Ok(_)) => LookupError::NoSuchHost,
-            (Err(cause), _) | (_, Err(cause)) => LookupError::Failed(cause.clone()),
+        return Err(match failed.filter(|_| v4 != Ok(None)) {
+            Some((unanswered, cause)) => LookupError::OneFamilyFailed {
+                full_name: name.into(),
+                unanswered,
+                cause: cause.clone(),
+            },
+            None => LookupError::NoSuchHost,
         });
     }
     // The records include the CNAMEs that lead to the addresses.
     let records = v4.iter().chain(&v6).flatten().flatten();
     let ttl_s = records.map(|record| record.ttl).min().unwrap_or_default();
     let mut ttl = Duration::from_secs(ttl_s.into());
-    if v4.is_err() || v6.is_err() {
+    if failed.is_some() {
         ttl = ttl.min(PARTIAL_TTL_MAX);
     }
     Ok(Found {
         addresses: all,
         ttl,
         full_name: Some(name.into()),
+        unanswered: failed.map(|(family, _)| family),
     })
 }
 
@@ -136,13 +181,26 @@ mod tests {
 
     /// Searches `a.x.`, `a.y.` and `a.`, and returns the first address or the error as text.
     async fn search(known_as: Option<&str>, script: fn(&str, RecordType) -> Reply) -> String {
+        search_in(&Lanes::new(24), known_as, script).await
+    }
+
+    async fn search_in(
+        lanes: &Lanes,
+        known_as: Option<&str>,
+        script: fn(&str, RecordType) -> Reply,
+    ) -> String {
         let search = Search {
+            lanes,
+            deadline: Instant::now() + Duration::from_secs(60),
             servers: &servers(&[name_server(script)]),
             candidates: &["a.x.", "a.y.", "a."].map(str::to_owned),
             known_as,
             asks_for_ipv6: true,
         };
-        match search.run().await {
+        match timeout_at(search.deadline, search.run())
+            .await
+            .expect("the search ends")
+        {
             Ok(found) => found.addresses[0].ip().to_string(),
             Err(error) => error.to_string(),
         }
@@ -207,5 +265,50 @@ mod tests {
         assert_eq!(found.ttl.as_secs(), 20);
         let partial = combine("a.", v4, Err(String::new())).unwrap();
         assert_eq!(partial.ttl, PARTIAL_TTL_MAX);
+        assert_eq!(
+            (found.unanswered, partial.unanswered),
+            (None, Some(Family::V6))
+        );
+    }
+
+    #[test]
+    fn an_empty_answer_is_reported_although_the_other_query_fails() {
+        let (empty, silent) = (|| Ok(Some(Vec::new())), || Err("silent".to_owned()));
+        for (v4, v6, unanswered) in [
+            (empty(), silent(), Family::V6),
+            (silent(), empty(), Family::V4),
+        ] {
+            let expected = LookupError::OneFamilyFailed {
+                full_name: "a.".into(),
+                unanswered,
+                cause: "silent".to_owned(),
+            };
+            assert_eq!(combine("a.", v4, v6), Err(expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_silent_domain_is_passed_over() {
+        let script = |name: &str, kind| match (name, kind) {
+            ("a.x.", _) => Reply::Silence,
+            ("a.", A) => Reply::Address("192.0.2.1", 1),
+            _ => Reply::NoRecords,
+        };
+        assert_eq!(search(None, script).await, "192.0.2.1");
+    }
+
+    #[tokio::test]
+    async fn several_candidates_with_silent_aaaa_queries_need_no_room_in_the_slow_lane() {
+        let script = |name: &str, kind| match (name, kind) {
+            (_, AAAA) => Reply::Silence,
+            ("a.", _) => Reply::Address("192.0.2.1", 1),
+            _ => Reply::NoSuchName,
+        };
+        let lanes = Lanes::new(8);
+        tokio::select! {
+            biased;
+            never = lanes.run(4, std::future::pending) => never,
+            found = search_in(&lanes, None, script) => assert_eq!(found, "192.0.2.1"),
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A server that answers no query at all for this long counts as silent, and the next is asked too.
 /// A lost query is sent again within this time.
@@ -20,6 +20,17 @@ const SILENCE: Duration = Duration::from_millis(500);
 const HEAD_START_OF_LIVE: Duration = Duration::from_millis(1_500);
 /// The head start of a server that counts as silent.
 const HEAD_START_OF_SILENT: Duration = Duration::from_millis(50);
+/// How long a negative answer waits for an earlier server, which may know more names.
+const NEGATIVE_HOLD: Duration = Duration::from_millis(500);
+/// How long a probe may take. A live server may never answer the name that a probe happens to have.
+const PROBE_LIMIT: Duration = Duration::from_secs(1);
+
+/// What to do with a negative answer while an earlier server has not answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Negative {
+    Hold,
+    Accept,
+}
 
 /// The name servers, in the order of `/etc/resolv.conf`.
 #[derive(Debug)]
@@ -47,31 +58,58 @@ impl Servers {
         Self(addresses.into_iter().map(server).map(Arc::new).collect())
     }
 
+    /// The number of servers, which is also the most sockets that a query holds.
+    pub(crate) fn count(&self) -> u32 {
+        self.0.len() as u32
+    }
+
     /// Returns the first answer. The next server is asked when one fails or its head start is over.
-    pub(crate) async fn ask(&self, name: &str, kind: RecordType) -> Answer {
+    pub(crate) async fn ask(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
         let mut asked = FuturesUnordered::new();
         let mut causes = Vec::new();
-        let mut left = self.0.iter();
-        loop {
+        let mut has_failed = vec![false; self.0.len()];
+        let mut left = self.0.iter().enumerate();
+        let (mut from, mut records) = loop {
             let server = left.next();
-            asked.extend(server.map(|server| server.ask(name, kind)));
+            asked.extend(server.map(|(at, one)| async move { (at, one.ask(name, kind).await) }));
             let head_start = async {
                 match server.filter(|_| left.len() > 0) {
-                    Some(server) => server.head_start(name, kind).await,
+                    Some((_, server)) => server.head_start(name, kind).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
                 answer = asked.next() => match answer {
-                    Some(Ok(records)) => return Ok(records),
-                    Some(Err(cause)) => causes.push(cause),
+                    Some((at, Ok(records))) => break (at, records),
+                    Some((at, Err(cause))) => {
+                        has_failed[at] = true;
+                        causes.push(cause);
+                    }
                     None if causes.is_empty() => return Err("no usable name server".to_owned()),
                     None => return Err(causes.join("; ")),
                 },
                 () = head_start => {}
             }
-        }
+        };
+        let earlier_answers = async {
+            while negative == Negative::Hold
+                && !records
+                    .iter()
+                    .flatten()
+                    .any(|one| one.record_type() == kind)
+                && has_failed[..from].contains(&false)
+                && let Some((at, answer)) = asked.next().await
+            {
+                match answer {
+                    Ok(earlier) if at < from => (from, records) = (at, earlier),
+                    Ok(_) => {}
+                    Err(_) => has_failed[at] = true,
+                }
+            }
+        };
+        let _ = timeout(NEGATIVE_HOLD, earlier_answers).await;
+        Ok(records)
     }
 }
 
@@ -106,7 +144,7 @@ impl Server {
         if !self.is_being_probed.swap(true, Relaxed) {
             let (server, name) = (Arc::clone(self), name.to_owned());
             task::spawn(async move {
-                let _ = server.ask(&name, kind).await;
+                let _ = timeout(PROBE_LIMIT, server.ask(&name, kind)).await;
                 server.is_being_probed.store(false, Relaxed);
             });
         }
@@ -116,7 +154,8 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Reply, name_server, servers};
+    use crate::testing::{Reply, name_server, servers, slow_name_server};
+    use Negative::Hold;
 
     #[tokio::test]
     async fn a_silent_server_is_passed_over_until_it_answers_again() {
@@ -127,7 +166,7 @@ mod tests {
             false => Reply::Silence,
         });
         let servers = servers(&[first, name_server(|_, _| Reply::NoRecords)]);
-        let ask = || servers.ask("a.test.", RecordType::A);
+        let ask = || servers.ask("a.test.", RecordType::A, Hold);
         assert_eq!(ask().await, Ok(Some(Vec::new())));
         assert!(servers.0[0].is_silent.load(Relaxed));
         is_back.store(true, Relaxed);
@@ -143,11 +182,45 @@ mod tests {
             _ => Reply::Failure,
         });
         let servers = servers(&[failing, second]);
-        assert_eq!(servers.ask("a.test.", RecordType::A).await, Ok(None));
-        let error = servers.ask("b.test.", RecordType::A).await.unwrap_err();
+        assert_eq!(servers.ask("a.test.", RecordType::A, Hold).await, Ok(None));
+        let error = servers
+            .ask("b.test.", RecordType::A, Hold)
+            .await
+            .unwrap_err();
         for server in [failing, second] {
             let cause = format!("{server}: Server Failure");
             assert!(error.contains(&cause), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_negative_answer_waits_for_a_slower_earlier_server() {
+        let delay = HEAD_START_OF_SILENT * 2;
+        let first = slow_name_server(delay, |_, _| Reply::Address("192.0.2.1", 1));
+        let servers = servers(&[first, name_server(|_, _| Reply::NoSuchName)]);
+        servers.0[0].is_silent.store(true, Relaxed);
+        servers.0[0].is_being_probed.store(true, Relaxed);
+        let answer = servers.ask("a.test.", RecordType::A, Hold).await;
+        assert_eq!(answer.unwrap().map(|records| records.len()), Some(1));
+    }
+
+    #[tokio::test]
+    async fn a_probe_without_an_answer_makes_way_for_the_next() {
+        let servers = servers(&[name_server(|_, _| Reply::Silence)]);
+        servers.0[0].probe("a.test.", RecordType::A);
+        let ended = async {
+            while servers.0[0].is_being_probed.load(Relaxed) {
+                sleep(HEAD_START_OF_SILENT).await;
+            }
+        };
+        timeout(Duration::from_secs(60), ended).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_server_without_authority_or_recursion_is_passed_over() {
+        let first = name_server(|_, _| Reply::Referral);
+        let servers = servers(&[first, name_server(|_, _| Reply::Address("192.0.2.1", 1))]);
+        let answer = servers.ask("a.test.", RecordType::A, Hold).await;
+        assert_eq!(answer.unwrap().map(|records| records.len()), Some(1));
     }
 }

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const FILES: [&str; 3] = ["/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf"];
 /// How often the files are checked for changes, while there are lookups.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How many `nameserver` lines count, as in glibc and Go.
+const SERVERS_MAX: usize = 3;
 
 /// Each file's inode, size and time of change.
 type Versions = [Option<(u64, u64, i64, i64)>; 3];
@@ -92,17 +94,25 @@ impl Settings {
             timeout: Duration::from_secs(config.timeout.clamp(1, 30).into()),
             attempts: config.attempts.clamp(1, 5),
             is_tcp_only: config.use_vc,
+            refuses_referrals: true,
         };
-        // hickory cannot reach a name server whose address has a zone, such as `fe80::1%eth0`.
-        let (with_zone, usable): (Vec<_>, Vec<_>) = config
-            .get_nameservers_or_local()
-            .into_iter()
-            .partition(|server| matches!(server, ScopedIp::V6(_, Some(_))));
+        // A name server whose address has a zone, such as `fe80::1%br-lan`, is left to the C
+        // library. The parser drops the line unless the zone has only letters and digits.
+        let has_zone = resolv.lines().any(|line| {
+            let mut words = line.split_whitespace();
+            words.next() == Some("nameserver") && words.next().is_some_and(|ip| ip.contains('%'))
+        });
+        let mut usable = match has_zone {
+            true => config.nameservers.clone(),
+            false => config.get_nameservers_or_local(),
+        };
+        usable.retain(|server| !matches!(server, ScopedIp::V6(_, Some(_))));
+        usable.truncate(SERVERS_MAX);
         let addresses = usable.into_iter().map(|ip| SocketAddr::new(ip.into(), 53));
         Self {
             hosts,
             servers: Servers::new(addresses, options),
-            has_other_sources: !with_zone.is_empty() || names_other_sources(nsswitch),
+            has_other_sources: has_zone || names_other_sources(nsswitch),
             config,
         }
     }
@@ -157,6 +167,19 @@ mod tests {
         ] {
             let settings = Settings::parse("", resolv, nsswitch);
             assert_eq!(settings.has_other_sources, expected, "{resolv}{nsswitch}");
+        }
+    }
+
+    #[test]
+    fn a_name_server_with_a_zone_is_left_to_the_c_library() {
+        for (resolv, expected) in [
+            ("nameserver fe80::1%br-lan", (0, true)),
+            ("nameserver fe80::1%eth0.7\nnameserver 192.0.2.1", (1, true)),
+            ("#nameserver fe80::1%eth0\nnameserver ::1 # 5%", (1, false)),
+        ] {
+            let settings = Settings::parse("", resolv, "");
+            let found = (settings.servers.count(), settings.has_other_sources);
+            assert_eq!(found, expected, "{resolv}");
         }
     }
 }

@@ -12,6 +12,8 @@ pub(crate) enum Reply {
     /// An address and its TTL in seconds.
     Address(&'static str, u32),
     NoRecords,
+    /// No records, from a server that neither has authority nor recurses.
+    Referral,
     NoSuchName,
     Failure,
     Silence,
@@ -19,6 +21,14 @@ pub(crate) enum Reply {
 
 /// Starts a name server that ends with the runtime.
 pub(crate) fn name_server(
+    script: impl Fn(&str, RecordType) -> Reply + Send + 'static,
+) -> SocketAddr {
+    slow_name_server(Duration::ZERO, script)
+}
+
+/// Starts a name server that takes `delay` for each response.
+pub(crate) fn slow_name_server(
+    delay: Duration,
     script: impl Fn(&str, RecordType) -> Reply + Send + 'static,
 ) -> SocketAddr {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("loopback has a free port");
@@ -34,17 +44,20 @@ pub(crate) fn name_server(
                 query.queries[0].query_type(),
             );
             let mut response = query.into_response();
+            response.metadata.recursion_available = true;
             match script(&name.to_ascii(), kind) {
                 Reply::Address(text, ttl) => {
                     let address: IpAddr = text.parse().expect("it is an address");
                     response.add_answer(Record::from_rdata(name, ttl, RData::from(address)));
                 }
                 Reply::NoRecords => {}
+                Reply::Referral => response.metadata.recursion_available = false,
                 Reply::NoSuchName => response.metadata.response_code = ResponseCode::NXDomain,
                 Reply::Failure => response.metadata.response_code = ResponseCode::ServFail,
                 Reply::Silence => continue,
             }
             let response = response.to_vec().expect("the response is valid");
+            tokio::time::sleep(delay).await;
             let _ = socket.send_to(&response, client).await;
         }
     });
@@ -55,6 +68,7 @@ pub(crate) fn name_server(
 pub(crate) fn servers(addresses: &[SocketAddr]) -> Servers {
     let options = Options {
         timeout: Duration::from_secs(600),
+        refuses_referrals: true,
         ..Options::brief(None)
     };
     Servers::new(addresses.iter().copied(), options)

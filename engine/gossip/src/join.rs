@@ -160,13 +160,14 @@ mod tests {
             of("127.0.0.1"),
             of("127.0.0.1:1"),
             of("localhost"),
-            of("a.invalid."),
+            // An address with an unknown zone fails without a query to a name server.
+            JoinAddress::Host("fe80::1%no-such-zone".to_owned(), 1),
         ];
         let found = look_up(&addresses).await;
         assert!(found.addresses.contains(&"127.0.0.1:1".parse().unwrap()));
         let [error] = &found.errors[..] else {
             panic!("{found:?}");
         };
-        assert!(error.contains("a.invalid"), "{error}");
+        assert!(error.contains("no-such-zone"), "{error}");
     }
 }

@@ -56,6 +56,8 @@ pub mod status;
 mod tests;
 
 pub use options::{OldShardLog, ShardOptions};
+#[doc(hidden)]
+pub use ringscrape_dns::hosts::lookup_sockets_max;
 pub use ringscrape_runtime::clock;
 pub use thread::ShardThread;
 

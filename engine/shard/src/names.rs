@@ -2,7 +2,7 @@
 //! looked up again.
 
 use crate::mailbox::{Addresses, HostPort};
-use ringscrape_dns::hosts::{Found, LookupError};
+use ringscrape_dns::hosts::{Family, Found, LookupError, in_turns};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -23,11 +23,13 @@ pub(super) struct HostCache {
 /// What is known about one name.
 #[derive(Default)]
 pub(super) struct CachedHost {
-    /// The result of the last lookup that DNS answered. Empty if there is no such host.
+    /// The last answer for each address family. Empty if there is no such host.
     pub(super) addresses: Addresses,
     /// The fully qualified name under which DNS has the addresses.
     full_name: Option<Arc<str>>,
     expires_at_ms: u64,
+    /// When the TTL of the last answer for each [`Family`] ends.
+    family_expires_at_ms: [u64; 2],
     /// Why the last lookup failed, if DNS was the cause.
     pub(super) failure: Option<Arc<str>>,
     /// When the last lookup ended, successfully or not.
@@ -93,15 +95,42 @@ impl CachedHost {
         self.failure = None;
         match result {
             Ok(found) => {
-                self.addresses = found.with_port(port).collect();
+                let kept = found.unanswered.filter(|family| {
+                    let expires_at_ms = self.family_expires_at_ms[*family as usize];
+                    found.full_name == self.full_name
+                        && now_ms.saturating_sub(expires_at_ms) < OLD_MS_MAX
+                });
+                let old = self.addresses.iter().copied();
+                let old = old.filter(|address| Some(Family::of(address)) == kept);
+                self.addresses = in_turns(found.with_port(port), old).into_iter().collect();
                 self.full_name = found.full_name.clone();
                 self.expires_at_ms = now_ms + found.ttl.as_millis() as u64;
+                for family in [Family::V4, Family::V6] {
+                    if Some(family) != kept {
+                        self.family_expires_at_ms[family as usize] = self.expires_at_ms;
+                    }
+                }
             }
             Err(LookupError::NoSuchHost) => {
                 self.addresses = Addresses::default();
                 self.expires_at_ms = 0;
             }
             Err(LookupError::Failed(cause)) => self.failure = Some(cause.as_str().into()),
+            Err(LookupError::OneFamilyFailed {
+                full_name,
+                unanswered,
+                cause,
+            }) => {
+                self.failure = Some(cause.as_str().into());
+                if self.full_name.as_ref() == Some(full_name) {
+                    let old = self.addresses.iter().copied();
+                    self.addresses = old.filter(|one| Family::of(one) == *unanswered).collect();
+                    self.expires_at_ms = match self.addresses.is_empty() {
+                        true => 0,
+                        false => self.family_expires_at_ms[*unanswered as usize],
+                    };
+                }
+            }
         }
     }
 }
@@ -117,6 +146,7 @@ mod tests {
             addresses: vec![([127, 0, 0, 1], 0).into()],
             ttl: Duration::from_secs(ttl_s),
             full_name: Some("a.test.".into()),
+            unanswered: None,
         };
         let mut host = CachedHost::default();
         assert!(host.is_expired(0) && host.old_addresses(0).is_none());
@@ -168,5 +198,51 @@ mod tests {
         names.sweep(NAME_KEPT_MS_MAX);
         let is_kept = |port| names.by_name.contains_key(&name(port));
         assert_eq!([1, 2, 3].map(is_kept), [false, true, true]);
+    }
+
+    fn found(name: &str, ips: &[&str], unanswered: Option<Family>) -> Result<Found, LookupError> {
+        let address =
+            |ip: &&str| std::net::SocketAddr::new(ip.parse().expect("it is an address"), 0);
+        Ok(Found {
+            addresses: ips.iter().map(address).collect(),
+            ttl: Duration::from_secs(1),
+            full_name: Some(name.into()),
+            unanswered,
+        })
+    }
+
+    /// Stores `result`, and returns the addresses as text.
+    fn after(host: &mut CachedHost, result: &Result<Found, LookupError>, now_ms: u64) -> String {
+        host.end_lookup(result, 9, now_ms);
+        Vec::from_iter(host.addresses.iter().map(|one| one.ip().to_string())).join(" ")
+    }
+
+    #[test]
+    fn an_unanswered_family_keeps_its_addresses_for_a_while() {
+        let host = &mut CachedHost::default();
+        let both = found("a.", &["10.0.0.1", "::1"], None);
+        let late = |name| found(name, &["10.0.0.2"], Some(Family::V6));
+        after(host, &both, 0);
+        assert_eq!(after(host, &late("a."), 2_000), "10.0.0.2 ::1");
+        assert_eq!(after(host, &late("a."), OLD_MS_MAX), "10.0.0.2 ::1");
+        assert_eq!(after(host, &late("a."), OLD_MS_MAX + 1_000), "10.0.0.2");
+        for replacing in [late("a.other."), found("a.", &["10.0.0.2"], None)] {
+            after(host, &both, 2 * OLD_MS_MAX);
+            assert_eq!(after(host, &replacing, 2 * OLD_MS_MAX), "10.0.0.2");
+        }
+    }
+
+    #[test]
+    fn a_denied_family_loses_its_addresses_although_the_other_is_unanswered() {
+        let denied = Err(LookupError::OneFamilyFailed {
+            full_name: "a.test.".into(),
+            unanswered: Family::V6,
+            cause: "silent".into(),
+        });
+        let host = &mut known(3_600);
+        assert_eq!(after(host, &denied, 2_000), "");
+        assert!(host.is_expired(2_000) && host.failure.is_some());
+        after(host, &found("a.test.", &["10.0.0.1", "::1"], None), 3_000);
+        assert_eq!(after(host, &denied, 5_000), "::1");
     }
 }

@@ -172,7 +172,7 @@ impl Control {
     fn warn_if_out_of_files(&mut self) {
         let (limit, _) = crate::metrics::nofile_limits();
         let targets = self.jobs.active_count() as u64;
-        let usable = limit.saturating_sub(crate::options::FILES_RESERVED);
+        let usable = crate::options::files_for_shards(limit);
         if targets > usable && self.figures.first_time_too_many(targets) {
             warn!(
                 targets,

@@ -35,6 +35,8 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
         // The glommio runtime warns once per thread if a low locked-memory limit stops it from
         // registering io_uring buffers. Hide that warning, because it works without them.
         ("glommio", LevelFilter::ERROR),
+        // The hickory crates warn of each line of /etc/hosts that they skip.
+        ("hickory", LevelFilter::OFF),
         ("hyper", LevelFilter::INFO),
         ("h2", LevelFilter::INFO),
     ]);
