@@ -54,6 +54,8 @@ remote_write:
         });
         let refused = "ringscrape_remote_storage_samples_refused_total";
         node.wait_for_metric(refused, &["too_large"], 1.0);
+        let page = node.get("/metrics").expect("an answer").text();
+        assert_contains(&page, "or write relabelling made too large, by cause.");
         let dropped = "prometheus_remote_storage_samples_dropped_total";
         node.wait_for_metric(dropped, &["write_relabelled"], 1.0);
         let line = log.wait_for_line(&["`write_relabel_configs`: rule 5 makes"]);

@@ -39,6 +39,8 @@ fn commands_escape_what_they_quote_from_files() {
         ("check web-config keys.yml", Some(2)),
         ("check service-discovery keys.yml", Some(2)),
         ("run --config.file=keys.yml", Some(2)),
+        ("wal import . --since=1h --config.file=keys.yml", Some(2)),
+        ("wal send . --config.file=keys.yml", Some(2)),
         ("check config --print job.yml", None),
         ("check service-discovery job.yml", None),
         (

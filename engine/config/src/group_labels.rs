@@ -1,5 +1,6 @@
 //! Bounds labels times targets: each target of a group gets a copy of the group's labels.
 
+use ringscrape_model::labels::Labels;
 use std::fmt;
 
 /// Any number of targets may share labels of this size.
@@ -21,6 +22,14 @@ pub struct TooManyCopies {
 }
 
 impl GroupLabels {
+    /// The bytes of a group's `labels` that its targets keep: `__meta_*` ends with relabelling.
+    pub fn kept_bytes(labels: &Labels) -> usize {
+        let kept = labels
+            .iter()
+            .filter(|(name, _)| !name.starts_with("__meta_"));
+        kept.map(|(name, value)| name.len() + value.len() + 2).sum()
+    }
+
     /// Counts a group whose `targets` share labels of `bytes`.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 use super::error::Problem;
 use super::global::{self, Global};
 use super::http_client::is_client_key;
+use super::job_room::divide_room;
 use super::section::{Fields, Problems, Section, key, parse_yaml};
 use super::yaml::{Entry, Node, Value};
 use super::{Endpoint, ScrapeConfig, remote_write, scrape, sd};
@@ -158,9 +159,10 @@ pub fn read(
         let jobs = scrape::read(&fields, &global, Path::new(""), &[]);
         (jobs, remote_write::read(&fields, &global, Path::new("")))
     };
-    let (scrape_configs, endpoints) = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
+    let (mut scrape_configs, endpoints) = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
         with_regex_bytes_max(REGEX_BYTES_MAX, read)
     });
+    divide_room(&mut scrape_configs);
     let config = InstanceConfig {
         scrape_configs,
         remote_write: fields.list("remote_write").map(|_| endpoints),

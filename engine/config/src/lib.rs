@@ -18,6 +18,7 @@ mod group_labels;
 mod http_client;
 mod instance;
 mod job_files;
+mod job_room;
 mod kvstore;
 pub mod model;
 mod naming;
@@ -49,6 +50,8 @@ pub use global::Global;
 pub use group_labels::{GroupLabels, TooManyCopies};
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
+#[doc(hidden)]
+pub use job_room::divide_room;
 pub use model::*;
 #[doc(hidden)]
 pub use reference::key_paths;

@@ -129,7 +129,8 @@ fn count_copies(fields: &Fields<'_>, job: &ScrapeConfig, copies: &mut GroupLabel
     let of_job = job.job_name.len() + job.metrics_path.len() + params.sum::<usize>();
     let nodes = fields.list("static_configs").unwrap_or_default();
     for (group, node) in job.static_configs.iter().zip(nodes) {
-        if let Err(error) = copies.add(of_job + group.labels.byte_len(), group.targets.len()) {
+        let bytes = of_job + GroupLabels::kept_bytes(&group.labels);
+        if let Err(error) = copies.add(bytes, group.targets.len()) {
             fields.refuse_at(node.at, error);
         }
     }

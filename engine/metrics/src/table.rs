@@ -240,7 +240,7 @@ metrics! {
     RW_FAILED = Counter "prometheus_remote_storage_samples_failed_total" ["remote_name", "url"]
         "Samples that the receiver rejected permanently.";
     RW_REFUSED = Counter "ringscrape_remote_storage_samples_refused_total" ["remote_name", "url", "cause"]
-        "Samples that the receiver rejected permanently, by cause.";
+        "Samples that the receiver rejected permanently or write relabelling made too large, by cause.";
     RW_SERIES_REFUSED = Gauge "ringscrape_remote_storage_series_refused" ["remote_name", "url"]
         "Series that are withheld because the receiver rejects them. Each is retried within 15 minutes.";
     RW_ANSWER = Gauge "ringscrape_remote_storage_last_answer" ["remote_name", "url"]

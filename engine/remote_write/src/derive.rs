@@ -27,7 +27,7 @@ use super::request::Uses;
 use super::wire::{Malformed, get_label, put_label};
 use ahash::AHashMap;
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
-use ringscrape_model::relabel::{Limit, Rules, Verdict};
+use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
@@ -387,6 +387,9 @@ fn derive(
     let mut holes = Vec::with_capacity(block.holes.len());
     let mut entries = Vec::with_capacity(block.entries.len());
     let mut labels = LabelsBuilder::new();
+    let read = (0..=u16::MAX).zip(shape);
+    let read = read.filter_map(|(index, (name, value))| Some((index, &**name, value.as_deref()?)));
+    let mut room = BlockRoom::new(rules, read, external_labels);
     for index in 0..block.entries.len() as u32 {
         read_entry(block, index, shape, &mut labels)?;
         for (name, value) in external_labels.iter() {
@@ -395,7 +398,7 @@ fn derive(
             }
         }
         let own = &block.bytes[block.entry(index).0];
-        let verdict = rules.apply_within(&mut labels, Limit::of_series(own.len()));
+        let verdict = room.apply(&mut labels, own.len());
         if let Err(excess) = verdict {
             let first = || Oversized::new(own, excess);
             oversized.get_or_insert_with(first).indexes.push(index);

@@ -244,7 +244,8 @@ impl Collector<'_> {
                     });
                 }
             }
-            Outcome::Large(added_bytes) => {
+            Outcome::Large(key, _) if self.keys.contains(key) => result.duplicate_count += 1,
+            Outcome::Large(_, added_bytes) => {
                 let outcome = self.large(discovered, *added_bytes);
                 self.add(group, discovered, &outcome);
             }
@@ -252,10 +253,7 @@ impl Collector<'_> {
     }
 
     /// Builds a large target if the job has room for it. Those that are listed first get the room.
-    fn large(&mut self, discovered: &Discovered, added_bytes: usize) -> Outcome {
-        if let Some(listed_twice) = self.large.get(discovered) {
-            return listed_twice.clone();
-        }
+    fn large(&mut self, discovered: &Discovered, added_bytes: u32) -> Outcome {
         if let Err(reason) = self.room.take(added_bytes) {
             return Outcome::failed(&reason);
         }

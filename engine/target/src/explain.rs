@@ -48,7 +48,7 @@ impl Discovered {
         match populate_large(config, self) {
             Outcome::Target(target) => Ok(Some(target.common_key)),
             Outcome::Replicas(replicas) => Ok(Some(replicas[0].common_key)),
-            Outcome::Dropped | Outcome::Large(_) => Ok(None),
+            Outcome::Dropped | Outcome::Large(..) => Ok(None),
             Outcome::Failed(reason) => Err(reason.to_string()),
         }
     }
@@ -58,7 +58,7 @@ impl Discovered {
     #[doc(hidden)]
     pub fn lack_of_room(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
         match populate(config, self) {
-            Outcome::Large(added_bytes) => Some(size::JobRoom::new(config).refusal(added_bytes)),
+            Outcome::Large(_, added_bytes) => Some(size::JobRoom::new(config).refusal(added_bytes)),
             _ => None,
         }
     }

@@ -233,7 +233,7 @@ fn finish(
         let labels =
             Labels::from_pairs(labels.map(|(name, value)| (name, value.unwrap_or_default())));
         copies
-            .add(labels.byte_len(), targets.len())
+            .add(GroupLabels::kept_bytes(&labels), targets.len())
             .map_err(|error| format!("target group {index}: {error}"))?;
         Ok(Arc::new(TargetGroup {
             source: format!("{origin}:{index}"),

@@ -164,8 +164,8 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
     TargetCache::default().build(config, groups, usize::MAX)
 }
 
-/// The result of relabelling one target. There can be millions of these, so each variant holds at
-/// most one thin pointer.
+/// The result of relabelling one target. There can be millions of these, so it has only the size
+/// of two pointers.
 #[derive(Debug, Clone)]
 enum Outcome {
     /// A target without replicas.
@@ -176,8 +176,8 @@ enum Outcome {
     Dropped,
     /// The relabelled target is invalid, for this reason.
     Failed(Arc<String>),
-    /// The job adds this many bytes to the target, so it is kept only if the job has room for it.
-    Large(usize),
+    /// The target with this common key is kept only if its job has room for this many bytes.
+    Large(TargetKey, u32),
 }
 
 impl Outcome {
@@ -213,7 +213,7 @@ fn relabel(config: &Arc<ScrapeConfig>, discovered: &Discovered, keeps_large: boo
         *reason = shortened(reason, REASON_BYTES_MAX).into_owned();
     }
     match size::added_bytes(&target, discovered_bytes) {
-        Ok(added @ 1..) if !keeps_large => return Outcome::Large(added),
+        Ok(added @ 1..) if !keeps_large => return Outcome::Large(target.common_key, added),
         Ok(_) => {}
         Err(reason) => return Outcome::failed(&reason),
     }

@@ -10,7 +10,7 @@ const TARGET_BYTES_MAX: usize = 1 << 20;
 const ADDED_BYTES_FREE: usize = 2 << 10;
 /// How much of the labels that targets share counts for each as given by discovery.
 const SHARED_BYTES_COUNTED: usize = 8 << 10;
-/// What the large targets of a job may add together.
+/// What the large targets of a job may add together, beyond `ADDED_BYTES_FREE` for each.
 const JOB_BYTES_MAX: usize = 32 << 20;
 /// The same for a job of a stored configuration or a monitor, of which there may be thousands.
 const STORED_JOB_BYTES_MAX: usize = 1 << 20;
@@ -20,19 +20,25 @@ pub(crate) fn discovered_bytes(discovered: &Discovered, labels: &LabelsBuilder) 
     let Some(of) = &discovered.object else {
         return discovered.own.byte_len() + discovered.group.byte_len().min(SHARED_BYTES_COUNTED);
     };
-    let of_object = labels.iter().map(|(name, value)| match value {
-        Value::Text(text) if name.starts_with(crate::META_PREFIX) => name.len() + text.len(),
-        _ => 0,
-    });
-    let bytes: usize = of_object.sum();
-    bytes.min(SHARED_BYTES_COUNTED + bytes / of.object.target_count().max(1))
+    let (mut own, mut shared) = (0, 0);
+    for (name, value) in labels.iter() {
+        if let Value::Text(text) = value
+            && name.starts_with(crate::META_PREFIX)
+        {
+            match of.object.is_common(name) {
+                true => shared += name.len() + text.len(),
+                false => own += name.len() + text.len(),
+            }
+        }
+    }
+    own + shared.min(SHARED_BYTES_COUNTED + shared / of.object.target_count().max(1))
 }
 
-/// What its job has added to `target` if that makes it large, and otherwise 0.
+/// What its job has added to `target` beyond `ADDED_BYTES_FREE`; 0 unless that makes it large.
 ///
 /// # Errors
 /// The target is too large by itself.
-pub(crate) fn added_bytes(target: &Target, discovered_bytes: usize) -> Result<usize, String> {
+pub(crate) fn added_bytes(target: &Target, discovered_bytes: usize) -> Result<u32, String> {
     let socket = target.url.unix_socket.as_ref();
     let bytes = target.labels.byte_len()
         + target.scrape_url.len()
@@ -43,8 +49,7 @@ pub(crate) fn added_bytes(target: &Target, discovered_bytes: usize) -> Result<us
             "its labels and URL have {bytes} bytes; at most {TARGET_BYTES_MAX} are allowed"
         ));
     }
-    let added = bytes.saturating_sub(2 * discovered_bytes);
-    Ok(if added > ADDED_BYTES_FREE { added } else { 0 })
+    Ok(bytes.saturating_sub(2 * discovered_bytes + ADDED_BYTES_FREE) as u32)
 }
 
 /// What the large targets of a job may still add.
@@ -56,7 +61,7 @@ pub(crate) struct JobRoom {
 impl JobRoom {
     pub(crate) fn new(config: &ScrapeConfig) -> Self {
         let bytes_max = match config.rules.is_stored() {
-            true => STORED_JOB_BYTES_MAX,
+            true => STORED_JOB_BYTES_MAX >> config.relabel_configs.room_halvings(),
             false => JOB_BYTES_MAX,
         };
         Self {
@@ -69,18 +74,19 @@ impl JobRoom {
     ///
     /// # Errors
     /// There is not enough left.
-    pub(crate) fn take(&mut self, added_bytes: usize) -> Result<(), String> {
-        if self.bytes + added_bytes > self.bytes_max {
+    pub(crate) fn take(&mut self, added_bytes: u32) -> Result<(), String> {
+        if self.bytes + added_bytes as usize > self.bytes_max {
             return Err(self.refusal(added_bytes));
         }
-        self.bytes += added_bytes;
+        self.bytes += added_bytes as usize;
         Ok(())
     }
 
-    pub(crate) fn refusal(&self, added_bytes: usize) -> String {
+    pub(crate) fn refusal(&self, added_bytes: u32) -> String {
         format!(
-            "the job adds {added_bytes} bytes to its labels and URL; targets that get more than \
-             {ADDED_BYTES_FREE} may together get {}: shorten labels or `params`",
+            "the job adds {} bytes to its labels and URL; beyond {ADDED_BYTES_FREE} for each, its \
+             targets may together get {}: shorten labels or `params`",
+            added_bytes as usize + ADDED_BYTES_FREE,
             self.bytes_max
         )
     }

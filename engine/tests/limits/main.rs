@@ -3,6 +3,7 @@
 
 mod counting;
 mod properties;
+mod room;
 
 use counting::measure;
 use ringscrape_config::{Config, read_instance};
@@ -129,15 +130,15 @@ fn a_job_keeps_the_first_large_targets_and_counts_the_others() {
     Arc::make_mut(&mut config.rules).networks = Some(Arc::new(networks));
     let (config, groups, mut cache) = (Arc::new(config), group(300, ""), TargetCache::default());
     let (found, used) = measure(|| cache.targets(&config, &groups));
-    assert_eq!((found.targets.len(), found.failed_count), (20, 280));
+    assert_eq!((found.targets.len(), found.failed_count), (21, 279));
     assert!(used.peak < 2 * MIB, "{used:?}");
-    let left_out: Discovered = groups[0].discovered().nth(20).unwrap();
+    let left_out: Discovered = groups[0].discovered().nth(21).unwrap();
     assert_eq!(
         left_out.lack_of_room(&config).as_ref(),
         Some(&found.failed[0].reason)
     );
     let again = cache.targets(&config, &groups).targets;
-    assert!(again.len() == 20 && Arc::ptr_eq(&again[19], &found.targets[19]));
+    assert!(again.len() == 21 && Arc::ptr_eq(&again[19], &found.targets[19]));
     // A job of the file has more room.
     assert_eq!(targets(&keys, &groups).targets.len(), 300);
 }
@@ -212,7 +213,9 @@ fn a_long_label_on_many_targets_is_refused_wherever_it_is_listed() {
     let params = format!("params: {{p: [{}]}}", "x".repeat(40_000));
     let text = job(&format!("{params}\n  static_configs: {}", group(1_000, 1)));
     refuses(|| parse(&text), &["c.yml:4:20: 1000 targets"], 2 * MIB);
-    for usual in [group(10_000, 2_000), group(1, 400_000)] {
+    let meta = group(8_300, 4_200).replace(r#""a""#, r#""__meta_a""#);
+    assert!(parse(&job(&format!("static_configs: {meta}"))).is_ok());
+    for usual in [group(10_000, 2_000), group(1, 400_000), meta] {
         assert!(groups::from_yaml(&usual, "o", extra).is_ok());
     }
 }
@@ -290,6 +293,10 @@ fn huge_expressions_are_refused_and_equal_ones_are_compiled_once() {
         &too_much,
         4 * MIB,
     );
+    for class in [r"[\Wa]", "[[:^alpha:]a]"] {
+        let text = rules("drop", &[format!("(?i){}", class.repeat(2_100))]);
+        refuses(|| store(&text), &too_much, 4 * MIB);
+    }
     // A search with all groups would take gigabytes, but a rule that only matches has none.
     let groups = ["(a)".repeat(3_000)];
     refuses(|| store(&rules("replace", &groups)), &too_much, 16 * MIB);

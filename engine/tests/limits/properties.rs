@@ -74,7 +74,7 @@ proptest! {
         let labels = Labels::from_pairs(NAMES.iter().copied().zip(values));
         let input = lengths.iter().sum::<usize>() + 17 * NAMES.len();
         let (limit, allowed) = match is_series {
-            true => (Limit::of_series(input), 4 * input + (16 << 10)),
+            true => (Limit::of_series(&LabelsBuilder::from(&labels)), 4 * input + (16 << 10)),
             false => (Limit::of_target(&LabelsBuilder::from(&labels)), 4 * input + (64 << 10)),
         };
         let written = 4 * allowed + configs.len() * (8 * input + (2 << 10));

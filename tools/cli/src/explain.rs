@@ -117,6 +117,9 @@ fn explain(out: &mut Text, target: &Value) {
                 }
             }
         }
+        if let Some(more @ 1..) = step["changesLeftOut"].as_u64() {
+            writeln!(out, "    and {more} more");
+        }
     }
     if let Some(url) = target["url"].as_str() {
         labels(out, &format!("  result: {url}"), &target["labels"]);

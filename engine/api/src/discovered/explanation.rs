@@ -3,16 +3,20 @@
 use super::search::{Found, TargetState};
 use crate::cluster::Fleet;
 use crate::json::labels_object;
+use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::RuleConfig;
 use ringscrape_model::shown::shortened;
+use ringscrape_target::Discovered;
 use ringscrape_target::explain::Step;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-/// Once the labels of a target's steps have this many bytes, later steps show long values shortened
-/// to `SHORT_BYTES`. Otherwise the response would grow with rules times labels.
+/// Once the labels of a target's steps have this many bytes, later steps have no `output`, at most
+/// `SHORT_CHANGES_MAX` changes, and texts of `SHORT_BYTES`. Otherwise the response would grow with
+/// rules times labels.
 const STEPS_BYTES_MAX: usize = 1 << 20;
+const SHORT_CHANGES_MAX: usize = 10;
 const SHORT_BYTES: usize = 100;
 
 /// The explanation of one target. Relabelling steps of a stored configuration reveal its contents,
@@ -28,7 +32,7 @@ pub(super) fn json(found: &Found<'_>, fleet: &Fleet, shows_stored: bool) -> Valu
         "discoveredLabels": labels_object(labels.iter()),
     });
     if shows_stored || found.job.stored_in.is_none() {
-        out["steps"] = steps(found, labels).into();
+        out["steps"] = steps(&found.discovered, config, labels).into();
     }
     if let TargetState::Active(replicas) = found.state {
         out["url"] = json!(replicas[0].scrape_url);
@@ -61,15 +65,13 @@ pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
     }
 }
 
-fn steps(found: &Found<'_>, mut input: Labels) -> Vec<Value> {
+fn steps(discovered: &Discovered, config: &ScrapeConfig, mut input: Labels) -> Vec<Value> {
     let (mut steps, mut bytes) = (Vec::new(), 0);
-    found
-        .discovered
-        .for_each_step(&found.job.config, &mut |one| {
-            bytes += one.output.byte_len();
-            steps.push(step(&input, &one, bytes > STEPS_BYTES_MAX));
-            input = one.output;
-        });
+    discovered.for_each_step(config, &mut |one| {
+        bytes += one.output.byte_len();
+        steps.push(step(&input, &one, bytes > STEPS_BYTES_MAX));
+        input = one.output;
+    });
     steps
 }
 
@@ -84,27 +86,39 @@ fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
     let object = |pairs: &mut dyn Iterator<Item = (&str, &str)>| {
         Value::from_iter(pairs.map(|(name, value)| (short(name), short(value))))
     };
-    let names: BTreeSet<&str> = input
-        .iter()
-        .chain(output.iter())
-        .map(|(name, _)| name)
-        .collect();
-    let changes = names.into_iter().filter_map(|name| {
-        let (before, after) = (input.get(name), output.get(name));
-        (before != after)
-            .then(|| json!({"name": short(name), "before": short(before), "after": short(after)}))
+    // The values before and after the rule. `Labels::get` would search all labels for each name.
+    let mut values = BTreeMap::<&str, (&str, &str)>::new();
+    for (name, value) in input.iter() {
+        values.entry(name).or_default().0 = value;
+    }
+    for (name, value) in output.iter() {
+        values.entry(name).or_default().1 = value;
+    }
+    let mut changed = values.iter().filter(|(_, (before, after))| before != after);
+    let changes_max = if shortens {
+        SHORT_CHANGES_MAX
+    } else {
+        usize::MAX
+    };
+    let changes = changed.by_ref().take(changes_max).map(|(name, (before, after))| {
+        json!({"name": short(name), "before": short(before), "after": short(after)})
     });
     // The actions `keepequal` and `dropequal` compare their input with the value of `target_label`,
     // so show that label too.
     let compared = Some(&rule.target_label).filter(|_| rule.action.name().ends_with("equal"));
     let read = rule.source_labels.iter().flatten().chain(compared);
-    json!({
+    let before = |name: &str| values.get(name).map_or("", |both| both.0);
+    let mut out = json!({
         "rule": rule_text(rule),
-        "read": object(&mut read.map(|name| (name.as_str(), input.get(name)))),
+        "read": object(&mut read.map(|name| (name.as_str(), before(name)))),
         "changes": Value::from_iter(changes),
-        "output": object(&mut output.iter()),
         "keep": keeps,
-    })
+    });
+    match shortens {
+        true => out["changesLeftOut"] = changed.count().into(),
+        false => out["output"] = object(&mut output.iter()),
+    }
+    out
 }
 
 /// The rule in one line, without the keys that have their defaults.
@@ -126,4 +140,33 @@ fn rule_text(rule: &RuleConfig) -> String {
         keys.extend((*value != default).then(|| format!("{key}: {value:?}")));
     }
     format!("{{{}}}", keys.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_config::Config;
+
+    #[test]
+    fn steps_do_not_grow_with_rules_times_labels() {
+        let rules = "{action: labelmap, regex: 'a(.*)', replacement: 'b$1'}, \
+                     {action: labeldrop, regex: 'b.*'},";
+        let rules = rules.repeat(20);
+        let text = format!("scrape_configs: [{{job_name: j, relabel_configs: [{rules}]}}]");
+        let config = Config::parse("c.yml".as_ref(), &text, &|_| None).unwrap();
+        let job = &config.scrape_configs[0];
+        let discovered = Discovered {
+            own: Labels::from_pairs((0..200).map(|n| (format!("a{n}"), "x".repeat(500)))),
+            group: Labels::default(),
+            object: None,
+        };
+        let steps = steps(&discovered, job, discovered.labels(job));
+        let changes = |step: &Value| step["changes"].as_array().unwrap().len();
+        assert_eq!((steps.len(), changes(&steps[0])), (40, 200));
+        assert_eq!(steps[0]["output"]["b0"], "x".repeat(500));
+        for step in &steps[8..] {
+            assert_eq!((changes(step), &step["changesLeftOut"]), (10, &json!(190)));
+            assert!(step.to_string().len() < 2_000, "{step}");
+        }
+    }
 }

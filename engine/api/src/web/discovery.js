@@ -100,5 +100,8 @@ function effect(step) {
   const changed = (tag, name, value) => value && make(tag, { class: "label" }, `${name}="${value}"`);
   return make("div", {}, step.changes.flatMap(({ name, before, after }) =>
     [changed("del", name, before), changed("ins", name, after)]),
-  make("details", {}, make("summary", {}, "all labels after this rule"), labels(step.output)));
+  step.changesLeftOut ? make("div", { class: "quiet" }, `and ${step.changesLeftOut} more`) : null,
+  step.output
+    ? make("details", {}, make("summary", {}, "all labels after this rule"), labels(step.output))
+    : null);
 }

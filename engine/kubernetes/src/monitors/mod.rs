@@ -205,8 +205,10 @@ impl Translator {
         let spec = spec.as_object().cloned().unwrap_or_default();
         let jobs = jobs::of(object, spec, self.source.text("service_discovery_role"))?;
         let read = |job| settings::read(job, &self.source, defaults);
-        with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
-            jobs.into_iter().map(read).collect()
-        })
+        let mut jobs = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
+            jobs.into_iter().map(read).collect::<Result<Vec<_>, _>>()
+        })?;
+        ringscrape_config::divide_room(&mut jobs);
+        Ok(jobs)
     }
 }

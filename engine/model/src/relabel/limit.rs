@@ -3,13 +3,13 @@
 use crate::labels::{LabelsBuilder, Value};
 
 /// Labels may grow to this multiple of their size, plus a constant.
-const GROWTH_FACTOR: usize = 4;
+pub(super) const GROWTH_FACTOR: usize = 4;
 /// That constant for a target, which may get a long query as a parameter.
 const TARGET_BYTES: usize = 64 << 10;
 /// That constant for a series. It is smaller, because a target has thousands of them.
 const SERIES_BYTES: usize = 16 << 10;
 /// What a label counts beside its name and value.
-const LABEL_BYTES: usize = 16;
+pub(super) const LABEL_BYTES: usize = 16;
 /// On average a rule may write this multiple of the labels' original size, plus `RULE_BYTES`.
 const RULE_FACTOR: usize = 8;
 const RULE_BYTES: usize = 2 << 10;
@@ -29,10 +29,9 @@ impl Limit {
         Self::new(size(labels), TARGET_BYTES)
     }
 
-    /// The limit for a series whose own labels have `bytes`. External labels and the target's
-    /// labels that rules read are copied into each series, so they count as growth.
-    pub fn of_series(bytes: usize) -> Self {
-        Self::new(bytes, SERIES_BYTES)
+    /// The limit for a series that has `labels`, with external labels and those of its target.
+    pub fn of_series(labels: &LabelsBuilder) -> Self {
+        Self::new(size(labels), SERIES_BYTES)
     }
 
     fn new(input_bytes: usize, more_bytes: usize) -> Self {
@@ -46,15 +45,9 @@ impl Limit {
 /// Why rules were not applied to the end. Rules are numbered from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Excess {
-    /// The labels were too large before the first rule.
-    #[error(
-        "the labels have more than {bytes_max} bytes with those of the target that the rules \
-         read: shorten the target's labels"
-    )]
-    Input {
-        /// The limit.
-        bytes_max: usize,
-    },
+    /// The rules made too many series of a block large.
+    #[error("the rules add kilobytes to each of many series: let them join or copy less")]
+    Block,
     /// A rule made the labels, or its joined source labels, too large.
     #[error("rule {rule} makes labels of more than {bytes_max} bytes: let it join or copy less")]
     Bytes {
@@ -88,18 +81,15 @@ pub(super) struct Room {
 }
 
 impl Room {
-    pub(super) fn new(limit: Limit, rules: usize, labels: &LabelsBuilder) -> Result<Self, Excess> {
-        let (bytes, bytes_max) = (size(labels), limit.bytes_max);
-        if bytes > bytes_max {
-            return Err(Excess::Input { bytes_max });
-        }
-        let of_rules = rules.saturating_mul(RULE_FACTOR * limit.input_bytes + RULE_BYTES);
-        Ok(Self {
+    pub(super) fn new(limit: Limit, rules: usize) -> Self {
+        let (bytes, bytes_max) = (limit.input_bytes, limit.bytes_max);
+        let of_rules = rules.saturating_mul(RULE_FACTOR * bytes + RULE_BYTES);
+        Self {
             rule: 0,
             bytes_max,
             bytes,
             work_left: of_rules.saturating_add(GROWTH_FACTOR * bytes_max),
-        })
+        }
     }
 
     /// Concatenates `parts`, unless the result would be too long.
@@ -155,7 +145,7 @@ pub(super) fn label_size(name: &str, value: &Value) -> usize {
     }
 }
 
-fn size(labels: &LabelsBuilder) -> usize {
+pub(super) fn size(labels: &LabelsBuilder) -> usize {
     let sizes = labels.iter().map(|(name, value)| label_size(name, value));
     sizes.sum()
 }

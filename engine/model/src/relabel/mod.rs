@@ -4,6 +4,7 @@
 //! names to one, the later name in byte order wins. In Prometheus the result depends on the order
 //! in which labels were set, which is random for discovered labels.
 
+mod block_room;
 mod case;
 mod expression;
 mod limit;
@@ -13,6 +14,8 @@ mod template;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use block_room::BlockRoom;
 pub use expression::with_regex_bytes_max;
 #[doc(hidden)]
 pub use expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max};
@@ -33,6 +36,8 @@ use std::sync::Arc;
 pub struct Rules {
     /// The compiled rules, or `None` if there are none.
     inner: Option<Arc<Inner>>,
+    /// See [`Rules::room_halvings`].
+    room_halvings: u32,
 }
 
 #[derive(Debug)]
@@ -90,7 +95,21 @@ impl Rules {
         let hash = hasher.finish();
         Self {
             inner: (!rules.is_empty()).then(|| Arc::new(Inner { hash, rules })),
+            room_halvings: 0,
         }
+    }
+
+    /// For `relabel_configs`: how often their job's room for large targets is halved, because its
+    /// configuration has many jobs.
+    #[doc(hidden)]
+    pub fn room_halvings(&self) -> u32 {
+        self.room_halvings
+    }
+
+    /// Sets [`Rules::room_halvings`].
+    #[doc(hidden)]
+    pub fn set_room_halvings(&mut self, halvings: u32) {
+        self.room_halvings = halvings;
     }
 
     /// Each rule by itself, without compiling it again.
@@ -138,7 +157,7 @@ impl Rules {
         if self.is_empty() {
             return Ok(Verdict::Keep);
         }
-        let mut room = Room::new(limit, self.rules().len(), labels)?;
+        let mut room = Room::new(limit, self.rules().len());
         for rule in self.rules() {
             room.rule += 1;
             let verdict = rule.apply(labels, &mut room);
@@ -183,6 +202,9 @@ impl Rules {
 
 impl PartialEq for Rules {
     fn eq(&self, other: &Self) -> bool {
+        if self.room_halvings != other.room_halvings {
+            return false;
+        }
         match (&self.inner, &other.inner) {
             (None, None) => true,
             (Some(a), Some(b)) => {

@@ -19,7 +19,8 @@ pub(super) struct Translated {
     pub(super) pattern: String,
     /// Names of the capture groups; `[0]` is the whole match and never named.
     pub(super) group_names: Vec<Option<String>>,
-    /// How many Unicode classes and ranges of more than `NARROW_RANGE_MAX` characters it has.
+    /// How many Unicode classes, negated classes within brackets, and ranges of more than
+    /// `NARROW_RANGE_MAX` characters it has.
     pub(super) wide_classes: usize,
 }
 
@@ -415,6 +416,7 @@ impl<'a> Translator<'a> {
                     return Err(format!("invalid character class range: [:{name}:]"));
                 }
                 self.at += name.len() + 4;
+                self.wide_classes += usize::from(name.starts_with('^'));
                 let _ = write!(text, "[:{name}:]");
                 continue;
             }
@@ -428,6 +430,7 @@ impl<'a> Translator<'a> {
                 && let Some(class) = perl_class(class)
             {
                 self.at += 2;
+                self.wide_classes += usize::from(class.starts_with("[^"));
                 text.push_str(&class);
                 continue;
             }

@@ -208,3 +208,46 @@ fn a_block_that_cannot_be_read_drops_its_series_and_is_counted() {
     assert_eq!(counts.relabel_dropped, 1);
     assert_eq!(deriver.malformed_blocks(), 1);
 }
+
+/// Sends a block of 200 series of a target with a label `long`. Returns them, how many were too
+/// large, and the memory of the cache.
+fn send_block(rule: RuleConfig, long: &str) -> (Vec<TimeSeries>, u32, usize) {
+    let series = (0..200).map(|n| map(&[("__name__", &format!("m{n}"))]));
+    let shared = block(&["long".to_owned()], &Vec::from_iter(series), &[]);
+    let external = map(&[("cluster", &"e".repeat(3_000))]);
+    let mut deriver = deriver(&external, &Rules::new(vec![rule]).expect("a valid rule"));
+    let scrape = scrape(1, &[("long", long)], &layout(&[whole(&shared)]));
+    let (series, _) = send(&mut deriver, &scrape);
+    let oversized = deriver.oversized.count(&scrape, 0, 0..200);
+    let oversized = oversized.map_or(0, |(samples, _)| samples);
+    (series, oversized, deriver.memory_bytes())
+}
+
+#[test]
+fn rules_may_add_hundreds_of_bytes_to_each_series_but_not_kilobytes() {
+    for (bytes, sent) in [(1_900, 200), (10_000, 8)] {
+        let rule = RuleConfig {
+            target_label: "a".to_owned(),
+            replacement: "x".repeat(bytes),
+            ..RuleConfig::default()
+        };
+        let (series, oversized, _) = send_block(rule, "x");
+        assert_eq!((series.len(), oversized as usize), (sent, 200 - sent));
+    }
+}
+
+#[test]
+fn a_long_target_label_that_rules_read_is_sent_but_not_copied() {
+    let rule = RuleConfig {
+        source_labels: Some(vec!["long".to_owned()]),
+        regex: Some("y".to_owned()),
+        action: Action::Drop,
+        ..RuleConfig::default()
+    };
+    let long = "x".repeat(20_000);
+    let (series, oversized, bytes) = send_block(rule, &long);
+    assert_eq!((series.len(), oversized), (200, 0));
+    let label = ("long".to_owned(), long);
+    assert!(series.iter().all(|one| one.labels.last() == Some(&label)));
+    assert!(bytes < 1 << 20, "{bytes}");
+}

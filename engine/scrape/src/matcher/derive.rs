@@ -14,9 +14,9 @@ use super::usage::Usage;
 use ahash::RandomState;
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
-use ringscrape_model::labels::{LabelsBuilder, Value};
+use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
-use ringscrape_model::relabel::{Limit, Rules, Verdict};
+use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Id, next_id};
 use std::cell::RefCell;
@@ -135,6 +135,8 @@ impl Derivation {
         let mut pattern = Pattern::Nothing;
         let mut exposed = Vec::new();
         let plain = self.rules.is_plain();
+        let rules = &self.rules.metric_relabel_configs;
+        let mut room = BlockRoom::new(rules, self.shape.texts(), &Labels::default());
         for index in 0..block.len() {
             before.push(builder.entries.len() as u32);
             if plain
@@ -146,7 +148,7 @@ impl Derivation {
                 pattern.add(self.shape.holes());
                 continue;
             }
-            match self.series(block, lines.series(index), index, &mut labels) {
+            match self.series(block, lines.series(index), index, &mut labels, &mut room) {
                 Ok(false) => {}
                 Err(reject) => rejects.push((index, reject)),
                 Ok(true) => {
@@ -208,6 +210,7 @@ impl Derivation {
         series: &[u8],
         index: u32,
         labels: &mut LabelsBuilder,
+        room: &mut BlockRoom<'_>,
     ) -> Result<bool, Reject> {
         let kind = block.kinds[index as usize].used.unwrap_or_default();
         exposition::series_labels(block.dialect, series, kind, labels)
@@ -224,9 +227,8 @@ impl Derivation {
         } else {
             self.merge(labels);
         }
-        let rules = &self.rules.metric_relabel_configs;
-        let verdict = rules.apply_within(labels, Limit::of_series(series.len()));
-        let verdict = verdict
+        let verdict = room
+            .apply(labels, series.len())
             .map_err(|excess| Reject::LabelLimit(format!("`metric_relabel_configs`: {excess}")))?;
         if verdict == Verdict::Drop || labels.is_empty() {
             return Ok(false);

@@ -34,6 +34,15 @@ impl Shape {
         }
     }
 
+    /// The index, name and value of each label that is text.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = (u16, &str, &str)> + Clone {
+        let labels = (0..=u16::MAX).zip(&self.labels);
+        labels.filter_map(|(index, (name, value))| match value {
+            Value::Text(text) => Some((index, &**name, &**text)),
+            Value::Target(_) => None,
+        })
+    }
+
     /// The indices of the labels whose values are placeholders, in ascending order.
     pub(crate) fn holes(&self) -> impl Iterator<Item = u16> + '_ {
         self.labels.iter().filter_map(|(_, value)| match value {

@@ -5,6 +5,7 @@ mod converted;
 mod differential;
 mod families;
 mod generate;
+mod growth;
 mod handover;
 mod matching;
 mod memory;

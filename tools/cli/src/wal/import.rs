@@ -233,16 +233,14 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
 }
 
 fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure> {
-    let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
     let config = match (&arguments.to.config_file, &arguments.to.url) {
-        (Some(file), _) => Config::load(file).map_err(|error| other(&error))?,
+        (Some(file), _) => Config::load(file)?,
         (None, url) => {
             // Build the endpoint by parsing a minimal configuration, so that it gets the default
             // settings. JSON is valid YAML.
             let url = url.clone().unwrap_or_default();
             let text = serde_json::json!({"remote_write": [{"url": url}]}).to_string();
-            Config::parse(Path::new("--remote-write.url"), &text, &|_| None)
-                .map_err(|error| other(&error))?
+            Config::parse(Path::new("--remote-write.url"), &text, &|_| None)?
         }
     };
     let mut chosen = config.remote_write;

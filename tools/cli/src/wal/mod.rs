@@ -129,6 +129,8 @@ enum Failure {
     #[error("{0}")]
     Storage(#[from] ringscrape_engine::StorageError),
     #[error("{0}")]
+    Config(#[from] ringscrape_config::ConfigError),
+    #[error("{0}")]
     Other(String),
 }
 
@@ -146,7 +148,10 @@ pub(crate) fn run(arguments: &WalArguments) -> ExitCode {
     match done {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            say!("ringscrape: {failure}");
+            match failure {
+                Failure::Config(_) => crate::terminal::say_lines(&format!("ringscrape: {failure}")),
+                _ => say!("ringscrape: {failure}"),
+            }
             ExitCode::from(EXIT_UNREADABLE)
         }
     }

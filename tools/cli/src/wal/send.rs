@@ -44,7 +44,7 @@ struct EndpointView {
 
 pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8, Failure> {
     let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
-    let config = Config::load(&arguments.config_file).map_err(|error| other(&error))?;
+    let config = Config::load(&arguments.config_file)?;
     if config.remote_write.is_empty() {
         return Err(other(&"the configuration file has no remote_write"));
     }
