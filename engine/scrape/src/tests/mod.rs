@@ -6,6 +6,7 @@ mod differential;
 mod excess;
 mod families;
 mod generate;
+mod growth;
 mod handover;
 mod matching;
 mod memory;
