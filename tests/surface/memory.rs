@@ -22,6 +22,8 @@ use crate::ringscrape;
 const LIMIT: Duration = Duration::from_secs(240);
 /// A timeout in which even a busy machine reads a body up to the limit.
 const LONG_INTERVAL: &str = "20s";
+/// Each shard takes memory, so their number must not depend on the machine.
+const SMALL: [&str; 2] = ["--memory.limit=96MB", "--shards=2"];
 const NO_MEMORY: &str = "memory limit of";
 const SCRAPES: &str = "ringscrape_scrapes_total";
 
@@ -221,7 +223,7 @@ fn a_target_that_outgrows_the_limit_gets_markers_and_recovers() {
     });
     let job = job(dir, "one", exporter.address(), &["/metrics".to_owned()]);
     let config = config("1s", &recorder.url("w"), &[job]);
-    let _running = Running::start_temp(engine, &config, &["--memory.limit=96MB"]).ready();
+    let _running = Running::start_temp(engine, &config, &SMALL).ready();
     let count = |is_stale: bool| {
         recorder.count("w", |one| {
             one.name() == "small" && (one.value().to_bits() == STALE_BITS) == is_stale
@@ -258,7 +260,7 @@ fn targets_that_do_not_fit_are_left_out_and_the_job_keeps_the_others() {
     ]);
     let job = json!({"job_name": "many", "file_sd_configs": [source], "relabel_configs": rules});
     let config = config("1s", &url(&sink), &[job]);
-    let running = Running::start_temp(engine, &config, &["--memory.limit=96MB"]).ready();
+    let running = Running::start_temp(engine, &config, &SMALL).ready();
     exporter.wait_for_scrapes(1);
     discover(40_000);
     running.process.wait_for_line(&[NO_MEMORY, "many", "40000"]);

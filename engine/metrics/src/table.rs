@@ -183,10 +183,13 @@ metrics! {
         "Samples whose explicit timestamp is more than ten minutes ahead.";
     TABLE_BYTES = Gauge "ringscrape_memory_bytes" ["purpose"]
         "Memory by purpose, in bytes, as accounted by the program.";
+    #[doc(hidden)]
     MEMORY_LIMIT = Gauge "ringscrape_memory_limit_bytes" ["source"]
         "Resident memory that the process may use. The source is flag, cgroup, host or unknown.";
+    #[doc(hidden)]
     MEMORY_CLAIMED = Gauge "ringscrape_memory_claimed_bytes" []
         "Memory that the large scrapes in progress are expected to need at their peak.";
+    #[doc(hidden)]
     MEMORY_REFUSED_TARGETS = Gauge "ringscrape_memory_refused_targets" []
         "Discovered targets, before relabelling, that are left out for lack of memory.";
 

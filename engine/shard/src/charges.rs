@@ -3,7 +3,7 @@
 use crate::budget::{self, Limit, REMEDY};
 use crate::targets::TargetEntry;
 use ringscrape_fetch::FetchError;
-use ringscrape_scrape::Outcome;
+use ringscrape_scrape::{Outcome, Stats};
 use tracing::warn;
 
 /// The `result` of a scrape that fails for lack of memory.
@@ -12,6 +12,8 @@ const CAUSE: &str = "memory_limit";
 pub(super) const UNASKED_BYTES_MIN: u64 = 16 << 10;
 /// For ranking targets: what a series holds besides its text.
 const SERIES_BYTES: u64 = 64;
+/// A body is steady if at most one in this many of its lines is new.
+const NEW_ONE_IN: u32 = 16;
 /// The minimum time between two warnings of a shard.
 const QUIET_NS: u64 = 60_000_000_000;
 
@@ -62,10 +64,13 @@ impl Charges {
         self.unmeasured_bytes += needed_bytes;
         if cause == CAUSE {
             entry.state().forget_lines();
-            entry.held_bytes = 0;
+            (entry.held_bytes, entry.usual_bytes) = (0, 0);
             self.has_failed = true;
         } else if let lines @ 1.. = u64::from(outcome.stats.samples_scraped) {
             entry.held_bytes = body_bytes + lines * SERIES_BYTES;
+            if outcome.error.is_none() {
+                entry.usual_bytes = usual_bytes(&outcome.stats, needed_bytes, entry.held_bytes);
+            }
         }
     }
 
@@ -113,5 +118,27 @@ impl Charges {
             let does = "is the largest, with a body and series of";
             self.error(entry, does, entry.held_bytes, now_ns)
         })
+    }
+}
+
+/// What the next scrape of a working target may need: `held_bytes` for some new lines, and what a
+/// steady body needs each time for its timestamps, exemplars and histograms.
+fn usual_bytes(stats: &Stats, needed_bytes: u64, held_bytes: u64) -> u64 {
+    let is_steady = stats.parsed <= stats.samples_scraped / NEW_ONE_IN;
+    held_bytes + u64::from(is_steady) * (needed_bytes + needed_bytes / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_body_of_new_series_needs_never_becomes_usual() {
+        let usual = |parsed| {
+            let mut stats = Stats::default();
+            (stats.parsed, stats.samples_scraped) = (parsed, 1_600);
+            usual_bytes(&stats, 4_000, 700)
+        };
+        assert_eq!([0, 100, 101, 1_600].map(usual), [5_700, 5_700, 700, 700]);
     }
 }

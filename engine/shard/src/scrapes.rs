@@ -244,7 +244,7 @@ impl Scrapes {
             timestamp_ms: begun.timestamp_ms,
             started_us,
             reader: None,
-            claim: Claim::default(),
+            claim: Claim::new(entry.usual_bytes),
             waits_for: None,
         }));
         if let Some(reason) = entry.forced_error.clone() {

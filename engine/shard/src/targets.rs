@@ -53,6 +53,8 @@ pub(super) struct TargetEntry {
     pub(super) series: u32,
     /// The size of the last body and its series, by which the memory budget ranks targets.
     pub(super) held_bytes: u64,
+    /// A scrape that needs no more memory than this is the last to fail for lack of it.
+    pub(super) usual_bytes: u64,
 }
 
 /// A target's lifecycle state on this shard.
@@ -296,6 +298,7 @@ impl Targets {
             last_start_us: 0,
             series: 0,
             held_bytes: 0,
+            usual_bytes: 0,
         });
         self.by_key.insert(key, index);
         self.index_placement_key(index);

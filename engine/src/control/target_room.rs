@@ -115,7 +115,7 @@ impl TargetRoom {
 /// resident memory alone would miss those that were just added.
 pub(super) fn room_bytes(jobs: &Jobs) -> u64 {
     let active_bytes = jobs.active_count() as u64 * (KNOWN_BYTES + SCRAPED_BYTES);
-    budget::room_bytes().min(budget::full_bytes().saturating_sub(active_bytes))
+    budget::target_room_bytes().min(budget::full_bytes().saturating_sub(active_bytes))
 }
 
 fn count(groups: &[Arc<TargetGroup>]) -> usize {

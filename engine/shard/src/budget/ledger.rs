@@ -13,6 +13,11 @@ const LARGE_PERCENT: u64 = 80;
 /// The budget is full at this share of the limit. The rest is for errors of the estimates, and for
 /// the kernel's socket buffers and unwritten pages, which count towards a cgroup's limit.
 const FULL_PERCENT: u64 = 90;
+/// Up to this share of the limit, a full budget still allows what keeps working targets working:
+/// their usual scrapes, and small changes from discovery.
+const RESERVE_PERCENT: u64 = 97;
+/// One discovery update may take this part of the limit from that reserve.
+const UPDATE_ONE_IN: u64 = 256;
 /// A claim is small up to this part of the limit.
 const SMALL_ONE_IN: u64 = 32;
 /// A target that holds less than this part of the limit is never failed for what it holds, because
@@ -30,6 +35,8 @@ pub(crate) struct Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Reading,
+    /// Like `Reading`, but the scrape needs no more than is usual for its target.
+    Usual,
     /// The body is complete and its record is being built, which cannot be stopped.
     Settled,
     /// The scrape has to fail, and its buffers will soon be freed.
@@ -86,6 +93,15 @@ impl Ledger {
             .saturating_sub(self.lasting_bytes(resident_bytes))
     }
 
+    /// Like `room_bytes`, but a full budget still has room for a few targets. An update that is
+    /// held back for one more target would also leave the job with the addresses that are gone.
+    pub(super) fn target_room_bytes(&self, resident_bytes: u64) -> u64 {
+        let lasting_bytes = self.lasting_bytes(resident_bytes);
+        let reserve_bytes = self.share(RESERVE_PERCENT).saturating_sub(lasting_bytes);
+        let few_bytes = reserve_bytes.min(self.limit.bytes / UPDATE_ONE_IN);
+        self.room_bytes(resident_bytes).max(few_bytes)
+    }
+
     /// Raises a claim, and refuses the largest ones until the others fit. Returns whether this one
     /// is granted.
     pub(super) fn claim(
@@ -95,8 +111,33 @@ impl Ledger {
         peak_bytes: u64,
         resident_bytes: u64,
     ) -> bool {
-        let known = self.claims.get(&owner);
-        let state = known.map_or(State::Reading, |claim| claim.state);
+        self.raise(owner, State::Reading, now_bytes, peak_bytes, resident_bytes)
+    }
+
+    /// Like `claim`, for a scrape that needs no more than is usual for its target. It is refused
+    /// last, and only if the reserve is used up too.
+    pub(super) fn claim_usual(
+        &mut self,
+        owner: Owner,
+        now_bytes: u64,
+        peak_bytes: u64,
+        resident_bytes: u64,
+    ) -> bool {
+        self.raise(owner, State::Usual, now_bytes, peak_bytes, resident_bytes)
+    }
+
+    fn raise(
+        &mut self,
+        owner: Owner,
+        wanted: State,
+        now_bytes: u64,
+        peak_bytes: u64,
+        resident_bytes: u64,
+    ) -> bool {
+        let state = match self.claims.get(&owner).map(|claim| claim.state) {
+            Some(state @ (State::Settled | State::Refused)) => state,
+            _ => wanted,
+        };
         let entry = Entry {
             now_bytes,
             peak_bytes,
@@ -107,15 +148,24 @@ impl Ledger {
             return false;
         }
         let mut used_bytes = self.lasting_bytes(resident_bytes) + self.claimed_bytes();
-        let marks = [LARGE_PERCENT, FULL_PERCENT].map(|percent| self.share(percent));
+        let [large_mark, full_mark, reserve_mark] =
+            [LARGE_PERCENT, FULL_PERCENT, RESERVE_PERCENT].map(|percent| self.share(percent));
         let small_bytes = self.limit.bytes / SMALL_ONE_IN;
-        while used_bytes > marks[0] {
+        while used_bytes > large_mark {
             let claims = self.claims.iter_mut();
-            let reading = claims.filter(|(_, claim)| claim.state == State::Reading);
-            let Some((&largest, claim)) = reading.max_by_key(|(_, claim)| claim.peak_bytes) else {
+            let reading =
+                claims.filter(|(_, claim)| matches!(claim.state, State::Reading | State::Usual));
+            let first =
+                reading.max_by_key(|(_, claim)| (claim.state == State::Reading, claim.peak_bytes));
+            let Some((&largest, claim)) = first else {
                 break;
             };
-            if claim.peak_bytes <= small_bytes && used_bytes <= marks[1] {
+            let mark = match claim.state {
+                State::Usual => reserve_mark,
+                _ if claim.peak_bytes <= small_bytes => full_mark,
+                _ => large_mark,
+            };
+            if used_bytes <= mark {
                 break;
             }
             claim.state = State::Refused;
@@ -198,6 +248,24 @@ mod tests {
         assert!(ledger.claim(owner(0, 1), 0, 300, 8_500));
         assert!(!ledger.claim(owner(0, 2), 0, 301, 8_500));
         assert!(ledger.settle(owner(0, 1)));
+    }
+
+    #[test]
+    fn a_usual_scrape_is_not_pushed_out_by_a_smaller_new_one() {
+        let mut ledger = ledger();
+        assert!(ledger.claim_usual(owner(0, 0), 0, 2_000, 5_500));
+        assert!(!ledger.claim(owner(1, 0), 0, 1_000, 5_500));
+        assert!(ledger.refused_in(0).is_empty());
+        assert!(!ledger.claim(owner(0, 0), 0, 3_000, 5_500));
+    }
+
+    #[test]
+    fn usual_scrapes_and_a_few_new_targets_get_the_reserve_of_a_full_budget() {
+        let mut ledger = ledger();
+        let rooms = [8_000, 9_200, 9_700].map(|resident| ledger.target_room_bytes(resident));
+        assert_eq!(rooms, [1_000, 10_000 / UPDATE_ONE_IN, 0]);
+        assert!(ledger.claim_usual(owner(0, 0), 0, 500, 9_200));
+        assert!(!ledger.claim_usual(owner(0, 0), 0, 501, 9_200));
     }
 
     #[test]

@@ -56,10 +56,11 @@ impl fmt::Display for Limit {
 }
 
 impl Limit {
-    pub(super) fn find(read: Read<'_>) -> Self {
+    /// `mounts` has lines of `/proc/self/mountinfo`.
+    pub(super) fn find(mounts: &str, read: Read<'_>) -> Self {
         let found = [
             (of_host(read), Source::Host),
-            (of_cgroup(read), Source::Cgroup),
+            (of_cgroup(mounts, read), Source::Cgroup),
         ];
         let known = found
             .into_iter()
@@ -68,6 +69,14 @@ impl Limit {
         let (bytes, source) = least.unwrap_or((u64::MAX, Source::Unknown));
         Self { bytes, source }
     }
+}
+
+/// The pages that count towards a limit, from the text of `/proc/self/statm`. Those mapped from
+/// files, such as the program's, count only if the limit `is_given`: the kernel drops them before
+/// it ends a process, and may have charged them to another cgroup.
+pub(super) fn counted_pages(statm: &str, is_given: bool) -> Option<u64> {
+    let field = |index| statm.split(' ').nth(index)?.parse::<u64>().ok();
+    field(1)?.checked_sub(if is_given { 0 } else { field(2)? })
 }
 
 fn of_host(read: Read<'_>) -> Option<u64> {
@@ -80,9 +89,8 @@ fn of_host(read: Read<'_>) -> Option<u64> {
 }
 
 /// The lowest limit of the process' cgroups and of all above them that are visible.
-fn of_cgroup(read: Read<'_>) -> Option<u64> {
+fn of_cgroup(mounts: &str, read: Read<'_>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
-    let mounts = read(Path::new("/proc/self/mountinfo"))?;
     let files = mounts
         .lines()
         .filter_map(|mount| limit_files(mount, &groups));
@@ -113,7 +121,9 @@ fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
         is_wanted.then_some(Path::new(path))
     })?;
     // A container may have only its own cgroup mounted, under a root that it cannot name.
-    let below = group.strip_prefix(root).unwrap_or(Path::new(""));
+    // Anywhere but in the usual place, such a mount shows the cgroup of another process.
+    let own = point.starts_with("/sys/fs/cgroup").then_some(Path::new(""));
+    let below = group.strip_prefix(root).ok().or(own)?;
     let dirs = below.ancestors().map(|dir| point.join(dir));
     Some(
         dirs.flat_map(|dir| names.iter().map(move |name| dir.join(name)))
@@ -131,9 +141,8 @@ mod tests {
         let proc = [
             ("/proc/meminfo", "MemTotal:        1000 kB\nMemFree: 5 kB\n"),
             ("/proc/self/cgroup", groups),
-            ("/proc/self/mountinfo", mounts),
         ];
-        let limit = Limit::find(&|path| {
+        let limit = Limit::find(mounts, &|path| {
             let mut all = proc.iter().chain(files);
             let found = all.find(|(name, _)| Path::new(name) == path);
             found.map(|(_, text)| (*text).to_owned())
@@ -172,7 +181,20 @@ mod tests {
     }
 
     #[test]
+    fn the_mounted_cgroup_of_another_process_does_not_count() {
+        let mounts = format!("{V2}31 25 0:26 /other /run/other rw - cgroup2 cgroup2 rw\n");
+        let files = [("/run/other/memory.max", "10\n")];
+        assert_eq!(find("0::/a\n", &mounts, &files), (1_024_000, Source::Host));
+    }
+
+    #[test]
+    fn pages_of_files_count_only_towards_a_given_limit() {
+        let counted = [true, false].map(|given| counted_pages("900 50 20 9 0 70 0\n", given));
+        assert_eq!(counted, [Some(50), Some(30)]);
+    }
+
+    #[test]
     fn without_proc_there_is_no_limit() {
-        assert_eq!(Limit::find(&|_| None).source, Source::Unknown);
+        assert_eq!(Limit::find("", &|_| None).source, Source::Unknown);
     }
 }

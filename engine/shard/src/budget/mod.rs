@@ -12,10 +12,13 @@ pub(crate) use ledger::Owner;
 pub use limit::{Limit, Source};
 
 use ledger::Ledger;
+use nix::errno::Errno;
 use nix::unistd::{SysconfVar, sysconf};
 use ringscrape_scrape::Need;
+use std::cell::Cell;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -26,7 +29,7 @@ const AHEAD_ONE_IN: u64 = 8;
 
 /// The limit of `--memory.limit`.
 static GIVEN_BYTES: OnceLock<u64> = OnceLock::new();
-static LEDGER: LazyLock<Mutex<Ledger>> = LazyLock::new(|| Mutex::new(Ledger::new(find_limit())));
+static LEDGER: LazyLock<Mutex<Ledger>> = LazyLock::new(|| Mutex::new(Ledger::new(find_limit().0)));
 /// A copy of `Ledger::refusals` that shards can watch without the lock.
 static REFUSALS: AtomicU64 = AtomicU64::new(0);
 static TARGETS_REFUSED: AtomicU64 = AtomicU64::new(0);
@@ -39,22 +42,37 @@ pub fn set_limit(bytes: u64) {
 
 /// Finds the limit again, because that of a container can change while it runs.
 pub(crate) fn refresh_limit() {
-    let limit = find_limit();
-    let mut ledger = ledger();
-    // The files cannot be read while the process is out of descriptors.
-    if limit.source != Source::Unknown {
-        ledger.limit = limit;
+    if let (limit, true) = find_limit() {
+        ledger().limit = limit;
     }
 }
 
-fn find_limit() -> Limit {
-    match GIVEN_BYTES.get() {
-        Some(&bytes) => Limit {
-            bytes,
-            source: Source::Flag,
-        },
-        None => Limit::find(&|path| std::fs::read_to_string(path).ok()),
+/// Returns the limit, and false if it may be wrong because no descriptor was left for a file.
+fn find_limit() -> (Limit, bool) {
+    // Listing the mounts takes milliseconds on a host with many containers, so do it only once.
+    static MOUNTS: OnceLock<String> = OnceLock::new();
+    if let Some(&bytes) = GIVEN_BYTES.get() {
+        let source = Source::Flag;
+        return (Limit { bytes, source }, true);
     }
+    let is_sure = Cell::new(true);
+    let read = |path: &Path| {
+        let text = std::fs::read_to_string(path);
+        let code = text.as_ref().err().and_then(std::io::Error::raw_os_error);
+        if let Some(Errno::EMFILE | Errno::ENFILE) = code.map(Errno::from_raw) {
+            is_sure.set(false);
+        }
+        text.ok()
+    };
+    let mounts = MOUNTS.get_or_init(|| {
+        // The path of any mount may be invalid UTF-8.
+        let all = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+        let all = String::from_utf8_lossy(&all);
+        let lines = all.split_inclusive('\n');
+        lines.filter(|line| line.contains(" - cgroup")).collect()
+    });
+    let limit = Limit::find(mounts, &read);
+    (limit, is_sure.get() && limit.source != Source::Unknown)
 }
 
 fn ledger() -> MutexGuard<'static, Ledger> {
@@ -77,9 +95,15 @@ pub fn full_bytes() -> u64 {
 }
 
 /// How many more bytes may be taken for good. The buffers of running scrapes count as free.
-pub fn room_bytes() -> u64 {
+pub(crate) fn room_bytes() -> u64 {
     let resident_bytes = resident_bytes();
     ledger().room_bytes(resident_bytes)
+}
+
+/// How many bytes the new targets of one discovery update may take.
+pub fn target_room_bytes() -> u64 {
+    let resident_bytes = resident_bytes();
+    ledger().target_room_bytes(resident_bytes)
 }
 
 /// The number of discovered targets that are left out for lack of memory.
@@ -108,7 +132,7 @@ pub(crate) fn refused_in(shard: usize) -> Vec<usize> {
     ledger().refused_in(shard)
 }
 
-/// The resident memory of the process, or 0 without `/proc`.
+/// The resident memory of the process that counts towards the limit, or 0 without `/proc`.
 fn resident_bytes() -> u64 {
     // The file stays open, so that it can be read when no descriptor is left.
     static STATM: LazyLock<Option<(File, u64)>> = LazyLock::new(|| {
@@ -118,24 +142,36 @@ fn resident_bytes() -> u64 {
     let read = |(file, page_bytes): &(File, u64)| {
         let mut buffer = [0; 128];
         let len = file.read_at(&mut buffer, 0).ok()?;
-        let pages = str::from_utf8(&buffer[..len]).ok()?.split(' ').nth(1)?;
-        Some(pages.parse::<u64>().ok()? * page_bytes)
+        let statm = str::from_utf8(&buffer[..len]).ok()?;
+        Some(limit::counted_pages(statm, GIVEN_BYTES.get().is_some())? * page_bytes)
     };
     STATM.as_ref().and_then(read).unwrap_or(0)
 }
 
 /// The memory that one running scrape may use. Dropping it gives the memory back.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Claim {
     /// Set once the claim is in the ledger.
     owner: Option<Owner>,
     granted_bytes: u64,
+    /// See `TargetEntry::usual_bytes`.
+    usual_bytes: u64,
     /// The most that was asked for.
     pub(crate) peak_bytes: u64,
     pub(crate) is_refused: bool,
 }
 
 impl Claim {
+    pub(crate) fn new(usual_bytes: u64) -> Self {
+        Self {
+            owner: None,
+            granted_bytes: 0,
+            usual_bytes,
+            peak_bytes: 0,
+            is_refused: false,
+        }
+    }
+
     /// Whether the scrape may have what it needs. Up to `unasked_bytes` are always granted.
     #[inline]
     pub(crate) fn covers(&mut self, need: Need, owner: Owner, unasked_bytes: u64) -> bool {
@@ -153,7 +189,10 @@ impl Claim {
         let resident_bytes = resident_bytes();
         let mut ledger = ledger();
         let now_bytes = need.now_bytes as u64;
-        self.is_refused = !ledger.claim(owner, now_bytes, self.granted_bytes, resident_bytes);
+        self.is_refused = !match self.peak_bytes <= self.usual_bytes {
+            true => ledger.claim_usual(owner, now_bytes, self.granted_bytes, resident_bytes),
+            false => ledger.claim(owner, now_bytes, self.granted_bytes, resident_bytes),
+        };
         REFUSALS.store(ledger.refusals, Relaxed);
     }
 
