@@ -358,7 +358,7 @@ impl Call {
     async fn post(&self, request: Request) -> SendResult {
         let result = self.exchange(&request).await;
         if let Some(url) = &self.logged_as
-            && !matches!(load(&result), Load::Fine)
+            && failed::is_failure(&result)
         {
             failed::log(url, &request, &result);
         }

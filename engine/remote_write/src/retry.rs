@@ -125,17 +125,20 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
 /// Source of the texts: Prometheus storage/interface.go `ErrOutOfOrderSample`,
 /// `ErrDuplicateSampleForTimestamp`, `ErrTooOldSample`, `ErrOutOfBounds`.
 pub fn is_out_of_order(reason: &str) -> bool {
+    has_any(
+        reason,
+        &["out of order", "out-of-order", "duplicate sample"],
+    ) || is_about_age(reason)
+}
+
+/// Whether the response body says that samples are too old, which they can be on first arrival.
+pub(super) fn is_about_age(reason: &str) -> bool {
+    has_any(reason, &["too old", "too-old", "out of bounds"])
+}
+
+fn has_any(reason: &str, texts: &[&str]) -> bool {
     let reason = reason.to_ascii_lowercase();
-    [
-        "out of order",
-        "out-of-order",
-        "duplicate sample",
-        "too old",
-        "too-old",
-        "out of bounds",
-    ]
-    .iter()
-    .any(|text| reason.contains(text))
+    texts.iter().any(|text| reason.contains(text))
 }
 
 /// Parses a `Retry-After` header (seconds or an HTTP date) into a delay from `now_unix_ms`. Returns

@@ -10,6 +10,11 @@ const SERIES_MAX: usize = 100;
 /// The maximum number of label bytes logged per series.
 const SERIES_BYTES_MAX: usize = 500;
 
+/// Whether the request failed as a whole or in part.
+pub(super) fn is_failure(result: &SendResult) -> bool {
+    !matches!(result, SendResult::Status { code, .. } if code / 100 == 2)
+}
+
 /// Logs the request at debug level. The body is decoded only if that level is enabled.
 pub(super) fn log(url: &str, request: &Request, result: &SendResult) {
     tracing::debug!(
@@ -63,4 +68,27 @@ fn fields(message: &[u8], number: u64) -> Vec<&[u8]> {
         found.extend(message.get(content).filter(|_| tag >> 3 == number));
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partly_refused_request_is_a_failure() {
+        for (code, reason, has_failed) in [
+            (204, "", false),
+            (409, "add 1 series: conflict", true),
+            (400, "user=a: per-user series limit", true),
+            (429, "(err-mimir-max-active-series)", true),
+        ] {
+            let result = SendResult::Status {
+                code,
+                retry_after_ms: None,
+                reason: reason.to_owned(),
+                written: None,
+            };
+            assert_eq!(is_failure(&result), has_failed, "{code}");
+        }
+    }
 }

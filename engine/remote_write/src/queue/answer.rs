@@ -12,7 +12,8 @@ use super::window::{Kind, RequestId, State};
 use super::{Notice, Now, ShardQueue};
 use crate::batch::{Payload, RecordSlice};
 use crate::receivers::{Stored, known_error};
-use crate::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult, decide, is_out_of_order};
+use crate::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
+use crate::retry::{decide, is_about_age, is_out_of_order};
 use crate::stats::{DropCause, LastAnswer};
 use crate::wire::labels_text;
 
@@ -87,7 +88,7 @@ impl ShardQueue {
         }
         if self.trials.in_flight() == Some(id) {
             self.stats.requests[class] += 1;
-            return self.on_trial_result(result);
+            return self.on_trial_result(result, now);
         }
         let Some(sequence) = self.window.find(id) else {
             return;
@@ -245,6 +246,8 @@ impl ShardQueue {
         self.taken(&payload, is_probe, now);
         if is_accepted {
             self.accepted(sequence, &payload, now);
+        } else {
+            self.trials.note_partly_stored(&payload, result, now);
         }
         if let Some(rest) = self.window.get_mut(sequence).payloads.front_mut()
             && is_test_record
@@ -260,7 +263,11 @@ impl ShardQueue {
         *highest = (*highest).max(newest);
         let rest = payload.series - outcome.written;
         if rest > 0 && self.has_arrived_before(&payload, result) {
-            self.stats.samples_resent += u64::from(rest);
+            let unsent = self.unsent_and_too_old(&payload, result);
+            // The receiver has written the newest samples, if any.
+            let unsent = unsent.saturating_sub(outcome.written);
+            self.stats.samples_resent += u64::from(rest - unsent);
+            self.stats.drop_samples(outcome.cause, unsent.into());
         } else if rest > 0 {
             let unknown = rest - outcome.refused;
             self.stats
@@ -286,7 +293,21 @@ impl ShardQueue {
             return false;
         };
         let before = |slice: &RecordSlice| slice.position < self.resend_end;
-        is_out_of_order(reason) && (payload.may_have_arrived || payload.slices.iter().any(before))
+        is_out_of_order(reason)
+            && (payload.may_have_arrived || payload.slices.iter().any(before))
+            && self.unsent_and_too_old(payload, result) < payload.series
+    }
+
+    /// If the receiver complains of age, the number of samples not known to have been sent before.
+    /// A backlog that waited through a restart is too old without ever having arrived.
+    fn unsent_and_too_old(&self, payload: &Payload, result: &SendResult) -> u32 {
+        let is_old = matches!(result, SendResult::Status { reason, .. } if is_about_age(reason));
+        let slices = payload.slices.iter();
+        let unsent = slices.filter(|slice| slice.position >= self.highest_sent_at_start);
+        match is_old && !payload.may_have_arrived {
+            true => unsent.map(|slice| slice.series).sum(),
+            false => 0,
+        }
     }
 
     pub(super) fn take_payload(&mut self, sequence: u64) -> Payload {
@@ -379,6 +400,8 @@ impl ShardQueue {
             let payload = self.take_payload(sequence);
             let parts = payload.halve_between_slices(&mut self.compressor);
             self.put_parts(sequence, parts);
+        } else if self.unsent_and_too_old(payload, result) > 0 {
+            self.give_up(sequence, DropCause::OutOfOrder, result, now);
         } else {
             let payload = self.take_payload(sequence);
             self.stats.samples_resent += u64::from(payload.series);

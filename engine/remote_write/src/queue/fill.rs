@@ -354,6 +354,7 @@ impl ShardQueue {
         }
         if *free == 0
             || self.window.active().len() - self.window.apart() >= batches_max
+            || self.is_apart_full()
             || self.window.conflicts(&self.open)
         {
             return false;

@@ -133,6 +133,8 @@ pub struct ShardQueue {
     /// How many samples of the log record at the read position are already in batches.
     read_slice: u32,
     highest_sent: Position,
+    /// `highest_sent` as an earlier process saved it.
+    highest_sent_at_start: Position,
     /// Records before this position may have been sent before the last restart.
     resend_end: Position,
     open: OpenBatch,
@@ -209,6 +211,7 @@ impl ShardQueue {
             read: options.low_water,
             read_slice: 0,
             highest_sent: options.highest_sent,
+            highest_sent_at_start: options.highest_sent,
             resend_end: resend_end(options.highest_sent, options.run_start),
             open: OpenBatch::default(),
             window: Window::default(),
@@ -274,6 +277,7 @@ impl ShardQueue {
         self.refill_isolation(now);
         self.is_hurried = now.monotonic_ms < self.hurried_until_ms;
         self.refusals.suspects.sweep(now.monotonic_ms);
+        self.trials.expire(now);
         let may_send = requests_free > 0 && now.monotonic_ms >= self.paused_until_ms;
         let mut free = match may_send && !self.trials.is_running() {
             true => requests_free,
@@ -339,6 +343,7 @@ impl ShardQueue {
         self.read = low_water;
         self.read_slice = 0;
         self.highest_sent = highest_sent;
+        self.highest_sent_at_start = highest_sent;
         self.resend_end = resend_end(highest_sent, run_start);
     }
 
@@ -433,9 +438,10 @@ impl ShardQueue {
         (self.last_answer.as_ref(), self.last_error.as_ref())
     }
 
-    /// Whether any batch is isolating or retrying series that the receiver refuses.
+    /// Whether any batch is isolating or retrying series that the receiver refuses, or a trial is
+    /// testing what it stores. Each response then leads to the next request.
     pub fn is_searching(&self) -> bool {
-        self.window.apart() > 0
+        self.window.apart() > 0 || self.trials.is_running()
     }
 
     /// Returns the notices for the operator that have accumulated since the last call.

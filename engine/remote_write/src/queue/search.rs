@@ -35,6 +35,8 @@ const CREDIT_RESERVED: u32 = 16;
 /// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
 /// many compressed bytes.
 const BYTES_APART_MAX: usize = 32 << 20;
+/// During an outage, further samples for those batches wait in the log beyond this many bytes.
+const BYTES_APART_IN_OUTAGE_MAX: usize = 1 << 20;
 /// If a batch has more request bodies than this, as after an outage, the search for its refused
 /// series is not rate-limited. Only the budget of refused requests (`search_credit`) bounds it
 /// then.
@@ -78,6 +80,18 @@ impl ShardQueue {
         self.search_credit == 0
             || self.bytes_apart > BYTES_APART_MAX
             || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
+    }
+
+    /// Whether the open batch must wait, because it would add to separate batches that are full.
+    pub(super) fn is_apart_full(&self) -> bool {
+        // A 429 may concern only the separate batches, and then the other targets must go on.
+        let is_down = self.retrying_until_ms.is_some()
+            && (self.last_answer.as_ref()).is_some_and(|last| last.status != 429);
+        let bytes_max = match is_down {
+            true => BYTES_APART_IN_OUTAGE_MAX,
+            false => BYTES_APART_MAX,
+        };
+        !self.unfiltered.is_empty() && self.bytes_apart > bytes_max
     }
 
     /// Prepares a batch that isolates or retries refused series, and returns whether its next
@@ -227,7 +241,9 @@ impl ShardQueue {
     ) {
         let payload = &self.window.get(sequence).payloads[0];
         self.trials.note_refused(payload, result);
-        if self.search_credit <= CREDIT_RESERVED && self.has_only_suspects(payload) {
+        let are_suspects = self.has_only_suspects(payload);
+        // A search that ends above single series proves nothing, so save up for a whole one.
+        if are_suspects && self.search_credit <= CREDIT_RESERVED + splits_to_single(payload) {
             return self.give_up_refused(sequence, cause, result, now);
         }
         let is_spent = self.search_is_spent(sequence);
@@ -257,15 +273,20 @@ impl ShardQueue {
                     .set_aside(sequence, second, compressor, now.monotonic_ms);
                 return;
             }
-            return self.halve_first(aside);
+            return self.halve_first(aside, are_suspects);
         }
-        self.halve_first(sequence);
+        self.halve_first(sequence, are_suspects);
     }
 
-    fn halve_first(&mut self, sequence: u64) {
+    fn halve_first(&mut self, sequence: u64, are_suspects: bool) {
         self.window.get_mut(sequence).is_searched = true;
         let payload = self.take_payload(sequence);
-        let parts = payload.halve(&mut self.compressor);
+        let mut parts = payload.halve(&mut self.compressor);
+        // The credit may last for only one path, which must not be the same at every scrape.
+        let is_swapped = xxh3_64(&self.next_request.to_le_bytes()) & 1 == 1;
+        if are_suspects && is_swapped && !payload.has_a_target_twice() {
+            parts.reverse();
+        }
         self.put_parts(sequence, parts);
     }
 
@@ -356,6 +377,12 @@ impl ShardQueue {
         batch.attempt = attempt;
         batch.state = State::Due(now.monotonic_ms + SINGLE_PAUSE_MS);
     }
+}
+
+/// The most halvings, by target and then by series, that lead to one series of the payload.
+fn splits_to_single(payload: &Payload) -> u32 {
+    let halvings = |count: usize| count.next_power_of_two().ilog2();
+    halvings(payload.targets().len()) + halvings(payload.series as usize)
 }
 
 /// What the payload's samples are to a receiver that has stored them.
