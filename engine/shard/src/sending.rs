@@ -14,7 +14,7 @@ use ringscrape_wal::caps::Cap;
 use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::Position;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl Sending {
             .map(|link| link.endpoint.identity.as_str())
             .collect();
         let former = former_identities(&links, &identities);
-        let configured: Vec<Box<str>> = identities.iter().map(|one| Box::from(*one)).collect();
+        let configured: HashSet<Box<str>> = identities.iter().map(|one| Box::from(*one)).collect();
         let renamed = rename_cursors(&links, &former, log);
         for link in &links {
             let identity = link.endpoint.identity.as_str();
@@ -432,17 +432,12 @@ impl Sending {
 /// The previous identities of each endpoint, leaving out any that is a configured endpoint's
 /// current identity, or that an endpoint earlier in the list also had.
 fn former_identities(links: &[EndpointLink], configured: &[&str]) -> Vec<Vec<Box<str>>> {
-    let mut claimed: Vec<Box<str>> = Vec::new();
+    let mut claimed: HashSet<&str> = configured.iter().copied().collect();
     let mut all = Vec::with_capacity(links.len());
     for link in links {
         let former = link.endpoint.former_identities.iter().map(String::as_str);
-        let free: Vec<Box<str>> = former
-            .filter(|former| !configured.contains(former))
-            .filter(|former| !claimed.iter().any(|taken| **taken == **former))
-            .map(Box::from)
-            .collect();
-        claimed.extend(free.iter().cloned());
-        all.push(free);
+        let free = former.filter(|former| claimed.insert(*former));
+        all.push(free.map(Box::from).collect());
     }
     all
 }

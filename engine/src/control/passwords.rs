@@ -3,7 +3,8 @@
 //! The identity of such an endpoint includes a hash of all its settings, so a new password makes a
 //! new endpoint. That one takes over the old one's position in the log if all else is equal, and if
 //! every configuration that has written to the old one now uses the new one. The second condition
-//! matters because some receivers choose the tenant by the password.
+//! matters because some receivers choose the tenant by the password. For the same reason nothing
+//! is taken over if one configuration has two endpoints that differ only in their passwords.
 
 use crate::config::Endpoint;
 use crate::storage::{read_json, replace_file};
@@ -35,11 +36,17 @@ struct Known {
     account: u64,
     /// The configurations that have written to it, each with the time at which it stopped.
     writers: BTreeMap<String, Option<i64>>,
-    /// The identities of the endpoints whose backlog it has taken over.
-    former: Vec<String>,
+    /// The identities of the endpoints whose backlog it has taken over, each with the time of that.
+    former: Vec<(String, i64)>,
+    /// Whether a configuration has used it together with another endpoint of the same account.
+    is_ambiguous: bool,
 }
 
 impl Known {
+    fn former_identities(&self) -> Vec<String> {
+        Vec::from_iter(self.former.iter().map(|(identity, _)| identity.clone()))
+    }
+
     /// When the last configuration stopped using the endpoint, or `None` if one still does.
     fn unused_since_ms(&self) -> Option<i64> {
         let mut ends = self.writers.values();
@@ -87,6 +94,9 @@ impl Passwords {
     ) -> Vec<Arc<Endpoint>> {
         let mut known = lock(&self.known);
         let before = known.clone();
+        for one in known.values_mut() {
+            (one.former).retain(|(_, since_ms)| now_ms.saturating_sub(*since_ms) < REMEMBERED_MS);
+        }
         self.retired = retired(&known);
         let mut wanted = BTreeMap::<String, (&Arc<Endpoint>, u64, BTreeSet<&str>)>::new();
         for (name, endpoints) in configurations {
@@ -114,6 +124,17 @@ impl Passwords {
             }
             names.is_some() || !one.writers.is_empty()
         });
+        let mut used = HashSet::new();
+        let mut doubled = HashSet::new();
+        for (_, account, names) in wanted.values() {
+            let again = names.iter().filter(|name| !used.insert((*account, **name)));
+            doubled.extend(again.map(|name| (*account, *name)));
+        }
+        let marked = known.values().filter(|one| one.is_ambiguous);
+        let ambiguous = marked.map(|one| one.account);
+        for account in ambiguous.chain(doubled.iter().map(|(account, _)| *account)) {
+            unused.remove(&account);
+        }
         let mut lent = Vec::new();
         for (mut identity, (endpoint, account, names)) in wanted {
             let mut olds = unused.get(&account).cloned().unwrap_or_default();
@@ -122,22 +143,23 @@ impl Passwords {
             if !known.contains_key(&identity)
                 && let Some((old, mut heir)) = olds.pop().and_then(|old| known.remove_entry(&old))
             {
-                heir.former.insert(0, old);
+                heir.former.insert(0, (old, now_ms));
                 // A return to an earlier password gets that password's identity back.
-                if heir.former.contains(&endpoint.identity) {
+                if heir.former_identities().contains(&endpoint.identity) {
                     identity.clone_from(&endpoint.identity);
-                    heir.former.retain(|former| *former != identity);
+                    heir.former.retain(|(former, _)| *former != identity);
                 }
                 known.insert(identity.clone(), heir);
             }
             for old in olds {
                 let since_ms = known[&old].unused_since_ms().unwrap_or(now_ms);
                 if now_ms.saturating_sub(since_ms) < LENT_MS {
-                    lent.push(renamed(endpoint, &old, &known[&old].former));
+                    lent.push(renamed(endpoint, &old, &known[&old].former_identities()));
                 }
             }
             let one = known.entry(identity).or_default();
             one.account = account;
+            one.is_ambiguous |= names.iter().any(|name| doubled.contains(&(account, *name)));
             one.writers
                 .extend(names.iter().map(|name| ((*name).to_owned(), None)));
         }
@@ -154,11 +176,15 @@ impl Passwords {
     pub(super) fn note(&self, name: &str, endpoints: &[Arc<Endpoint>]) -> bool {
         let mut known = lock(&self.known);
         let mut is_unsettled = false;
+        let mut accounts = HashMap::new();
         for endpoint in endpoints {
             let identity = self.identity_of(endpoint);
             let Some(one) = known.get_mut(&identity) else {
                 continue;
             };
+            if let Some(is_other_marked) = accounts.insert(one.account, one.is_ambiguous) {
+                is_unsettled |= !(is_other_marked && one.is_ambiguous);
+            }
             if one.writers.insert(name.to_owned(), None) == Some(None) {
                 continue;
             }
@@ -182,7 +208,7 @@ impl Passwords {
         let identity = self.identity_of(endpoint);
         match lock(&self.known).get(&identity) {
             Some(one) if identity != endpoint.identity || !one.former.is_empty() => {
-                renamed(endpoint, &identity, &one.former)
+                renamed(endpoint, &identity, &one.former_identities())
             }
             None if identity != endpoint.identity => renamed(endpoint, &identity, &[]),
             _ => endpoint.clone(),
@@ -212,8 +238,38 @@ fn lock(known: &Mutex<Saved>) -> MutexGuard<'_, Saved> {
 }
 
 fn retired(known: &Saved) -> HashSet<String> {
-    let formers = known.values().flat_map(|one| &one.former);
-    formers.cloned().collect()
+    known.values().flat_map(Known::former_identities).collect()
+}
+
+/// Whether this is the identity of a stored configuration's own endpoint.
+fn is_stored(identity: &str) -> bool {
+    let parts = identity.trim_end_matches('+').rsplit_once(" #");
+    parts.is_some_and(|(_, hash)| hash.len() == 16 && u64::from_str_radix(hash, 16).is_ok())
+}
+
+/// For each endpoint of another node's log, given by identity with the hash of its settings, the
+/// one among `own` that may send its samples.
+///
+/// Each node has its own history of passwords, so a stored endpoint's identities say nothing about
+/// that log. Only equal settings count, and the endpoint takes the identity that the log knows.
+pub(super) fn senders_of<'a>(
+    log: &'a BTreeMap<String, u64>,
+    own: &[Arc<Endpoint>],
+) -> BTreeMap<&'a str, Arc<Endpoint>> {
+    let (stored, of_file): (Vec<_>, Vec<_>) = own.iter().partition(|one| is_stored(&one.identity));
+    let hashed = stored.into_iter().map(|one| (endpoint_hash(one), one));
+    let stored: HashMap<u64, &Arc<Endpoint>> = hashed.collect();
+    let sender = |(name, hash): (&'a String, &u64)| {
+        let same = stored.get(hash).filter(|_| is_stored(name));
+        let named = || of_file.iter().find(|one| one.identity == *name);
+        let former = || (of_file.iter()).find(|one| one.former_identities.contains(name));
+        let sender = match same {
+            Some(same) => renamed(same, name, &[]),
+            None => Arc::clone(named().or_else(former)?),
+        };
+        Some((name.as_str(), sender))
+    };
+    log.iter().filter_map(sender).collect()
 }
 
 fn renamed(endpoint: &Endpoint, identity: &str, former: &[String]) -> Arc<Endpoint> {

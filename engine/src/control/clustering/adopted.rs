@@ -13,6 +13,7 @@ use super::requests::{Manifest, Source};
 use crate::api::cluster::peers::{Answer, Question};
 use crate::config::{Endpoint, endpoint_hash};
 use crate::control::log_sender::{LogSender, lacking};
+use crate::control::passwords::senders_of;
 use crate::metrics::EndpointFigures;
 use crate::options::RunError;
 use crate::task;
@@ -134,12 +135,12 @@ impl Adopted {
         self.endpoints.send_replace(endpoints.to_vec());
     }
 
-    /// The hash of each given endpoint's settings, by endpoint identity.
-    pub(super) fn hashes<'a>(&self, of: impl Iterator<Item = &'a str>) -> BTreeMap<String, u64> {
-        let endpoints = self.endpoints.borrow();
-        let found = of.filter_map(|name| endpoints.iter().find(|one| one.identity == name));
-        let hashed = |one: &Arc<Endpoint>| (one.identity.clone(), endpoint_hash(one));
-        found.map(hashed).collect()
+    /// The hash of the settings that this node has for each endpoint of a log, by identity.
+    pub(super) fn hashes(&self, manifest: &Manifest) -> BTreeMap<String, u64> {
+        let senders = senders_of(&manifest.endpoints, &self.endpoints.borrow());
+        let found = senders.iter().filter(|(name, one)| one.identity == **name);
+        let hashed = found.map(|(_, one)| (one.identity.clone(), endpoint_hash(one)));
+        hashed.collect()
     }
 
     /// The hash of each configured endpoint's settings, by endpoint identity.
@@ -156,7 +157,7 @@ impl Adopted {
         if *self.is_closed.borrow() {
             return Err(STOPPING.to_owned());
         }
-        if self.hashes(manifest.endpoints.keys().map(String::as_str)) != manifest.endpoints {
+        if self.hashes(&manifest) != manifest.endpoints {
             return Err("its remote_write settings differ".to_owned());
         }
         let (manifest, log) = (Arc::new(manifest.clone()), manifest.log);
@@ -293,13 +294,11 @@ impl Adopted {
         let mut missing_since = None;
         while !*self.is_closed.borrow() {
             if endpoints.has_changed().unwrap_or(false) {
-                let mut wanted = endpoints.borrow_and_update().clone();
-                let names = || manifest.endpoints.keys();
-                let is = |one: &Endpoint, name: &String| {
-                    one.identity == *name || one.former_identities.contains(name)
-                };
-                wanted.retain(|one| names().any(|name| is(one, name)));
-                let has_all = names().all(|name| wanted.iter().any(|one| is(one, name)));
+                let senders = senders_of(&manifest.endpoints, &endpoints.borrow_and_update());
+                let has_all = senders.len() == manifest.endpoints.len();
+                let mut wanted = Vec::from_iter(senders.into_values());
+                wanted.sort_by(|a, b| a.identity.cmp(&b.identity));
+                wanted.dedup();
                 missing_since = (!has_all).then(|| missing_since.unwrap_or_else(Instant::now));
                 if !wanted.is_empty() {
                     sender.connect(&wanted, &self.network).await?;

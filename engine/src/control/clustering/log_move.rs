@@ -48,9 +48,7 @@ impl LogMover {
             log: Some(unsent.manifest.log.clone()),
         };
         let mut manifest = Manifest::clone(&unsent.manifest);
-        let present = self
-            .adopted
-            .hashes(manifest.endpoints.keys().map(String::as_str));
+        let present = self.adopted.hashes(&manifest);
         manifest.endpoints.extend(present);
         if let Some((to, manifest)) = self.give(&path, manifest, &unsent.predecessors).await
             && self.announce(from, to).await

@@ -123,3 +123,60 @@ async fn a_password_may_change_while_the_node_is_down() {
     settle(&mut next, &[("a", &new)]);
     assert_eq!(next.resolve(&new).former_identities, [&*old.identity]);
 }
+
+#[test]
+fn endpoints_that_differ_only_in_password_neither_lend_nor_inherit() {
+    let [one, two, three, four] = ["one", "two", "three", "four"].map(with_password);
+    let cases: [[&[&Arc<Endpoint>]; 2]; 5] = [
+        [&[&one, &two], &[&three, &four]],
+        [&[&one, &two], &[&one, &three]],
+        [&[&one, &two], &[&one]],
+        [&[&one, &two], &[&three]],
+        [&[&one], &[&three, &four]],
+    ];
+    for steps in cases {
+        let mut passwords = Passwords::default();
+        for step in steps {
+            let all = Vec::from_iter(step.iter().map(|endpoint| ("a", *endpoint)));
+            assert_eq!(settle(&mut passwords, &all), []);
+            for endpoint in step {
+                assert_eq!(passwords.resolve(endpoint), **endpoint);
+            }
+        }
+    }
+    let mut passwords = Passwords::default();
+    settle(&mut passwords, &[("a", &one), ("b", &two)]);
+    assert!(passwords.note("a", &[one, two]));
+}
+
+#[test]
+fn former_identities_are_forgotten_after_a_week() {
+    let all = ["one", "two", "three"].map(with_password);
+    let mut passwords = Passwords::default();
+    for (index, now_ms) in [(0, 0), (1, 0), (2, 1), (2, REMEMBERED_MS)] {
+        passwords.settle([("a", &all[index..=index])].into_iter(), now_ms);
+    }
+    let former = &passwords.resolve(&all[2]).former_identities;
+    assert_eq!(*former, [&*all[1].identity]);
+    assert_eq!(passwords.resolve(&all[0]), all[0]);
+}
+
+#[test]
+fn the_log_of_another_node_is_sent_only_with_equal_settings() {
+    let [old, new] = ["one", "two"].map(with_password);
+    let senders = |name: &str, own: &[Arc<Endpoint>]| {
+        let log = BTreeMap::from([(name.to_owned(), endpoint_hash(&old))]);
+        Vec::from_iter(senders_of(&log, own).into_values())
+    };
+    let heir = renamed(&new, &new.identity, std::slice::from_ref(&old.identity));
+    let lent = renamed(&new, &old.identity, &[]);
+    assert_eq!(senders(&old.identity, &[heir.clone(), lent]), []);
+    let plus = renamed(&old, &format!("{}+", old.identity), &[]);
+    let returned = renamed(&old, &old.identity, std::slice::from_ref(&new.identity));
+    for (of_log, own) in [(&old, &plus), (&plus, &old), (&old, &returned)] {
+        let own = [heir.clone(), own.clone()];
+        assert_eq!(senders(&of_log.identity, &own), [Arc::clone(of_log)]);
+    }
+    let of_file = [renamed(&new, "now", &["before".to_owned()])];
+    assert_eq!(senders("before", &of_file), of_file);
+}
