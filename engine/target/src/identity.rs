@@ -26,7 +26,7 @@ impl Identity {
             _ if self == Self::UrlAndLabels => &mut [],
             Outcome::Target(target) => std::slice::from_mut(target),
             Outcome::Replicas(replicas) => &mut Arc::make_mut(replicas)[..],
-            Outcome::Dropped | Outcome::Failed(_) | Outcome::Large(_) => &mut [],
+            Outcome::Dropped | Outcome::Failed(_) | Outcome::Large(..) => &mut [],
         };
         for target in targets.iter_mut().filter(|one| !is_placed_by_url(one)) {
             // Hash the URL that the `instance` label implies. Most targets have that URL, and so
