@@ -94,8 +94,8 @@ impl Predecessors {
         held.into_iter().for_each(|wait| self.add(wait));
     }
 
-    /// Holds back the samples of targets that moved here, until their older ones in the log `source`
-    /// have been sent. `targets` has the target keys of each shard.
+    /// Holds back the samples of targets that moved here, until their older ones in the log
+    /// `source` have been sent. `targets` has the target keys of each shard.
     pub(super) async fn follow(
         &self,
         source: Source,

@@ -37,7 +37,8 @@ pub(super) enum Request {
     LogMoved { from: Source, to: Source },
     /// The node stops, and has nothing left to send. The reply is `()`.
     Left { node: String },
-    /// Asks for the latest `LogMoved` and `Left` requests that the node got. The reply is a `Heard`.
+    /// Asks for the latest `LogMoved` and `Left` requests that the node got. The reply is a
+    /// `Heard`.
     Notices,
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
