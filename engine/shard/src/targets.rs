@@ -276,6 +276,14 @@ impl Targets {
         // An assignment that was made before the clock was set back may not have begun.
         let was_far_ahead = entry.from_ms > now_ms.saturating_add(CLOCK_WAIT_MS_MAX);
         let is_anew = rescheduled || own.after_crash || was_far_ahead;
+        if entry.from_ms > now_ms.max(own.from_ms) && entry.running.is_none() && !is_anew {
+            // An assignment that has not begun now starts earlier, so the slots that it would have
+            // skipped are its own. Those of an earlier assignment must not be scraped again.
+            entry.progress = match entry.last_scrape_ms {
+                Some(last_ms) => SlotProgress::after(&entry.slots, last_ms),
+                None => SlotProgress::starting_at(&entry.slots, first_ms),
+            };
+        }
         entry.progress = entry
             .progress
             .no_earlier_than(&entry.slots, is_anew, first_ms);

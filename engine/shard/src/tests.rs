@@ -2,6 +2,8 @@
 //!
 //! Every scrape fails at once through `forced_error`, so no network is needed.
 
+mod starts;
+
 use super::scrapes::{self, Scrapes};
 use super::targets::{Lifecycle, TargetEntry};
 use crate::Fetcher;

@@ -187,6 +187,7 @@ impl Clustering {
             shards.order(|| Order::TrustCursors);
         }
         self.runs.record(self.links());
+        self.marks.record_comeback().await;
         self.serving.predecessors.resume().await;
         self.serving.adopted.resume().await;
     }
@@ -297,7 +298,10 @@ impl Clustering {
                     Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
                     // This node was declared dead, so the scrapes missed since its crash are
                     // counted by the nodes that take over its targets.
-                    Event::Died { .. } => self.gap_from_ms = None,
+                    Event::Died { .. } => {
+                        self.gap_from_ms = None;
+                        self.marks.record_comeback().await;
+                    }
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
                 }

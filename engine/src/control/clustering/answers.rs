@@ -84,6 +84,7 @@ impl Clustering {
         let scrapes = handover::decode(from, bytes).await?;
         let source = Some(Source::own_log_of(from));
         self.arrivals.take(source, id, &scrapes, shards).await;
+        (self.arrivals).forward_passing((from, id), &scrapes, jobs, &self.timeline);
         let last_view = self.timeline.view_at(i64::MAX);
         let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
         self.unclaimed.add((from, id), unknown);

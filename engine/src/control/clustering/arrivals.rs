@@ -3,9 +3,10 @@
 
 use super::gossip::GossipPeers;
 use super::handover::{self, by_shard};
+use super::marks::takeover_id;
 use super::predecessors::{Cause, Predecessors};
 use super::requests::{self, Request, Source};
-use super::unclaimed::job_label;
+use super::unclaimed::{job_label, keys_and_jobs};
 use crate::control::jobs::{Change, Jobs};
 use crate::control::shards::Shards;
 use crate::labels::Labels;
@@ -64,6 +65,26 @@ impl Arrivals {
         }
     }
 
+    /// Forwards the last scrapes of targets that move on before this node has a slot of them. The
+    /// node that scrapes them next must wait for `from` too.
+    pub(super) fn forward_passing(
+        &self,
+        (from, id): (&str, u64),
+        scrapes: &[Arc<Scrape>],
+        jobs: &Jobs,
+        timeline: &Timeline,
+    ) {
+        let last_ms = scrapes.iter().map(|last| last.timestamp_ms);
+        let owners = jobs.next_owners(&keys_and_jobs(scrapes), last_ms, timeline);
+        let mut by_owner = BTreeMap::<&str, Vec<Arc<Scrape>>>::new();
+        for (scrape, owner) in scrapes.iter().zip(owners) {
+            if let Some(owner) = owner.filter(|owner| ![from, &*self.peers.me].contains(owner)) {
+                by_owner.entry(owner).or_default().push(scrape.clone());
+            }
+        }
+        self.forward((from, id), by_owner);
+    }
+
     /// Finds the handed-over targets that no job on this node has. If another target has the same
     /// labels, forwards the series to the node that owns that target according to `view`. Returns
     /// the others.
@@ -93,18 +114,22 @@ impl Arrivals {
             }
             false
         });
-        for (owner, scrapes) in forwarded {
+        self.forward((from, id), forwarded);
+        scrapes
+    }
+
+    fn forward(&self, (from, id): (&str, u64), by_owner: BTreeMap<&str, Vec<Arc<Scrape>>>) {
+        for (owner, scrapes) in by_owner {
             let (peers, owner, from) = (self.peers.clone(), owner.to_owned(), from.to_owned());
             task::spawn(async move {
                 let bytes = ringscrape_wal::handover::encode(&scrapes);
                 let message = (&Request::Forward { from, id }, &bytes[..]);
                 let sent = requests::ask::<()>(&*peers, &owner, message, FORWARD_TIMEOUT).await;
                 if let Err(error) = sent {
-                    debug!(node = owner, %error, "cannot forward the series of replaced targets");
+                    debug!(node = owner, %error, "cannot forward handed-over series");
                 }
             });
         }
-        scrapes
     }
 
     /// The keys of the targets assigned to this node. The set is cached, so it may be slightly out
@@ -138,9 +163,7 @@ impl Arrivals {
             }
         }
         for (owner, keys) in by_owner {
-            // Make up a handover id. The crashed node has recorded no log position under it, so if
-            // the node returns and is asked, it answers with the current end of its logs.
-            let id = keys[0] ^ clock::now_us();
+            let id = takeover_id(clock::now_ms());
             let targets = by_shard(keys, shards.len());
             (self
                 .predecessors

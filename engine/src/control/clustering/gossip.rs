@@ -111,9 +111,12 @@ impl GossipPeers {
 
     /// The other nodes that are probably running, in random order, each with whether it is active.
     pub(super) async fn running(&self) -> Vec<(Arc<str>, bool)> {
-        let Some(status) = self.status().await else {
-            return Vec::new();
-        };
+        let status = self.status().await;
+        status.map_or_else(Vec::new, |status| self.running_in(status))
+    }
+
+    /// Like `running`, for a status that the caller already has.
+    pub(super) fn running_in(&self, status: GossipStatus) -> Vec<(Arc<str>, bool)> {
         let of_member = |one: MemberStatus| {
             let is_heard = |at_ms: i64| status.now_ms - at_ms < HEARD_MS;
             let is_active = match one.state {

@@ -41,8 +41,8 @@ pub(super) struct LogMover {
 }
 
 impl LogMover {
-    /// Passes a log that this node had adopted on to another node.
-    pub(super) async fn move_adopted(&self, unsent: Unsent) {
+    /// Passes a log that this node had adopted on to another node. Returns whether it has moved.
+    pub(super) async fn move_adopted(&self, unsent: Unsent) -> bool {
         let path = self.adopted.dir.path_of(&unsent.manifest.log);
         let from = Source {
             node: self.peers.me.to_string(),
@@ -60,7 +60,9 @@ impl LogMover {
             if let Err(error) = on_disk(move || dir.delete(&manifest.log)).await {
                 error!(error, "cannot delete a log that another node has adopted");
             }
+            return true;
         }
+        false
     }
 
     /// The endpoints for which this node's own log has unsent samples, with the hashes of their
@@ -84,8 +86,9 @@ impl LogMover {
         self.peers.tell_all(&Request::Left { node }).await;
     }
 
-    /// Moves this node's own log to a peer, which is to send it to these endpoints.
-    pub(super) async fn move_own(&self, endpoints: BTreeMap<String, u64>) {
+    /// Moves this node's own log to a peer, which is to send it to these endpoints. Returns
+    /// whether it has moved.
+    pub(super) async fn move_own(&self, endpoints: BTreeMap<String, u64>) -> bool {
         let id = ahash::RandomState::new().hash_one(clock::now_us());
         let manifest = Manifest {
             log: format!("{id:016x}"),
@@ -95,11 +98,11 @@ impl LogMover {
         };
         let given = self.give(&self.storage_path, manifest, &self.predecessors);
         let Some((to, manifest)) = given.await else {
-            return;
+            return false;
         };
         let from = Source::own_log_of(&self.peers.me);
         if !self.announce(from, to.clone()).await {
-            return;
+            return false;
         }
         let path = self.storage_path.clone();
         match on_disk(move || mark_sent(&path, &manifest)).await {
@@ -109,6 +112,7 @@ impl LogMover {
             }
             Err(error) => error!(error, "cannot mark the log as sent; it will be sent again"),
         }
+        true
     }
 
     /// Tells all nodes that a log has moved, and returns whether all active ones got the message. A

@@ -3,10 +3,13 @@
 //!
 //! A mark is taken before its handover is sent, not when the new owner asks. Any held-back samples
 //! before the mark then wait only for earlier handovers, so nodes cannot wait for each other in a
-//! circle.
+//! circle. A takeover after a crash has no handover, so its mark is where the logs ended when this
+//! node came back.
 
 use crate::api::cluster::peers::Mark;
 use crate::control::shards::{ask_each, collect, reply_with};
+use crate::task;
+use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeSet, VecDeque};
@@ -18,6 +21,20 @@ use tokio::sync::{mpsc, oneshot};
 /// needed for long, because a new owner asks for its mark as soon as it has the handover.
 const RECORDED_MAX: usize = 4_096;
 const RECORDED_FOR: Duration = Duration::from_secs(600);
+/// The id of a takeover has `TAKEOVER_TAG` in its high bits, and its time in the low `TIME_BITS`.
+const TAKEOVER_TAG: u64 = 0xc4a54;
+const TIME_BITS: u32 = 44;
+
+/// The id under which a node asks for the mark of targets that it took over from a crashed node at
+/// `at_ms`.
+pub(super) fn takeover_id(at_ms: i64) -> u64 {
+    (TAKEOVER_TAG << TIME_BITS) | (at_ms.unsigned_abs() % (1 << TIME_BITS))
+}
+
+/// The time of the takeover with this id; `None` for the id of a handover.
+fn takeover_ms(id: u64) -> Option<i64> {
+    (id >> TIME_BITS == TAKEOVER_TAG).then_some((id % (1 << TIME_BITS)) as i64)
+}
 
 /// The marks of this node's handovers: where its logs ended when each handover was sent.
 #[derive(Debug, Clone)]
@@ -33,6 +50,8 @@ struct State {
     /// The ids of the handovers whose new owners still wait for this node to send its older
     /// samples.
     open: BTreeSet<u64>,
+    /// When this node last started or learned that it was declared dead, and where the logs ended.
+    comeback: Option<(i64, Vec<Position>)>,
 }
 
 /// The end of the logs at the handover with this id.
@@ -77,8 +96,21 @@ impl Marks {
         }
     }
 
-    /// Replies to a new owner with where the logs ended at each of these handovers. An unknown id,
-    /// as after a restart, gets the current end of the logs.
+    /// Records the current end of the logs for all earlier takeovers. Call it when this node has
+    /// started, or has learned that it was declared dead.
+    pub(super) async fn record_comeback(&self) {
+        let (this, at_ms) = (self.clone(), clock::now_ms());
+        let asked = ask_each(&self.shards, ToShard::LogEnd).await;
+        task::spawn(async move {
+            if let Some(ends) = collect(asked).await {
+                this.lock().comeback = Some((at_ms, ends));
+            }
+        });
+    }
+
+    /// Replies to a new owner with where the logs ended at each of these handovers. An unknown id
+    /// gets the current end of the logs. So does a takeover since the last comeback, because this
+    /// node may have been only cut off, and have gone on scraping.
     pub(in crate::control) async fn open(&self, ids: Vec<u64>, answer: oneshot::Sender<Vec<Mark>>) {
         let asked = ask_each(&self.shards, ToShard::LogEnd).await;
         let this = self.clone();
@@ -87,7 +119,10 @@ impl Marks {
             state.open.extend(&ids);
             let mark = |id| {
                 let recorded = state.recorded.iter().rfind(|one| one.id == id);
-                mark_at(id, recorded.map_or(&ends, |one| &one.ends))
+                let comeback = (state.comeback.as_ref())
+                    .filter(|(back_ms, _)| takeover_ms(id).is_some_and(|at_ms| at_ms < *back_ms));
+                let known = (recorded.map(|one| &one.ends)).or(comeback.map(|(_, ends)| ends));
+                mark_at(id, known.unwrap_or(&ends))
             };
             ids.into_iter().map(mark).collect()
         });

@@ -20,6 +20,7 @@ use crate::task;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -175,6 +176,7 @@ impl Predecessors {
         let is_its = |wait: &Wait| wait.source == *from && wait.source_since_ms < at_ms;
         let redirect = |wait: &mut Wait| {
             (wait.source, wait.answered_at) = (to.clone(), Instant::now());
+            wait.is_expected_back = false;
             wait.source_since_ms = at_ms.min(clock::now_ms());
         };
         if self.waits.change(is_its, redirect) {
@@ -187,6 +189,24 @@ impl Predecessors {
     pub(super) async fn left(&self, node: &str, at_ms: i64) {
         let is_its = |wait: &Wait| wait.source.node == node && wait.source_since_ms < at_ms;
         self.release(is_its, &[]).await;
+    }
+
+    /// Records that a previous owner stopped at `at_ms` with unsent samples on its disk.
+    pub(super) fn expect_back(&self, node: &str, at_ms: i64) {
+        let is_its = |wait: &Wait| wait.source.node == node && wait.source_since_ms < at_ms;
+        (self.waits).change(is_its, |wait| wait.is_expected_back = true);
+    }
+
+    /// The previous owners that have not answered for this long, and are neither expected back nor
+    /// known to have crashed.
+    pub(super) fn vanished(&self, least: Duration) -> BTreeSet<String> {
+        let is_silent = |wait: &Wait| !wait.is_after_crash && wait.answered_at.elapsed() >= least;
+        let silent = self.waits.select(is_silent).into_iter();
+        let mut nodes = BTreeSet::from_iter(silent.map(|wait| wait.source.node));
+        for wait in self.waits.select(|wait| wait.is_expected_back) {
+            nodes.remove(&wait.source.node);
+        }
+        nodes
     }
 
     /// Whether samples are held back for a node that has not answered for this long.
@@ -321,6 +341,7 @@ impl Predecessors {
         };
         self.waits.change(is_its, |wait| {
             (wait.answered_at, wait.is_after_crash) = (Instant::now(), false);
+            wait.is_expected_back = false;
         });
         for (mark, lacking) in marks.iter().zip(lacking) {
             let has_mark = |wait: &Wait| is_its(wait) && wait.mark.as_ref() == Some(mark);

@@ -37,8 +37,10 @@ pub(super) enum Request {
     LogMoved { from: Source, to: Source },
     /// The node stops, and has nothing left to send. The reply is `()`.
     Left { node: String },
-    /// Asks for the latest `LogMoved` and `Left` requests that the node got. The reply is a
-    /// `Heard`.
+    /// The node stops, and unsent samples stay on its disk. The reply is `()`.
+    LogStays { node: String },
+    /// Asks for the latest `LogMoved`, `Left` and `LogStays` requests that the node got. The reply
+    /// is a `Heard`.
     Notices,
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
@@ -46,8 +48,8 @@ pub(super) enum Request {
     /// Stop waiting for `node` to send its samples. The reply is `()`.
     Forget { node: String },
     /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that
-    /// have since been replaced by others with the same labels. The payload has them under the new
-    /// targets' keys. The reply is `()`.
+    /// have moved on, or have been replaced by others with the same labels. The payload has them
+    /// under the present targets' keys. The reply is `()`.
     Forward { from: String, id: u64 },
     /// Asks who owns these targets, each given by its key and its `job` label. The reply is a
     /// `Vec<Owner>`.

@@ -54,6 +54,7 @@ impl Serving {
                 self.hear(Notice::Moved { from, to }).await
             }
             Request::Left { node } => self.hear(Notice::Left { node }).await,
+            Request::LogStays { node } => self.hear(Notice::Stays { node }).await,
             Request::Notices => encode(&self.notices.all(), &[]),
             Request::Forget { node } => {
                 for predecessors in self.all_predecessors() {

@@ -2,19 +2,21 @@
 
 use super::gossip::Gossip;
 use super::log_move::LogMover;
-use super::requests;
+use super::requests::{self, Request};
 use super::serving::Serving;
 use crate::control::log_sender::stop_with_figures;
 use crate::control::shards::Shards;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
 use crate::task;
-use futures_util::future::join;
+use futures_util::future::{join, join3};
 use std::time::Duration;
 use tracing::warn;
 
 /// The minimum timeout for moving the backlog to a peer; a longer flush deadline extends it.
 const MOVE_MS_MIN: u64 = 20_000;
+/// How long a stop may be delayed to tell the peers that unsent samples stay on this disk.
+const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How to stop the shards.
 pub(in crate::control) struct Flush {
@@ -26,13 +28,16 @@ pub(in crate::control) struct Flush {
 
 /// Stops without moving logs to the peers: unsent samples stay on disk.
 pub(super) async fn stop_at_once(
-    (gossip, serving): (Gossip, Serving),
+    (mut gossip, serving): (Gossip, Serving),
     shards: Shards,
     flush: Flush,
 ) -> Result<(), RunError> {
-    gossip.send(ToGossip::Stop).await;
+    let leaving = async {
+        announce_stay(&mut gossip, &serving).await;
+        gossip.send(ToGossip::Stop).await;
+    };
     let stopping = shards.stop(flush.deadline_ms, flush.stops_early);
-    let (result, unsent) = join(stopping, serving.adopted.close()).await;
+    let ((), result, unsent) = join3(leaving, stopping, serving.adopted.close()).await;
     if !unsent.is_empty() {
         warn!(
             logs = unsent.len(),
@@ -50,27 +55,34 @@ pub(super) async fn stop_after_leave(
     (flush, left_ms): (Flush, u64),
     signal: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
+    let mut does_log_stay = true;
     let stopping = async {
         let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
         let (figures, adopted) = join(stopping, serving.adopted.close()).await;
         let endpoints = mover.unsent_for(&figures?);
         let moving = async {
             if adopted.is_empty() && endpoints.is_empty() {
-                return mover.announce_end().await;
+                mover.announce_end().await;
+                return true;
             }
             // Move the adopted logs first and this node's own log last. Its samples may be held
             // back until the adopted logs are sent, so it must record their new locations before it
             // is copied.
+            let mut have_moved = true;
             for unsent in adopted {
-                mover.move_adopted(unsent).await;
+                have_moved &= mover.move_adopted(unsent).await;
             }
             if !endpoints.is_empty() {
-                mover.move_own(endpoints).await;
+                have_moved &= mover.move_own(endpoints).await;
             }
+            have_moved
         };
         let limit = Duration::from_millis(flush.deadline_ms.max(MOVE_MS_MIN));
         let reason = tokio::select! {
-            () = moving => return Ok(()),
+            have_moved = moving => {
+                does_log_stay = !have_moved;
+                return Ok(());
+            }
             () = tokio::time::sleep(limit) => "copying the log to a peer takes too long",
             () = signal => "stopping at once",
         };
@@ -85,8 +97,23 @@ pub(super) async fn stop_after_leave(
         result = stopping => result,
         never = serve(&mut gossip, &serving) => match never {},
     };
+    if does_log_stay {
+        announce_stay(&mut gossip, &serving).await;
+    }
     gossip.send(ToGossip::Stop).await;
     result
+}
+
+/// Tells the peers that unsent samples stay on this disk, so that they do not take the stop for a
+/// crash.
+async fn announce_stay(gossip: &mut Gossip, serving: &Serving) {
+    let peers = gossip.peers();
+    let node = peers.me.to_string();
+    let notice = Request::LogStays { node };
+    tokio::select! {
+        _ = tokio::time::timeout(NOTICE_TIMEOUT, peers.tell_all(&notice)) => {}
+        never = serve(gossip, serving) => match never {},
+    }
 }
 
 /// Reads the gossip thread's messages during shutdown, so that its channel does not fill up, and

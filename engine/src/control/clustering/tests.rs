@@ -189,3 +189,39 @@ async fn a_resumed_wait_stays_in_the_file_exactly_until_it_ends() {
     predecessors.forget("silent").await;
     node.until_waits_for(&[]).await;
 }
+
+#[tokio::test(flavor = "local")]
+async fn only_a_takeover_before_the_comeback_gets_its_mark() {
+    let (own, before_ms) = (Node::new().marks, clock::now_ms() - 1);
+    own.record_comeback().await;
+    let [before, after] = [before_ms, clock::now_ms()].map(marks::takeover_id);
+    // The comeback is recorded by a task.
+    let recorded = async {
+        loop {
+            let (answer, answered) = tokio::sync::oneshot::channel();
+            own.open(vec![before, after, 7], answer).await;
+            let marks = answered.await.unwrap();
+            if marks[0].ends != marks[2].ends {
+                return marks;
+            }
+        }
+    };
+    let marks = tokio::time::timeout(Duration::from_secs(60), recorded);
+    let marks = marks.await.unwrap();
+    assert_eq!(marks[0].ends, [(0, 8)]);
+    assert_eq!(marks[1].ends, marks[2].ends);
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_silent_node_has_vanished_unless_it_is_expected_back() {
+    let node = Node::new();
+    let waiting = node.predecessors(&node);
+    let (source, targets) = (requests::Source::own_log_of("silent"), vec![[1u64].into()]);
+    (waiting.follow(source, 1, targets, predecessors::Cause::Handover)).await;
+    node.until_waits_for(&["silent"]).await;
+    assert!(waiting.vanished(Duration::MAX).is_empty());
+    waiting.expect_back("silent", 0);
+    assert!(waiting.vanished(Duration::ZERO).contains("silent"));
+    waiting.expect_back("silent", i64::MAX);
+    assert!(waiting.vanished(Duration::ZERO).is_empty());
+}

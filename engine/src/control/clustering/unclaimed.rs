@@ -59,7 +59,7 @@ pub(super) fn job_label(scrape: &Scrape) -> &str {
     found.map_or("", |(_, value)| value)
 }
 
-fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
+pub(super) fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
     let target = |last: &Arc<Scrape>| (last.target.key, job_label(last).to_owned());
     scrapes.iter().map(target).collect()
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::info;
 
-const RELEASE_WITH_URL_KEYS: &str = "0.1.0";
+pub(super) const RELEASE_WITH_URL_KEYS: &str = "0.1.0";
 
 /// Which target keys the members of the cluster have in common.
 pub(super) struct Upgrade {

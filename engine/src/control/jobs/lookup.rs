@@ -155,6 +155,24 @@ impl Jobs {
         all.filter_map(count).sum()
     }
 
+    /// For each target, the owner of the first slot after its scrape at `last_ms`; `None` if no job
+    /// has the target.
+    pub(in crate::control) fn next_owners<'a>(
+        &self,
+        targets: &[(u64, String)],
+        last_ms: impl Iterator<Item = i64>,
+        timeline: &'a ringscrape_cluster::Timeline,
+    ) -> Vec<Option<&'a str>> {
+        let owner = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
+            let target = job?.versions.last()?.found.get(key)?;
+            let slots = target.slots();
+            let next_ms = slots.time_ms(slots.number_at(last_ms).saturating_add(1));
+            timeline.view_at(next_ms).owner_of(job?.id, &target.spot)
+        };
+        let all = self.jobs_of(targets).into_iter().zip(targets).zip(last_ms);
+        all.map(owner).collect()
+    }
+
     /// Whether any job yields this target, under its current settings or under older ones that are
     /// still in use.
     pub(in crate::control) fn is_in_use(&self, key: u64) -> bool {

@@ -64,10 +64,31 @@ impl Drill {
             (Some(Source::own_log_of(from)), handover.id),
             &handover.scrapes,
         );
+        self.forward_passing(from, &handover);
         let node = &mut self.nodes[handover.to];
         (handover.scrapes)
             .retain(|last| !node.jobs[last.target.job()].version.has(last.target.key));
         self.keep_unclaimed(Some(from), handover);
+    }
+
+    /// Forwards the last scrapes of targets that move on before their new owner has a slot.
+    fn forward_passing(&mut self, from: NodeId, handover: &Handover) {
+        for last in &handover.scrapes {
+            let (node, target) = (&self.nodes[handover.to], &last.target);
+            let slots = target.slots();
+            let next_ms = slots.time_ms(slots.number_at(last.timestamp_ms) + 1);
+            if let Some(next) = owner(node.state.timeline().view_at(next_ms), target)
+                && node.jobs[target.job()].version.has(target.key)
+                && ![from, handover.to].contains(&next)
+                && self.nodes[next].is_serving()
+            {
+                self.take(
+                    next,
+                    (Some(Source::own_log_of(from)), handover.id),
+                    &[*last],
+                );
+            }
+        }
     }
 
     fn keep_unclaimed(&mut self, from: Option<NodeId>, mut handover: Handover) {
@@ -115,7 +136,9 @@ impl Drill {
             mark: None,
             keys: targets.map(|one| one.key).collect(),
             from: log.end(),
+            takeover_ms: is_after_crash.then_some(self.now_ms),
             is_after_crash,
+            is_expected_back: false,
             answered_ms: self.now_ms,
             patient_until_ms: self.now_ms,
             poll_ms: self.now_ms,

@@ -57,7 +57,10 @@ impl Drill {
                 Event::Resumed { .. } => {
                     node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
                 }
-                Event::Died { .. } => node.gap_from_ms = None,
+                Event::Died { .. } => {
+                    node.gap_from_ms = None;
+                    node.logs[0].record_comeback(self.now_ms);
+                }
                 _ => {}
             }
             self.note(id, format_args!("{event:?}"));

@@ -11,11 +11,6 @@ pub enum Limit {
     MemoryOnFullDisk,
     /// A process is killed while its disk is full, so the next does not learn when.
     KillOnFullDisk,
-    /// A node owns a target so briefly that it does not scrape it, and breaks the chain of
-    /// handovers.
-    OwnerWithoutScrape,
-    /// An assignment that has not begun is moved to an earlier time, and keeps the later start.
-    StartMovedEarlier,
     /// The new owner of a target does not answer its handover.
     HandoverFailed,
     /// A process ends while it keeps a handed-over target that it has not found.
@@ -50,11 +45,6 @@ pub enum Limit {
     FewTargets,
     /// A node that could not reach its targets takes them back to try again.
     TargetsTriedAgain,
-    /// Records are held back for a node that ended while it had no targets, and so is never
-    /// declared dead.
-    SilentNodeAwaited,
-    /// After two crashes, nodes hold records back for each other in a circle.
-    CircularWait,
     /// Records are held back for a node that keeps crashing before it releases its own.
     CrashLoopAwaited,
 }

@@ -48,7 +48,10 @@ pub(super) struct Wait {
     pub(super) mark: Option<Position>,
     pub(super) keys: Rc<[u64]>,
     pub(super) from: Position,
+    /// When the targets were taken over from a crashed node. The engine has this in the id.
+    pub(super) takeover_ms: Option<Ms>,
     pub(super) is_after_crash: bool,
+    pub(super) is_expected_back: bool,
     pub(super) answered_ms: Ms,
     pub(super) patient_until_ms: Ms,
     pub(super) poll_ms: Ms,
@@ -75,6 +78,8 @@ pub(super) struct Log {
     disk: Disk,
     /// Where the log ended at each handover.
     marks: Vec<(u64, Position)>,
+    /// When the node last started or learned that it was declared dead, and where the log ended.
+    comeback: Option<(Ms, Position)>,
     /// The handovers whose new owners still wait.
     open: BTreeSet<u64>,
     send_ms: Ms,
@@ -98,6 +103,7 @@ impl Log {
             waits: disk.waits.clone(),
             disk,
             marks: Vec::new(),
+            comeback: None,
             open: BTreeSet::new(),
             send_ms: 0,
             hurried_until_ms: 0,
@@ -114,6 +120,7 @@ impl Log {
         for wait in &mut log.waits {
             (wait.answered_ms, wait.patient_until_ms) = (now_ms, now_ms + START_GRACE_MS);
             (wait.poll_ms, wait.pause_ms) = (now_ms, 0);
+            wait.is_expected_back = false;
         }
         log
     }
@@ -241,11 +248,20 @@ impl Log {
         self.hurry(now_ms);
     }
 
-    /// Tells a new owner where the log ended at a handover. An unknown id gets the present end.
-    pub(super) fn open_mark(&mut self, id: u64) -> Position {
+    /// Records where the log ends for all earlier takeovers.
+    pub(super) fn record_comeback(&mut self, now_ms: Ms) {
+        self.comeback = Some((now_ms, self.end()));
+    }
+
+    /// Tells a new owner where the log ended at a handover, or at the comeback after a takeover.
+    /// Otherwise it gets the present end.
+    pub(super) fn open_mark(&mut self, id: u64, takeover_ms: Option<Ms>) -> Position {
         self.open.insert(id);
         let recorded = self.marks.iter().rfind(|(other, _)| *other == id);
-        recorded.map_or(self.end(), |(_, end)| *end)
+        let comeback = (self.comeback)
+            .filter(|(back_ms, _)| takeover_ms.is_some_and(|at_ms| at_ms < *back_ms));
+        let known = (recorded.map(|(_, end)| *end)).or(comeback.map(|(_, end)| end));
+        known.unwrap_or(self.end())
     }
 
     pub(super) fn are_marks_closed(&self) -> bool {

@@ -88,6 +88,8 @@ pub(super) enum Notice {
     },
     /// The node had nothing left to send.
     Left(NodeId),
+    /// Unsent records stay on the node's disk.
+    Stays(NodeId),
 }
 
 /// A running health check.
@@ -205,6 +207,7 @@ impl Node {
         let now_ms = self.started_ms;
         let logs = old.logs.iter().map(|log| log.reopened(log.id, now_ms));
         (self.logs, self.listed, self.spoke) = (logs.collect(), old.listed, old.spoke);
+        self.logs[0].record_comeback(now_ms);
         (self.runs, self.before) = (old.runs.clone(), old.runs.clone());
         let crashes_ms = &mut self.before.crashes_ms;
         crashes_ms.extend(old.runs.is_running.then_some(now_ms));

@@ -148,8 +148,13 @@ impl Drill {
                 self.nodes[id].logs.remove(index);
             }
         }
-        if self.nodes[id].logs[0].has_unsent() && self.move_log(id, 0) && can_write {
+        let has_unsent = self.nodes[id].logs[0].has_unsent();
+        let does_log_stay = has_unsent && !self.move_log(id, 0);
+        if has_unsent && !does_log_stay && can_write {
             self.nodes[id].logs[0].mark_sent();
+        }
+        if does_log_stay || self.nodes[id].logs.len() > 1 {
+            self.announce(id, Notice::Stays(id));
         }
         self.say_goodbye(id);
         self.kill(id);

@@ -12,6 +12,8 @@ const SILENCE_TIMEOUT_MS: Ms = 300 * SECOND;
 /// How long a previous owner must be silent before peers are asked for their notices, and how many.
 const SILENCE_MS: Ms = 2 * SECOND;
 const PEERS_MAX: usize = 3;
+/// How long a previous owner that has left no notice must be silent to count as crashed.
+const CRASHED_AFTER_MS: Ms = 30 * SECOND;
 /// The pause between polls doubles from the first value to the second.
 const PAUSE_MS: (Ms, Ms) = (100, SECOND);
 
@@ -79,6 +81,7 @@ impl Drill {
                 Answer::Sent => true,
                 Answer::Lacking => {
                     (wait.answered_ms, wait.is_after_crash) = (now_ms, false);
+                    wait.is_expected_back = false;
                     false
                 }
                 Answer::Unavailable if wait.is_after_crash => {
@@ -110,7 +113,9 @@ impl Drill {
         if let Phase::Stopping(_) = node.phase {
             return Answer::Unavailable;
         }
-        let end = *wait.mark.get_or_insert_with(|| log.open_mark(wait.id));
+        let end = *wait
+            .mark
+            .get_or_insert_with(|| log.open_mark(wait.id, wait.takeover_ms));
         let is_here = |key| wait.source.log.is_none() && node.shard.is_scraped_here(key, now_ms);
         log.hurry(now_ms);
         match log.lacks((wait.id, end), is_here) {
@@ -158,9 +163,14 @@ impl Drill {
                 let is_its = wait.source == from && wait.source_since_ms < at_ms;
                 if is_its {
                     (wait.source, wait.answered_ms) = (to, now_ms);
+                    wait.is_expected_back = false;
                     wait.source_since_ms = at_ms.min(now_ms);
                 }
                 is_its
+            }),
+            Notice::Stays(node) => self.change_waits(id, |wait| {
+                wait.is_expected_back |= wait.source.node == node && wait.source_since_ms < at_ms;
+                false
             }),
             Notice::Left(node) => {
                 for log in &mut self.nodes[id].logs {
@@ -177,13 +187,29 @@ impl Drill {
     pub(super) fn catch_up(&mut self, id: NodeId) {
         let mut waits = self.nodes[id].logs.iter().flat_map(|log| &log.waits);
         if waits.any(|wait| self.now_ms - wait.answered_ms >= SILENCE_MS) {
-            for (peer, _) in self.running(id).into_iter().take(PEERS_MAX) {
+            let running = self.running(id);
+            for &(peer, _) in running.iter().take(PEERS_MAX) {
                 if self.nodes[peer].is_up() {
                     for (at_ms, notice) in self.nodes[peer].notices.clone() {
                         self.apply_notice(id, notice, at_ms);
                     }
                 }
             }
+            for node in 0..self.nodes.len() {
+                let is_running = node == id || running.iter().any(|(peer, _)| *peer == node);
+                if !is_running && self.has_vanished(id, node) {
+                    self.note_crash(id, node);
+                }
+            }
         }
+    }
+
+    /// Whether node `id` has long waited for a silent `node` that it does not expect back.
+    fn has_vanished(&self, id: NodeId, node: NodeId) -> bool {
+        let waits = self.nodes[id].logs.iter().flat_map(|log| &log.waits);
+        let mut waits = waits.filter(|wait| wait.source.node == node);
+        let is_silent = |wait: &Wait| self.now_ms - wait.answered_ms >= CRASHED_AFTER_MS;
+        waits.clone().all(|wait| !wait.is_expected_back)
+            && waits.any(|wait| is_silent(wait) && !wait.is_after_crash)
     }
 }

@@ -140,11 +140,11 @@ impl Shard {
             let known = self.entries.swap_remove(index);
             entry.last = known.last;
             if !own.after_crash {
-                if own.from_ms < known.from_ms && entry.last_slot < before(known.from_ms) {
-                    io.books
-                        .note_limit(&target, Limit::StartMovedEarlier, io.now_ms);
-                }
-                entry.last_slot = entry.last_slot.max(known.last_slot);
+                let used = match known.from_ms > io.now_ms.max(own.from_ms) {
+                    true => known.last.map(|last| slots.number_at(last.timestamp_ms)),
+                    false => Some(known.last_slot),
+                };
+                entry.last_slot = entry.last_slot.max(used.unwrap_or(i64::MIN));
                 if matches!(known.lifecycle, Lifecycle::Removed(_)) {
                     entry.last_slot = entry.last_slot.max(before(io.now_ms));
                 }
@@ -185,13 +185,6 @@ impl Shard {
         } else {
             let was_leaving = matches!(entry.lifecycle, Lifecycle::Leaving);
             if let (Ending::HandOverTo(node), false) = (series, was_leaving) {
-                if entry
-                    .last
-                    .is_none_or(|last| last.timestamp_ms < entry.from_ms)
-                {
-                    io.books
-                        .note_limit(&entry.target, Limit::OwnerWithoutScrape, at_ms);
-                }
                 let last = entry
                     .last
                     .or_else(|| self.inherited.remove(&entry.target.key));

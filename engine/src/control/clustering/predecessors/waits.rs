@@ -51,6 +51,8 @@ pub(super) struct Wait {
     pub(super) parts: Vec<Part>,
     /// Whether the previous owner has crashed and not answered since.
     pub(super) is_after_crash: bool,
+    /// Whether the previous owner has stopped with its log on its disk, and not answered since.
+    pub(super) is_expected_back: bool,
     /// The id by which messages to the shards refer to this wait.
     pub(super) number: u64,
     pub(super) since: Instant,
@@ -75,6 +77,7 @@ impl Wait {
             mark: None,
             parts: targets.into_iter().map(part).collect(),
             is_after_crash: false,
+            is_expected_back: false,
             number: 0,
             since: now,
             answered_at: now,

@@ -4,8 +4,7 @@
 use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
 use crate::drill::books::{Fate, Record};
 use crate::drill::limits::Limit;
-use crate::drill::node::Phase;
-use crate::drill::plan::{Fault, KILLS, Kind, NODES, SICKNESSES};
+use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES};
 use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
 use crate::drill::{Drill, Ms, SECOND};
 use std::collections::BTreeSet;
@@ -25,10 +24,9 @@ impl Drill {
     ) -> Option<Limit> {
         use Rule::*;
         let covers = |limit| match limit {
-            Limit::OwnerWithoutScrape | Limit::HandoverFailed | Limit::PassedOnLate => {
+            Limit::HandoverFailed | Limit::PassedOnLate => {
                 matches!(rule, Refused | NoMarker)
             }
-            Limit::StartMovedEarlier => rule == Uncounted,
             Limit::UnclaimedLost => matches!(rule, Refused | NoMarker | Uncounted),
             Limit::UnclaimedInRollout => {
                 matches!(rule, Refused | NoMarker | Uncounted | Overcounted)
@@ -206,31 +204,17 @@ impl Drill {
 
     /// Notes the causes of limits that can be seen only while they last.
     pub(super) fn note_causes(&mut self) {
-        // For each node, the nodes that it has been waiting for.
-        let mut awaited = [0u8; NODES + 1];
-        for (id, node) in self.nodes.iter().enumerate().filter(|(_, one)| one.is_up()) {
-            for wait in node.logs.iter().flat_map(|log| &log.waits) {
-                let is_silent = self.nodes[wait.source.node].phase == Phase::Off
-                    && self.now_ms - wait.answered_ms > AROUND_MS;
-                if is_silent && !wait.is_after_crash {
-                    self.watch
-                        .held_for
-                        .insert(Limit::SilentNodeAwaited, self.now_ms);
-                } else if wait.is_after_crash && node.is_crash_looping(self.now_ms) {
-                    self.watch
-                        .held_for
-                        .insert(Limit::CrashLoopAwaited, self.now_ms);
-                } else if self.now_ms - wait.source_since_ms > AROUND_MS {
-                    awaited[id] |= 1 << wait.source.node;
-                }
+        for node in self.nodes.iter().filter(|one| one.is_up()) {
+            let mut waits = node.logs.iter().flat_map(|log| &log.waits);
+            if node.is_crash_looping(self.now_ms) && waits.any(|wait| wait.is_after_crash) {
+                self.watch
+                    .held_for
+                    .insert(Limit::CrashLoopAwaited, self.now_ms);
             }
             let (up, down) = node.shard.up_and_down();
             if down > 0 && up + down < TARGETS_DOWN_MIN {
                 self.watch.few_down_ms = self.now_ms;
             }
-        }
-        if self.crashes() >= 2 && has_circle(awaited) {
-            self.watch.held_for.insert(Limit::CircularWait, self.now_ms);
         }
     }
 
@@ -239,18 +223,4 @@ impl Drill {
         let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
         self.kills.len() + pauses.count()
     }
-}
-
-/// Whether a graph has a cycle. Each node's successors are given as bits.
-fn has_circle(mut successors: [u8; NODES + 1]) -> bool {
-    for through in 0..successors.len() {
-        let further = successors[through];
-        for reached in successors
-            .iter_mut()
-            .filter(|one| **one & (1 << through) != 0)
-        {
-            *reached |= further;
-        }
-    }
-    (successors.iter().enumerate()).any(|(id, reached)| reached & (1 << id) != 0)
 }
