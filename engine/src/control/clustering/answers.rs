@@ -50,6 +50,9 @@ impl Clustering {
                 if let Ok(scrapes) = &scrapes {
                     let source = Some(Source::own_log_of(&from));
                     self.arrivals.take(source, id, scrapes, shards).await;
+                    let view = self.timeline.view_at(i64::MAX);
+                    self.unclaimed
+                        .add_unknown((&from, id), scrapes.clone(), view, jobs);
                 }
                 reply(scrapes.map(|_| requests::encode(&(), &[])));
             }

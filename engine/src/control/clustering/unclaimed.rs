@@ -92,6 +92,19 @@ impl Unclaimed {
         }
     }
 
+    /// Like `add`, for those of the targets that have no owner in `view` as far as this node knows.
+    pub(super) fn add_unknown(
+        &mut self,
+        handover: (&str, u64),
+        mut scrapes: Vec<Arc<Scrape>>,
+        view: &View,
+        jobs: &Jobs,
+    ) {
+        let mut owners = jobs.owners(&keys_and_jobs(&scrapes), view).into_iter();
+        scrapes.retain(|_| !matches!(owners.next(), Some(Owner::Node(_))));
+        self.add(handover, scrapes);
+    }
+
     /// When to call `ask_if_due`.
     pub(super) fn due(&self) -> Option<Instant> {
         self.waiting.iter().map(|batch| batch.due).min()

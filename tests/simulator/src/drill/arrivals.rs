@@ -87,6 +87,14 @@ impl Drill {
                     (Some(Source::own_log_of(from)), handover.id),
                     &[*last],
                 );
+                if !self.nodes[next].jobs[target.job()].version.has(target.key) {
+                    let forwarded = Handover {
+                        to: next,
+                        scrapes: vec![*last],
+                        ..*handover
+                    };
+                    self.keep_unclaimed(Some(from), forwarded);
+                }
             }
         }
     }
