@@ -77,7 +77,12 @@ impl Drill {
             let (node, target) = (&self.nodes[handover.to], &last.target);
             let slots = target.slots();
             let next_ms = slots.time_ms(slots.number_at(last.timestamp_ms) + 1);
-            if let Some(next) = owner(node.state.timeline().view_at(next_ms), target)
+            let next = owner(node.state.timeline().view_at(next_ms), target);
+            if next == Some(from) {
+                self.books
+                    .note_limit(target, Limit::ReturnWithoutScrape, self.now_ms);
+            }
+            if let Some(next) = next
                 && node.jobs[target.job()].version.has(target.key)
                 && ![from, handover.to].contains(&next)
                 && self.nodes[next].is_serving()

@@ -13,6 +13,8 @@ pub enum Limit {
     KillOnFullDisk,
     /// The new owner of a target does not answer its handover.
     HandoverFailed,
+    /// A target moves to another node and back between two scrapes, and its last scrape is lost.
+    ReturnWithoutScrape,
     /// A process ends while it keeps a handed-over target that it has not found.
     UnclaimedLost,
     /// A handed-over target that a node has not found reaches its owner after the first slot.

@@ -32,7 +32,7 @@ impl Drill {
                 matches!(rule, Refused | NoMarker | Uncounted | Overcounted)
             }
             Limit::BlindWitness => rule == FalseMarker,
-            Limit::DownTargetRemoved => rule == NoMarker,
+            Limit::DownTargetRemoved | Limit::ReturnWithoutScrape => rule == NoMarker,
             _ => false,
         };
         // A limit also harms the older records that are still unsent when it is met, and the next
