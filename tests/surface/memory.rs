@@ -196,7 +196,7 @@ fn hostile_targets_fail_and_the_others_keep_their_memory() {
 }
 
 #[test]
-#[ignore = "takes two cores for minutes, and needs an optimised build"]
+#[ignore = "takes two cores for minutes"]
 fn a_thousand_targets_miss_no_slot_among_twenty_hostile_ones_in_512_mib() {
     let Some(engine) = ringscrape() else { return };
     let good = Size {

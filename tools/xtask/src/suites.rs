@@ -16,6 +16,9 @@ use crate::counts::Counts;
 use crate::report::Report;
 use crate::run::{self, say};
 
+/// The tests of `surface` that load all cores. `--deep` runs them when all others have ended.
+pub(crate) const HEAVY: [&str; 2] = ["memory::a_thousand_targets", "memory::a_million_targets"];
+
 /// The package of end-to-end tests, which start real processes and spend most of their time
 /// waiting.
 const DRIVING: &str = "ringscrape-tests";
@@ -122,7 +125,10 @@ impl Suite {
             // Rust.
             command.env("RUSTC_BOOTSTRAP", "1");
             command.args(["-Zunstable-options", "--report-time"]);
-            command.args(environment.includes_ignored.then_some("--include-ignored"));
+            if environment.includes_ignored {
+                command.arg("--include-ignored");
+                command.args(HEAVY.map(|name| format!("--skip={name}")));
+            }
         }
         if self.drives_processes() {
             command.arg(WAITING_THREADS);

@@ -76,6 +76,7 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     }
     tests(root, extent, report);
     if extent == Extent::Deep {
+        report.timed("heavy tests", |report| heavy(root, report));
         report.timed("fuzzing", |report| fuzz::run(root, fuzz::SECONDS, report));
     } else if report.ignored > 0 {
         report.note(&format!("{} more tests run with --deep", report.ignored));
@@ -144,6 +145,15 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             }
         }
     });
+}
+
+/// Runs the tests that would make others miss scrapes, one after another.
+fn heavy(root: &Path, report: &mut Report) {
+    let mut command = cargo(root, &["test", "--workspace"]);
+    command.args(["--test=surface", "--", "--ignored", "--test-threads=1"]);
+    command.args(suites::HEAVY);
+    command.env("RINGSCRAPE_BIN", programs(root).join(PROGRAM));
+    suites::run("heavy tests", &mut command, DEEP_TIME_LIMIT, report);
 }
 
 /// Reruns the `crash` and `surface` suites with epoll instead of io_uring.
