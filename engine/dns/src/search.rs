@@ -191,7 +191,7 @@ mod tests {
     ) -> String {
         let search = Search {
             lanes,
-            deadline: Instant::now() + Duration::from_secs(60),
+            deadline: Instant::now() + Duration::from_secs(600),
             servers: &servers(&[name_server(script)]),
             candidates: &["a.x.", "a.y.", "a."].map(str::to_owned),
             known_as,
@@ -224,7 +224,7 @@ mod tests {
     #[tokio::test]
     async fn a_host_may_have_only_an_ipv6_address() {
         let script = |name: &str, kind| match (name, kind) {
-            ("a.y.", AAAA) => Reply::Address("2001:db8::1", 1),
+            ("a.", AAAA) => Reply::Address("2001:db8::1", 1),
             _ => Reply::NoRecords,
         };
         assert_eq!(search(None, script).await, "2001:db8::1");

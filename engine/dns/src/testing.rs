@@ -57,7 +57,9 @@ pub(crate) fn slow_name_server(
                 Reply::Silence => continue,
             }
             let response = response.to_vec().expect("the response is valid");
-            tokio::time::sleep(delay).await;
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
             let _ = socket.send_to(&response, client).await;
         }
     });

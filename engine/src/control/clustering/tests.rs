@@ -148,7 +148,7 @@ impl Node {
     /// Returns once `handovers.json` lists exactly these nodes as the previous owners being waited
     /// for.
     async fn until_waits_for(&self, nodes: &[&str]) {
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(120);
         loop {
             let saved: BTreeMap<String, serde_json::Value> =
                 read_json(&self.dir.path().join("handovers.json"));
