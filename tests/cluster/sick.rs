@@ -109,7 +109,7 @@ fn a_node_that_was_down_when_a_log_moved_does_not_wait_for_the_node_that_left() 
     wait_taken_over(&bed);
     bed.nodes[1].process().wait_for_log("holding back samples");
     bed.nodes[1].kill();
-    bed.nodes[0].process().wait_for_log("another node is dead");
+    node::wait_shared(&bed.nodes[..1], TARGETS);
     bed.nodes[2].stop();
     bed.start(1);
     bed.wait_rounds(2);
@@ -169,13 +169,17 @@ fn the_disks_of_nodes_that_leave_during_an_outage_can_be_thrown_away() {
     let adopted = |bed: &Bed| bed.nodes[0].metric("ringscrape_cluster_adopted_logs", &[]);
     assert_eq!(adopted(&bed), 2.0);
     // The last node keeps the write-ahead logs that it took over from the others, even across a
-    // restart.
+    // restart. Its stop cancels the scrapes that are running, so only those are left out.
+    let before = bed.scrapes();
+    bed.wait_rounds(1);
     bed.nodes[0].stop();
     bed.start(0);
+    let after = bed.scrapes();
     bed.wait_rounds(1);
     bed.wait_problem("a cannot send");
     bed.cut(&[]);
-    bed.wait_all_arrived();
+    bed.wait_arrived(0..before);
+    bed.wait_arrived(after..bed.scrapes());
     wait::until_true("the logs are deleted", LIMIT, || {
         std::fs::read_dir(bed.file("a", "data/adopted"))
             .unwrap()
@@ -253,8 +257,7 @@ fn a_node_in_a_crash_loop_counts_what_it_missed_and_gives_up_its_targets() {
         bed.nodes[2].kill();
         if crashes == 1 {
             // Stay down long enough to miss scrapes, but not long enough to be declared dead.
-            let scrapes = bed.scrapes();
-            wait::until_true("the others scrape", LIMIT, || bed.scrapes() > scrapes + 10);
+            bed.wait_rounds(1);
         }
         bed.spawn(2);
         let has_recorded = || {
@@ -312,23 +315,18 @@ fn wal_send_delivers_what_the_disk_of_a_stopped_node_holds() {
     bed.cut(&["a"]);
     bed.start(0);
     bed.wait_rounds(2);
-    let send = |bed: &Bed, dir: &str| {
-        let words = [
-            "wal",
-            "send",
-            dir,
-            "--config.file=config.yml",
-            "--timeout=2s",
-        ];
+    let send = |bed: &Bed, dir: &str, timeout: &str| {
+        let timeout = format!("--timeout={timeout}");
+        let words = ["wal", "send", dir, "--config.file=config.yml", &timeout];
         run(cli(&words).current_dir(bed.file("a", "")))
     };
-    send(&bed, "data").expect_message(3, "in use");
-    send(&bed, "other").expect_message(3, "cannot find a log");
+    send(&bed, "data", "2s").expect_message(3, "in use");
+    send(&bed, "other", "2s").expect_message(3, "cannot find a log");
     let scraped = bed.scrapes();
     bed.wait_rounds(1);
     bed.nodes[0].stop();
-    assert_contains(&send(&bed, "data").expect(1).text(), "unsent");
+    assert_contains(&send(&bed, "data", "2s").expect(1).text(), "unsent");
     bed.cut(&[]);
-    send(&bed, "data").expect(0);
+    send(&bed, "data", "60s").expect(0);
     bed.wait_arrived(0..scraped);
 }

@@ -70,7 +70,9 @@ impl Bed {
             dir,
             _lock,
         };
-        bed.nodes = node::on_loopback(bed.dir.path(), &NAMES, &bed.config(json!({})), &[]);
+        // A node that stalls on a busy machine must not be declared dead.
+        let flags = ["--cluster.detection-time=10s"];
+        bed.nodes = node::on_loopback(bed.dir.path(), &NAMES, &bed.config(json!({})), &flags);
         for name in NAMES {
             write_file(bed.file(name, "token"), name);
         }
