@@ -47,7 +47,10 @@ impl Rewrites {
     /// Forgets the rewrites that end before `low_water`. One that ends exactly at `low_water` is
     /// kept, because a sender there may still use the old position.
     pub(crate) fn forget_before(&mut self, low_water: Position) {
-        self.moves.retain(|moved| moved.end >= low_water);
+        // `low_water` is a current position, while a later rewrite may have moved an end.
+        let is_needed = |moved: &Rewrite| self.apply(moved.end) >= low_water;
+        let needed = self.moves.iter().position(is_needed);
+        self.moves.drain(..needed.unwrap_or(self.moves.len()));
     }
 }
 
@@ -93,9 +96,10 @@ mod tests {
         );
         assert_eq!(moved.apply(at(2, 16)), at(5, 200));
         assert_eq!(moved.apply(at(3, 400)), at(5, 300));
-        moved.forget_before(at(3, 400));
+        // The first rewrite ended at 3:400, which is now 5:300.
+        moved.forget_before(at(5, 300));
         assert_eq!(moved.apply(at(2, 16)), at(5, 200));
-        moved.forget_before(at(3, 401));
+        moved.forget_before(at(5, 301));
         assert_eq!(moved.apply(at(2, 16)), at(2, 16));
         assert_eq!(moved.apply(at(3, 400)), at(5, 300));
     }

@@ -111,6 +111,11 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
+fn positions_stay_valid_while_records_that_were_rewritten_twice_are_unsent() {
+    checked(508, Some(6), &Totals::default());
+}
+
+#[test]
 fn no_power_cut_loses_invents_or_reorders_anything() {
     let totals = Totals::default();
     if let Ok(one) = std::env::var("RINGSCRAPE_POWER_CASE") {
