@@ -1,7 +1,7 @@
 //! Tracks the shards' backlogs and tells each shard its share of the limit on requests in flight.
 
 use super::{PosterReply, tell};
-use crate::permits::deal;
+use crate::post::permits::deal;
 use tokio::sync::mpsc;
 
 /// Divides the limit on requests in flight among the shards.

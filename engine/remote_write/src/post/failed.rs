@@ -1,9 +1,11 @@
 //! Logs the series of a failed request, for `failed_request_logging`.
 
+use crate::compress::request::{Compression, Message};
+use crate::encode::wire::{
+    TAG_FIELD_1, get_content, get_varint, labels_text, put_bytes, put_label,
+};
 use crate::queue::Request;
-use crate::request::{Compression, Message};
-use crate::retry::SendResult;
-use crate::wire::{TAG_FIELD_1, get_content, get_varint, labels_text, put_bytes, put_label};
+use crate::queue::retry::SendResult;
 
 /// The maximum number of series logged per request.
 const SERIES_MAX: usize = 100;

@@ -2,7 +2,7 @@
 
 use super::{Call, Poster};
 use crate::queue::Request;
-use crate::retry::SendResult;
+use crate::queue::retry::SendResult;
 use std::pin::Pin;
 use std::sync::Arc;
 

@@ -10,12 +10,12 @@
 use super::negotiation::Verdict;
 use super::window::{Kind, RequestId, State};
 use super::{Notice, Now, ShardQueue};
-use crate::batch::{Payload, RecordSlice};
-use crate::receivers::{Stored, known_error};
-use crate::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
-use crate::retry::{decide, is_about_age, is_out_of_order};
-use crate::stats::{DropCause, LastAnswer};
-use crate::wire::labels_text;
+use crate::encode::wire::labels_text;
+use crate::queue::batch::{Payload, RecordSlice};
+use crate::queue::receivers::{Stored, known_error};
+use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
+use crate::queue::retry::{decide, is_about_age, is_out_of_order};
+use crate::queue::stats::{DropCause, LastAnswer};
 
 /// The longest pause before retrying after a failure to connect to the receiver.
 const UNREACHED_PAUSE_MS: u64 = 2_000;

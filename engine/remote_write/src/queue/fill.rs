@@ -2,14 +2,14 @@
 
 use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
-use crate::batch::{Added, OpenBatch, Payload, RecordSlice};
-use crate::construct::Template;
-use crate::derive::KnownTarget;
+use crate::compress::construct::Template;
+use crate::compress::derive::KnownTarget;
+use crate::compress::request::OpenRequest;
 use crate::encode::{Options, positions};
-use crate::request::OpenRequest;
-use crate::retry::Backoff;
-use crate::source::{LogSource, Next};
-use crate::stats::DropCause;
+use crate::queue::batch::{Added, OpenBatch, Payload, RecordSlice};
+use crate::queue::retry::Backoff;
+use crate::queue::stats::DropCause;
+use crate::read::source::{LogSource, Next};
 use ringscrape_model::settings::ProtobufMessage;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;

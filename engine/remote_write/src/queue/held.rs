@@ -7,8 +7,8 @@
 
 use super::fill::Filled;
 use super::{Now, Request, ShardQueue};
-use crate::batch::RecordSlice;
-use crate::source::{LogSource, Next};
+use crate::queue::batch::RecordSlice;
+use crate::read::source::{LogSource, Next};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;

@@ -7,8 +7,8 @@
 //! 2.0 messages use snappy, as specified. A receiver that refuses them gets 1.0 with snappy. The
 //! result holds until the settings change, and the control loop saves it across restarts.
 
-use crate::request::{Compression, Form, Message};
-use crate::retry::SendResult;
+use crate::compress::request::{Compression, Form, Message};
+use crate::queue::retry::SendResult;
 use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
 
 /// Whether the receiver supports an optional request format (zstd, or remote write 2.0).
@@ -193,7 +193,7 @@ impl ProtocolNegotiation {
 mod tests {
     use super::Compression::{Snappy, Zstd};
     use super::*;
-    use crate::retry::Written;
+    use crate::queue::retry::Written;
 
     fn status(code: u16, says_written: bool) -> SendResult {
         SendResult::Status {

@@ -1,6 +1,6 @@
 //! Defines the events that a queue reports to the operator.
 
-use crate::stats::DropCause;
+use crate::queue::stats::DropCause;
 
 /// An event to log for the operator. Notices are limited to a few per minute.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,11 +6,11 @@
 //! and counted. Series that may be innocent are only `suspects`.
 
 use super::suspects::Suspects;
-use crate::construct::Template;
-use crate::labels::{TargetLabels, put_labels};
-use crate::metadata::Metadata;
-use crate::references::References;
-use crate::wire::labels_text;
+use crate::compress::construct::Template;
+use crate::compress::references::References;
+use crate::encode::labels::{TargetLabels, put_labels};
+use crate::encode::metadata::Metadata;
+use crate::encode::wire::labels_text;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, next_id};
 use std::sync::Arc;

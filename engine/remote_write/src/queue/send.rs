@@ -2,9 +2,9 @@
 
 use super::window::{Kind, RequestId, State};
 use super::{METADATA_FIRST_MS, Now, Request, ShardQueue};
-use crate::request::{Compression, Form, Message};
-use crate::stats::DropCause;
-use crate::v2::rewrite::fit_first_version;
+use crate::compress::request::{Compression, Form, Message};
+use crate::compress::v2::rewrite::fit_first_version;
+use crate::queue::stats::DropCause;
 
 impl ShardQueue {
     /// Sends the retries and remaining request bodies of ordinary batches that are due. Returns the

@@ -18,11 +18,11 @@
 use super::search::CREDIT;
 use super::window::RequestId;
 use super::{Now, Request, ShardQueue};
-use crate::batch::{Payload, Repeat};
-use crate::receivers::known_error;
-use crate::request::{Form, Message};
-use crate::retry::{Action, SendResult, decide};
-use crate::wire::SeriesWalk;
+use crate::compress::request::{Form, Message};
+use crate::encode::wire::SeriesWalk;
+use crate::queue::batch::{Payload, Repeat};
+use crate::queue::receivers::known_error;
+use crate::queue::retry::{Action, SendResult, decide};
 use ahash::AHashSet;
 use ringscrape_wal::scrape::Position;
 use xxhash_rust::xxh3::xxh3_64;

@@ -8,9 +8,9 @@
 //! Two batches in flight never share a target, except for parts of one log record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
 
-use crate::batch::{OpenBatch, Payload, RecordSlice, Span};
-use crate::request::Compressor;
-use crate::retry::Backoff;
+use crate::compress::request::Compressor;
+use crate::queue::batch::{OpenBatch, Payload, RecordSlice, Span};
+use crate::queue::retry::Backoff;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, VecDeque};

@@ -3,7 +3,7 @@
 use super::decode::{TimeSeries, decode_body};
 use super::log::Log;
 use super::model::{LabelMap, block, endpoint, layout, map, route, target, whole};
-use crate::retry::Written;
+use crate::queue::retry::Written;
 use crate::{DropCause, Now, Polled, QueueOptions, Request, SendResult, ShardQueue};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Target};

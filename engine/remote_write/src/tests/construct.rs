@@ -4,12 +4,12 @@
 use super::model::{
     LabelMap, Plain, block, contradictory, label_map, layout, map, plain, scrape, target, whole,
 };
-use crate::construct::{Constructor, Template};
-use crate::edits::{Edits, EditsBuilder};
+use crate::compress::construct::{Constructor, Template};
+use crate::compress::edits::{Edits, EditsBuilder};
+use crate::compress::pack::Pack;
+use crate::compress::snappy::SnappyStream;
+use crate::compress::zstd::{ZstdStream, decompress};
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
-use crate::pack::Pack;
-use crate::snappy::SnappyStream;
-use crate::zstd::{ZstdStream, decompress};
 use ahash::AHashMap;
 use proptest::prelude::*;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Layout, Target};

@@ -5,7 +5,7 @@ use super::bench::{Rng, Source, expected_series, now_of, queue_options, source, 
 use super::decode::{TimeSeries, decode_body};
 use super::log::{dir, write_out};
 use super::model::endpoint;
-use crate::from_log::EndpointReader;
+use crate::read::from_log::EndpointReader;
 use crate::{Now, ShardQueue};
 use proptest::prelude::*;
 use ringscrape_wal::definition::Route;

@@ -1,6 +1,6 @@
 //! A simulated log for the queue's tests, and a helper that writes a real log to in-memory files.
 
-use crate::source::{LogSource, Next};
+use crate::read::source::{LogSource, Next};
 use ringscrape_wal::log::{ShardLog, Write};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::{MemoryStorage, Storage};

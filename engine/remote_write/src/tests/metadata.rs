@@ -2,7 +2,7 @@
 
 use super::decode::{Metadata as Decoded, decode};
 use super::model::{block, layout, whole};
-use crate::metadata::{FAMILIES_PER_REQUEST_MAX, Metadata};
+use crate::encode::metadata::{FAMILIES_PER_REQUEST_MAX, Metadata};
 use ringscrape_wal::definition::{Family, FamilyKind};
 
 fn family(name: &str, help: &str) -> Family {

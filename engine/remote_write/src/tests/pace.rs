@@ -1,6 +1,6 @@
 //! Tests the concurrency limit against a simulated receiver with workers, rate limits and outages.
 
-use crate::pace::{CEILING_US, DELAY_US, Ended, Load, Pace};
+use crate::post::pace::{CEILING_US, DELAY_US, Ended, Load, Pace};
 use proptest::prelude::*;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

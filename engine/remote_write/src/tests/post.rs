@@ -3,9 +3,9 @@
 
 use super::bench::retry_after;
 use super::model::endpoint;
+use crate::compress::request::Form;
 use crate::post::{PostError, Poster, PosterReply, ShardRequest};
-use crate::request::Form;
-use crate::retry::Written;
+use crate::queue::retry::Written;
 use crate::{Compression, Request, RequestId, SendResult};
 use axum::body::Body;
 use axum::extract::State;

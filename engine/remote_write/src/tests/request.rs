@@ -2,9 +2,9 @@
 //! every body is correct.
 
 use super::model::{self, LabelMap, block, endpoint, layout, map, whole};
-use crate::derive::Deriver;
+use crate::compress::derive::Deriver;
+use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
 use crate::encode::{Options, encode, positions};
-use crate::request::{Compression, Compressor, Form, OpenRequest, uncompress};
 use ringscrape_wal::definition::Prefer;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;

@@ -7,8 +7,8 @@ use super::bench::{Rng, Source, now_of, queue_options, series_of, source};
 use super::decode::{TimeSeries, decode_body};
 use super::log::Log;
 use super::model::{endpoint, route};
-use crate::request::Form;
-use crate::retry::Written;
+use crate::compress::request::Form;
+use crate::queue::retry::Written;
 use crate::{
     Compression, DropCause, Message, Notice, Now, Request, RequestId, SendResult, ShardQueue,
 };

@@ -3,8 +3,8 @@
 
 use super::log::{dir, write_out};
 use super::model::{layout, scrape};
-use crate::from_log::EndpointReader;
-use crate::source::{LogSource, Next};
+use crate::read::from_log::EndpointReader;
+use crate::read::source::{LogSource, Next};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::log::{LogOptions, ShardLog};

@@ -5,12 +5,12 @@ use super::decode::{Metadata as Decoded, TimeSeries, WriteRequest, decode, decod
 use super::model::{
     self, LabelMap, Plain, block, contradictory, endpoint, layout, map, plain, target, whole,
 };
-use crate::construct::Template;
-use crate::derive::Deriver;
+use crate::compress::construct::Template;
+use crate::compress::derive::Deriver;
+use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
+use crate::compress::v2::rewrite::as_first_version;
+use crate::encode::metadata::Metadata;
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
-use crate::metadata::Metadata;
-use crate::request::{Compression, Compressor, Form, OpenRequest, uncompress};
-use crate::v2::rewrite::as_first_version;
 use proptest::prelude::*;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::Endpoint;

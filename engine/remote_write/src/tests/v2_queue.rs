@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, name, small, source, status, written};
 use super::decode::{TimeSeries, decode_body};
-use crate::request::Form;
+use crate::compress::request::Form;
 use crate::{Compression, DropCause, Message, Notice, Request, SendResult};
 use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
 

@@ -1,0 +1,386 @@
+//! Encodes in advance the zstd sequences that express a scrape as matches against an earlier one
+//! with the same series, with literals where they differ. Such a set of sequences is a *pattern*.
+//!
+//! A byte that has differed once between two scrapes is a literal from then on. Everything between
+//! the literals is a match with the previous scrape, always at the same distance. So the sequences
+//! are coded once, and writing a scrape only copies its literals.
+
+use super::diff::COPY_LEN_MIN;
+use super::patch_offsets::{PatchOffsets, RECORD_END};
+use super::sink::{Buffer, Sink};
+use super::zstd::{BLOCK_LEN_MAX, Fixed, Part, Sequence, ZstdStream};
+use crate::encode::TargetLabels;
+use crate::encode::stamp::Stamp;
+use crate::encode::wire::TAG_FIELD_1;
+use std::ops::Range;
+
+/// Offsets in a `Stamp` (an encoded sample): start of the value, its end, start of the timestamp.
+const VALUE_AT: usize = 3;
+const VALUE_END: usize = 11;
+const TIMESTAMP_AT: usize = 12;
+/// The possible numbers of leading bytes of the encoded timestamp that are written as literals,
+/// because they differ between two scrapes. Separate zstd sequences (a `Pattern`) are encoded for
+/// each number.
+const TIMESTAMP_LENS: [usize; 4] = [0, 2, 3, 10];
+/// The byte offsets in a sample value from which it may be written as a literal. The zstd sequences
+/// must be re-encoded whenever such an offset changes, so allowing only a few makes them stabilise
+/// soon.
+const VALUE_STEPS: [u32; 6] = [6, 5, 4, 3, 2, 0];
+/// The minimum length of the match that precedes a scrape's first literal. That match may have to
+/// form a zstd block of its own, for which a shorter one is too small.
+const HEAD_LEN_MIN: usize = 32;
+
+/// The bytes that have differed so far between scrapes with the same series and the same target
+/// label lengths. They are written as literals.
+#[derive(Debug, Default)]
+pub(super) struct Differences {
+    /// For each label of the target, the range of bytes that has differed.
+    labels: Vec<Range<usize>>,
+    /// For each value, a mask of the low bits that have never differed.
+    equal: Vec<u64>,
+}
+
+impl Differences {
+    /// Records where two targets' labels, of equal lengths, differ. Returns whether any label's
+    /// range of differing bytes grew.
+    pub(super) fn add_labels(&mut self, before: &TargetLabels, target: &TargetLabels) -> bool {
+        self.labels.resize(target.ends.len(), 0..0);
+        let mut is_new = false;
+        for (label, place) in (0..).zip(&mut self.labels) {
+            let range = target.range(label);
+            let (old, new) = (&before.bytes[range.clone()], &target.bytes[range]);
+            if old == new {
+                continue;
+            }
+            let differs = |at: &usize| old[*at] != new[*at];
+            let first = (0..new.len()).find(differs).unwrap_or(0);
+            let mut end = (0..new.len()).rfind(differs).map_or(0, |last| last + 1);
+            if end + COPY_LEN_MIN > new.len() {
+                // The rest of the label may be too short for a match, so make it a literal too.
+                end = new.len();
+            }
+            let all = match place.end == 0 {
+                true => first..end,
+                false => first.min(place.start)..end.max(place.end),
+            };
+            is_new |= *place != all;
+            *place = all;
+        }
+        is_new
+    }
+
+    /// Records where two scrapes' values differ. Returns whether any new bytes differ.
+    pub(super) fn add_values(&mut self, before: &[f64], values: &[f64]) -> bool {
+        self.equal.resize(values.len(), u64::MAX);
+        let pairs = || before.iter().zip(values);
+        let differs = |(old, new): (&f64, &f64)| old.to_bits() ^ new.to_bits();
+        let new_bits = pairs()
+            .zip(&self.equal)
+            .fold(0, |bits, (pair, equal)| bits | differs(pair) & equal);
+        if new_bits == 0 {
+            return false;
+        }
+        for (pair, equal) in pairs().zip(&mut self.equal) {
+            let differs = differs(pair);
+            if differs & *equal != 0 {
+                let byte = differs.trailing_zeros() / 8;
+                let step = VALUE_STEPS.into_iter().find(|step| *step <= byte);
+                *equal &= (1 << (8 * step.unwrap_or(0))) - 1;
+            }
+        }
+        true
+    }
+
+    pub(super) fn differs(&self, label: usize) -> bool {
+        self.labels[label].end > 0
+    }
+}
+
+/// Identifies one literal in a scrape: part of a target label or of a sample.
+#[derive(Debug, Clone, Copy)]
+struct Fragment {
+    /// The position of the series in the scrape.
+    number: u32,
+    /// The index of the target label that the literal is part of, or `RECORD_END` if it is part of
+    /// the sample.
+    label: u16,
+    /// If the literal is part of a sample, the offset in the encoded sample at which it starts.
+    from: u8,
+}
+
+/// The literals of a scrape and the matches between them, before they are split into blocks.
+#[derive(Debug, Default)]
+struct Found {
+    fragments: Vec<Fragment>,
+    /// For each sequence: (literal length, match length, end index in `fragments`).
+    sequences: Vec<(u32, u32, u32)>,
+    /// The length of the match before the first literal.
+    head_len: usize,
+}
+
+impl Found {
+    /// Finds the sequences for a scrape of `len` bytes. Returns `None` if there is no literal, or
+    /// if a match would be too short.
+    fn new(
+        patches: &PatchOffsets,
+        differences: &Differences,
+        stamp_len: usize,
+        timestamp_len: usize,
+        len: usize,
+    ) -> Option<Self> {
+        let mut found = Self::default();
+        let mut end = 0;
+        for patch in patches.as_slice() {
+            let at = patch.at as usize;
+            let (mut from, mut range) = (0, 0..0);
+            if patch.label == RECORD_END {
+                let stamp_at = at - stamp_len;
+                let equal = differences.equal[patch.number as usize];
+                from = VALUE_AT + equal.trailing_ones() as usize / 8;
+                range = stamp_at + from..stamp_at + VALUE_END;
+                if timestamp_len > 0 {
+                    range.end = stamp_at + TIMESTAMP_AT + timestamp_len;
+                }
+                if range.start < end + COPY_LEN_MIN {
+                    // The previous literal ends too close for a match in between, so start this one
+                    // at the beginning of the encoded sample.
+                    (from, range.start) = (0, stamp_at);
+                }
+            } else if let Some(place) = differences.labels.get(usize::from(patch.label)) {
+                range = at + place.start..at + place.end;
+            }
+            if range.is_empty() {
+                continue;
+            }
+            found.put(range.clone(), end);
+            found.fragments.push(Fragment {
+                number: patch.number,
+                label: patch.label,
+                from: from as u8,
+            });
+            end = range.end;
+        }
+        let last = found.sequences.last_mut()?;
+        (last.1, last.2) = ((len - end) as u32, found.fragments.len() as u32);
+        let is_fine = |(_, match_len, _): &(u32, u32, u32)| *match_len as usize >= COPY_LEN_MIN;
+        (found.head_len >= HEAD_LEN_MIN && found.sequences.iter().all(is_fine)).then_some(found)
+    }
+
+    fn put(&mut self, range: Range<usize>, end: usize) {
+        let fragments = self.fragments.len() as u32;
+        let (gap, len) = (range.start - end, range.len() as u32);
+        match self.sequences.last_mut() {
+            None => self.head_len = gap,
+            Some(last) if gap == 0 => {
+                last.0 += len;
+                return;
+            }
+            Some(last) => (last.1, last.2) = (gap as u32, fragments),
+        }
+        self.sequences.push((len, 0, 0));
+    }
+}
+
+/// One of the zstd blocks into which a scrape's precomputed sequences are split.
+#[derive(Debug)]
+struct Block {
+    fragments_end: usize,
+    literal_len: usize,
+    /// The uncompressed size.
+    len: usize,
+}
+
+/// Zstd sequences, encoded in advance, that write a scrape as matches against an earlier one with
+/// the same series, for a given number of differing timestamp bytes.
+#[derive(Debug)]
+pub(super) struct Pattern {
+    fragments: Vec<Fragment>,
+    blocks: Vec<Block>,
+    /// The encoded sequences of each zstd block, followed by a second version of the first block
+    /// that also includes the match before the scrape's first literal.
+    fixed: Fixed,
+    head_len: usize,
+    timestamp_len: usize,
+}
+
+impl Pattern {
+    fn new(found: Found, timestamp_len: usize) -> Option<Self> {
+        let sequence = |literal_len, match_len| Sequence {
+            literal_len,
+            match_len,
+            distance: 1,
+        };
+        let mut sequences = Vec::with_capacity(found.sequences.len() + 1);
+        // Write the first byte as a literal, because zstd can repeat the most recent offset only in
+        // a sequence that has at least one literal.
+        sequences.push(sequence(1, found.head_len as u32 - 1));
+        let mut ends = Vec::new();
+        let mut blocks: Vec<Block> = Vec::new();
+        let (mut len, mut literal_len) = (found.head_len, 0);
+        let mut fragments_end = 0;
+        for (own, repeated, end) in found.sequences {
+            let more = (own + repeated) as usize;
+            if len + more > BLOCK_LEN_MAX {
+                ends.push(sequences.len());
+                blocks.push(Block {
+                    fragments_end,
+                    literal_len,
+                    len,
+                });
+                (len, literal_len) = (0, 0);
+            }
+            len += more;
+            literal_len += own as usize;
+            fragments_end = end as usize;
+            sequences.push(sequence(own, repeated));
+        }
+        ends.push(sequences.len());
+        blocks.push(Block {
+            fragments_end,
+            literal_len,
+            len,
+        });
+        blocks[0].len -= found.head_len;
+        let mut start = 1;
+        let mut parts: Vec<&[Sequence]> = Vec::new();
+        for end in &ends {
+            parts.push(&sequences[start..*end]);
+            start = *end;
+        }
+        parts.push(&sequences[..ends[0]]);
+        let is_long = |block: &Block| block.len > BLOCK_LEN_MAX;
+        if parts.iter().any(|part| part.is_empty()) || blocks.iter().any(is_long) {
+            return None;
+        }
+        let fixed = Fixed::of_last_distance(&parts);
+        let is_smaller = |(index, block): (usize, &Block)| {
+            block.literal_len + fixed.len(index) + HEAD_LEN_MIN < block.len
+        };
+        blocks.iter().enumerate().all(is_smaller).then_some(Self {
+            fragments: found.fragments,
+            blocks,
+            fixed,
+            head_len: found.head_len,
+            timestamp_len,
+        })
+    }
+
+    /// Writes a scrape as a match against the one that starts `distance` bytes earlier.
+    fn write(&self, sink: &mut ZstdStream, distance: usize, own: Own<'_>, literals: &mut Buffer) {
+        let has_head = sink.is_at(distance);
+        if !has_head {
+            // Write the match before the scrape's first literal as a separate zstd block. That
+            // block is certain to be compressed rather than stored raw, so `distance` becomes
+            // zstd's most recent offset, which the precomputed sequences repeat.
+            sink.end_block();
+            sink.copy(self.head_len, distance);
+            sink.end_block();
+        }
+        let mut from = 0;
+        for (index, block) in self.blocks.iter().enumerate() {
+            literals.clear();
+            let is_whole = has_head && index == 0;
+            if is_whole {
+                literals.put(&[TAG_FIELD_1]);
+            }
+            own.put(
+                &self.fragments[from..block.fragments_end],
+                self.timestamp_len,
+                block.literal_len,
+                literals,
+            );
+            from = block.fragments_end;
+            let part = Part {
+                fixed: &self.fixed,
+                block: if is_whole { self.blocks.len() } else { index },
+                literals: literals.as_slice(),
+                len: block.len + if is_whole { self.head_len } else { 0 },
+            };
+            sink.part(part);
+        }
+    }
+}
+
+/// The data of the scrape being written, from which its literals are copied.
+#[derive(Clone, Copy)]
+pub(super) struct Own<'a> {
+    pub(super) target: &'a TargetLabels,
+    pub(super) differences: &'a Differences,
+    pub(super) stamp: &'a Stamp,
+    pub(super) values: &'a [f64],
+}
+
+impl Own<'_> {
+    /// Appends the literal bytes of `fragments`, which total `len` bytes.
+    fn put(&self, fragments: &[Fragment], timestamp_len: usize, len: usize, out: &mut Buffer) {
+        out.reserve(len);
+        let timestamp = self.stamp.word(VALUE_END);
+        let timestamp_more = self.stamp.word(VALUE_END + 8);
+        for fragment in fragments {
+            if fragment.label != RECORD_END {
+                let label = self.target.range(fragment.label).start;
+                let place = &self.differences.labels[usize::from(fragment.label)];
+                out.put_short(&self.target.bytes, label + place.start..label + place.end);
+                continue;
+            }
+            let mut from = usize::from(fragment.from);
+            if from < VALUE_AT {
+                out.put_word(u64::from(self.stamp.head()), VALUE_AT);
+                from = VALUE_AT;
+            }
+            let bits = self.values[fragment.number as usize].to_bits();
+            if from < VALUE_END {
+                out.put_word(bits >> (8 * (from - VALUE_AT)), VALUE_END - from);
+            }
+            if timestamp_len > 0 {
+                let len = TIMESTAMP_AT - VALUE_END + timestamp_len;
+                out.put_word(timestamp, len.min(8));
+                out.put_word(timestamp_more, len.saturating_sub(8));
+            }
+        }
+    }
+}
+
+/// The precomputed zstd sequences for scrapes with the same series: one `Pattern` for each number
+/// of differing timestamp bytes in `TIMESTAMP_LENS`.
+#[derive(Debug, Default)]
+pub(super) struct Patterns {
+    patterns: [Option<Pattern>; TIMESTAMP_LENS.len()],
+    literals: Buffer,
+}
+
+impl Patterns {
+    /// Discards all precomputed sequences. Called when bytes that they treat as matches have been
+    /// found to differ between scrapes.
+    pub(super) fn clear(&mut self) {
+        self.patterns = Default::default();
+    }
+
+    /// Writes a scrape as literals and matches against the scrape `distance` bytes earlier, which
+    /// had the timestamp in `before` and the same length `len`. Returns false and writes nothing if
+    /// no usable zstd sequences can be precomputed for it.
+    pub(super) fn write(
+        &mut self,
+        sink: &mut ZstdStream,
+        (distance, len): (usize, usize),
+        before: &Stamp,
+        own: Own<'_>,
+        patches: &PatchOffsets,
+    ) -> bool {
+        let (old, new) = (before.bytes(), own.stamp.bytes());
+        let differ = (TIMESTAMP_AT..new.len()).rfind(|at| old[*at] != new[*at]);
+        let differ_len = differ.map_or(0, |last| last + 1 - TIMESTAMP_AT);
+        let index = TIMESTAMP_LENS.partition_point(|len| *len < differ_len);
+        let timestamp_len = TIMESTAMP_LENS[index].min(new.len() - TIMESTAMP_AT);
+        let slot = &mut self.patterns[index];
+        if slot.is_none() {
+            let found = Found::new(patches, own.differences, new.len(), timestamp_len, len);
+            *slot = found.and_then(|found| Pattern::new(found, timestamp_len));
+        }
+        let Some(pattern) = slot else {
+            return false;
+        };
+        pattern.write(sink, distance, own, &mut self.literals);
+        true
+    }
+}

@@ -1,0 +1,86 @@
+//! A size-limited cache that keeps recently used entries.
+
+use ahash::AHashMap;
+
+/// An approximate LRU cache with two generations. When the young generation reaches half of the
+/// budget, it replaces the old one, whose entries are dropped.
+#[derive(Debug)]
+pub(crate) struct Generations<K, V> {
+    young: AHashMap<K, (V, usize)>,
+    old: AHashMap<K, (V, usize)>,
+    young_cost: usize,
+    cost_max: usize,
+}
+
+impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
+    pub(crate) fn new(cost_max: usize) -> Self {
+        Self {
+            young: AHashMap::new(),
+            old: AHashMap::new(),
+            young_cost: 0,
+            cost_max,
+        }
+    }
+
+    pub(crate) fn get(&mut self, key: &K) -> Option<V> {
+        if let Some((value, _)) = self.young.get(key) {
+            return Some(value.clone());
+        }
+        let (value, cost) = self.old.remove(key)?;
+        self.insert(*key, value.clone(), cost);
+        Some(value)
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V, cost: usize) {
+        if self.young_cost + cost > self.cost_max / 2 {
+            self.old = std::mem::take(&mut self.young);
+            self.young_cost = 0;
+        }
+        self.young_cost += cost;
+        self.young.insert(key, (value, cost));
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) {
+        if let Some((_, cost)) = self.young.remove(key) {
+            self.young_cost -= cost;
+        }
+        self.old.remove(key);
+    }
+
+    pub(crate) fn retain(&mut self, keep: &dyn Fn(&K, &V) -> bool) {
+        for generation in [&mut self.young, &mut self.old] {
+            generation.retain(|key, (value, _)| keep(key, value));
+            let room = 2 * generation.len();
+            generation.shrink_to(room);
+        }
+        self.young_cost = self.young.values().map(|(_, cost)| cost).sum();
+    }
+
+    /// The total size of all cached values, as given when each was inserted.
+    pub(crate) fn cost(&self) -> usize {
+        self.young_cost + self.old.values().map(|(_, cost)| cost).sum::<usize>()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        // Replace the maps instead of clearing them, to free their memory.
+        (self.young, self.old) = (AHashMap::new(), AHashMap::new());
+        self.young_cost = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generations_are_bounded_and_keep_what_is_used() {
+        let mut cache = Generations::new(10);
+        for key in 0..100_u32 {
+            cache.insert(key, key, 1);
+            assert_eq!(cache.get(&0), Some(0), "used each time, at {key}");
+            assert!(cache.young.len() + cache.old.len() <= 10);
+        }
+        assert_eq!(cache.get(&99), Some(99));
+        assert_eq!(cache.get(&50), None);
+    }
+}

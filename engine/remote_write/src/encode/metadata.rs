@@ -1,0 +1,149 @@
+//! Collects metric family metadata from log records, to build metadata requests and to look up a
+//! series' family.
+//!
+//! Families are collected as records are read, at the cost of one set lookup per record. They are
+//! sent in separate requests once per `metadata_interval_ms`. A family not seen for several of
+//! these intervals is forgotten. If two targets disagree about a family, the last one seen wins.
+
+use crate::encode::put_metadata;
+use ahash::{AHashMap, AHashSet};
+use ringscrape_base::series::AUTOMATIC_NAMES;
+use ringscrape_wal::definition::{Family, FamilyKind, Id, Layout};
+use std::sync::OnceLock;
+
+/// The maximum families per request, like Prometheus' `metadata_config.max_samples_per_send`.
+pub const FAMILIES_PER_REQUEST_MAX: usize = 2_000;
+/// The maximum number of families stored. Further ones are ignored and counted.
+const FAMILIES_MAX: usize = 100_000;
+/// The maximum size of the stored families' texts. Further families are ignored and counted.
+const TEXT_BYTES_MAX: usize = 32 << 20;
+/// A family is forgotten after this many metadata intervals without being seen. Several are needed
+/// because a scrape interval may be longer than the metadata interval.
+const ROUNDS_KEPT: u64 = 10;
+
+/// The metric families that one queue has seen recently.
+#[derive(Debug, Default)]
+pub struct Metadata {
+    families: AHashMap<Box<str>, (Family, u64)>,
+    text_bytes: usize,
+    layouts_seen: AHashSet<Id>,
+    blocks_seen: AHashSet<Id>,
+    round: u64,
+    refused: u64,
+}
+
+impl Metadata {
+    /// Collects the metric families of all series that `layout` lists for a scrape.
+    pub fn observe(&mut self, layout: &Layout) {
+        if !self.layouts_seen.insert(layout.id) {
+            return;
+        }
+        for run in &layout.runs {
+            if !self.blocks_seen.insert(run.block.id) {
+                continue;
+            }
+            for family in &run.block.families {
+                self.insert(family);
+            }
+        }
+    }
+
+    fn insert(&mut self, family: &Family) {
+        let round = self.round;
+        let with_it = self.text_bytes + text_bytes(family);
+        if let Some((known, seen)) = self.families.get_mut(&family.name) {
+            *seen = round;
+            if known != family && with_it - text_bytes(known) <= TEXT_BYTES_MAX {
+                self.text_bytes = with_it - text_bytes(known);
+                *known = family.clone();
+            }
+        } else if self.families.len() < FAMILIES_MAX && with_it <= TEXT_BYTES_MAX {
+            self.text_bytes = with_it;
+            self.families
+                .insert(family.name.clone(), (family.clone(), round));
+        } else {
+            self.refused += 1;
+        }
+    }
+
+    /// Finds a metric's family by name. Searches `own`, the families stored with the metric's block
+    /// of series, and then all recently seen families. The second search is needed because a large
+    /// family spans several blocks, and only the first has its metadata.
+    pub fn family<'a>(&'a self, own: &'a [Family], metric: &str) -> Option<&'a Family> {
+        let named = |name: &str| {
+            let found = own.iter().find(|family| *family.name == *name);
+            found.or_else(|| self.families.get(name).map(|(family, _)| family))
+        };
+        if let Some(family) = named(metric).or_else(|| automatic(metric)) {
+            return Some(family);
+        }
+        let (base, suffix) = metric.rsplit_once('_')?;
+        let family = named(base)?;
+        let belongs = match family.kind {
+            FamilyKind::Counter => matches!(suffix, "total" | "created"),
+            FamilyKind::Histogram => matches!(suffix, "bucket" | "sum" | "count" | "created"),
+            FamilyKind::GaugeHistogram => matches!(suffix, "bucket" | "gsum" | "gcount"),
+            FamilyKind::Summary => matches!(suffix, "sum" | "count" | "created"),
+            FamilyKind::Info => suffix == "info",
+            FamilyKind::Unknown | FamilyKind::Gauge | FamilyKind::StateSet => false,
+        };
+        belongs.then_some(family)
+    }
+
+    /// Whether no family is known.
+    pub fn is_empty(&self) -> bool {
+        self.families.is_empty()
+    }
+
+    /// How often a family was ignored because the limit on families was reached.
+    pub fn refused(&self) -> u64 {
+        self.refused
+    }
+
+    /// Ends a metadata interval and forgets the families not seen for `ROUNDS_KEPT` intervals.
+    pub fn end_round(&mut self) {
+        self.families
+            .retain(|_, (_, seen)| *seen + ROUNDS_KEPT > self.round);
+        let families = self.families.values();
+        self.text_bytes = families.map(|(family, _)| text_bytes(family)).sum();
+        self.round += 1;
+        self.layouts_seen.clear();
+        self.blocks_seen.clear();
+    }
+
+    /// Encodes all families as uncompressed requests. Returns each with its number of families.
+    pub fn requests(&self) -> Vec<(Vec<u8>, u32)> {
+        let mut families: Vec<&Family> = self.families.values().map(|(family, _)| family).collect();
+        families.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        families
+            .chunks(FAMILIES_PER_REQUEST_MAX)
+            .map(|chunk| {
+                let mut raw = Vec::new();
+                for family in chunk {
+                    put_metadata(&mut raw, family);
+                }
+                (raw, chunk.len() as u32)
+            })
+            .collect()
+    }
+}
+
+fn text_bytes(family: &Family) -> usize {
+    family.name.len() + family.help.len() + family.unit.len()
+}
+
+/// The metadata of a series that every scrape adds, such as `up`.
+fn automatic(metric: &str) -> Option<&'static Family> {
+    static FAMILIES: OnceLock<Vec<Family>> = OnceLock::new();
+    let families = FAMILIES.get_or_init(|| {
+        let gauge = |name: &&'static str| Family {
+            name: (*name).into(),
+            kind: FamilyKind::Gauge,
+            ..Family::default()
+        };
+        // No target exposes metadata for the series that the scraper adds, such as `up`. Declare
+        // them as gauges, because remote write 2.0 receivers may refuse series without a type.
+        AUTOMATIC_NAMES.iter().map(gauge).collect()
+    });
+    families.iter().find(|family| *family.name == *metric)
+}

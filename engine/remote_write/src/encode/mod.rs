@@ -1,0 +1,401 @@
+//! Encodes a scrape as the uncompressed `timeseries` fields of a remote write 1.0 request.
+//!
+//! Every sample becomes one `TimeSeries` message: the series' encoded labels with the target's
+//! labels inserted at their placeholders, then one sample (or native histogram), then exemplars.
+//! Labels come out sorted because they are stored sorted. A request is the concatenation of such
+//! fields.
+//!
+//! Each sample costs a few short copies. The only allocation is the growth of `out`.
+
+pub(crate) mod generations;
+pub(crate) mod histograms;
+pub(crate) mod labels;
+pub(crate) mod metadata;
+pub(crate) mod oversized;
+pub(crate) mod stamp;
+pub(crate) mod wire;
+
+use histograms::{has_custom_buckets, put_histogram};
+use labels::SeriesLabels;
+pub use labels::TargetLabels;
+use ringscrape_wal::definition::{Block, Run};
+use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
+use stamp::Stamp;
+use std::ops::Range;
+use std::sync::Arc;
+use wire::{TAG_FIELD_1, TAG_FIELD_3, field_len, put_bytes, put_label, put_varint, varint_len};
+
+/// Options that apply to all samples of one encoding call.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Options {
+    /// Whether exemplars are written.
+    pub exemplars: bool,
+    /// Whether native histograms are left out.
+    pub without_histograms: bool,
+    /// Samples older than this (Unix ms) are left out and counted.
+    pub timestamp_ms_min: Option<i64>,
+    /// Encoding stops soon after this many bytes have been appended; 0 means no limit. The stopping
+    /// point depends only on the content and on the start of `range`.
+    pub bytes_max: usize,
+}
+
+impl Options {
+    /// Whether a 1.0 request omits this histogram. Counts it if it has custom buckets, which 1.0
+    /// cannot carry.
+    pub(crate) fn omits(self, histogram: &[u8], counts: &mut Counts) -> bool {
+        let is_custom = has_custom_buckets(histogram);
+        counts.custom_buckets += u32::from(is_custom);
+        is_custom || self.without_histograms
+    }
+}
+
+/// Counts of the samples that an encoding call wrote or omitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Counts {
+    /// The number of `TimeSeries` messages written, one for each float sample, staleness marker or
+    /// histogram.
+    pub samples: u32,
+    /// How many of `samples` are native histograms.
+    pub histograms: u32,
+    /// The number of exemplars written.
+    pub exemplars: u32,
+    /// Samples omitted because write relabelling dropped the series.
+    pub relabel_dropped: u32,
+    /// Samples omitted because they are older than `Options::timestamp_ms_min`.
+    pub too_old: u32,
+    /// Samples omitted because the log record is inconsistent with its list of series (`Layout`).
+    pub malformed: u32,
+    /// Histograms left out because 1.0 has no custom buckets.
+    pub custom_buckets: u32,
+    /// Newest timestamp written, Unix ms; meaningless if `samples` is 0.
+    pub timestamp_ms_newest: i64,
+    /// The index after the last sample processed. This is the end of `range`, unless `bytes_max`
+    /// stopped the encoding early.
+    pub end: u32,
+}
+
+impl Counts {
+    /// Adds the counts of another call. Leaves `end` unchanged.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.samples += other.samples;
+        self.histograms += other.histograms;
+        self.exemplars += other.exemplars;
+        self.relabel_dropped += other.relabel_dropped;
+        self.too_old += other.too_old;
+        self.custom_buckets += other.custom_buckets;
+        self.malformed += other.malformed;
+        self.timestamp_ms_newest = self.timestamp_ms_newest.max(other.timestamp_ms_newest);
+    }
+}
+
+/// The size limit (`Options::bytes_max`) is checked once per this many series.
+pub(crate) const ENTRIES_PER_CHECK: u32 = 256;
+
+/// The number of samples in a scrape: its scraped values plus its staleness markers. A sample's
+/// *position* is its index in that sequence.
+pub fn positions(scrape: &Scrape) -> u32 {
+    let stale: u32 = scrape.stale.iter().map(|run| run.to - run.from).sum();
+    scrape.layout.len + stale
+}
+
+/// Appends the samples at `range` (within `0..positions(scrape)`) to `out`.
+///
+/// `template` is called once per `Run` (range of a block's series). It returns the relabelled block
+/// to copy labels from, or `None` to use the scrape's own block. A series without labels in that
+/// block is dropped.
+pub fn encode(
+    out: &mut Vec<u8>,
+    scrape: &Scrape,
+    target: &TargetLabels,
+    range: Range<u32>,
+    options: Options,
+    mut template: impl FnMut(&Arc<Block>) -> Option<Arc<Block>>,
+) -> Counts {
+    encode_runs(out, scrape, target, range, options, &mut template)
+}
+
+/// This function is not generic, so that it is compiled only once, and at this crate's optimisation
+/// level rather than the caller's.
+fn encode_runs(
+    out: &mut Vec<u8>,
+    scrape: &Scrape,
+    target: &TargetLabels,
+    range: Range<u32>,
+    options: Options,
+    template: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
+) -> Counts {
+    let mut counts = Counts {
+        timestamp_ms_newest: i64::MIN,
+        ..Counts::default()
+    };
+    let out_end = match options.bytes_max {
+        0 => usize::MAX,
+        bytes_max => out.len().saturating_add(bytes_max),
+    };
+    let mut writer = Writer {
+        out,
+        target,
+        options,
+        counts: &mut counts,
+        stamp: Stamp::new(scrape.timestamp_ms),
+    };
+    let stale_from = scrape.layout.len;
+    let mut at = 0_u32;
+    let runs = scrape.layout.runs.iter().chain(&scrape.stale);
+    for run in runs {
+        let Some((first, mut position, position_end)) = clip(run, &mut at, &range) else {
+            continue;
+        };
+        let own = template(&run.block);
+        let labels = &own.as_deref().unwrap_or(&run.block).labels;
+        let mut decompressed = None;
+        let mut entry = first;
+        while position < position_end {
+            if writer.out.len() >= out_end {
+                counts.end = position;
+                return counts;
+            }
+            let len = (position_end - position).min(ENTRIES_PER_CHECK);
+            let entries = entry..entry + len;
+            if let Some(table) = labels.table() {
+                writer.part(scrape, table, entries, position, stale_from);
+            } else {
+                let block =
+                    decompressed.get_or_insert_with(|| labels.get_for(position_end - position));
+                writer.part(scrape, &**block, entries, position, stale_from);
+            }
+            entry += len;
+            position += len;
+        }
+    }
+    counts.end = range.end;
+    counts
+}
+
+/// Finds which series of `run` are inside `range`. `run` is a range of a block's series, the first
+/// of which has index `*at` in the scrape. Returns the first such series' index in the block, and
+/// the start and end indices of these series in the scrape. Advances `*at` to the end of `run`.
+pub(crate) fn clip(run: &Run, at: &mut u32, range: &Range<u32>) -> Option<(u32, u32, u32)> {
+    let start = *at;
+    *at += run.to - run.from;
+    let from = start.max(range.start);
+    let to = (*at).min(range.end);
+    (from < to).then(|| (run.from + (from - start), from, to))
+}
+
+struct Writer<'a> {
+    out: &'a mut Vec<u8>,
+    target: &'a TargetLabels,
+    options: Options,
+    counts: &'a mut Counts,
+    stamp: Stamp,
+}
+
+impl Writer<'_> {
+    /// Writes a range of a block's series, the first of which is at `position` in the scrape.
+    fn part(
+        &mut self,
+        scrape: &Scrape,
+        block: &impl SeriesLabels,
+        entries: Range<u32>,
+        position: u32,
+        stale_from: u32,
+    ) {
+        let len = entries.len();
+        // Whether the scrape's timestamp is older than the age limit. Samples that have their own
+        // timestamp may still be recent enough.
+        let too_old = Some(scrape.timestamp_ms) < self.options.timestamp_ms_min;
+        let stale = position >= stale_from;
+        if entries.end > block.count() {
+            self.counts.malformed += len as u32;
+        } else if stale && too_old {
+            self.counts.too_old += len as u32;
+        } else if stale {
+            self.plain(block, entries, std::iter::repeat_n(STALE_NAN_BITS, len));
+        } else {
+            let values = scrape.values.get(position as usize..).unwrap_or_default();
+            let values = &values[..len.min(values.len())];
+            self.counts.malformed += (len - values.len()) as u32;
+            match scrape.sides.as_deref() {
+                Some(sides) => self.mixed(scrape, sides, block, entries.start, values, position),
+                None if too_old => self.counts.too_old += values.len() as u32,
+                None => self.plain(block, entries, values.iter().map(|value| value.to_bits())),
+            }
+        }
+    }
+
+    /// Writes plain float samples that all have the scrape's timestamp.
+    fn plain(
+        &mut self,
+        block: &impl SeriesLabels,
+        entries: Range<u32>,
+        values: impl Iterator<Item = u64>,
+    ) {
+        let (mut written, mut dropped) = (0, 0);
+        for (entry, value_bits) in entries.zip(values) {
+            if block.is_dropped(entry) {
+                dropped += 1;
+                continue;
+            }
+            let tail = self.stamp.with(value_bits);
+            put_series(self.out, block, entry, self.target, tail);
+            written += 1;
+        }
+        self.counts.relabel_dropped += dropped;
+        self.counts.samples += written;
+        if written > 0 {
+            let newest = &mut self.counts.timestamp_ms_newest;
+            *newest = (*newest).max(self.stamp.timestamp_ms);
+        }
+    }
+
+    /// Writes samples that may have their own timestamps, histograms or exemplars. `values[0]`
+    /// belongs to the series at index `first` in the block and at position `from` in the scrape.
+    fn mixed(
+        &mut self,
+        scrape: &Scrape,
+        sides: &OptionalColumns,
+        block: &impl SeriesLabels,
+        first: u32,
+        values: &[f64],
+        from: u32,
+    ) {
+        let mut skipped = tail_from(&sides.skipped, from, |index| *index);
+        let mut timestamps = tail_from(&sides.timestamps, from, |side| side.index);
+        let mut histograms = tail_from(&sides.histograms, from, |side| side.index);
+        let mut exemplars = tail_from(&sides.exemplars, from, |side| side.index);
+        let mut tail = Vec::new();
+        for (offset, value) in values.iter().enumerate() {
+            let position = from + offset as u32;
+            let skip = take(&mut skipped, position, |index| *index).is_some();
+            let explicit = take(&mut timestamps, position, |side| side.index);
+            let histogram = take(&mut histograms, position, |side| side.index);
+            let count = exemplars
+                .iter()
+                .take_while(|exemplar| exemplar.index == position)
+                .count();
+            let (own_exemplars, rest) = exemplars.split_at(count);
+            exemplars = rest;
+            if skip || histogram.is_some_and(|side| self.options.omits(&side.bytes, self.counts)) {
+                continue;
+            }
+            let timestamp_ms = explicit.map_or(scrape.timestamp_ms, |side| side.timestamp_ms);
+            if Some(timestamp_ms) < self.options.timestamp_ms_min {
+                self.counts.too_old += 1;
+                continue;
+            }
+            let entry = first + offset as u32;
+            if block.is_dropped(entry) {
+                self.counts.relabel_dropped += 1;
+                continue;
+            }
+            tail.clear();
+            match histogram {
+                Some(side) => {
+                    put_histogram(&mut tail, &side.bytes, timestamp_ms);
+                    self.counts.histograms += 1;
+                }
+                None => {
+                    tail.extend_from_slice(Stamp::new(timestamp_ms).with(value.to_bits()));
+                }
+            }
+            if self.options.exemplars {
+                for exemplar in own_exemplars {
+                    put_exemplar(&mut tail, exemplar);
+                    self.counts.exemplars += 1;
+                }
+            }
+            put_series(self.out, block, entry, self.target, &tail);
+            self.counts.samples += 1;
+            let newest = &mut self.counts.timestamp_ms_newest;
+            *newest = (*newest).max(timestamp_ms);
+        }
+    }
+}
+
+/// Appends a `timeseries` field: the labels of the series at index `entry`, then `tail`, the
+/// already encoded rest of the message.
+#[inline(always)]
+fn put_series(
+    out: &mut Vec<u8>,
+    block: &impl SeriesLabels,
+    entry: u32,
+    target: &TargetLabels,
+    tail: &[u8],
+) {
+    // Write the length after the labels have been copied, which saves a pass over them to measure
+    // it. Leave two bytes for it, the usual size.
+    let at = out.len() + 1;
+    out.extend_from_slice(&[TAG_FIELD_1, 0, 0]);
+    block.put(entry, target, out);
+    out.extend_from_slice(tail);
+    match out.len() - (at + 2) {
+        len @ ..0x80 => {
+            out.remove(at);
+            out[at] = len as u8;
+        }
+        len @ 0x80..0x4000 => {
+            out[at..at + 2].copy_from_slice(&[len as u8 | 0x80, (len >> 7) as u8])
+        }
+        len => {
+            let mut varint = Vec::new();
+            put_varint(&mut varint, len as u64);
+            out.splice(at..at + 2, varint);
+        }
+    }
+}
+
+pub(crate) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {
+    let label_len = |(name, value): &(Box<str>, Box<str>)| {
+        field_len(field_len(name.len()) + field_len(value.len()))
+    };
+    let labels: usize = exemplar.labels.iter().map(label_len).sum();
+    let len = labels + 9 + 1 + varint_len(exemplar.timestamp_ms as u64);
+    out.push(TAG_FIELD_3);
+    put_varint(out, len as u64);
+    for (name, value) in &exemplar.labels {
+        put_label(out, name, value);
+    }
+    out.push(0x11);
+    out.extend_from_slice(&exemplar.value.to_bits().to_le_bytes());
+    out.push(0x18);
+    put_varint(out, exemplar.timestamp_ms as u64);
+}
+
+/// The elements of `column`, a sorted list of per-sample extras such as exemplars, whose sample
+/// position is `from` or later.
+pub(crate) fn tail_from<T>(column: &[T], from: u32, index: impl Fn(&T) -> u32) -> &[T] {
+    &column[column.partition_point(|side| index(side) < from)..]
+}
+
+/// Removes and returns the first element of `column`, a sorted list of per-sample extras such as
+/// exemplars, if it belongs to the sample at `position`.
+pub(crate) fn take<'a, T>(
+    column: &mut &'a [T],
+    position: u32,
+    index: impl Fn(&T) -> u32,
+) -> Option<&'a T> {
+    let (first, rest) = column.split_first()?;
+    (index(first) == position).then(|| {
+        *column = rest;
+        first
+    })
+}
+
+/// Appends one `metadata` field (a `MetricMetadata` message).
+pub fn put_metadata(out: &mut Vec<u8>, family: &ringscrape_wal::definition::Family) {
+    let mut inner = Vec::new();
+    if family.kind as u8 != 0 {
+        inner.extend_from_slice(&[0x08, family.kind as u8]);
+    }
+    for (tag, text) in [
+        (0x12, &family.name),
+        (0x22, &family.help),
+        (0x2a, &family.unit),
+    ] {
+        if !text.is_empty() {
+            put_bytes(&mut inner, tag, text.as_bytes());
+        }
+    }
+    put_bytes(out, TAG_FIELD_3, &inner);
+}

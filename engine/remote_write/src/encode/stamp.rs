@@ -1,0 +1,67 @@
+//! A pre-encoded `Sample` message with a scrape's timestamp, into which each value is patched.
+
+use super::wire::{TAG_SAMPLES, put_varint};
+
+/// An encoded `samples` field with a replaceable value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Stamp {
+    /// The encoded field, padded so that eight bytes can be read from any offset in it.
+    bytes: [u8; 32],
+    len: usize,
+    pub(crate) timestamp_ms: i64,
+}
+
+impl Stamp {
+    pub(crate) fn new(timestamp_ms: i64) -> Self {
+        let mut timestamp = Vec::with_capacity(10);
+        put_varint(&mut timestamp, timestamp_ms as u64);
+        let mut bytes = [0; 32];
+        bytes[0] = TAG_SAMPLES;
+        bytes[1] = (10 + timestamp.len()) as u8;
+        bytes[2] = 0x09;
+        bytes[11] = 0x10;
+        bytes[12..12 + timestamp.len()].copy_from_slice(&timestamp);
+        Self {
+            bytes,
+            len: 12 + timestamp.len(),
+            timestamp_ms,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The three bytes before the value, the first in the lowest bits.
+    #[inline]
+    pub(crate) fn head(&self) -> u32 {
+        u32::from_le_bytes([self.bytes[0], self.bytes[1], self.bytes[2], 0])
+    }
+
+    /// Reads eight bytes at offset `at`, which must be within the field, as a little-endian word.
+    #[inline]
+    pub(crate) fn word(&self, at: usize) -> u64 {
+        self.bytes[at..]
+            .first_chunk()
+            .map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+
+    /// The encoded field, holding the most recently set value.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+
+    /// Sets the value and returns the padded bytes and the field's length.
+    #[inline]
+    pub(crate) fn wide(&mut self, value_bits: u64) -> (&[u8], usize) {
+        self.bytes[3..11].copy_from_slice(&value_bits.to_le_bytes());
+        (&self.bytes, self.len)
+    }
+
+    #[inline]
+    pub(crate) fn with(&mut self, value_bits: u64) -> &[u8] {
+        self.bytes[3..11].copy_from_slice(&value_bits.to_le_bytes());
+        &self.bytes[..self.len]
+    }
+}

@@ -1,0 +1,461 @@
+//! Posts the shards' requests to one endpoint and returns the responses to the shards.
+//!
+//! Each endpoint has one sending task (`Poster`) on the network thread. Requests arrive through a
+//! bounded channel. The channels for responses need no bound, because each request has only one
+//! response.
+//!
+//! The `pace` module limits the requests in flight. A `Retry-After` pauses the requests of all
+//! shards.
+//!
+//! The headers follow remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>,
+//! and 2.0, <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>. With zstd, 1.0 uses the
+//! headers of VictoriaMetrics' remote write protocol, which differs only in its compression.
+//! `ringscrape_client` handles credentials, TLS, proxies and redirects.
+
+mod dealer;
+mod failed;
+pub(crate) mod pace;
+pub(crate) mod permits;
+#[doc(hidden)]
+pub mod route;
+
+use crate::compress::request::{Compression, Form, Message};
+use crate::queue::Request;
+use crate::queue::RequestId;
+use crate::queue::retry::{
+    Action, RETRY_AFTER_MS_MAX, SendResult, Written, decide, retry_after_ms,
+};
+use http::header::{
+    CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
+};
+use pace::{Ended, Load, Pace};
+use ringscrape_client::{Client, explain, reach};
+use ringscrape_model::settings::Endpoint;
+use std::collections::{HashMap, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout_at;
+use url::Url;
+
+use dealer::Dealer;
+
+/// The most bytes of a response body that are read.
+const ANSWER_BYTES_MAX: usize = 8 << 10;
+/// `Content-Type` of a 2.0 message.
+const CONTENT_TYPE_V2: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
+/// How often the shards' shares of the concurrency limit are recomputed.
+const DEAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request from a shard.
+#[derive(Debug)]
+pub struct ShardRequest {
+    /// Index of the shard.
+    pub shard: usize,
+    /// The request to send.
+    pub request: Request,
+    /// Samples that wait in the shard's queue. They decide its share of the concurrency limit.
+    pub backlog_samples: u64,
+}
+
+/// A message to a shard from the task that sends an endpoint's requests.
+#[derive(Debug)]
+pub enum PosterReply {
+    /// A request has ended.
+    Ended {
+        /// The id that the shard gave the request.
+        id: RequestId,
+        /// The response, or why there is none.
+        result: SendResult,
+        /// The duration of the request in microseconds.
+        elapsed_us: u64,
+    },
+    /// How many requests may be in flight from now on.
+    Allowance {
+        /// The shard's share of the limit on requests in flight. A shard assumes 1 until it first
+        /// receives this message.
+        requests: u32,
+        /// The limit on requests in flight for all shards together.
+        bound: u32,
+    },
+}
+
+/// An error in an endpoint's settings that prevents sending any request.
+#[derive(Debug, thiserror::Error)]
+pub enum PostError {
+    /// The URL cannot be used.
+    #[error("cannot send to remote_write url of endpoint {identity:?}: {reason}")]
+    Url {
+        /// The endpoint's identity.
+        identity: String,
+        /// Why the URL is unusable.
+        reason: String,
+    },
+    /// A header cannot be used.
+    #[error("cannot send header {name:?} of endpoint {identity:?}: not a valid name or value")]
+    Header {
+        /// The endpoint's identity.
+        identity: String,
+        /// The header's name.
+        name: String,
+    },
+    /// The HTTP client could not be created. This error is never returned, because the client is
+    /// created on first use; it is kept for API compatibility.
+    #[error("cannot start the HTTP client: {0}")]
+    Client(#[source] std::io::Error),
+}
+
+/// Sends the requests of all shards to one endpoint, on the network thread.
+#[derive(Debug)]
+pub struct Poster {
+    call: Arc<Call>,
+    pace: Pace,
+    reporter: Option<FormReporter>,
+    route: Option<Arc<dyn route::Route>>,
+}
+
+/// Reports the negotiated protocol version and compression, so that they are saved across restarts.
+#[derive(Debug)]
+struct FormReporter {
+    /// The key under which the protocol version and compression are saved.
+    key: String,
+    last: Option<Form>,
+    to: mpsc::UnboundedSender<(String, Form)>,
+}
+
+/// The HTTP client and settings shared by all requests to one endpoint.
+#[derive(Debug)]
+struct Call {
+    client: Client,
+    url: Url,
+    headers: HeaderMap,
+    timeout: Duration,
+    /// The URL to show in logs, set only with `failed_request_logging`.
+    logged_as: Option<String>,
+}
+
+impl Poster {
+    /// Creates the sender of `endpoint`'s requests. `version` goes into the User-Agent header.
+    ///
+    /// # Errors
+    /// A URL that is not http or https, or a header that HTTP does not allow. Neither error text
+    /// holds credentials.
+    pub fn new(endpoint: &Endpoint, version: &str) -> Result<Self, PostError> {
+        let bad_url = |reason: &str| PostError::Url {
+            identity: endpoint.identity.clone(),
+            reason: reason.to_owned(),
+        };
+        let url = Url::parse(&endpoint.url).map_err(|error| bad_url(&error.to_string()))?;
+        if !["http", "https"].contains(&url.scheme()) {
+            return Err(bad_url("it must begin with http:// or https://"));
+        }
+        if let Some(networks) = &endpoint.networks {
+            reach::check(networks, &url).map_err(|reason| bad_url(&reason))?;
+        }
+        let mut headers = HeaderMap::new();
+        for (name, value) in &endpoint.headers {
+            let bad_header = || PostError::Header {
+                identity: endpoint.identity.clone(),
+                name: name.clone(),
+            };
+            let key = HeaderName::from_bytes(name.as_bytes()).map_err(|_| bad_header())?;
+            let mut value = HeaderValue::from_str(value).map_err(|_| bad_header())?;
+            value.set_sensitive(true);
+            headers.append(key, value);
+        }
+        // The protocol's headers override configured ones.
+        headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("application/x-protobuf"),
+        );
+        if let Ok(agent) = HeaderValue::from_str(&format!("ringscrape/{version}")) {
+            headers.insert(USER_AGENT, agent);
+        }
+        let client = Client::new(endpoint.http_client.clone(), endpoint.networks.clone());
+        Ok(Self {
+            call: Arc::new(Call {
+                client,
+                url,
+                headers,
+                timeout: Duration::from_millis(endpoint.remote_timeout_ms.max(1)),
+                logged_as: endpoint
+                    .failed_request_logging
+                    .then(|| endpoint.display_url()),
+            }),
+            pace: Pace::new(
+                endpoint.queue.requests_in_flight_min,
+                endpoint.queue.requests_in_flight_max,
+            ),
+            reporter: None,
+            route: None,
+        })
+    }
+
+    /// Reports the negotiated protocol version and compression to `to`, under `key`, whenever they
+    /// differ from `last`.
+    pub fn tell_form(
+        &mut self,
+        key: String,
+        last: Option<Form>,
+        to: mpsc::UnboundedSender<(String, Form)>,
+    ) {
+        self.reporter = Some(FormReporter { key, last, to });
+    }
+
+    /// Posts requests until all senders of `requests` are dropped and every request has completed.
+    ///
+    /// `shards[i]` receives the results of shard `i`. Requests that exceed the limit on requests in
+    /// flight wait here in order. If the future is cancelled, it is unknown whether the requests in
+    /// flight arrived.
+    pub fn run(
+        self,
+        requests: mpsc::Receiver<ShardRequest>,
+        shards: Vec<mpsc::UnboundedSender<PosterReply>>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.post_all(requests, shards))
+    }
+
+    async fn post_all(
+        self,
+        mut requests: mpsc::Receiver<ShardRequest>,
+        shards: Vec<mpsc::UnboundedSender<PosterReply>>,
+    ) {
+        let Self {
+            call,
+            mut pace,
+            mut reporter,
+            route,
+        } = self;
+        let began = Instant::now();
+        let now_us = || began.elapsed().as_micros() as u64;
+        let mut dealer = Dealer::new(shards.len());
+        let mut waiting = VecDeque::new();
+        let mut in_flight = JoinSet::new();
+        let mut owners = HashMap::new();
+        let mut open = true;
+        let mut ticks = tokio::time::interval(DEAL_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while open || !waiting.is_empty() || !in_flight.is_empty() {
+            let paused_us = pace.paused_until_us().saturating_sub(now_us());
+            tokio::select! {
+                next = requests.recv(), if open => match next {
+                    None => open = false,
+                    Some(next) => {
+                        dealer.backlog(next.shard, next.backlog_samples);
+                        waiting.push_back(next);
+                    }
+                },
+                Some(ended) = in_flight.join_next_with_id(), if !in_flight.is_empty() => {
+                    let (task, result, elapsed_us) = match ended {
+                        Ok((task, (result, elapsed_us))) => (task, result, elapsed_us),
+                        // If the task that sends the request panicked or was cancelled, report a
+                        // failed request. Otherwise the shard would wait for the result for ever.
+                        Err(error) => (error.id(), SendResult::Failed(error.to_string()), 0),
+                    };
+                    if let Some(owner) = owners.remove(&task) {
+                        let InFlight { shard, id, started_us, bytes, form } = owner;
+                        if let (Load::Fine, Some(form), Some(reporter)) =
+                            (load(&result), form, &mut reporter)
+                            && reporter.last.replace(form) != Some(form)
+                        {
+                            // Ignore the error: sending fails only at shutdown, when the channel's
+                            // receiving end is closed.
+                            let _ = reporter.to.send((reporter.key.clone(), form));
+                        }
+                        pace.ended(Ended {
+                            started_us,
+                            ended_us: now_us(),
+                            bytes,
+                            load: load(&result),
+                            retry_after_us: asked_pause_us(&result),
+                        });
+                        tell(&shards, shard, PosterReply::Ended { id, result, elapsed_us });
+                        if pace.bound() != dealer.bound() {
+                            dealer.deal(pace.bound(), &shards);
+                        }
+                    }
+                }
+                _ = ticks.tick() => {
+                    dealer.deal(pace.bound(), &shards);
+                    dealer.forget_half();
+                }
+                () = tokio::time::sleep(Duration::from_micros(paused_us)),
+                    if paused_us > 0 && !waiting.is_empty() => {}
+            }
+            while !waiting.is_empty()
+                && pace.may_start(now_us(), in_flight.len())
+                && let Some(next) = waiting.pop_front()
+            {
+                let (call, route) = (call.clone(), route.clone());
+                let started_us = now_us();
+                let owner = InFlight {
+                    shard: next.shard,
+                    id: next.request.id,
+                    started_us,
+                    bytes: next.request.body.len() as u64,
+                    form: Some(next.request.form).filter(|_| next.request.is_form_known),
+                };
+                let task = in_flight.spawn(async move {
+                    let started = Instant::now();
+                    let result = match route {
+                        Some(route) => route.post(next.request).await,
+                        None => Call::post(&call, next.request).await,
+                    };
+                    (result, started.elapsed().as_micros() as u64)
+                });
+                pace.started(started_us, in_flight.len());
+                owners.insert(task.id(), owner);
+            }
+        }
+    }
+}
+
+/// Bookkeeping for a request in flight.
+struct InFlight {
+    shard: usize,
+    id: RequestId,
+    started_us: u64,
+    bytes: u64,
+    /// The request's protocol version and compression, if their negotiation has ended.
+    form: Option<Form>,
+}
+
+/// Classifies a response by what it indicates about the receiver's load.
+fn load(result: &SendResult) -> Load {
+    match result {
+        SendResult::Status { code, .. } => match code {
+            200..=299 => Load::Fine,
+            // A limit on series says nothing about the load, even if it comes as a 429.
+            _ if decide(result, true) == Action::PartlyStored => Load::Fine,
+            429 => Load::Limited,
+            408 | 425 | 500.. => Load::Failing,
+            _ => Load::Unknown,
+        },
+        SendResult::TimedOut | SendResult::Failed(_) | SendResult::Unreached(_) => Load::Failing,
+    }
+}
+
+/// The pause that the receiver requests with `Retry-After`, capped at `RETRY_AFTER_MS_MAX`.
+fn asked_pause_us(result: &SendResult) -> Option<u64> {
+    match (load(result), result) {
+        (
+            Load::Limited | Load::Failing,
+            SendResult::Status {
+                retry_after_ms: Some(pause_ms),
+                ..
+            },
+        ) => Some((*pause_ms).min(RETRY_AFTER_MS_MAX) * 1_000),
+        _ => None,
+    }
+}
+
+/// Sends a reply, unless the shard has stopped.
+fn tell(shards: &[mpsc::UnboundedSender<PosterReply>], shard: usize, message: PosterReply) {
+    if let Some(sender) = shards.get(shard) {
+        let _ = sender.send(message);
+    }
+}
+
+impl Call {
+    async fn post(&self, request: Request) -> SendResult {
+        let result = self.exchange(&request).await;
+        if let Some(url) = &self.logged_as
+            && failed::is_failure(&result)
+        {
+            failed::log(url, &request, &result);
+        }
+        result
+    }
+
+    async fn exchange(&self, to_send: &Request) -> SendResult {
+        let mut headers = self.headers.clone();
+        let form = to_send.form;
+        let (version_name, version) = match (form.message, form.compression) {
+            (Message::V2, _) => ("x-prometheus-remote-write-version", "2.0.0"),
+            (Message::V1, Compression::Snappy) => ("x-prometheus-remote-write-version", "0.1.0"),
+            (Message::V1, Compression::Zstd) => ("x-victoriametrics-remote-write-version", "1"),
+        };
+        let version_name = HeaderName::from_static(version_name);
+        headers.insert(version_name, HeaderValue::from_static(version));
+        if form.message == Message::V2 {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE_V2));
+        }
+        let encoding = HeaderValue::from_static(form.compression.name());
+        headers.insert(CONTENT_ENCODING, encoding);
+        if to_send.attempt > 0 {
+            headers.append("retry-attempt", to_send.attempt.into());
+        }
+        let request = ringscrape_client::Request {
+            method: http::Method::POST,
+            url: self.url.clone(),
+            headers,
+            body: to_send.body.clone(),
+        };
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        let mut response = match timeout_at(deadline, self.client.send(request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(failure)) if failure.may_have_arrived => {
+                return SendResult::Failed(failure.message);
+            }
+            Ok(Err(failure)) => return SendResult::Unreached(failure.message),
+            Err(_) => return SendResult::TimedOut,
+        };
+        let code = response.status.as_u16();
+        let retry_after_ms = response
+            .header("retry-after")
+            .and_then(|value| retry_after_ms(value, unix_ms()));
+        // Ignore the `X-Prometheus-Remote-Write-*-Written` headers for remote write 1.0, which does
+        // not define them.
+        let written = match form.message {
+            Message::V1 => None,
+            Message::V2 => written(&response.headers),
+        };
+        // Reading a short body to its end keeps the connection usable. The status counts even if
+        // the body never arrives.
+        let mut answer = Vec::new();
+        let _ = timeout_at(deadline, response.read(&mut answer, ANSWER_BYTES_MAX)).await;
+        let answer = String::from_utf8_lossy(&answer);
+        // A 400 that complains about TLS, as when plain HTTP is sent to an HTTPS port, is not
+        // caused by the samples, so they must not be dropped.
+        if let Some(advice) = explain::tls_complaint(code, &answer) {
+            return SendResult::Unreached(advice.to_owned());
+        }
+        let text = self.client.redacted(&response, answer.trim());
+        let reason = match self.client.advice(&response) {
+            Some(advice) if text.is_empty() => advice,
+            Some(advice) => format!("{advice}: {text}"),
+            None => text,
+        };
+        SendResult::Status {
+            code,
+            retry_after_ms,
+            reason,
+            written,
+        }
+    }
+}
+
+/// Parses the `X-Prometheus-Remote-Write-*-Written` headers. Returns `None` if all are absent.
+fn written(headers: &HeaderMap) -> Option<Written> {
+    let number = |name| {
+        let text = headers.get(name)?.to_str().ok()?;
+        text.trim().parse::<u64>().ok()
+    };
+    let samples = number("x-prometheus-remote-write-samples-written");
+    let histograms = number("x-prometheus-remote-write-histograms-written");
+    let exemplars = number("x-prometheus-remote-write-exemplars-written");
+    samples.or(histograms).or(exemplars)?;
+    Some(Written {
+        samples: samples.unwrap_or_default(),
+        histograms: histograms.unwrap_or_default(),
+        exemplars: exemplars.unwrap_or_default(),
+    })
+}
+
+#[allow(clippy::disallowed_methods)] // `Retry-After` may be a date.
+fn unix_ms() -> i64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| since.as_millis() as i64)
+}

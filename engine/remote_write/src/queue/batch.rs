@@ -1,0 +1,408 @@
+//! Batches of encoded samples, and their compressed request bodies (payloads), which can be split
+//! without reading the log again.
+//!
+//! A batch keeps only compressed payloads, so pending data takes a tenth or less of its encoded
+//! size. Splitting a payload decompresses and parses it.
+
+use super::cut::Cut;
+use crate::compress::request::{Compressor, Form, Message, OpenRequest, uncompress};
+use crate::compress::v2::rewrite::as_first_version;
+use ahash::{AHashMap, AHashSet};
+use bytes::Bytes;
+use ringscrape_wal::scrape::Position;
+use std::ops::Range;
+
+/// A record slice: those samples of one log record (a scrape) that are in one request body. They
+/// reach the receiver together or not at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct RecordSlice {
+    /// The record's position in the log.
+    pub(crate) position: Position,
+    /// The number of the record's `timeseries` fields in this payload.
+    pub(crate) series: u32,
+    /// Key of the record's target.
+    pub(crate) target: u64,
+}
+
+/// The log positions of one target's first and last record in a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) first: Position,
+    pub(crate) last: Position,
+}
+
+impl Span {
+    /// Whether two requests that hold these ranges of one target's log records may be in flight at
+    /// once. That is safe only if both hold parts of the same single record, because different
+    /// parts of a record share no series.
+    pub(crate) fn may_overlap(self, other: Self) -> bool {
+        self.first == self.last && self == other
+    }
+}
+
+/// How samples relate to those that a receiver already has, if it has stored the rest of a request
+/// that it refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Repeat {
+    /// The samples have not been sent before.
+    #[default]
+    No,
+    /// The receiver may have the same samples.
+    Same,
+    /// The receiver may also have newer samples of the same series.
+    Older,
+}
+
+/// The compressed body of one request. A batch has several once it is split.
+#[derive(Debug, Clone)]
+pub(crate) struct Payload {
+    pub(crate) body: Bytes,
+    pub(crate) form: Form,
+    pub(crate) series: u32,
+    /// The parts of log records that the payload contains, in log order. Their series counts add up
+    /// to `series`.
+    pub(crate) slices: Vec<RecordSlice>,
+    /// Whether an attempt to send the payload ended without a clear response, so the receiver may
+    /// already have the samples.
+    pub(crate) may_have_arrived: bool,
+    /// Whether series that the receiver is known to reject have already been split off.
+    pub(crate) is_filtered: bool,
+    /// Whether the samples have been in a refused request before.
+    pub(crate) repeat: Repeat,
+}
+
+impl Payload {
+    pub(crate) fn new(body: Bytes, form: Form, slices: Vec<RecordSlice>) -> Self {
+        Self {
+            body,
+            form,
+            series: slices.iter().map(|slice| slice.series).sum(),
+            slices,
+            may_have_arrived: false,
+            is_filtered: false,
+            repeat: Repeat::No,
+        }
+    }
+
+    /// The uncompressed request.
+    pub(crate) fn raw(&self) -> Vec<u8> {
+        uncompress(&self.body, self.form.compression)
+    }
+
+    /// Converts the payload to the protocol version and compression in `form`, except that a 1.0
+    /// message is never upgraded to 2.0.
+    pub(crate) fn transform(&mut self, form: Form, compressor: &mut Compressor) {
+        if self.form == form || self.form == Form::v1(form.compression) {
+            return;
+        }
+        let mut raw = self.raw();
+        let message = self.form.message;
+        self.form.compression = form.compression;
+        if message != form.message && message == Message::V2 {
+            raw = as_first_version(&raw);
+            self.form.message = Message::V1;
+        }
+        self.body = compressor.compress_message(&raw, self.form);
+    }
+
+    /// The label fields of the first series, in the remote write 1.0 encoding.
+    pub(crate) fn first_labels(&self) -> Vec<u8> {
+        let raw = self.raw();
+        let mut cut = Cut::new(&raw, self.form.message);
+        cut.next().map_or_else(Vec::new, <[u8]>::to_vec)
+    }
+
+    /// Splits the payload in two, preserving order: the series for which `in_first` returns true,
+    /// and the rest. `in_first` receives a series' index and its label fields in the 1.0 encoding.
+    /// An empty part is `None`.
+    pub(crate) fn split(
+        &self,
+        compressor: &mut Compressor,
+        mut in_first: impl FnMut(u32, &[u8]) -> bool,
+    ) -> [Option<Self>; 2] {
+        let raw = self.raw();
+        let mut cut = Cut::new(&raw, self.form.message);
+        let mut parts = [Vec::new(), Vec::new()];
+        let mut slices = self.slices.iter();
+        let (mut of, mut left) = (RecordSlice::default(), 0);
+        let mut index = 0;
+        while let Some(labels) = cut.next() {
+            let part = usize::from(!in_first(index, labels));
+            index += 1;
+            cut.put(part);
+            while left == 0
+                && let Some(slice) = slices.next()
+            {
+                (of, left) = (*slice, slice.series);
+            }
+            left = left.saturating_sub(1);
+            let slices: &mut Vec<RecordSlice> = &mut parts[part];
+            match slices.last_mut() {
+                Some(last) if last.position == of.position => last.series += 1,
+                _ => slices.push(RecordSlice { series: 1, ..of }),
+            }
+        }
+        let [first, second] = cut.finish();
+        let mut part = |raw: &[u8], slices: Vec<RecordSlice>| {
+            (!slices.is_empty()).then(|| {
+                let body = compressor.compress_message(raw, self.form);
+                Self {
+                    may_have_arrived: self.may_have_arrived,
+                    is_filtered: self.is_filtered,
+                    repeat: self.repeat,
+                    ..Self::new(body, self.form, slices)
+                }
+            })
+        };
+        let [slices_first, slices_second] = parts;
+        [part(&first, slices_first), part(&second, slices_second)]
+    }
+
+    /// The distinct keys of the payload's targets, in order of first appearance.
+    pub(crate) fn targets(&self) -> Vec<u64> {
+        let mut seen = AHashSet::with_capacity(self.slices.len());
+        let keys = self.slices.iter().map(|slice| slice.target);
+        keys.filter(|key| seen.insert(*key)).collect()
+    }
+
+    /// Whether the payload has several records of one target.
+    pub(crate) fn has_a_target_twice(&self) -> bool {
+        self.targets().len() < self.slices.len()
+    }
+
+    /// Finds the `nth` target that has several records in this payload, and returns the series
+    /// indices of its first record.
+    pub(crate) fn first_of_several(&self, nth: usize) -> Option<Range<u32>> {
+        let mut records: AHashMap<u64, u32> = AHashMap::new();
+        for slice in &self.slices {
+            *records.entry(slice.target).or_default() += 1;
+        }
+        let (mut start, mut found) = (0, 0);
+        for slice in &self.slices {
+            let series = start..start + slice.series;
+            start = series.end;
+            // Remove the target from the map, so that the loop considers only its first record.
+            if records
+                .remove(&slice.target)
+                .is_some_and(|records| records > 1)
+            {
+                if found == nth {
+                    return Some(series);
+                }
+                found += 1;
+            }
+        }
+        None
+    }
+
+    /// The target key of each series, in payload order.
+    pub(crate) fn target_of_each(&self) -> Vec<u64> {
+        let of_slice =
+            |slice: &RecordSlice| std::iter::repeat_n(slice.target, slice.series as usize);
+        self.slices.iter().flat_map(of_slice).collect()
+    }
+
+    /// Splits the payload by target: the targets for which `in_first` returns true, and the rest.
+    pub(crate) fn split_targets(
+        self,
+        compressor: &mut Compressor,
+        in_first: impl Fn(u64) -> bool,
+    ) -> [Option<Self>; 2] {
+        let firsts = self.slices.iter().filter(|slice| in_first(slice.target));
+        match firsts.count() {
+            0 => return [None, Some(self)],
+            all if all == self.slices.len() => return [Some(self), None],
+            _ => {}
+        }
+        let targets = self.target_of_each();
+        self.split(compressor, |index, _| in_first(targets[index as usize]))
+    }
+
+    /// Splits the payload between log records: the record parts for which `in_first` returns true,
+    /// and the rest.
+    pub(crate) fn split_slices(
+        &self,
+        compressor: &mut Compressor,
+        in_first: impl Fn(&RecordSlice) -> bool,
+    ) -> [Option<Self>; 2] {
+        let of_slice =
+            |slice: &RecordSlice| std::iter::repeat_n(in_first(slice), slice.series as usize);
+        let are_first: Vec<bool> = self.slices.iter().flat_map(of_slice).collect();
+        self.split(compressor, |index, _| are_first[index as usize])
+    }
+
+    /// Splits the payload in half. The second half is `None` if there is only one series.
+    pub(crate) fn halve(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
+        let middle = self.series.div_ceil(2);
+        self.split(compressor, |index, _| index < middle)
+    }
+
+    /// Splits the payload in half by number of log records, without cutting through a record. The
+    /// second half is `None` if the payload has samples of only one record.
+    pub(crate) fn halve_between_slices(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
+        let first = &self.slices[..self.slices.len().div_ceil(2)];
+        let middle: u32 = first.iter().map(|slice| slice.series).sum();
+        self.split(compressor, |index, _| index < middle)
+    }
+}
+
+/// The batch that is currently being filled with samples.
+#[derive(Debug, Default)]
+pub(crate) struct OpenBatch {
+    /// The samples so far, compressed.
+    pub(crate) request: OpenRequest,
+    pub(crate) slices: Vec<RecordSlice>,
+    pub(crate) samples: u32,
+    /// The log positions of each target's first and last record in the batch, by target key.
+    pub(crate) targets: AHashMap<u64, Span>,
+    /// Whether the batch is full, so that no more samples may be added.
+    pub(crate) full: bool,
+    /// Whether the batch continues a log record whose first samples are in an earlier batch.
+    pub(crate) has_rest: bool,
+    /// When the first sample was added, in monotonic milliseconds.
+    pub(crate) opened_ms: u64,
+    /// The position of the oldest record.
+    pub(crate) first: Position,
+    /// The log position after the last record.
+    pub(crate) end: Position,
+    /// Scrape time of the first record, Unix ms.
+    pub(crate) timestamp_ms_oldest: i64,
+    /// Timestamp of the newest sample, Unix ms.
+    pub(crate) timestamp_ms_newest: i64,
+}
+
+/// The argument of `OpenBatch::add`. It describes the samples of one log record that have just been
+/// encoded into the request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Added {
+    pub(crate) target_key: u64,
+    pub(crate) position: Position,
+    pub(crate) end: Position,
+    pub(crate) samples: u32,
+    /// Whether these samples continue a log record whose first samples were added earlier.
+    pub(crate) is_rest: bool,
+    pub(crate) timestamp_ms: i64,
+    pub(crate) timestamp_ms_newest: i64,
+    pub(crate) now_ms: u64,
+}
+
+impl OpenBatch {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.samples == 0
+    }
+
+    /// Updates the batch's bookkeeping after samples of one log record, at least one, have been
+    /// encoded into the request.
+    pub(crate) fn add(&mut self, added: Added) {
+        if self.is_empty() {
+            self.opened_ms = added.now_ms;
+            (self.first, self.end) = (added.position, added.end);
+            self.timestamp_ms_oldest = added.timestamp_ms;
+            self.timestamp_ms_newest = added.timestamp_ms_newest;
+        }
+        // Take the minimum, because records can be added out of log order: some are held back until
+        // their target's previous owner has finished sending.
+        self.first = self.first.min(added.position);
+        self.end = self.end.max(added.end);
+        self.has_rest |= added.is_rest;
+        self.samples += added.samples;
+        self.timestamp_ms_oldest = self.timestamp_ms_oldest.min(added.timestamp_ms);
+        self.timestamp_ms_newest = self.timestamp_ms_newest.max(added.timestamp_ms_newest);
+        self.slices.push(RecordSlice {
+            position: added.position,
+            series: added.samples,
+            target: added.target_key,
+        });
+        let span = Span {
+            first: added.position,
+            last: added.position,
+        };
+        self.targets
+            .entry(added.target_key)
+            .and_modify(|span| span.last = added.position)
+            .or_insert(span);
+    }
+
+    /// Finishes the open request, returns it as a payload and resets the batch for reuse.
+    pub(crate) fn take_payload(&mut self, compressor: &mut Compressor) -> Payload {
+        let slices = std::mem::take(&mut self.slices);
+        let form = self.request.form();
+        let body = self.request.finish(compressor);
+        self.samples = 0;
+        self.full = false;
+        self.has_rest = false;
+        Payload::new(body, form, slices)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compress::request::Compression;
+    use crate::encode::wire::{put_bytes, put_label};
+
+    fn series(name: &str) -> Vec<u8> {
+        let mut labels = Vec::new();
+        put_label(&mut labels, "__name__", name);
+        labels.extend_from_slice(&[0x12, 2, 0x10, 1]);
+        let mut field = Vec::new();
+        put_bytes(&mut field, 0x0a, &labels);
+        field
+    }
+
+    fn position(offset: u32) -> Position {
+        Position { segment: 1, offset }
+    }
+
+    #[test]
+    fn parts_are_the_whole_with_slices_kept() {
+        let raw: Vec<u8> = (0..9).flat_map(|n| series(&format!("s{n}"))).collect();
+        let slice = |offset, series| RecordSlice {
+            position: position(offset),
+            series,
+            target: offset.into(),
+        };
+        let mut compressor = Compressor::new();
+        let body = compressor.compress(&raw, Compression::Snappy);
+        let slices = vec![slice(0, 2), slice(5, 3), slice(9, 4)];
+        let mut whole = Payload::new(body, Form::v1(Compression::Snappy), slices);
+        assert_eq!(whole.series, 9);
+        whole.transform(Form::v1(Compression::Zstd), &mut compressor);
+
+        let [Some(a), Some(b)] = whole.halve(&mut compressor) else {
+            panic!("two halves")
+        };
+        assert_eq!([a.raw(), b.raw()].concat(), raw);
+        assert_eq!(a.slices, [slice(0, 2), slice(5, 3)]);
+        assert_eq!(b.slices, [slice(9, 4)]);
+
+        let [Some(a), Some(b)] = whole.halve_between_slices(&mut compressor) else {
+            panic!("two halves")
+        };
+        assert_eq!((a.slices.len(), b.slices.len()), (2, 1));
+        let [Some(same), None] = b.halve_between_slices(&mut compressor) else {
+            panic!("one slice cannot be cut between slices")
+        };
+        assert_eq!(same.raw(), b.raw());
+
+        let [Some(even), Some(odd)] = whole.split(&mut compressor, |index, _| index % 2 == 0)
+        else {
+            panic!("two parts")
+        };
+        let [Some(odd_targets), Some(other)] = whole
+            .clone()
+            .split_targets(&mut compressor, |key| key % 2 == 1)
+        else {
+            panic!("targets of both kinds")
+        };
+        assert_eq!(odd_targets.targets(), [5, 9]);
+        assert_eq!(odd_targets.raw(), raw[raw.len() * 2 / 9..]);
+        assert_eq!(other.slices, [slice(0, 2)]);
+        assert_eq!(even.slices, [slice(0, 1), slice(5, 2), slice(9, 2)]);
+        assert_eq!(odd.slices, [slice(0, 1), slice(5, 1), slice(9, 2)]);
+        assert_eq!(
+            odd.first_labels()[6..],
+            *b"__name__\x12\x02s1".as_slice().split_at(2).1
+        );
+    }
+}

@@ -1,0 +1,88 @@
+//! Splits the series of an uncompressed remote write 1.0 or 2.0 request into two requests.
+
+use crate::compress::request::Message;
+use crate::compress::v2::rewrite::{Part, Reader};
+use crate::encode::wire::SeriesWalk;
+
+/// Iterates over the series of a request and copies each to one of two output requests.
+pub(crate) enum Cut<'a> {
+    First {
+        raw: &'a [u8],
+        walk: SeriesWalk<'a>,
+        /// The current series' whole `timeseries` field.
+        field: &'a [u8],
+        parts: [Vec<u8>; 2],
+    },
+    Second {
+        reader: Reader<'a>,
+        /// The current series' encoded message.
+        series: &'a [u8],
+        /// The current series' labels in the 1.0 encoding.
+        labels: Vec<u8>,
+        parts: Box<[Part; 2]>,
+    },
+}
+
+impl<'a> Cut<'a> {
+    pub(crate) fn new(raw: &'a [u8], message: Message) -> Self {
+        match message {
+            Message::V1 => Self::First {
+                raw,
+                walk: SeriesWalk::new(raw),
+                field: &[],
+                parts: Default::default(),
+            },
+            Message::V2 => Self::Second {
+                reader: Reader::new(raw),
+                series: &[],
+                labels: Vec::new(),
+                parts: Default::default(),
+            },
+        }
+    }
+
+    /// Advances to the next series and returns its labels in the 1.0 encoding.
+    pub(crate) fn next(&mut self) -> Option<&[u8]> {
+        match self {
+            Self::First {
+                raw, walk, field, ..
+            } => {
+                let (whole, labels) = walk.next()?;
+                *field = &raw[whole];
+                Some(&raw[labels])
+            }
+            Self::Second {
+                reader,
+                series,
+                labels,
+                ..
+            } => {
+                *series = reader.next()?;
+                labels.clear();
+                reader.labels(labels, series);
+                Some(labels)
+            }
+        }
+    }
+
+    /// Appends the current series to output request `part` (0 or 1).
+    pub(crate) fn put(&mut self, part: usize) {
+        match self {
+            Self::First { field, parts, .. } => parts[part].extend_from_slice(field),
+            Self::Second {
+                reader,
+                series,
+                parts,
+                ..
+            } => parts[part].put(reader, series),
+        }
+    }
+
+    /// Returns the two uncompressed requests. A request without series is an empty vector.
+    pub(crate) fn finish(self) -> [Vec<u8>; 2] {
+        match self {
+            Self::First { parts, .. } => parts,
+            Self::Second { parts, .. } => (*parts).map(Part::finish),
+        }
+    }
+}

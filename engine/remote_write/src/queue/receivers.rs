@@ -1,0 +1,165 @@
+//! The table of what is known about the error responses of particular receivers.
+//!
+//! Remote write 1.0 does not say whether a refused request was stored in part. The table only saves
+//! requests and names causes: the queue loses no valid sample to a receiver that is missing here.
+
+use crate::queue::stats::DropCause;
+
+/// What a receiver has done with the valid samples of a request that it refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stored {
+    /// It has rolled the request back.
+    Nothing,
+    /// It has stored them.
+    TheRest,
+}
+
+/// How a response is recognised.
+#[derive(Debug, Clone, Copy)]
+enum Sign {
+    Status(u16),
+    /// A 4xx whose text begins with one of these.
+    Begins(&'static [&'static str]),
+    /// A 4xx whose text contains one of these.
+    Contains(&'static [&'static str]),
+}
+
+/// What a response's text says about the number of refused samples.
+#[derive(Debug, Clone, Copy)]
+enum Number {
+    Absent,
+    /// The number before this text counts all of them.
+    All(&'static str),
+    /// The number before this text counts those of one server among several.
+    Some(&'static str),
+}
+
+/// One kind of error response.
+#[derive(Debug)]
+pub(crate) struct KnownError {
+    sign: Sign,
+    pub(crate) stored: Stored,
+    /// The cause under which the refused samples are counted.
+    pub(crate) cause: DropCause,
+    number: Number,
+}
+
+const fn stores_the_rest(sign: Sign, cause: DropCause, number: Number) -> KnownError {
+    KnownError {
+        sign,
+        stored: Stored::TheRest,
+        cause,
+        number,
+    }
+}
+
+/// The first row that matches applies.
+static KNOWN: [KnownError; 8] = [
+    // Thanos. Source: pkg/receive/writer_errors.go.
+    stores_the_rest(
+        Sign::Status(409),
+        DropCause::Refused,
+        Number::Some(" samples: "),
+    ),
+    // Mimir's limit on active series: a 429, whose `Retry-After` concerns only the new series.
+    // Source: pkg/distributor/errors.go.
+    stores_the_rest(
+        Sign::Contains(&["err-mimir-max-active-series"]),
+        DropCause::SeriesLimit,
+        Number::All(" series were rejected"),
+    ),
+    // Mimir's other limits on series, and those of Cortex and Amazon Managed Service for
+    // Prometheus. Source: Cortex pkg/ingester/limiter.go.
+    stores_the_rest(
+        Sign::Contains(&[
+            "err-mimir-max-series-per-",
+            "per-user series limit",
+            "per-metric series limit",
+        ]),
+        DropCause::SeriesLimit,
+        Number::Absent,
+    ),
+    // Mimir's errors about single samples or series. Source: pkg/util/globalerror/user.go.
+    stores_the_rest(
+        Sign::Contains(&[
+            "err-mimir-sample-",
+            "err-mimir-too-far-in-",
+            "err-mimir-exemplar-",
+            "err-mimir-max-label-",
+            "err-mimir-label-",
+            "err-mimir-labels-not-sorted",
+            "err-mimir-duplicate-label-names",
+            "err-mimir-missing-metric-name",
+            "err-mimir-metric-name-",
+            "err-mimir-native-histogram-",
+            "err-mimir-max-native-histogram-",
+            "err-mimir-invalid-native-histogram-",
+            "err-mimir-not-reducible-native-histogram",
+        ]),
+        DropCause::Refused,
+        Number::Absent,
+    ),
+    // Cortex's ingesters, which name the tenant. Source: pkg/ingester/ingester.go.
+    stores_the_rest(Sign::Begins(&["user="]), DropCause::Refused, Number::Absent),
+    stores_the_rest(
+        Sign::Contains(&["Code(400) desc = user="]),
+        DropCause::Refused,
+        Number::Absent,
+    ),
+    // Cortex's checks of single series. Source: pkg/util/validation/errors.go.
+    stores_the_rest(
+        Sign::Begins(&[
+            "label name too long: \"",
+            "label value too long for metric",
+            "sample invalid label: ",
+            "sample invalid metric name: ",
+            "sample missing metric name",
+            "series has too many labels (actual: ",
+            "timestamp too old: ",
+            "timestamp too new: ",
+        ]),
+        DropCause::Refused,
+        Number::Absent,
+    ),
+    // Prometheus with remote write 1.0. Source: storage/remote/write_handler.go.
+    KnownError {
+        sign: Sign::Begins(&[
+            "out of order sample",
+            "duplicate sample for timestamp",
+            "too old sample",
+            "out of bounds",
+        ]),
+        stored: Stored::Nothing,
+        cause: DropCause::OutOfOrder,
+        number: Number::Absent,
+    },
+];
+
+/// Looks up a response by its status code and text.
+pub(crate) fn known_error(code: u16, text: &str) -> Option<&'static KnownError> {
+    let matches = |row: &&KnownError| match row.sign {
+        Sign::Status(status) => code == status,
+        // Cortex also names the tenant in a 429 that refuses the whole request.
+        Sign::Begins(starts) => code != 429 && starts.iter().any(|start| text.starts_with(start)),
+        Sign::Contains(parts) => parts.iter().any(|part| text.contains(part)),
+    };
+    KNOWN.iter().find(matches).filter(|_| code / 100 == 4)
+}
+
+impl KnownError {
+    /// The least number of samples that were refused according to `text`, and whether it is exact.
+    pub(crate) fn refused(&self, text: &str) -> (u32, bool) {
+        let before = |mark: &str| {
+            let numbers = text.match_indices(mark).map(|(at, _)| &text[..at]);
+            numbers
+                .filter_map(|start| start.rsplit(' ').next()?.parse::<u32>().ok())
+                .max()
+                .filter(|number| *number > 0)
+        };
+        match self.number {
+            Number::Absent => (1, false),
+            Number::All(mark) => before(mark).map_or((1, false), |number| (number, true)),
+            Number::Some(mark) => (before(mark).unwrap_or(1), false),
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Reads an endpoint's records from a shard's log.
+
+pub(crate) mod from_log;
+pub(crate) mod source;
