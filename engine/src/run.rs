@@ -148,7 +148,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         }
         let threads = Threads {
             network,
-            shards: Shards::new(shards, reported),
+            shards: Shards::new(shards, reported).inspected(options.lifecycle),
             gossip,
             folder: folder.clone(),
         };

@@ -1,7 +1,7 @@
 //! The HTTP API and web UI of a node.
 //!
-//! Runs on the network thread. It holds no state of its own: every answer comes from the control
-//! loop, over bounded channels.
+//! Runs on the network thread. Its answers come from the control loop, over bounded channels,
+//! except those about series, which `inspect` gets from the shards.
 
 #![forbid(unsafe_code)]
 
@@ -11,11 +11,13 @@ mod discovered;
 mod discovery;
 mod envelope;
 mod gate;
+mod inspect;
 mod json;
 mod metadata;
 mod parameters;
 mod router;
 mod status;
+mod target_list;
 mod turns;
 mod web;
 
@@ -23,6 +25,8 @@ pub(crate) use json::StateFilter;
 pub use ringscrape_shard::status::{Health, TargetMetadata, TargetStatus};
 pub use router::router;
 pub use status::ProcessStatus;
+#[doc(hidden)]
+pub use {inspect::Inspector, router::router_with};
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -174,6 +178,7 @@ struct Context {
     configs: Arc<configs::Shared>,
     /// The web configuration, with the users who may log in.
     sites: Arc<Sites>,
+    inspector: Inspector,
 }
 
 const STOPPING: &str = "no answer: ringscrape is stopping, or a shard is stuck";

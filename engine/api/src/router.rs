@@ -1,10 +1,11 @@
 //! Maps request paths and methods to handlers. To add a route, write a handler and add one line to
-//! [`router`].
+//! [`router_with`].
 
 use super::gate::gate;
 use super::turns::{Turns, take_turn};
 use super::{ApiOptions, Context, Query, StateFilter, ask, cluster, configs, json};
 use crate::envelope::{run_blocking, success};
+use crate::inspect::{self, Inspector};
 use crate::{discovered, metadata, status, web};
 use axum::Router;
 use axum::extract::{Query as UrlQuery, Request, State};
@@ -24,11 +25,23 @@ pub fn router(
     configs: Arc<configs::Shared>,
     sites: Arc<Sites>,
 ) -> Router {
+    router_with(queries, options, configs, sites, Inspector::default())
+}
+
+/// Like [`router`], for a node with shards.
+pub fn router_with(
+    queries: mpsc::Sender<Query>,
+    options: ApiOptions,
+    configs: Arc<configs::Shared>,
+    sites: Arc<Sites>,
+    inspector: Inspector,
+) -> Router {
     let context = Context {
         queries,
         options,
         configs,
         sites,
+        inspector,
     };
     Router::new()
         .route("/metrics", get(metrics))
@@ -43,6 +56,7 @@ pub fn router(
         .route("/api/v1/scrape_pools", get(discovered::scrape_pools))
         .route("/api/v1/discovery/jobs", get(discovered::jobs))
         .route("/api/v1/discovery/targets", get(discovered::targets))
+        .route("/api/v1/cluster/targets", get(crate::target_list::list))
         .route("/api/v1/cluster/owner", get(discovered::owner))
         .route("/api/v1/status/buildinfo", get(status::build_info))
         .route("/api/v1/status/config", get(status::config))
@@ -51,6 +65,7 @@ pub fn router(
         .route("/version", get(version))
         .merge(cluster::routes())
         .merge(configs::routes())
+        .merge(inspect::routes())
         .merge(web::routes())
         // Turns are taken after the password check, so that strangers get none.
         .layer(middleware::from_fn_with_state(Turns::new(), take_turn))

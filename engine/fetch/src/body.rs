@@ -78,6 +78,11 @@ impl Body {
         }
     }
 
+    /// Whether the body's exposition format is known.
+    pub(super) fn has_format(&self) -> bool {
+        self.dialect.is_ok()
+    }
+
     /// Uncompressed bytes so far.
     pub(super) fn body_bytes(&self) -> u64 {
         self.body_bytes

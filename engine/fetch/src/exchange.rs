@@ -61,6 +61,17 @@ enum Destination {
     },
 }
 
+impl Destination {
+    /// Whether the response fails the fetch, whatever its body is.
+    fn is_error(&self) -> bool {
+        match self {
+            Self::Unknown => false,
+            Self::Sink(body) => !body.has_format(),
+            Self::Drain { then, .. } => matches!(then, AfterDrain::Fail(_)),
+        }
+    }
+}
+
 /// The action to take once a discarded body has been read.
 #[derive(Debug)]
 pub(super) enum AfterDrain {
@@ -198,6 +209,11 @@ impl Exchange {
                 Ok(step) => step,
                 Err(error) => return Err(self.response_error(error)),
             };
+            if let Step::Body(range) = &step
+                && self.destination.is_error()
+            {
+                sink.error_body(id, &buffer[range.clone()]);
+            }
             match step {
                 Step::Head => self.begin_body(id, head, pool, sink)?,
                 Step::Body(range) => match &mut self.destination {

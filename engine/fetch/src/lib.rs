@@ -86,6 +86,11 @@ pub trait BodySink {
     /// Pass them to [`Fetcher::deliver_addresses`].
     #[doc(hidden)]
     fn need_current_addresses(&mut self, _id: u32) {}
+
+    /// Receives the next bytes of a body that comes with an error status or in an unknown format.
+    /// They are still compressed if they were sent so.
+    #[doc(hidden)]
+    fn error_body(&mut self, _id: u32, _bytes: &[u8]) {}
 }
 
 /// Statistics of one fetch.

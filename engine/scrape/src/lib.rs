@@ -30,6 +30,8 @@ pub mod fuzz;
 mod handover;
 mod limits;
 mod line_buffer;
+#[doc(hidden)]
+pub mod listing;
 pub mod matcher;
 // The functions of `model` and `fuzz` are `#[inline]`: they are then compiled only into the tests
 // that call them, which saves a fifth of this crate's build time.

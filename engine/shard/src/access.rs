@@ -51,7 +51,7 @@ impl AccessReader {
     }
 }
 
-async fn read(key: &ClientKey, source: &Credentials) -> Result<Arc<Access>, String> {
+pub(crate) async fn read(key: &ClientKey, source: &Credentials) -> Result<Arc<Access>, String> {
     let proxies = Proxies::new(&key.config.proxy, &|name| std::env::var(name).ok())?;
     let tls = match key.needs_tls {
         true => Some(source.tls().await?),

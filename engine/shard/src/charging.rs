@@ -42,6 +42,7 @@ impl Scrapes {
         // An invalid body is still read to its end. That keeps the connection usable, and tells a
         // parse error from a truncated response.
         let fed = reader.feed_within(bytes, last, &mut allows);
+        running.body_start.note_window(bytes, &fed);
         let need = reader.need();
         if !allows(need) || (last && !claim.settle()) {
             return Err(self.charges.refusal(entry, self.now.monotonic_ns));

@@ -46,6 +46,16 @@ mod old_logs;
 mod sender;
 mod sending;
 
+// Answering questions about targets and their series.
+#[doc(hidden)]
+pub mod cardinality;
+mod fetch_now;
+#[doc(hidden)]
+pub mod inspect;
+mod noting;
+mod recent;
+mod slices;
+
 // Reporting.
 mod costs;
 mod error_text;
@@ -121,6 +131,8 @@ struct Shard {
     /// A cluster-only message (`Order`) received just before sleeping, to be handled in the next
     /// iteration.
     order: Option<Order>,
+    /// The questions that are being answered.
+    slices: slices::Slices,
     /// Receives the shard's final counters and gauges when it stops.
     last_figures: Option<oneshot::Sender<figures::ShardFigures>>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
@@ -233,6 +245,7 @@ impl Shard {
             message: None,
             orders,
             order: None,
+            slices: slices::Slices::default(),
             last_figures: None,
             reports,
             restoring,
@@ -296,6 +309,7 @@ impl Shard {
                 .poll(&mut self.scrapes.log.borrow_mut(), next_record_ms);
             old_logs::maintain(&self.old_logs, &self.log, self.turn_began_ms);
             self.sweep();
+            more |= self.work_a_slice();
             if let Some(deadline_ms) = self.stop_deadline_ms
                 && (self.sending.is_drained() || clock::now_ms() >= deadline_ms)
             {
@@ -346,6 +360,7 @@ impl Shard {
             self.scrapes.targets.clients.sweep();
             self.scrapes.names.cache.sweep(now_ms);
             self.scrapes.expire_handovers(now_ms);
+            self.scrapes.sweep_notes(now_ms);
             if self.scrapes.targets.shrink_if_sparse() {
                 // Many targets were removed, so returning their memory is worth a few milliseconds.
                 self.scrapes.tables.trim();

@@ -32,6 +32,8 @@ pub enum Order {
     LastFigures(oneshot::Sender<ShardFigures>),
     /// Watch the log's files, which lie in this folder.
     WatchLog(Arc<dyn Folder>),
+    /// Work on this question between scrapes.
+    Inspect(crate::slices::Task),
 }
 
 /// A shard's health counters, by which a node compares itself with its peers.
@@ -61,6 +63,7 @@ impl Shard {
                 Order::TrustCursors => self.sending.trusts_cursors = true,
                 // Ignore the error: the requester may have stopped waiting.
                 Order::Condition(answer) => drop(answer.send(self.condition())),
+                Order::Inspect(task) => self.slices.add(task),
                 Order::WatchLog(folder) => self.driver.watch(folder),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),
             }

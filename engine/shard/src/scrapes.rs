@@ -7,10 +7,12 @@ use super::lookups::Lookups;
 use super::targets::{Lifecycle, NameState, RunningScrape, TargetEntry, Targets};
 use crate::Fetcher;
 use crate::budget::Claim;
+use crate::cardinality::changes::Changes;
 use crate::clock;
 use crate::failure_log::FailureLog;
 use crate::figures::ShardFigures;
 use crate::mailbox::{FromShard, HostPort, ShardIndex};
+use crate::recent::{BodyStart, ErrorBodies};
 use crate::schedule::{Due, Wheel};
 use crate::status::Health;
 use ringscrape_exposition::Dialect;
@@ -34,6 +36,8 @@ pub(super) struct Scrapes {
     pub(super) handovers: Handovers,
     pub(super) names: Lookups,
     pub(super) failure_log: FailureLog,
+    pub(super) changes: Changes,
+    pub(super) error_bodies: ErrorBodies,
     pub(super) shard: ShardIndex,
     pub(super) reports: mpsc::Sender<(ShardIndex, FromShard)>,
     /// Whether scraping is paused.
@@ -63,6 +67,8 @@ impl Scrapes {
             figures: ShardFigures::default(),
             handovers: Handovers::new(shard, reports.clone()),
             failure_log: FailureLog::default(),
+            changes: Changes::default(),
+            error_bodies: ErrorBodies::default(),
             names: Lookups::new(),
             shard,
             reports,
@@ -186,6 +192,7 @@ impl Scrapes {
         if let Some(end_ms) = stale_at_ms
             && let Some(outcome) = end_of_run(&mut self.tables, entry.state(), end_ms)
         {
+            self.note_end(index, &outcome);
             self.log_outcome(index, outcome, end_ms);
         }
         let id = self.targets.slab[index].state().target().id;
@@ -218,9 +225,11 @@ impl Scrapes {
         if let Some(crashed_ms) = entry.owner_crashed_ms.take() {
             let after_ms = now_ms.saturating_sub(crashed_ms).max(0).unsigned_abs();
             self.figures.takeover.record(after_ms * 1_000);
+            entry.recent.is_taken_over = true;
         }
-        if entry.last_scrape_ms.is_none() {
-            self.figures.handovers_used += u64::from(self.handovers.restore(entry.state()));
+        if entry.last_scrape_ms.is_none() && self.handovers.restore(entry.state()) {
+            self.figures.handovers_used += 1;
+            entry.recent.is_taken_over = true;
         }
         if let previous_us @ 1.. = std::mem::replace(&mut entry.last_start_us, started_us) {
             let intervals = &mut self.figures.intervals;
@@ -234,6 +243,7 @@ impl Scrapes {
             claim: Claim::new(entry.usual_bytes),
             waits_for: None,
             name: NameState::default(),
+            body_start: BodyStart::default(),
         }));
         if let Some(reason) = entry.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
@@ -291,6 +301,8 @@ impl Scrapes {
         }
         let sizes = (running.claim.peak_bytes, body_bytes);
         self.charges.note(entry, &outcome, cause, sizes);
+        self.note_scrape(index, &outcome, body_bytes, running.body_start);
+        let entry = &mut self.targets.slab[index];
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
         entry.health = if is_up {
@@ -383,6 +395,10 @@ impl BodySink for Scrapes {
             Ok(_) => self.finish(id as usize, result),
             Err(error) => self.fetch_failed(id as usize, error),
         }
+    }
+
+    fn error_body(&mut self, id: u32, bytes: &[u8]) {
+        self.note_error_body(id as usize, bytes);
     }
 
     fn need_address(&mut self, id: u32, host: &str, port: u16) {

@@ -4,6 +4,7 @@ use super::clients::{Client, Clients};
 use super::costs::Costs;
 use crate::budget::Claim;
 use crate::mailbox::{Addresses, Assignment, CostReport, ForcedError, HostPort, Until};
+use crate::recent::Recent;
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetMetadata, TargetStatus};
 use ringscrape_cluster::now::CLOCK_WAIT_MS_MAX;
@@ -56,6 +57,7 @@ pub(super) struct TargetEntry {
     pub(super) held_bytes: u64,
     /// A scrape that needs no more memory than this is the last to fail for lack of it.
     pub(super) usual_bytes: u64,
+    pub(super) recent: Recent,
 }
 
 /// A target's lifecycle state on this shard.
@@ -138,6 +140,7 @@ pub(super) struct RunningScrape {
     /// Set while the fetch cannot start for lack of credentials.
     pub(super) waits_for: Option<Phase>,
     pub(super) name: NameState,
+    pub(super) body_start: crate::recent::BodyStart,
 }
 
 /// What a running scrape needs if it connects to a host name.
@@ -168,6 +171,11 @@ impl TargetEntry {
             let logged = wal::Target::new(self.target.key.0, self.target.labels.to_pairs());
             Box::new(TargetState::new(logged, self.target.rules()))
         })
+    }
+
+    /// The state kept between scrapes, if there has been one.
+    pub(super) fn known_state(&self) -> Option<&TargetState> {
+        self.state.as_deref()
     }
 
     /// Forgets when the target's series were last written.
@@ -334,6 +342,7 @@ impl Targets {
             series: 0,
             held_bytes: 0,
             usual_bytes: 0,
+            recent: Recent::default(),
         });
         self.by_key.insert(key, index);
         self.index_placement_key(index);

@@ -196,7 +196,7 @@ impl Control {
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
         let (queries, mut asked) = mpsc::channel(QUERIES_MAX);
-        let api = api::router(
+        let api = ringscrape_api::router_with(
             queries.clone(),
             ApiOptions {
                 lifecycle: self.options.lifecycle,
@@ -204,13 +204,19 @@ impl Control {
             },
             self.config_changes.clone(),
             self.sites.clone(),
+            self.shards.inspector(),
         );
         let api = self.more.mount.apply(api);
         let servers: Vec<_> = {
             let _on_network = self.network.enter();
             let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
             let followed = task::spawn(self.sites.clone().follow());
-            listeners.into_iter().map(serve).chain([followed]).collect()
+            let graphs = task::spawn(self.shards.inspector().record_history());
+            listeners
+                .into_iter()
+                .map(serve)
+                .chain([followed, graphs])
+                .collect()
         };
         self.start().await?;
         let monitors = self

@@ -5,6 +5,7 @@ use super::batching::merged;
 use super::jobs::Change;
 use super::old_logs::OldLogProgress;
 use crate::options::RunError;
+use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
@@ -31,6 +32,7 @@ pub(crate) struct Shards {
     running: usize,
     access: AccessReader,
     old_logs: OldLogProgress,
+    inspector: Inspector,
 }
 
 /// An input for [`Shards::handle`].
@@ -56,7 +58,20 @@ impl Shards {
             reports,
             access: AccessReader::default(),
             old_logs: OldLogProgress::default(),
+            inspector: Inspector::default(),
         }
+    }
+
+    /// Lets the API and other nodes ask these shards about their targets and series.
+    pub(crate) fn inspected(mut self, shows_bodies: bool) -> Self {
+        let orders = self.threads.iter().map(|one| one.orders().clone());
+        let shards = ringscrape_shard::inspect::Shards::new(orders);
+        self.inspector = Inspector::new(shards, shows_bodies);
+        self
+    }
+
+    pub(super) fn inspector(&self) -> Inspector {
+        self.inspector.clone()
     }
 
     pub(super) fn threads(&self) -> &[ShardThread] {

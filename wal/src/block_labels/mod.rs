@@ -162,6 +162,18 @@ impl StoredLabels {
         labels
     }
 
+    /// Like `get`, for a reader that passes by once: nothing stays decompressed on its account.
+    #[doc(hidden)]
+    pub fn peek(&self) -> Arc<BlockLabels> {
+        let known = match &*self.lock() {
+            Plain::Kept(labels) => Some(labels.clone()),
+            Plain::Released(labels, _) => labels.upgrade(),
+        };
+        let decompressed = || self.compressed.get()?.decompress(self.count).map(Arc::new);
+        let labels = known.or_else(decompressed);
+        labels.expect("BUG: cannot decompress the stored labels")
+    }
+
     /// The labels, which stay decompressed for as long as the block lives.
     pub(crate) fn pin(&self) -> &BlockLabels {
         self.pinned.get_or_init(|| self.get())

@@ -58,7 +58,7 @@ impl Fleet {
     }
 
     /// Names of the other members that are active now.
-    pub(super) fn other_members(&self) -> Vec<String> {
+    pub(crate) fn other_members(&self) -> Vec<String> {
         let members = self.view().map(|view| view.members()).unwrap_or_default();
         let names = members.iter().map(|member| &member.name);
         let others = names.filter(|name| **name != self.me);

@@ -11,12 +11,11 @@ pub mod fitness;
 mod fleet;
 pub mod moves;
 mod ownership;
-mod pages;
+pub(crate) mod pages;
 pub mod peers;
 mod ring;
 mod routes;
 pub mod status;
-mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;

@@ -27,12 +27,14 @@ pub(crate) struct PageQuery {
     offset: usize,
     limit: usize,
     /// Selects the targets of one stored configuration, given as the names of its jobs.
-    pub(super) jobs_of_config: Option<BTreeSet<String>>,
+    pub(crate) jobs_of_config: Option<BTreeSet<String>>,
     /// The column to sort by within each job. If set, jobs with a target down are listed first.
     column: Option<Column>,
     is_descending: bool,
     /// Maximum number of targets listed per job, if several jobs match.
     per_job: usize,
+    /// The samples or bytes of targets by key, if the page is sorted by them.
+    pub(crate) sizes: HashMap<u64, u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,8 @@ enum Column {
     Owner,
     LastScrape,
     Duration,
+    Samples,
+    Size,
 }
 
 /// What the `state` parameter selects.
@@ -71,9 +75,12 @@ impl PageQuery {
             Some("owner") => Some(Column::Owner),
             Some("last_scrape") => Some(Column::LastScrape),
             Some("duration") => Some(Column::Duration),
+            Some("samples") => Some(Column::Samples),
+            Some("size") => Some(Column::Size),
             Some(other) => {
                 return Err(format!(
-                    "sort={other:?} must be one of health, url, owner, last_scrape, duration"
+                    "sort={other:?} must be one of health, url, owner, last_scrape, duration, \
+                     samples, size"
                 ));
             }
         };
@@ -95,6 +102,7 @@ impl PageQuery {
             job: text("job"),
             state,
             jobs_of_config: None,
+            sizes: HashMap::new(),
             column,
             is_descending: sort.is_some_and(|sort| sort.starts_with('-')),
             per_job: number("per_job", usize::MAX)?,
@@ -104,8 +112,14 @@ impl PageQuery {
         })
     }
 
-    pub(super) fn is_sorted(&self) -> bool {
+    pub(crate) fn is_sorted(&self) -> bool {
         self.column.is_some()
+    }
+
+    /// Whether the page is sorted by size: if so, whether by bytes, and whether in reverse.
+    pub(crate) fn by_size(&self) -> Option<(bool, bool)> {
+        let column = (self.column).filter(|one| matches!(one, Column::Samples | Column::Size))?;
+        Some((column == Column::Size, self.is_descending))
     }
 
     fn fits(&self, fleet: &Fleet, target: &Target, health: &HashMap<u64, HealthView>) -> bool {
@@ -133,7 +147,7 @@ impl PageQuery {
 
 /// The value by which a target is sorted within its job.
 fn sort_key<'a>(
-    column: Column,
+    (column, query): (Column, &PageQuery),
     target: &'a Target,
     owner: Option<&'a str>,
     health: Option<&HealthView>,
@@ -144,6 +158,12 @@ fn sort_key<'a>(
             None => (1, ""),
             Some(true) => (2, ""),
         },
+        Column::Samples | Column::Size => {
+            // Targets of unknown size come last.
+            let unknown = if query.is_descending { -1 } else { i64::MAX };
+            let size = query.sizes.get(&target.key.0);
+            (size.map_or(unknown, |size| i64::from(*size)), "")
+        }
         Column::Url => (0, &target.scrape_url),
         Column::Owner => (0, owner.unwrap_or_default()),
         Column::LastScrape => (health.and_then(|one| one.last_scrape_ms).unwrap_or(0), ""),
@@ -184,7 +204,7 @@ pub(crate) fn page(
             job.up += u64::from(is_up(owner, last) == Some(true));
             job.down += u64::from(is_up(owner, last) == Some(false));
             if query.fits(fleet, target, health) {
-                let key = |column| sort_key(column, target, owner, last);
+                let key = |column| sort_key((column, query), target, owner, last);
                 rows.push((query.column.map(key), target));
             }
         }

@@ -26,7 +26,6 @@ pub(crate) fn routes() -> Router<Context> {
         .route("/api/v1/cluster", get(cluster))
         .route("/api/v1/cluster/fitness", get(super::fitness::list))
         .route("/api/v1/cluster/what-if", get(what_if_leaves))
-        .route("/api/v1/cluster/targets", get(super::targets::list))
         .merge(super::commands::routes())
 }
 

@@ -1,16 +1,26 @@
 // Takes the members as this node knows them and shows their states, their shares and what moved.
 
 import {
-  ago, ask, badge, cards, compact, count, fill, link, make, notice, percent, span, table,
+  ago, ask, badge, cards, compact, count, counted, fill, link, make, notice, pageLink, percent,
+  span, table,
 } from "./dom.js";
+import { graphs } from "./graphs.js";
 
 const TONES = {
   participant: "good", draining: "warn", unfit: "warn", suspect: "warn", dead: "bad",
 };
 const SKEW_MS_BAD = 500;
+const CAUSES = {
+  join: "a node joins", leave: "a node leaves", crash: "a node crashed", weight: "a new weight",
+  jobs: "changed jobs", heavy: "levelling by samples",
+};
+
+function causes(text) {
+  return text.split(", ").map((cause) => CAUSES[cause] || cause).join(", ");
+}
 
 export function cluster(main) {
-  let now = 0;
+  let [now, allSamples] = [0, 0];
   const notices = make("div");
   const figures = cards();
   const members = table("Members, as this node knows them", [
@@ -20,9 +30,10 @@ export function cluster(main) {
     { head: "State", show: (one) => [badge(one.state, TONES[one.state]),
       one.deadSinceMs == null ? null : make("small", { class: "quiet" },
         ` ${ago(one.deadSinceMs, now)}, by ${one.accusedBy}`)] },
-    { head: "Ring", class: "nowrap", show: (one) => [
-      make("progress", { max: 1, value: one.ringShare, "aria-label": `ring share of ${one.name}` }),
-      percent(one.ringShare)] },
+    { head: "Share of samples", class: "nowrap", show: (one) =>
+      one.samplesPerSecond == null || allSamples === 0 ? "–" : [make("progress",
+        { max: allSamples, value: one.samplesPerSecond, "aria-label": `share of ${one.name}` }),
+      percent(one.samplesPerSecond / allSamples)] },
     { head: "Targets", number: true, show: (one) => count(one.targets) },
     { head: "Samples/s", number: true, show: (one) => compact(one.samplesPerSecond) },
     { head: "Weight", number: true, show: (one) => one.weight },
@@ -42,7 +53,7 @@ export function cluster(main) {
   const fitnessPart = make("div", {}, make("h2", {}, "Fitness"), fitness);
   const moves = table("Changes of the last hour", [
     { head: "When", class: "nowrap", show: (one) => ago(one.atMs, now) },
-    { head: "What", show: (one) => one.cause },
+    { head: "What", show: (one) => causes(one.cause) },
     { head: "Nodes", show: (one) => one.nodes.join(", ") },
     { head: "Targets moved", number: true, show: (one) => count(one.targets) },
     { head: "From → to", class: "break", show: (one) => one.flows.map((flow) =>
@@ -50,7 +61,10 @@ export function cluster(main) {
   ]);
   const drift = make("div");
   const [finder, leaver] = [ownerForm(), whatIfForm()];
-  main.append(notices, figures, make("h2", {}, "Members"), members, fitnessPart,
+  const lastHour = graphs("all");
+  main.append(notices, figures, lastHour, make("h2", {}, "Members"), members,
+    make("p", { class: "quiet" }, "Load is levelled by samples, so a node with large targets has "
+      + "fewer of them."), fitnessPart,
     make("h2", {}, "Who scrapes a target?"), finder,
     make("h2", {}, "What if a node leaves?"), leaver.node,
     make("h2", {}, "Moves of the last hour"), moves, drift);
@@ -63,7 +77,7 @@ export function cluster(main) {
   function change(one) {
     if (!one.nextChange) return "–";
     const { what, atMs, isAgreed } = one.nextChange;
-    return [`${what || "change"} ${ago(atMs, now)} `,
+    return [`${causes(what) || "change"} ${ago(atMs, now)} `,
       badge(isAgreed ? "agreed" : "being agreed", isAgreed ? "good" : null)];
   }
 
@@ -110,7 +124,7 @@ export function cluster(main) {
 
   async function refresh() {
     const [view, { nodes }] = await Promise.all([
-      ask("/api/v1/cluster?scope=all"), ask("/api/v1/cluster/fitness"),
+      ask("/api/v1/cluster?scope=all"), ask("/api/v1/cluster/fitness"), lastHour.refresh(),
     ]);
     now = view.nowMs;
     fill(notices, problemNotices(nodes), warnings(view));
@@ -123,13 +137,13 @@ export function cluster(main) {
     }
     const alive = view.members.filter((one) => !["dead", "terminating"].includes(one.state));
     const rates = view.members.map((one) => one.samplesPerSecond).filter((one) => one != null);
+    allSamples = rates.reduce((sum, one) => sum + one, 0);
     figures.show([
       ["Members", count(alive.length), view.minimumSize > 0
         ? `${view.minimumSize} wanted` : `${view.members.length - alive.length} gone`],
       ["Targets", count(view.targets), `${count(view.targetsUnscraped)} unscraped`
         + (view.targetsRefused ? `, ${count(view.targetsRefused)} for lack of room` : "")],
-      ["Samples per second", compact(rates.reduce((sum, one) => sum + one, 0)),
-        `of ${rates.length} nodes`],
+      ["Samples per second", compact(allSamples), `of ${counted(rates.length, "node")}`],
       ["Targets moved", count(view.moves.reduce((sum, one) => sum + one.targets, 0)),
         "in the last hour"],
       ["Cluster", view.name || "unnamed",
@@ -170,7 +184,8 @@ function ownerForm() {
     answered(answer, async () => {
       const view = await ask(`/api/v1/cluster/owner?${new URLSearchParams({ target: input.value })}`);
       const list = table(`Targets that fit: ${count(view.matched)}`, [
-        { head: "Target", class: "break", show: (one) => link(one.url) },
+        { head: "Target", class: "break", show: (one) =>
+          pageLink("target", { target: one.key }, one.url) },
         { head: "Job", show: (one) => one.job },
         { head: "Owner", show: (one) => one.owner || badge("nobody", "bad") },
         { head: "Since", class: "nowrap", show: (one) => one.sinceMs == null

@@ -1,6 +1,8 @@
 // Takes what discovery found and shows each source's state and what relabelling did to each target.
 
-import { ago, ask, badge, count, fill, labels, make, notice, pageLink, table } from "./dom.js";
+import {
+  ago, ask, badge, count, fill, labels, make, notice, pageLink, prose, table,
+} from "./dom.js";
 import { filter } from "./filter.js";
 
 const PAGE_SIZE = 25;
@@ -75,16 +77,19 @@ function source(one) {
   return make("div", {}, badge(`${one.kind}: ${one.state}`, tone), ` ${one.description} `,
     one.lastSuccess && make("small", { class: "quiet" },
       `answered ${ago(Date.parse(one.lastSuccess), Date.now())}`),
-    one.lastError ? make("div", { class: "error" }, one.lastError) : null);
+    one.lastError ? make("div", { class: "error" }, prose(one.lastError)) : null);
 }
 
 function explanation(one, isOpen) {
-  const name = (one.labels ?? one.discoveredLabels).instance || one.address || "no address";
+  // Targets of one host may differ only in their path, their parameters or their instance.
+  const { instance, __metrics_path__: path = "" } = one.labels ?? one.discoveredLabels;
+  const place = one.url || (one.address ? one.address + path : "no address");
+  const name = instance && !place.includes(instance) ? `${instance} (${place})` : place;
   const row = (head, ...content) => [make("dt", {}, head), make("dd", {}, ...content)];
   return make("details", { class: "explanation", open: isOpen },
     make("summary", {}, make("strong", {}, name), " ",
       badge(one.state, TONES[one.state]), " ",
-      make("span", { class: "quiet" }, `job ${one.job}: ${one.reason}`)),
+      make("span", { class: "quiet" }, prose(`job ${one.job}: ${one.reason}`))),
     make("dl", {},
       row("Discovered", labels(one.discoveredLabels)),
       one.steps?.flatMap((step, index) =>

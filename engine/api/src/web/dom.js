@@ -7,12 +7,12 @@ export function make(tag, attributes = {}, ...children) {
     if (value === true) node.setAttribute(name, "");
     else if (value !== false && value != null) node.setAttribute(name, String(value));
   }
-  node.append(...children.flat().filter(isShown).map(asNode));
+  node.append(...children.flat(2).filter(isShown).map(asNode));
   return node;
 }
 
 function isShown(child) {
-  return child != null && child !== "";
+  return child != null && child !== "" && child !== false;
 }
 
 function asNode(child) {
@@ -21,7 +21,7 @@ function asNode(child) {
 
 /** Sets the children of a node, and leaves it alone if they are the same as before. */
 export function fill(node, ...children) {
-  const fresh = children.flat().filter(isShown).map(asNode);
+  const fresh = children.flat(2).filter(isShown).map(asNode);
   const same = node.childNodes.length === fresh.length
     && fresh.every((child, index) => child.isEqualNode(node.childNodes[index]));
   if (!same) node.replaceChildren(...fresh);
@@ -43,7 +43,8 @@ export function table(name, columns, onSort) {
       const row = rows.get(keyOf(item)) || make("tr", {}, columns.map((column, index) =>
         index === 0 ? make("th", { scope: "row", class: classOf(column) })
           : make("td", { class: classOf(column), "data-head": column.head })));
-      columns.forEach((column, index) => fill(row.cells[index], column.show(item)));
+      columns.forEach((column, index) => fill(row.cells[index],
+        column.class === "error" ? prose(column.show(item)) : column.show(item)));
       return [keyOf(item), row];
     }));
     arrange(body, rows.size > 0 ? [...rows.values()]
@@ -91,7 +92,20 @@ export function badge(text, tone) {
 }
 
 export function notice(text, isBad) {
-  return make("p", { class: isBad ? "notice bad" : "notice", role: isBad ? "alert" : null }, text);
+  return make("p", { class: isBad ? "notice bad" : "notice", role: isBad ? "alert" : null },
+    prose(text));
+}
+
+/** A message, in which what stands between backticks is code. Elements stay as they are. */
+export function prose(text) {
+  return typeof text !== "string" ? text : text.split(/`([^`\n]+)`/)
+    .map((part, index) => index % 2 === 1 ? make("code", {}, part) : part);
+}
+
+/** One notice for each node whose part is not in an answer. */
+export function missing(view, what) {
+  return view.missing.map(({ node, reason }) =>
+    notice(`Node ${node} is missing from ${what}: ${reason}.`, true));
 }
 
 /** A link, if the address is one of the web; else its text. */
@@ -114,6 +128,17 @@ export function count(number) {
 
 export function compact(number) {
   return number == null ? "–" : number < 10_000 ? whole.format(number) : short.format(number);
+}
+
+/** A number with its noun, such as `1 shard` or `2 shards`. */
+export function counted(number, noun) {
+  return `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+}
+
+export function size(bytes) {
+  if (bytes == null) return "–";
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return power === 0 ? `${bytes} B` : `${(bytes / 1024 ** power).toFixed(1)} ${"KMGT"[power - 1]}iB`;
 }
 
 export function percent(share) {
@@ -145,12 +170,12 @@ export function ago(ms, now) {
 }
 
 /** Asks the API; an error carries what the answer says, and its status. */
-export async function ask(path) {
+export async function ask(path, method = "GET") {
   const headers = { Accept: "application/json" };
   const token = sessionStorage.getItem("token");
   if (token && path.startsWith("/agent/")) headers.Authorization = `Bearer ${token}`;
   // Relative, as the pages may be served under a prefix.
-  const response = await fetch(`.${path}`, { headers });
+  const response = await fetch(`.${path}`, { headers, method });
   const text = await response.text();
   let answer = null;
   try { answer = JSON.parse(text); } catch { /* Not every error is JSON. */ }

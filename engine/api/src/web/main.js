@@ -1,15 +1,18 @@
 // Takes the address, builds its page and refreshes it while it is visible.
 
+import { cardinality } from "./cardinality.js";
 import { cluster } from "./cluster.js";
 import { configs } from "./configs.js";
 import { discovery } from "./discovery.js";
 import { make } from "./dom.js";
 import { overview } from "./overview.js";
 import { config, flags } from "./status.js";
+import { target } from "./target.js";
 import { targets } from "./targets.js";
 
 const pages = {
   "/cluster": ["Cluster", cluster], "/targets": ["Targets", targets],
+  "/target": ["Target", target], "/cardinality": ["Series", cardinality],
   "/service-discovery": ["Service discovery", discovery],
   "/configs": ["Stored configurations", configs], "/config": ["Configuration file", config],
   "/flags": ["Flags", flags],
@@ -19,7 +22,7 @@ const main = document.getElementById("main");
 const live = document.getElementById("live");
 
 document.title = `${title} · ringscrape`;
-for (const link of document.querySelectorAll("nav a")) {
+for (const link of document.querySelectorAll("header nav a")) {
   if (link.pathname === location.pathname) link.setAttribute("aria-current", "page");
 }
 main.replaceChildren(make("h1", {}, title));

@@ -16,7 +16,10 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("style.css");
 /// The JavaScript modules of the UI, by file name.
-const SCRIPTS: [(&str, &str); 9] = [
+const SCRIPTS: &[(&str, &str)] = &[
+    ("cardinality.js", include_str!("cardinality.js")),
+    ("graphs.js", include_str!("graphs.js")),
+    ("target.js", include_str!("target.js")),
     ("discovery.js", include_str!("discovery.js")),
     ("filter.js", include_str!("filter.js")),
     ("status.js", include_str!("status.js")),
@@ -34,6 +37,8 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/", get(page))
         .route("/cluster", get(page))
         .route("/targets", get(page))
+        .route("/target", get(page))
+        .route("/cardinality", get(page))
         .route("/configs", get(page))
         .route("/service-discovery", get(page))
         .route("/config", get(page))
@@ -47,7 +52,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
             "/web/style.css",
             get(|| async { file("text/css; charset=utf-8", STYLE) }),
         );
-    for (name, text) in SCRIPTS {
+    for &(name, text) in SCRIPTS {
         let script = move || async move { file("text/javascript; charset=utf-8", text) };
         routes = routes.route(&format!("/web/{name}"), get(script));
     }

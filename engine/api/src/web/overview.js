@@ -1,14 +1,17 @@
 // Takes the figures of this process and shows them with everything that is going wrong.
 
 import {
-  ago, ask, badge, cards, compact, count, fill, link, make, notice, pageLink, span, table,
+  ago, ask, badge, cards, compact, count, counted, fill, make, notice, pageLink, prose, span,
+  table,
 } from "./dom.js";
+import { changes } from "./cardinality.js";
 import { problemNotices } from "./cluster.js";
+import { graphs } from "./graphs.js";
 import { reloadNotice } from "./status.js";
 
 const DOWN_SHOWN = 10;
 
-export function overview(main) {
+export function overview(main, refreshNow) {
   const notices = make("div");
   const figures = cards();
   const endpoints = table("Where samples are sent", [
@@ -23,7 +26,7 @@ export function overview(main) {
     { head: "Last error", class: "error", show: (one) => lastError(one, now) },
   ]);
   const down = table("Targets whose last scrape failed, on any node", [
-    { head: "Target", class: "break", show: (one) => link(one.url) },
+    { head: "Target", class: "break", show: (one) => pageLink("target", { target: one.key }, one.url) },
     { head: "Job", show: (one) => one.job },
     { head: "Last scrape", class: "nowrap", show: (one) => ago(one.health?.lastScrapeMs, now) },
     { head: "Error", class: "error", show: (one) => one.health?.lastError || "" },
@@ -36,7 +39,12 @@ export function overview(main) {
   const refusals = make("div", {}, make("h2", {}, "Refused series"), refused);
   const moreDown = make("p");
   let now = 0;
-  main.append(notices, figures, make("h2", {}, "Remote write"), endpoints, refusals,
+  const [lastHour, changed] = [graphs("self"), changes(refreshNow)];
+  const scope = make("p", { class: "quiet", hidden: true }, "Figures, graphs and remote write are "
+    + "those of this node; ", make("a", { href: "cluster" }, "the cluster's page"), " has all nodes. "
+    + "Series and targets below are those of the whole cluster.");
+  main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, refusals,
+    make("h2", {}, "Series that changed most in the last hour"), changed,
     make("h2", {}, "Targets that are down"), down, moreDown);
 
   async function refresh() {
@@ -44,7 +52,9 @@ export function overview(main) {
       ask("/api/v1/overview"),
       ask(`/api/v1/cluster/targets?state=down&scope=all&limit=${DOWN_SHOWN}`),
       ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"), ask("/api/v1/cluster/fitness"),
+      lastHour.refresh(), changed.refresh(),
     ]);
+    scope.hidden = nodes.length <= 1;
     now = view.nowMs;
     const failed = Object.entries(view.scrapes).filter(([result]) => result !== "ok");
     const scrapes = Object.values(view.scrapes).reduce((sum, one) => sum + one, 0);
@@ -57,7 +67,7 @@ export function overview(main) {
       ["Missed slots", count(view.slotsMissed), "since the start"],
       ["Samples lost", count(view.samplesLost), "deleted unsent"],
       ["Running for", span(now - view.startedMs),
-        `version ${view.version}, ${view.shards} shards`],
+        `version ${view.version}, ${counted(view.shards, "shard")}`],
     ]);
     endpoints.show(view.endpoints, (one) => one.name, "No remote_write is configured.");
     const series = view.endpoints.flatMap((one) => one.refused);
@@ -100,7 +110,7 @@ function lastError({ lastAnswer, lastError: error }, now) {
   if (!error) return null;
   return isError(lastAnswer) ? `for ${span(now - lastAnswer.sinceMs)}: ${lastAnswer.text}`
     : make("span", { class: "quiet" },
-      `${ago(error.atMs, now)}, ${error.status || "no answer"}: ${error.text}`);
+      prose(`${ago(error.atMs, now)}, ${error.status || "no answer"}: ${error.text}`));
 }
 
 function bad(number) {

@@ -1,13 +1,15 @@
 // Takes the targets of all nodes and shows them grouped by job, those that are down first.
 
 import {
-  ago, arrange, ask, badge, button, count, fill, labels, link, make, notice, pageLink, span, table,
+  ago, arrange, ask, badge, button, count, counted, fill, labels, make, notice, pageLink, size,
+  span, table,
 } from "./dom.js";
 import { filter } from "./filter.js";
 
 const PAGE_SIZE = 100;
 /** While several jobs match, a large one must not push the others off the page. */
 const PER_JOB = 10;
+const LARGEST_FIRST = ["samples", "size"];
 const TONES = { up: "good", down: "bad" };
 
 export function targets(main, refreshNow) {
@@ -21,7 +23,8 @@ export function targets(main, refreshNow) {
   let now = 0;
 
   const columns = [
-    { head: "Target", sort: "url", show: (one) => [link(one.url), make("div", {},
+    { head: "Target", sort: "url", show: (one) => [
+      pageLink("target", { target: one.key }, one.url), make("div", {},
       labels(one.labels), pageLink("service-discovery", { target: one.key }, "relabelling"))] },
     { head: "Health", sort: "health", show: (one) =>
       badge(one.health?.health || "unknown", TONES[one.health?.health]) },
@@ -31,13 +34,18 @@ export function targets(main, refreshNow) {
     { head: "Last scrape", sort: "last_scrape", show: (one) => ago(one.health?.lastScrapeMs, now) },
     { head: "Took", sort: "duration", number: true, show: (one) =>
       one.health?.lastScrapeMs == null ? "–" : span(one.health.lastDurationS * 1000) },
+    { head: "Samples", sort: "samples", number: true, show: (one) => count(one.samples) },
+    { head: "Size", sort: "size", number: true, show: (one) => size(one.bytes) },
     { head: "Error", class: "error", show: (one) => one.whyUnowned || one.health?.lastError },
   ];
 
   function section(name) {
     const heading = make("h2");
-    const rows = table(`Targets of ${name}`, columns,
-      (column) => set("sort", sort() === column ? `-${column}` : column));
+    const rows = table(`Targets of ${name}`, columns, (column) => {
+      const orders = [column, `-${column}`];
+      if (LARGEST_FIRST.includes(column)) orders.reverse();
+      set("sort", orders[sort() === orders[0] ? 1 : 0]);
+    });
     const more = button("", () => set("job", name));
     const node = make("section", {}, heading, rows, more);
     node.show = (job, members, isOnlyJob) => {
@@ -68,7 +76,7 @@ export function targets(main, refreshNow) {
     const total = view.matched < view.total ? ` (${count(view.total)} in all)` : "";
     pager.show(jobs.size === 1
       ? `${count(offset() + 1)}–${count(last)} of ${count(view.matched)}${total}`
-      : `${count(view.matched)} targets in ${count(jobs.size)} jobs${total}`, view.hasMore);
+      : `${counted(view.matched, "target")} in ${counted(jobs.size, "job")}${total}`, view.hasMore);
     const config = parameters.get("config");
     fill(notices, config && make("p", {}, "Only the configuration ", make("strong", {}, config),
       " is shown. ", pageLink("targets", {}, "Show all targets.")),

@@ -129,11 +129,8 @@ pub(crate) fn write_identity(
     target: Option<&Target>,
     out: &mut Vec<u8>,
 ) {
-    let write_hole = |label: u16, out: &mut Vec<u8>| match target {
-        None => {
-            out.push(0);
-            out.extend_from_slice(&label.to_le_bytes());
-        }
+    let fill = |label: u16, out: &mut Vec<u8>| match target {
+        None => write_hole(label, out),
         Some(target) => {
             let (name, value) = &target.labels[usize::from(label)];
             write_label(out, name, value);
@@ -141,18 +138,34 @@ pub(crate) fn write_identity(
     };
     if let Some(table) = block.labels.table() {
         table.append(index, out, |labels, out| {
-            labels.for_each(|label| write_hole(label, out))
+            labels.for_each(|label| fill(label, out))
         });
         return;
     }
-    let block = block.labels.get();
+    write_template(&block.labels.get(), index, out, fill);
+}
+
+/// Writes the placeholder for the target's label with the index `label`.
+#[inline]
+pub(crate) fn write_hole(label: u16, out: &mut Vec<u8>) {
+    let [low, high] = label.to_le_bytes();
+    out.extend_from_slice(&[0, low, high]);
+}
+
+/// Writes series `index` of `block`, and calls `fill` wherever a target label belongs.
+pub(crate) fn write_template(
+    block: &BlockLabels,
+    index: u32,
+    out: &mut Vec<u8>,
+    fill: impl Fn(u16, &mut Vec<u8>),
+) {
     let (range, holes) = block.entry(index);
     let mut from = range.start;
     for hole in holes {
         let to = hole.offset as usize;
         out.extend_from_slice(&block.bytes[from..to]);
         from = to;
-        write_hole(hole.target_label, out);
+        fill(hole.target_label, out);
     }
     out.extend_from_slice(&block.bytes[from..range.end]);
 }
@@ -170,19 +183,20 @@ pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<La
 }
 
 /// The name and the value of a label.
-pub(super) type Label<'a> = (&'a [u8], &'a [u8]);
+pub(crate) type Label<'a> = (&'a [u8], &'a [u8]);
 
 /// Decodes one series' encoded labels, which exclude the placeholders for target labels.
 pub(super) fn constant_labels(mut bytes: &[u8]) -> impl Iterator<Item = Label<'_>> {
     std::iter::from_fn(move || read_label(&mut bytes))
 }
 
-fn read_label<'a>(rest: &mut &'a [u8]) -> Option<Label<'a>> {
+#[inline]
+pub(crate) fn read_label<'a>(rest: &mut &'a [u8]) -> Option<Label<'a>> {
     let mut label = read_field(rest, 0x0a)?;
     Some((read_field(&mut label, 0x0a)?, read_field(&mut label, 0x12)?))
 }
 
-fn write_label(out: &mut Vec<u8>, name: &str, value: &str) {
+pub(crate) fn write_label(out: &mut Vec<u8>, name: &str, value: &str) {
     let inner = 1
         + varint_len(name.len() as u64)
         + name.len()
@@ -200,6 +214,7 @@ fn write_label(out: &mut Vec<u8>, name: &str, value: &str) {
     out.extend_from_slice(value.as_bytes());
 }
 
+#[inline]
 fn read_field<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     let (&have, mut bytes) = rest.split_first()?;
     if have != tag {

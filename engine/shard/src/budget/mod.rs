@@ -133,7 +133,7 @@ pub(crate) fn refused_in(shard: usize) -> Vec<usize> {
 }
 
 /// The resident memory of the process that counts towards the limit, or 0 without `/proc`.
-fn resident_bytes() -> u64 {
+pub fn resident_bytes() -> u64 {
     // The file stays open, so that it can be read when no descriptor is left.
     static STATM: LazyLock<Option<(File, u64)>> = LazyLock::new(|| {
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok()??.unsigned_abs();

@@ -32,6 +32,11 @@ impl Clustering {
             });
             return;
         }
+        if ringscrape_api::Inspector::is_asked(&bytes) {
+            let answering = shards.inspector().answer(bytes);
+            task::spawn(async move { reply(Ok(answering.await)) });
+            return;
+        }
         if !requests::is_tagged(&bytes) {
             let queries = queries.clone();
             task::spawn(async move { reply(Ok(peers::answer(&queries, &bytes).await)) });

@@ -1,10 +1,11 @@
-//! Serves `/api/v1/cluster/targets`: one page of targets, with their health as reported by their
-//! owners.
+//! Serves `/api/v1/cluster/targets`: one page of targets, with their health and size as reported by
+//! their owners.
 
-use super::pages::{PageQuery, StateSelector, page};
-use super::peers::{self, Answer, Peers, Question};
-use super::view::HealthView;
+use crate::cluster::HealthView;
+use crate::cluster::pages::{PageQuery, StateSelector, page};
+use crate::cluster::peers::{self, Answer, Peers, Question};
 use crate::envelope::{bad_data, run_blocking, success};
+use crate::inspect::sizes;
 use crate::parameters::{Parameters, asks_all, parameter};
 use crate::{Context, Query, ask};
 use axum::extract::State;
@@ -50,8 +51,20 @@ pub(super) async fn list(
             )
             .await;
     }
-    let (mut view, mut collected) =
-        run_blocking(move || (page(&mut fleet, &query, &collected.health), collected)).await?;
+    if let Some(order) = query.by_size() {
+        let job = parameter(&parameters, "job");
+        let (sizes, warnings) = sizes::for_sorting(&context, (&fleet, all), job, order).await;
+        query.sizes = sizes;
+        collected.warnings.extend(warnings);
+    }
+    let paged = move || {
+        (
+            page(&mut fleet, &query, &collected.health),
+            collected,
+            fleet,
+        )
+    };
+    let (mut view, mut collected, fleet) = run_blocking(paged).await?;
 
     // Fetch what the page's rows still lack: their health, or the error text if they are down.
     let key_of = |text: &str| u64::from_str_radix(text, 16).unwrap_or_default();
@@ -80,7 +93,9 @@ pub(super) async fn list(
         target.health = collected.health.remove(&key_of(&target.key));
     }
     view.warnings = Vec::from_iter(collected.warnings);
-    Ok(success(&view))
+    Ok(success(
+        &sizes::with_sizes(&context, (&fleet, all), view).await,
+    ))
 }
 
 impl Collected {

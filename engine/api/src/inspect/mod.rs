@@ -1,0 +1,30 @@
+//! Serves what only a target's owner knows: its last scrapes, its series, their number across the
+//! cluster, and the graphs of the last hour.
+//!
+//! A handler sends an `Ask` to one node or to all (`asking`). There the [`Inspector`] answers it
+//! from the shards, without the control loop. To add a question, add a variant to `Ask` and an arm
+//! to `Inspector::find`.
+
+mod asking;
+mod cardinality;
+mod history;
+mod inspector;
+mod rule;
+pub(crate) mod sizes;
+mod target;
+
+pub use inspector::Inspector;
+
+use crate::Context;
+use axum::Router;
+use axum::routing::{get, post};
+
+pub(crate) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/api/v1/cardinality", get(cardinality::count))
+        .route("/api/v1/history", get(asking::history))
+        .route("/api/v1/target", get(target::show))
+        .route("/api/v1/target/series", get(target::series))
+        .route("/api/v1/target/error-body", post(target::error_body))
+        .route("/api/v1/target/fetch", post(target::fetch))
+}

@@ -1,0 +1,14 @@
+//! Counts a shard's series by job, target, metric, label or value, and remembers how they changed.
+//!
+//! Nothing is counted until somebody asks. The code is pure: the shard hands it targets and the
+//! time.
+
+pub(crate) mod census;
+pub(crate) mod changes;
+mod distinct;
+mod question;
+mod tally;
+
+pub use distinct::{Count, Distinct};
+pub use question::{By, Question, Sort, Stage};
+pub use tally::{Counts, Row, Tally};

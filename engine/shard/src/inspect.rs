@@ -1,0 +1,311 @@
+//! Asks the shards of this process about their targets and series, from any thread.
+//!
+//! Each question is a [`Task`] that a shard works on in slices. Dropping its future cancels it.
+
+pub use crate::fetch_now::Fetched;
+pub use crate::recent::ScrapeFigures;
+pub use ringscrape_scrape::listing::Fate;
+
+use crate::cardinality::census::{Census, Scraped};
+use crate::cardinality::{By, Question, Stage, Tally};
+use crate::orders::Order;
+use crate::slices::Task;
+use crate::status::Health;
+use crate::targets::{TargetEntry, Targets};
+use crate::{Shard, clock};
+use futures_util::future::join_all;
+use ringscrape_assignment::shard_of;
+use ringscrape_model::labels::Labels;
+use ringscrape_scrape::listing::SeriesReader;
+use ringscrape_target::Target;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// How many places of the table of targets one step visits.
+const STEP_TARGETS: usize = 256;
+
+/// Why a question has no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InspectError {
+    /// The shard has ended.
+    #[error("it is stopping")]
+    Stopping,
+    /// No shard has the target.
+    #[error("it does not scrape this target; the target may have just moved")]
+    NoSuchTarget,
+    /// The question asks for the content of a response that must not be quoted.
+    #[error("the target is of a stored configuration, whose responses are never quoted")]
+    Stored,
+}
+
+/// What a shard knows of one target.
+#[derive(Debug, Clone)]
+pub struct TargetReport {
+    /// The target's labels and settings.
+    pub target: Arc<Target>,
+    /// The last scrapes, the newest first.
+    pub scrapes: Vec<ScrapeFigures>,
+    /// Whether each of the last 32 scrapes has succeeded, the newest first.
+    pub results: Vec<bool>,
+    /// The error of the last scrape.
+    pub last_error: String,
+    /// When the last scrape began.
+    pub last_scrape_ms: Option<i64>,
+    /// The start of the body that came with the error. It may hold secrets.
+    pub error_body: Option<String>,
+}
+
+/// The size of a target's last body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct BodySize {
+    /// The target's key.
+    pub key: u64,
+    /// The sample lines.
+    pub samples: u32,
+    /// The uncompressed bytes.
+    pub bytes: u32,
+}
+
+/// The few figures of a shard that are drawn as graphs.
+#[derive(Debug, Clone, Default)]
+pub struct Reading {
+    /// The samples logged since the start.
+    pub samples: u64,
+    /// The series in the last scrapes.
+    pub series: u64,
+    /// The targets whose last scrape has failed.
+    pub targets_down: u64,
+    /// Each endpoint's name and lag.
+    pub lags_ms: Vec<(String, u64)>,
+}
+
+/// The shards of this process.
+#[derive(Debug, Clone, Default)]
+pub struct Shards(Arc<[mpsc::UnboundedSender<Order>]>);
+
+impl Shards {
+    /// `orders` has the channel of each shard, in order.
+    pub fn new(orders: impl Iterator<Item = mpsc::UnboundedSender<Order>>) -> Self {
+        Self(orders.collect())
+    }
+
+    /// Each shard's part of the answer to `question`.
+    pub async fn count(&self, question: &Question) -> Result<Vec<Tally>, InspectError> {
+        let question = question.clone();
+        self.ask_all(move || counting(question)).await
+    }
+
+    /// What is known of the target `key`.
+    pub async fn target(&self, key: u64) -> Result<TargetReport, InspectError> {
+        let report = move |shard: &Shard| {
+            let entry = find(&shard.scrapes.targets, key)?;
+            Ok(TargetReport {
+                target: entry.target.clone(),
+                scrapes: entry.recent.figures(entry.last_duration_s),
+                results: entry.recent.results(),
+                last_error: entry.last_error.clone(),
+                last_scrape_ms: entry.last_scrape_ms,
+                error_body: shard.scrapes.error_bodies.text(key),
+            })
+        };
+        let step = move |shard: &Shard| Some(report(shard));
+        self.ask(self.shard_of(key), move || step).await?
+    }
+
+    /// The first `limit` series of the target's last scrape that `is_wanted`.
+    pub async fn series(
+        &self,
+        (key, stage, limit): (u64, Stage, usize),
+        is_wanted: impl Fn(&Labels) -> bool + Send + 'static,
+    ) -> Result<Vec<(Labels, Fate)>, InspectError> {
+        let begin = move || {
+            let (mut left, mut found, mut reader) = (None, Vec::new(), SeriesReader::default());
+            move |shard: &Shard| {
+                let Some((own, runs)) = &mut left else {
+                    let entry = find(&shard.scrapes.targets, key);
+                    match entry.and_then(|one| quotable(&one.target).map(|()| scraped(one))) {
+                        Err(error) => return Some(Err(error)),
+                        Ok(None) => return Some(Ok(Vec::new())),
+                        Ok(Some(one)) => {
+                            left = Some((one.state.target().clone(), one.runs(stage).into_iter()));
+                        }
+                    }
+                    return None;
+                };
+                let Some(run) = runs.next().filter(|_| found.len() < limit) else {
+                    return Some(Ok(std::mem::take(&mut found)));
+                };
+                reader.read(&run, &mut |series, fate| {
+                    let labels = series.labels(own);
+                    if found.len() < limit && is_wanted(&labels) {
+                        found.push((labels, fate));
+                    }
+                });
+                None
+            }
+        };
+        self.ask(self.shard_of(key), begin).await?
+    }
+
+    /// Fetches the target `key` now. The body may hold secrets.
+    pub async fn fetch(&self, key: u64) -> Result<Fetched, InspectError> {
+        let target = self.target(key).await?.target;
+        quotable(&target)?;
+        Ok(crate::fetch_now::fetch(target).await)
+    }
+
+    /// The sizes of the last bodies of the targets with these keys, or else of all targets of
+    /// `job`, or of all jobs.
+    pub async fn sizes(
+        &self,
+        keys: Option<Vec<u64>>,
+        job: Option<String>,
+    ) -> Result<Vec<BodySize>, InspectError> {
+        let size = |entry: &TargetEntry| {
+            entry.recent.layout.as_ref().map(|_| BodySize {
+                key: entry.target.key.0,
+                samples: entry.recent.samples,
+                bytes: entry.recent.bytes,
+            })
+        };
+        let begin = move || {
+            let (mut walk, mut sizes) = (Walk::default(), Vec::new());
+            move |shard: &Shard| {
+                let targets = &shard.scrapes.targets;
+                if let Some(keys) = &keys {
+                    let entries = keys.iter().filter_map(|key| find(targets, *key).ok());
+                    return Some(entries.filter_map(size).collect());
+                }
+                let entries = walk.step(targets).filter(|entry| {
+                    (job.as_ref()).is_none_or(|job| *job == entry.target.scrape_config.job_name)
+                });
+                sizes.extend(entries.filter_map(size));
+                walk.has_ended(targets).then(|| std::mem::take(&mut sizes))
+            }
+        };
+        Ok(self.ask_all::<Vec<_>, _>(begin).await?.concat())
+    }
+
+    /// Each shard's figures for the graphs.
+    pub async fn readings(&self) -> Result<Vec<Reading>, InspectError> {
+        let begin = || {
+            let (mut walk, mut reading) = (Walk::default(), Reading::default());
+            move |shard: &Shard| {
+                for entry in walk.step(&shard.scrapes.targets) {
+                    reading.series += u64::from(entry.series);
+                    reading.targets_down += u64::from(entry.health == Health::Down);
+                }
+                walk.has_ended(&shard.scrapes.targets).then(|| {
+                    let endpoints = shard.sending.figures(&shard.log.borrow(), clock::now_ms());
+                    let lags = endpoints.into_iter().map(|one| (one.identity, one.lag_ms));
+                    Reading {
+                        samples: shard.scrapes.figures.samples,
+                        lags_ms: lags.collect(),
+                        ..std::mem::take(&mut reading)
+                    }
+                })
+            }
+        };
+        self.ask_all(begin).await
+    }
+
+    fn shard_of(&self, key: u64) -> usize {
+        shard_of(key, self.0.len().max(1))
+    }
+
+    async fn ask<T: Send + 'static, Step: FnMut(&Shard) -> Option<T> + 'static>(
+        &self,
+        shard: usize,
+        begin: impl FnOnce() -> Step + Send + 'static,
+    ) -> Result<T, InspectError> {
+        let (task, answered) = Task::new(begin);
+        let orders = self.0.get(shard).ok_or(InspectError::NoSuchTarget)?;
+        // If the shard has ended, the task is dropped, and with it the sender of the answer.
+        let _ = orders.send(Order::Inspect(task));
+        answered.await.or(Err(InspectError::Stopping))
+    }
+
+    async fn ask_all<T: Send + 'static, Step: FnMut(&Shard) -> Option<T> + 'static>(
+        &self,
+        begin: impl FnOnce() -> Step + Clone + Send + 'static,
+    ) -> Result<Vec<T>, InspectError> {
+        let asked = (0..self.0.len()).map(|shard| self.ask(shard, begin.clone()));
+        join_all(asked).await.into_iter().collect()
+    }
+}
+
+/// The step that answers `question` on one shard.
+fn counting(question: Question) -> impl FnMut(&Shard) -> Option<Tally> {
+    let (mut census, mut walk) = (Census::new(question.clone()), Walk::default());
+    let (mut has_begun, mut is_counting, mut has_all) = (false, false, false);
+    move |shard: &Shard| {
+        let targets = &shard.scrapes.targets;
+        if !std::mem::replace(&mut has_begun, true) {
+            let is_selected =
+                |key| find(targets, key).is_ok_and(|one| Census::selects(&question, &one.target));
+            (shard.scrapes.changes).fill(&question, &mut census.tally, is_selected);
+        } else if is_counting {
+            is_counting = census.step();
+        } else if has_all || question.by == By::Change {
+            return Some(std::mem::take(&mut census.tally));
+        } else if let Some(key) = question.target {
+            let target = find(targets, key).ok().and_then(scraped);
+            target.into_iter().for_each(|one| census.add(one));
+            (has_all, is_counting) = (true, true);
+        } else {
+            for one in walk.step(targets).filter_map(scraped) {
+                census.add(one);
+                if census.is_full() {
+                    break;
+                }
+            }
+            has_all = walk.has_ended(targets);
+            is_counting = has_all || census.is_full();
+        }
+        None
+    }
+}
+
+/// A pass over the table of targets, which may change between its steps.
+#[derive(Default)]
+struct Walk {
+    next: usize,
+}
+
+impl Walk {
+    /// The next few targets. Those that the caller does not take come again.
+    fn step<'a>(&mut self, targets: &'a Targets) -> impl Iterator<Item = &'a TargetEntry> {
+        let places = self.next..self.next + STEP_TARGETS;
+        let entries = places.filter_map(|place| {
+            self.next = place + 1;
+            targets.slab.get(place)
+        });
+        entries.filter(|entry| !entry.lifecycle.is_removed())
+    }
+
+    fn has_ended(&self, targets: &Targets) -> bool {
+        self.next >= targets.slab.capacity()
+    }
+}
+
+fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
+    let entry = targets.find(key).map(|index| &targets.slab[index]);
+    let entry = entry.filter(|entry| !entry.lifecycle.is_removed());
+    entry.ok_or(InspectError::NoSuchTarget)
+}
+
+fn scraped(entry: &TargetEntry) -> Option<Scraped<'_>> {
+    entry.recent.layout.as_ref()?;
+    Some(Scraped {
+        target: &entry.target,
+        state: entry.known_state()?,
+        recent: &entry.recent,
+    })
+}
+
+fn quotable(target: &Target) -> Result<(), InspectError> {
+    match target.scrape_config.rules.is_stored() {
+        true => Err(InspectError::Stored),
+        false => Ok(()),
+    }
+}
