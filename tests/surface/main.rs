@@ -19,6 +19,7 @@ mod memory;
 mod monitoring;
 mod names;
 mod operating;
+mod real_pages;
 mod receivers;
 mod routes;
 mod scrape_client;

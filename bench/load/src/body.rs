@@ -81,6 +81,20 @@ pub(crate) struct SharedPart {
     crc: u32,
 }
 
+impl SharedPart {
+    /// The deflate stream of `gzip`, which holds `plain`. `None` unless `gzip` is one member with
+    /// the shortest header, as exporters write it.
+    pub(crate) fn of_gzip(gzip: &[u8], plain: &[u8]) -> Option<SharedPart> {
+        let (stream, trailer) = gzip.get(10..)?.split_last_chunk::<8>()?;
+        let crc = crc32fast::hash(plain);
+        (gzip[3] == 0 && trailer[..4] == crc.to_le_bytes()).then(|| SharedPart {
+            bytes: stream.into(),
+            plain_len: plain.len() as u64,
+            crc,
+        })
+    }
+}
+
 impl Skeleton {
     /// `cycle` is the number of responses after which bodies repeat, in `1..=CYCLE_MAX`. With churn
     /// it must be a multiple of `churn.life`.
@@ -268,7 +282,12 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Uses compression level 1, so that the simulated targets need little CPU time.
     pub(crate) fn new() -> Encoder {
-        let level = CompressionLvl::new(1).expect("BUG: compression level 1 was rejected");
+        Encoder::at_level(1)
+    }
+
+    /// `level` is from 1 to 9.
+    pub(crate) fn at_level(level: i32) -> Encoder {
+        let level = CompressionLvl::new(level).expect("BUG: a compression level was rejected");
         Encoder {
             compressor: Compressor::new(level),
         }

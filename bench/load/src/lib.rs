@@ -13,6 +13,8 @@ pub mod units;
 mod body;
 pub mod gofloat;
 mod profile;
+pub mod protobuf;
+mod replay;
 pub mod scheme;
 
 // Modules for sockets, processes and files.
@@ -31,6 +33,8 @@ pub mod demo;
 #[doc(hidden)]
 pub mod faults;
 pub mod portrait;
+#[doc(hidden)]
+pub mod record;
 
 #[cfg(test)]
 mod tests;

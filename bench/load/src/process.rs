@@ -116,6 +116,19 @@ impl Process {
         usage_of(&self.child.id().to_string())
     }
 
+    /// The CPU seconds of the whole process, and of its threads that are ringscrape's shards.
+    /// `None` if it has no such threads. Both are exact, unlike the ticks of [`Process::usage`].
+    pub(crate) fn cpu_of_all_and_shards(&self) -> Option<(f64, f64)> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.id())).ok()?;
+        let shard_ns = threads.flatten().filter_map(|thread| {
+            let read = |file: &str| fs::read_to_string(thread.path().join(file)).ok();
+            read("comm").filter(|name| name.starts_with("shard-"))?;
+            read("schedstat")?.split(' ').next()?.parse::<f64>().ok()
+        });
+        let shards = shard_ns.reduce(|sum, one| sum + one)? / 1e9;
+        Some((sys::process_cpu_seconds(&self.child)?, shards))
+    }
+
     /// Sends SIGTERM and kills the process after `timeout`. Fails unless it exited cleanly.
     pub(crate) fn stop(&mut self, timeout: Duration) -> Result<(), Error> {
         self.check()?;

@@ -169,3 +169,9 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
     let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
     time.map_or(0.0, |time| Duration::from(time).as_secs_f64())
 }
+
+/// CPU seconds that a child has used, with its threads that have ended.
+pub(crate) fn process_cpu_seconds(child: &Child) -> Option<f64> {
+    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(child.id() as i32)).ok()?;
+    Some(Duration::from(clock.now().ok()?).as_secs_f64())
+}

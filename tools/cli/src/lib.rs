@@ -73,8 +73,9 @@ pub fn main() -> ExitCode {
 }
 
 fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {
-    use ringscrape_load::{compare, fleet, portrait, sink};
+    use ringscrape_load::{compare, fleet, portrait, record, sink};
     match command {
+        LoadCommand::Record(arguments) => record::run(arguments),
         LoadCommand::Fleet(arguments) => fleet::run(arguments),
         LoadCommand::Sink(arguments) => sink::run(arguments),
         LoadCommand::Compare(arguments) => compare::run(arguments),

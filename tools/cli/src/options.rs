@@ -162,6 +162,8 @@ pub(crate) enum Lint {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoadCommand {
+    /// Record successive answers of real exporters, for `load fleet` and `load compare` to replay.
+    Record(ringscrape_load::record::RecordArgs),
     /// Serve simulated scrape targets whose samples `load sink` can verify.
     Fleet(ringscrape_load::FleetArgs),
     /// Receive remote write 1.0 and 2.0 and verify the samples scraped from `load fleet`.

@@ -16,6 +16,7 @@ use super::perf::{self, Unwinding};
 use crate::error::Error;
 use crate::fleet::{self, FleetArgs};
 use crate::profile::Profile;
+use crate::replay::Recording;
 use crate::units::parse_duration;
 use crate::{output, sys};
 
@@ -47,6 +48,9 @@ pub struct BreakdownArgs {
     /// Give each target its own label values, so that no two share a series.
     #[arg(long)]
     pub unlike: bool,
+    /// Replay the answers that `load record` put into this directory. May be repeated.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["series", "profile", "unlike"])]
+    pub pages: Vec<PathBuf>,
     /// Time to wait before measuring, once every target has been delivered.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub warmup: Duration,
@@ -71,7 +75,7 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
     agent.identify(&[])?;
     let temporary = tempfile::tempdir().map_err(Error::io("create a temporary directory"))?;
     let dir = temporary.path();
-    let load = Load {
+    let mut load = Load {
         fleet: FleetArgs {
             targets: args.targets,
             series: args.series,
@@ -82,6 +86,10 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
         },
         ..Load::default()
     };
+    if !args.pages.is_empty() {
+        let recording = Recording::read(&args.pages, false)?;
+        load.fleet.replay(recording.into());
+    }
     let mut bench = Bench::start(&agent, &load, dir)?;
     bench.cold_start()?;
     bench.pause(args.warmup)?;
@@ -105,9 +113,13 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
         agent.name,
         agent.version,
         args.targets,
-        args.series,
+        load.fleet.series,
         args.scrape_interval,
-        if args.unlike { ", unlike" } else { "" },
+        match (args.unlike, args.pages.is_empty()) {
+            (true, _) => ", unlike",
+            (false, false) => ", recorded pages",
+            (false, true) => "",
+        },
         counts.iter().sum::<u64>(),
         Machine::here().cpu,
         markdown(&counts, cpu_ns)

@@ -2,13 +2,14 @@
 //! each measurement window.
 
 use std::path::Path;
+use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use super::CompareArgs;
 use super::agents::Agent;
 use super::figures::{ColdStart, Run, Window};
 use super::log_cpu;
 use super::machine::CoreTimes;
+use super::{CompareArgs, Planned};
 use crate::error::Error;
 use crate::fleet::{self, Fleet, FleetArgs};
 use crate::process::{self, Process};
@@ -66,7 +67,11 @@ impl Bench {
         let sink_args = SinkArgs {
             listen: ([127, 0, 0, 1], 0).into(),
             expect_targets: u64::from(fleet_args.targets),
-            expect_series: u64::from(fleet_args.series),
+            // Recorded answers differ in their numbers of series, and the sink knows them.
+            expect_series: fleet_args
+                .recording()
+                .map_or(fleet_args.series.into(), |_| 0),
+            recording: fleet_args.recording().cloned(),
             scrape_interval: fleet_args.scrape_interval,
             ..load.sink.clone()
         };
@@ -85,7 +90,12 @@ impl Bench {
             text.push_str("    protobuf_message: io.prometheus.write.v2.Request\n");
         }
         fleet::write(&config, &text)?;
-        fleet::write(&scrape_config, &fleet::config(&fleet_args, &file_sd, None))?;
+        // vmagent, which reads this file, scrapes only text and refuses `scrape_protocols`.
+        let as_text = FleetArgs {
+            protobuf: false,
+            ..fleet_args.clone()
+        };
+        fleet::write(&scrape_config, &fleet::config(&as_text, &file_sd, None))?;
         let listen = process::free_address(0)?;
         let mut arguments = agent.arguments(&[
             ("{config}", config.display().to_string()),
@@ -169,12 +179,18 @@ impl Bench {
         self.sink.window()?;
         let (before, then) = (self.process.usage(), Instant::now());
         let cores = CoreTimes::of_all();
+        let threads = self.process.cpu_of_all_and_shards();
         self.pause(length)?;
         let received = self.sink.window()?;
         let seconds = then.elapsed().as_secs_f64();
         let stolen = cores.stolen_since(CoreTimes::of_all());
         let now = self.process.usage();
+        let threads = threads.zip(self.process.cpu_of_all_and_shards());
+        let outside_shards = threads
+            .filter(|(before, now)| now.0 > before.0)
+            .map(|(before, now)| (1.0 - (now.1 - before.1) / (now.0 - before.0)).max(0.0));
         Ok(Window {
+            outside_shards,
             seconds,
             samples: received.samples,
             user_seconds: now.user_seconds - before.user_seconds,
@@ -188,27 +204,31 @@ impl Bench {
     }
 }
 
-/// Runs `agent` once under the load, in `dir`.
+/// Runs `agent` once under the load, in `dir`. Its warm-up begins when all agents that wait at
+/// `started` have delivered every target, or have failed.
 ///
 /// # Errors
 /// The agent is not installed, exits early or delivers nothing, or a port or file cannot be opened.
 pub(super) fn run(
     agent: &Agent,
-    fleet_args: &FleetArgs,
+    planned: &Planned,
     args: &CompareArgs,
     dir: &Path,
+    started: &Barrier,
 ) -> Result<Run, Error> {
     let load = Load {
-        fleet: fleet_args.clone(),
+        fleet: planned.fleet.clone(),
         sink: SinkArgs {
-            accept: args.accept.clone(),
+            accept: planned.accept.clone(),
             ..SinkArgs::default()
         },
         remote_write_v2: args.remote_write_v2,
         ..Load::default()
     };
-    let mut bench = Bench::start(agent, &load, dir)?;
-    let cold = bench.cold_start()?;
+    let begun =
+        Bench::start(agent, &load, dir).and_then(|mut bench| Ok((bench.cold_start()?, bench)));
+    started.wait();
+    let (cold, mut bench) = begun?;
     bench.pause(args.warmup)?;
     let begin = Instant::now();
     let length = Duration::from_secs(args.window_seconds.into());

@@ -1,4 +1,4 @@
-//! Runs several agents in turn under the same load and prints a table of their resource use.
+//! Runs several agents under the same load and prints a table of their resource use.
 
 mod agents;
 pub mod breakdown;
@@ -9,6 +9,7 @@ mod log_cpu;
 mod machine;
 mod measure;
 mod perf;
+mod real;
 pub mod saturate;
 mod search;
 mod setup;
@@ -16,6 +17,7 @@ mod table;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Barrier;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -70,6 +72,20 @@ pub enum Scenario {
     /// files.
     #[value(name = "100000x10")]
     Small,
+    /// 700 targets that replay the node exporter, Prometheus, etcd and VictoriaMetrics, or the
+    /// programs of --pages, scraped every 10s.
+    #[value(name = "real")]
+    Real,
+    /// Like `real`, with a receiver that takes only snappy.
+    #[value(name = "real-snappy")]
+    RealSnappy,
+    /// Like `real`, scraped as protobuf where program and agent can.
+    #[value(name = "real-protobuf")]
+    RealProtobuf,
+    /// One load for each program that ringscrape was not tuned on: kube-apiserver and the
+    /// Python client, or those of --pages.
+    #[value(name = "real-others")]
+    RealOthers,
 }
 
 /// Run several agents under the same load and compare their resource use.
@@ -91,6 +107,25 @@ pub struct CompareArgs {
     /// Version to report for an agent that does not print its own. May be repeated.
     #[arg(long = "agent-version", value_name = "NAME=VERSION")]
     pub agent_versions: Vec<String>,
+    /// Run the agents at the same time, each with its own targets and receiver.
+    ///
+    /// This is quicker and gives all the same conditions, but the machine must have room for all.
+    #[arg(long)]
+    pub side_by_side: bool,
+    /// Let the `real` scenarios replay what `load record` put into this directory. May be repeated.
+    ///
+    /// Without it, they first record the programs that are installed.
+    #[arg(long, value_name = "PATH")]
+    pub pages: Vec<PathBuf>,
+    /// Directory in which to look for the programs to record, before PATH. May be repeated.
+    #[arg(long, value_name = "PATH", conflicts_with = "pages")]
+    pub programs: Vec<PathBuf>,
+    /// Time between the 12 answers that are recorded of each program.
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
+    pub record_interval: Duration,
+    /// In the `real` scenarios, let all targets of a program give its answers unchanged.
+    #[arg(long)]
+    pub alike: bool,
     /// Number of times to run each agent.
     ///
     /// The agents take turns, so that changing conditions on the machine affect them equally.
@@ -169,6 +204,12 @@ pub struct Measurements {
     pub interval_seconds: f64,
     /// Whether each target has label values of its own.
     pub unlike: bool,
+    /// The recorded programs that the targets replayed; none for a generated load.
+    #[serde(default)]
+    pub programs: Vec<String>,
+    /// Whether the agents ran at the same time.
+    #[serde(default)]
+    pub side_by_side: bool,
     /// How often each agent ran.
     pub rounds: u32,
     /// The number of measurement windows per run.
@@ -177,6 +218,14 @@ pub struct Measurements {
     pub window_seconds: u32,
     /// The results of each agent, in command-line order.
     pub agents: Vec<Measured>,
+}
+
+/// A load that is ready to run.
+struct Planned {
+    name: String,
+    fleet: FleetArgs,
+    /// The protocols that the receiver takes.
+    accept: Vec<Protocol>,
 }
 
 impl Default for CompareArgs {
@@ -194,6 +243,11 @@ impl Scenario {
             .to_owned()
     }
 
+    fn is_real(self) -> bool {
+        self.name().starts_with("real")
+    }
+
+    /// The targets of a generated load.
     fn fleet(self, args: &CompareArgs) -> FleetArgs {
         let (targets, series, seconds, profile) = match self {
             Scenario::Wide | Scenario::WideHttps | Scenario::Unlike => {
@@ -204,6 +258,12 @@ impl Scenario {
             Scenario::Small => (100_000, 10, 30, Profile::Node),
             Scenario::Ksm => (10, 100_000, 15, Profile::Ksm),
             Scenario::Churn => (200, 1000, 10, Profile::Churn),
+            Scenario::Real
+            | Scenario::RealSnappy
+            | Scenario::RealProtobuf
+            | Scenario::RealOthers => {
+                unreachable!("BUG: a replayed load is not generated")
+            }
         };
         let unlike = args.unlike || matches!(self, Scenario::Unlike | Scenario::Busy);
         let defaults = FleetArgs::default();
@@ -249,16 +309,42 @@ pub fn run(args: CompareArgs) -> Result<ExitCode, Error> {
         perf::require()?;
     }
     let agents = setup::agents(&args.agents, &args.agent_versions, false)?;
+    let is_repeated = |at: usize| agents[..at].iter().any(|a| a.name == agents[at].name);
+    if args.side_by_side && (0..agents.len()).any(is_repeated) {
+        let text = "with --side-by-side each agent needs a name of its own: write NAME=PROGRAM";
+        return Err(Error::Invalid(text.into()));
+    }
     let work_dir = WorkDir::new(args.dir.as_deref())?;
     let mut record = Record {
         machine: Machine::here(),
         scenarios: Vec::new(),
     };
     let mut tables = String::new();
-    for scenario in &args.scenarios {
-        let measurements = compare(*scenario, &agents, &args, &work_dir)?;
-        let fleet = scenario.fleet(&args);
-        let table = table::markdown(&scenario.name(), &fleet, args.rounds, &measurements.agents);
+    let pages = real::Pages::of(&args, &work_dir)?;
+    let mut loads = Vec::new();
+    for &scenario in &args.scenarios {
+        let named = match scenario.is_real() {
+            true => pages.loads(scenario)?,
+            false => vec![(scenario.name(), Vec::new())],
+        };
+        loads.extend(named.into_iter().map(|load| (scenario, load)));
+    }
+    for (scenario, (name, folders)) in loads {
+        let planned = match scenario.is_real() {
+            true => real::plan(scenario, name, &folders, &args)?,
+            false => Planned {
+                name,
+                fleet: scenario.fleet(&args),
+                accept: args.accept.clone(),
+            },
+        };
+        let measurements = compare(&planned, &agents, &args, &work_dir)?;
+        let table = table::markdown(
+            &planned.name,
+            &planned.fleet,
+            args.rounds,
+            &measurements.agents,
+        );
         output::print(&table)?;
         tables.push_str(&table);
         record.scenarios.push(measurements);
@@ -278,21 +364,22 @@ pub fn run(args: CompareArgs) -> Result<ExitCode, Error> {
     })
 }
 
-/// Runs all agents under one load. They take turns, and each runs once per round.
+/// Runs all agents under one load, each once per round.
 fn compare(
-    scenario: Scenario,
+    planned: &Planned,
     agents: &[Agent],
     args: &CompareArgs,
     work_dir: &WorkDir,
 ) -> Result<Measurements, Error> {
-    let fleet = scenario.fleet(args);
+    let fleet = &planned.fleet;
     let mut runs: Vec<Vec<Run>> = agents.iter().map(|_| Vec::new()).collect();
+    let at_once = if args.side_by_side { agents.len() } else { 1 };
     for round in 1..=args.rounds {
-        for (agent, runs) in agents.iter().zip(&mut runs) {
+        for (group, runs) in agents.chunks(at_once).zip(runs.chunks_mut(at_once)) {
+            let names = group.iter().map(|a| format!("{} {}", a.name, a.version));
             output::note(&format!(
-                "{} {}, round {round} of {}: {} x {} every {:?}, about {} s …",
-                agent.name,
-                agent.version,
+                "{}, round {round} of {}: {} x {} every {:?}, about {} s …",
+                Vec::from_iter(names).join(", "),
                 args.rounds,
                 fleet.targets,
                 fleet.series,
@@ -301,11 +388,23 @@ fn compare(
                     + u64::from((args.windows + u32::from(args.log_cpu)) * args.window_seconds)
                     + fleet.scrape_interval.as_secs()
             ));
-            let dir = work_dir.of(&format!("{}-{}", scenario.name(), agent.name));
-            let run = measure::run(agent, &fleet, args, &dir);
-            runs.push(setup::outcome(run, |complaint| Run::failed(&complaint))?);
+            let started = &Barrier::new(group.len());
+            let results = std::thread::scope(|scope| {
+                let threads = group.iter().map(|agent| {
+                    let dir = work_dir.of(&format!("{}-{}", planned.name, agent.name));
+                    scope.spawn(move || measure::run(agent, planned, args, &dir, started))
+                });
+                let ended = Vec::from_iter(threads)
+                    .into_iter()
+                    .map(|thread| thread.join());
+                Vec::from_iter(ended.map(|run| run.expect("BUG: an agent's thread panicked")))
+            });
+            for (run, runs) in results.into_iter().zip(runs) {
+                runs.push(setup::outcome(run, |complaint| Run::failed(&complaint))?);
+            }
         }
     }
+    let programs = fleet.recording().into_iter().flat_map(|all| &all.programs);
     let series = u64::from(fleet.targets) * u64::from(fleet.series);
     let measured = agents.iter().zip(&runs).map(|(agent, runs)| Measured {
         version: agent.version.clone(),
@@ -313,7 +412,9 @@ fn compare(
         ..Measured::of(&agent.name, runs, series)
     });
     Ok(Measurements {
-        scenario: scenario.name(),
+        scenario: planned.name.clone(),
+        programs: programs.map(|program| program.name.clone()).collect(),
+        side_by_side: args.side_by_side,
         targets: fleet.targets,
         series: fleet.series,
         interval_seconds: fleet.scrape_interval.as_secs_f64(),

@@ -55,6 +55,10 @@ fn column(m: &Measured) -> Vec<Cell> {
         ),
         number("… user", 3, m.user_seconds_per_million),
         number("… system", 3, m.system_seconds_per_million),
+        text(
+            "… share of threads other than shards",
+            (m.outside_shards).map_or(String::new(), |share| format!("{:.1} %", share * 100.0)),
+        ),
         text("resident MiB", format!("{:.1}", m.resident_mib)),
         number("resident bytes per series", 0, m.resident_bytes_per_series),
         number("wire bytes per sample", 2, m.wire_bytes_per_sample),

@@ -2,13 +2,16 @@
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
 use super::faults::FaultArgs;
 use crate::error::Error;
+use crate::output;
 use crate::profile::Profile;
+use crate::replay::{Bodies, Recording};
 use crate::units::{parse_duration, parse_percent};
 
 /// Which exposition format the targets answer in.
@@ -48,6 +51,22 @@ pub struct FleetArgs {
     /// Percentage of series replaced per scrape with `--profile churn`.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_percent)]
     pub churn_percent: f64,
+    /// Replay the answers that `load record` put into this directory. May be repeated.
+    ///
+    /// The targets take turns among the programs, and differ as hosts do. Give `load sink` the
+    /// same --pages and --alike.
+    #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["series", "profile", "unlike", "format", "prerender"])]
+    pub pages: Vec<PathBuf>,
+    /// With --pages, let all targets of a program give its answers unchanged.
+    #[arg(long, requires = "pages")]
+    pub alike: bool,
+    /// With --pages, also offer protobuf, and ask for it in the generated configuration.
+    #[arg(long, requires = "pages")]
+    pub protobuf: bool,
+    /// The bodies to replay, once they are prepared.
+    #[arg(skip)]
+    pub(crate) bodies: Option<Arc<Bodies>>,
     /// Exposition format of the responses.
     #[arg(long, value_enum, default_value_t = ExpositionFormat::Auto)]
     pub format: ExpositionFormat,
@@ -134,8 +153,39 @@ impl Default for FleetArgs {
 }
 
 impl FleetArgs {
+    /// Prepares the bodies with which the targets replay `recording`.
+    pub(crate) fn replay(&mut self, recording: Arc<Recording>) {
+        self.series = recording.series_per_target(self.targets);
+        let targets = self.first_target..self.first_target + self.targets;
+        let bytes_max = (self.cache_mib as usize) << 20;
+        let bodies = Bodies::new(recording, targets, self.protobuf, bytes_max);
+        if !bodies.is_complete {
+            output::note(&format!(
+                "fleet: the answers take more than {} MiB; the rest is written for each scrape, \
+                 which costs much CPU",
+                self.cache_mib
+            ));
+        }
+        self.bodies = Some(Arc::new(bodies));
+    }
+
+    /// The recording that the targets replay.
+    pub(crate) fn recording(&self) -> Option<&Arc<Recording>> {
+        self.bodies.as_ref().map(|bodies| &bodies.recording)
+    }
+
+    /// These flags, with the bodies of `--pages` prepared.
+    pub(super) fn prepared(&self) -> Result<FleetArgs, Error> {
+        self.check()?;
+        let mut args = self.clone();
+        if args.bodies.is_none() && !args.pages.is_empty() {
+            args.replay(Arc::new(Recording::read(&self.pages, self.alike)?));
+        }
+        Ok(args)
+    }
+
     /// Checks the rules that clap cannot express.
-    pub(super) fn check(&self) -> Result<(), Error> {
+    fn check(&self) -> Result<(), Error> {
         if self.scrape_interval.is_zero() {
             return Err(Error::Invalid("--scrape-interval must be above 0".into()));
         }

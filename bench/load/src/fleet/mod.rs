@@ -41,7 +41,7 @@ impl Fleet {
     /// `Invalid` when flags contradict each other or the limit of open files is too low; `Io` when
     /// a port is taken or a file cannot be written.
     pub fn start(args: &FleetArgs) -> Result<Fleet, Error> {
-        args.check()?;
+        let args = &args.prepared()?;
         sys::need_open_files(
             u64::from(args.connections.unwrap_or(args.targets)) + u64::from(args.ports) + 64,
             &format!("a fleet of {} targets (one connection each)", args.targets),
@@ -113,6 +113,7 @@ impl Fleet {
 /// The flags are invalid, the limit on open files is too low, a port is in use, or a file or the
 /// report cannot be written.
 pub fn run(args: FleetArgs) -> Result<ExitCode, Error> {
+    let args = args.prepared()?;
     sys::catch_signals();
     let fleet = Fleet::start(&args)?;
     output::note(&format!(

@@ -9,6 +9,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::args::FleetArgs;
 use crate::error::Error;
+use crate::replay::TARGET_LABELS;
 use crate::units::prometheus_duration;
 
 /// The sockets of the simulated targets.
@@ -96,13 +97,19 @@ pub(super) fn file_sd(args: &FleetArgs, listeners: &Listeners) -> String {
             Some((_, closed)) if args.faults.refuses(target) => *closed,
             _ => listeners.addresses[target as usize % listeners.addresses.len()],
         };
+        let number = args.first_target + target;
+        let labels = match args.recording() {
+            None => format!("\"instance\":\"{}\",", instance(number)),
+            Some(recording) => (TARGET_LABELS.iter().zip(recording.target_labels(number)))
+                .map(|(name, value)| format!("\"{name}\":\"{value}\","))
+                .collect(),
+        };
         let _ = write!(
             out,
-            "{}{{\"targets\":[\"{address}\"],\"labels\":{{\"instance\":\"{}\",\
+            "{}{{\"targets\":[\"{address}\"],\"labels\":{{{labels}\
              \"__metrics_path__\":\"{}\"}}}}",
             if target == 0 { "\n" } else { ",\n" },
-            instance(args.first_target + target),
-            path(args.first_target + target)
+            path(number)
         );
     }
     out.push_str("\n]\n");
@@ -134,6 +141,11 @@ pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<
         args.job,
         file_sd.display()
     );
+    if args.protobuf {
+        out.push_str("    scrape_protocols: [PrometheusProto, PrometheusText0.0.4]\n");
+        // Otherwise Prometheus 3.5 drops the classic buckets of a histogram that has native ones.
+        out.push_str("    always_scrape_classic_histograms: true\n");
+    }
     if args.https {
         let ca_file = super::certificate::ca_file(file_sd);
         let _ = write!(

@@ -60,7 +60,8 @@ impl FleetHandler {
         };
         // Two of the series are reserved for verification: the count of responses, and the number
         // of responses after which the bodies repeat.
-        let families = families(args.profile, args.series as usize - 2);
+        let generated = args.bodies.as_ref().map_or(args.series as usize - 2, |_| 1);
+        let families = families(args.profile, generated);
         let mut skeleton = Skeleton::new(&families, CYCLE_MAX, churn);
         drop(families);
         let mut encoder = Encoder::new();
@@ -154,19 +155,20 @@ impl FleetHandler {
         if fault == Some(Fault::Status500) {
             return Reply::new("500 Internal Server Error", "text/plain", b"on purpose\n");
         }
-        let format = match self.args.format {
-            ExpositionFormat::Text => Format::Text,
-            ExpositionFormat::Openmetrics => Format::OpenMetrics,
-            ExpositionFormat::Auto if accepts_openmetrics(request.headers.accept) => {
-                Format::OpenMetrics
-            }
-            ExpositionFormat::Auto => Format::Text,
-        };
         let gzip = !self.args.no_gzip && accepts_gzip(request.headers.accept_encoding);
         let number = self.args.first_target + target;
-        let place = place(number, n, self.skeleton.cycle());
-        let rest = self.shared_part(number, place, format, gzip);
-        let mut reply = response(number, n, format, gzip, rest, self.args.unlike);
+        let mut reply = match &self.args.bodies {
+            Some(bodies) => {
+                let protobuf = contains(request.headers.accept, b"vnd.google.protobuf");
+                let response = bodies.response(number, n, protobuf, gzip);
+                Reply {
+                    rest: Some(response.chunks.into()),
+                    token: token(number, response.body_bytes),
+                    ..Reply::of(response.head.into_bytes())
+                }
+            }
+            None => self.generated(number, n, request, gzip),
+        };
         reply.delivery = match fault {
             None | Some(Fault::Status500) => Delivery::Plain,
             Some(Fault::Slow) => Delivery::Late(self.args.faults.slow_delay),
@@ -175,6 +177,29 @@ impl FleetHandler {
             Some(Fault::Down) => Delivery::HangUp,
         };
         reply
+    }
+
+    fn generated(&mut self, number: u32, n: u64, request: &Request<'_>, gzip: bool) -> Reply {
+        let format = match self.args.format {
+            ExpositionFormat::Text => Format::Text,
+            ExpositionFormat::Openmetrics => Format::OpenMetrics,
+            ExpositionFormat::Auto if accepts_openmetrics(request.headers.accept) => {
+                Format::OpenMetrics
+            }
+            ExpositionFormat::Auto => Format::Text,
+        };
+        let place = place(number, n, self.skeleton.cycle());
+        let rest = self.shared_part(number, place, format, gzip);
+        response(number, n, format, gzip, rest, self.args.unlike)
+    }
+
+    /// The `instance` label of the target at this place in the fleet.
+    fn instance(&self, target: usize) -> String {
+        let Some(recording) = self.args.recording() else {
+            return sd::instance(target as u32);
+        };
+        let [instance, ..] = recording.target_labels(self.args.first_target + target as u32);
+        instance
     }
 
     /// Builds the report. With `since`, the statistics on scrape timing cover only the most recent
@@ -214,7 +239,7 @@ impl FleetHandler {
             }
             if slots.missed + slots.doubled > 0 && report.off_grid.len() < OFF_GRID_MAX {
                 report.off_grid.push(OffGrid {
-                    instance: sd::instance(target as u32),
+                    instance: self.instance(target),
                     missed: slots.missed,
                     doubled: slots.doubled,
                 });
@@ -236,7 +261,7 @@ impl FleetHandler {
             let start = state.arrivals.partition_point(|at| *at < from);
             let each = state.arrivals[start..].iter();
             let list: Vec<f64> = each.map(|at| f64::from(age - at) / 100.0).collect();
-            ago_ms.insert(sd::instance(target as u32), list.into());
+            ago_ms.insert(self.instance(target), list.into());
         }
         let json = serde_json::Value::Object(ago_ms).to_string();
         Reply::new("200 OK", "application/json", json.as_bytes())
@@ -323,9 +348,13 @@ fn response(
         back,
         back_len,
         delivery: Delivery::Plain,
-        token: (length as u64) << 32 | (u64::from(target) + 1),
+        token: token(target, length),
         close: false,
     }
+}
+
+fn token(target: u32, body_bytes: usize) -> u64 {
+    (body_bytes as u64) << 32 | (u64::from(target) + 1)
 }
 
 fn contains(haystack: &[u8], needle: &[u8]) -> bool {

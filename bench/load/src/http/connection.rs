@@ -59,6 +59,11 @@ impl Reply {
         };
         let mut front = format!("HTTP/1.1 {status}\r\n{headers}{length}\r\n").into_bytes();
         front.extend_from_slice(body);
+        Reply::of(front)
+    }
+
+    /// A reply whose bytes are all in `front`.
+    pub(crate) fn of(front: Vec<u8>) -> Reply {
         Reply {
             front,
             rest: None,

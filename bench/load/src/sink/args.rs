@@ -2,13 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 
 use super::protocol::Protocol;
-use super::verify::Expectations;
+use super::verify::{Expectations, Verifier};
 use crate::error::Error;
+use crate::replay::{Recording, TARGET_LABELS};
 use crate::units::{parse_duration, parse_percent};
 
 /// Receive remote write 1.0 and 2.0 and verify the samples scraped from `load fleet`.
@@ -35,6 +37,15 @@ pub struct SinkArgs {
     /// Name of a label that the scraper adds besides `job` and `instance`. May be repeated.
     #[arg(long = "target-label", value_name = "NAME")]
     pub target_labels: Vec<String>,
+    /// Verify a fleet that replays the answers in this directory. May be repeated.
+    #[arg(long, value_name = "PATH", conflicts_with = "expect_series")]
+    pub pages: Vec<PathBuf>,
+    /// With --pages, verify a fleet that runs with --alike.
+    #[arg(long, requires = "pages")]
+    pub alike: bool,
+    /// The recording to verify against, if it has been read already.
+    #[arg(skip)]
+    pub(crate) recording: Option<Arc<Recording>>,
     /// Do not report series from other sources than a fleet as errors.
     #[arg(long)]
     pub allow_foreign: bool,
@@ -85,8 +96,19 @@ impl Default for SinkArgs {
 }
 
 impl SinkArgs {
-    /// Converts the flags into the settings for verifying samples.
-    pub(super) fn expectations(&self) -> Result<Expectations, Error> {
+    /// A verifier for the load that the flags describe.
+    pub(crate) fn verifier(&self) -> Result<Verifier, Error> {
+        let mut expect = self.expectations()?;
+        let recording = match &self.recording {
+            Some(recording) => recording.clone(),
+            None if self.pages.is_empty() => return Ok(Verifier::new(expect)),
+            None => Arc::new(Recording::read(&self.pages, self.alike)?),
+        };
+        expect.target_labels.extend(TARGET_LABELS.map(String::from));
+        Ok(Verifier::new(expect).replaying(recording))
+    }
+
+    fn expectations(&self) -> Result<Expectations, Error> {
         let interval_ms = u32::try_from(self.scrape_interval.as_millis()).unwrap_or(u32::MAX);
         if interval_ms == 0 {
             return Err(Error::Invalid(

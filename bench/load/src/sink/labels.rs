@@ -17,6 +17,10 @@ pub(super) enum Class {
     /// Any other series of a simulated target. Its values are computed as the `scheme` module
     /// describes.
     Scheme(Shape),
+    /// The series that says which recorded answer a replaying target gave.
+    Answer,
+    /// Any other series of a replaying target.
+    Recorded,
     /// A series that does not come from a simulated target. Only the order of its samples is
     /// verified.
     #[default]
@@ -24,6 +28,11 @@ pub(super) enum Class {
 }
 
 impl Class {
+    /// Whether the series is one of those that make up a target's page.
+    pub(super) fn is_of_page(self) -> bool {
+        matches!(self, Class::Scheme(_) | Class::Recorded)
+    }
+
     /// The kind of values that the series has, if they are computed as the `scheme` module
     /// describes.
     pub(super) fn shape(self) -> Option<Shape> {

@@ -3,7 +3,6 @@
 mod args;
 pub mod decode;
 mod labels;
-pub mod protobuf;
 mod protocol;
 mod report;
 mod serve;
@@ -21,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+pub use crate::protobuf;
 pub use args::SinkArgs;
 pub use protocol::Protocol;
 pub use report::{

@@ -45,7 +45,7 @@ impl SinkHandler {
         Ok(SinkHandler {
             args: args.clone(),
             forced_down,
-            verifier: Verifier::new(args.expectations()?),
+            verifier: args.verifier()?,
             decompressor: Decompressor::new(),
             used: Protocol::ALL.map(|protocol| ProtocolUse {
                 protocol: protocol.name().to_owned(),

@@ -15,7 +15,8 @@ pub(super) type Key = u64;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Series {
     pub(super) key: Key,
-    /// The hash of the series' labels, from which its expected values are computed.
+    /// The hash of the series' labels, from which its expected values are computed. For a
+    /// recorded series, its index in the program's series.
     pub(super) identity: u64,
     /// The time of the first sample since the series appeared or reappeared.
     pub(super) first: u32,

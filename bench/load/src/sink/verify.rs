@@ -4,10 +4,12 @@
 //! series. Those that involve other series of the target are found later by [`Verifier::sweep`],
 //! because the requests of one scrape may arrive in any order.
 
+mod recorded;
 mod sweep;
 mod values;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use hdrhistogram::Histogram;
 
@@ -16,7 +18,9 @@ use super::labels::{self, Class};
 use super::report::{Defect, Findings, LostScrapes};
 use super::table::{Series, Table};
 use super::targets::{Target, Targets};
+use crate::replay::{self, Recording};
 use crate::scheme::{Check, STALE_NAN, identity, law, read_responses_value};
+use recorded::Replayed;
 
 /// Flag: the series has ended with a staleness marker.
 pub(super) const ENDED: u8 = 1;
@@ -71,6 +75,8 @@ pub struct Verifier {
     pub order_matters: bool,
     pub(super) table: Table,
     pub(super) targets: Targets,
+    /// Set if the targets replay a recording.
+    replayed: Option<Replayed>,
     /// Timestamps are stored as offsets in ms from this time, which the first sample sets.
     pub(super) base_ms: Option<i64>,
     /// The number of responses after which a target's bodies repeat; 0 until the series that
@@ -102,6 +108,7 @@ impl Verifier {
             order_matters: true,
             table: Table::new(),
             targets: Targets::default(),
+            replayed: None,
             base_ms: None,
             cycle: 0,
             suspects: HashMap::new(),
@@ -112,6 +119,12 @@ impl Verifier {
             window_lag_ms: lag_ms.clone(),
             lag_ms,
         }
+    }
+
+    /// Lets the verifier expect targets that replay `recording`.
+    pub(super) fn replaying(mut self, recording: Arc<Recording>) -> Verifier {
+        self.replayed = Some(Replayed::new(recording));
+        self
     }
 
     /// Verifies one uncompressed 1.0 request that arrived at `now_ms`.
@@ -196,22 +209,30 @@ impl Verifier {
         self.totals.unsorted += u64::from(classified.unsorted);
         let unsorted =
             (classified.unsorted && self.order_matters).then_some("labels are not sorted");
-        if let Some(problem) = classified.problem.or(unsorted) {
-            self.findings.wrong_labels += 1;
-            self.defect("wrong labels", series, 0, 0, problem);
-        }
-        if classified.class == Class::Foreign && !self.expect.allow_foreign {
-            self.findings.foreign_series += 1;
-            let detail = "no simulated target has this instance label";
-            self.defect("foreign series", series, 0, 0, detail);
-        }
-        Ok(self.table.insert(Series {
+        let mut problem = classified.problem.or(unsorted);
+        let mut state = Series {
             key,
             identity: identity(classified.label_hash_sum),
             target: self.targets.index(&classified.instance),
             class: classified.class,
             ..Series::default()
-        }))
+        };
+        if let Some(replayed) = &mut self.replayed
+            && let Some(number) = replay::read_instance(&classified.instance)
+        {
+            self.targets.get_mut(state.target).number = Some(number);
+            let added = &self.expect.target_labels;
+            problem = problem.or(replayed.classify(&mut state, number, &pairs, added).err());
+        } else if classified.class == Class::Foreign && !self.expect.allow_foreign {
+            self.findings.foreign_series += 1;
+            let detail = "no simulated target has this instance label";
+            self.defect("foreign series", series, 0, 0, detail);
+        }
+        if let Some(problem) = problem {
+            self.findings.wrong_labels += 1;
+            self.defect("wrong labels", series, 0, 0, problem);
+        }
+        Ok(self.table.insert(state))
     }
 
     fn offset(&mut self, timestamp_ms: i64) -> Option<u32> {
@@ -257,7 +278,7 @@ impl Verifier {
         let returned = state.flags & ENDED != 0;
         if returned && state.last != 0 {
             self.check_returned(&state, class, at);
-        } else if state.last != 0 && class.shape().is_some() {
+        } else if state.last != 0 && class.is_of_page() {
             self.check_continued(&state, at, series);
         }
         match class {
@@ -265,6 +286,8 @@ impl Verifier {
             Class::Automatic | Class::Foreign => {}
             Class::Responses => self.check_responses(&state, value, at, series),
             Class::Cycle => self.check_cycle_length(value, sample, series),
+            Class::Answer => self.check_answer(&state, value, at),
+            Class::Recorded => self.check_recorded(&state, value, at),
             Class::Scheme(shape) => {
                 next.flags &= !PLACED;
                 let placed = state.flags & PLACED != 0 && !returned;
@@ -310,6 +333,9 @@ impl Verifier {
             },
             None if class == Class::Responses => read_responses_value(value)
                 .is_some_and(|read| read.exact && read.n == self.targets.get(state.target).last_n),
+            None if class == Class::Recorded => {
+                (self.replayed.as_mut()).is_some_and(|replayed| replayed.fits(state, value, at))
+            }
             None => true,
         };
         let kind = if same {
@@ -324,7 +350,7 @@ impl Verifier {
 
     /// Checks a series that came back after its staleness marker.
     fn check_returned(&mut self, state: &Series, class: Class, at: u32) {
-        if class.shape().is_none() {
+        if !class.is_of_page() {
             return;
         }
         self.findings.gaps += sweep::shortfall(state, self.targets.get(state.target));

@@ -1,6 +1,7 @@
-//! Generates and checks the README's cost section from the newest results in `bench/records`.
+//! Generates and checks the README's headline and cost section from the records in `bench/records`.
 
 mod chart;
+mod headline;
 mod record;
 mod table;
 
@@ -16,6 +17,8 @@ const FOLDER: &str = "bench/records";
 const README: &str = "README.md";
 const BEGIN: &str = "<!-- cost: written by `cargo xtask cost` -->";
 const END: &str = "<!-- /cost -->";
+const HEADLINE_BEGIN: &str = "<!-- headline: written by `cargo xtask cost` -->";
+const HEADLINE_END: &str = "<!-- /headline -->";
 
 /// Writes the README's cost section and its SVG chart.
 pub(crate) fn write(root: &Path, report: &mut Report) {
@@ -50,18 +53,45 @@ pub(crate) fn stale(root: &Path) -> Vec<String> {
 fn generate(root: &Path) -> Result<Vec<(String, String)>, String> {
     let records = records(root)?;
     let newest = |key: &str| records.iter().rfind(|(_, json)| !json[key].is_null());
-    let Some((path, json)) = newest("scenarios") else {
+    let loads = |is_real: bool| {
+        let fits = |json: &Value| (json["scenarios"][0]["scenario"] == "real") == is_real;
+        (records.iter()).rfind(|(_, json)| !json["scenarios"].is_null() && fits(json))
+    };
+    let read = |(path, json): (&String, &Value)| {
+        record::read(json).ok_or_else(|| format!("{path}: fields are missing"))
+    };
+    // Real pages come first. Generated loads may have a record of their own.
+    let mut found = [loads(true), loads(false)].into_iter().flatten();
+    let Some((path, json)) = found.next() else {
         return Ok(Vec::new());
     };
-    let record = record::read(json).ok_or_else(|| format!("{path}: fields are missing"))?;
+    let mut record = read((path, json))?;
+    let mut note = String::new();
+    if let Some(second) = found.next() {
+        let (mut more, known) = (read(second)?.loads, &record.loads);
+        more.retain(|load| known.iter().all(|other| other.name != load.name));
+        if !more.is_empty() {
+            note = format!(
+                "\nThe generated loads have [a record of their own]({}).",
+                second.0
+            );
+        }
+        record.loads.extend(more);
+    }
     let chart = Path::new(path).with_extension("svg").display().to_string();
     let saturation = newest("saturation").map(|(_, json)| &json["saturation"]);
-    let section = table::section(&record, path, &chart, saturation);
-    let old =
+    let section = table::section(&record, path, &chart, saturation) + &note;
+    let mut text =
         fs::read_to_string(root.join(README)).map_err(|error| format!("{README}: {error}"))?;
-    let new = between(&old, BEGIN, END, &section)
-        .ok_or_else(|| format!("{README}: expected `{BEGIN}` followed by `{END}`"))?;
-    Ok(vec![(README.to_owned(), new), (chart, chart::svg(&record))])
+    let headline = headline::table(&record).map(|table| (HEADLINE_BEGIN, HEADLINE_END, table));
+    for (begin, end, part) in headline.into_iter().chain([(BEGIN, END, section)]) {
+        text = between(&text, begin, end, &part)
+            .ok_or_else(|| format!("{README}: expected `{begin}` followed by `{end}`"))?;
+    }
+    Ok(vec![
+        (README.to_owned(), text),
+        (chart, chart::svg(&record)),
+    ])
 }
 
 /// Replaces the part of `text` between `begin` and `end` with `new`. `None` if a marker is missing.
@@ -107,7 +137,7 @@ mod tests {
             json!({
                 "name": name, "version": "1.2+ds", "protocol": "snappy 1.0",
                 "samples_per_second": 5000, "cpu_seconds_per_million": cost,
-                "resident_bytes_per_series": cost * 400.0,
+                "resident_bytes_per_series": cost * 400.0, "resident_mib": cost * 30.0,
                 "wire_bytes_per_sample": cost * 3.0, "disk_bytes_per_sample": cost,
                 "lag": {"p50_ms": 90, "p99_ms": 106.5}, "jitter": {"p50_ms": 0, "p99_ms": 1.2},
                 "cold": {"all_targets_seconds": 2, "all_targets_cpu_seconds": cost},
@@ -151,6 +181,20 @@ mod tests {
             &fixture().to_string().replace("\"6.1.0\"", "\"6.2.0\""),
         );
         assert_eq!(stale(&root).len(), 2);
+        // A record of real pages gives the headline, and comes before a newer generated one.
+        let real = fixture().to_string().replace("1000x1000", "real");
+        put("bench/records/2026-01-01-real.json", &real);
+        assert!(stale(&root)[0].contains(HEADLINE_BEGIN));
+        put(
+            README,
+            &[HEADLINE_BEGIN, HEADLINE_END, BEGIN, END].join("\n"),
+        );
+        write(&root, &mut report);
+        let text = fs::read_to_string(root.join(README)).unwrap();
+        for part in ["with real pages", "(real)", "| 1000x1000 |", "02-b.json"] {
+            assert!(text.contains(part), "{text}");
+        }
+        assert_eq!(text.matches("| busy |").count(), 1);
         put("bench/records/2026-01-02-b.json", "{");
         assert_eq!(stale(&root).len(), 1);
         fs::remove_dir_all(&root).unwrap();

@@ -14,6 +14,7 @@ pub(super) struct Record {
 pub(super) struct Load {
     pub(super) name: String,
     pub(super) text: String,
+    pub(super) targets: f64,
     pub(super) agents: Vec<Agent>,
 }
 
@@ -26,6 +27,9 @@ pub(super) struct Agent {
     /// Whether the agent delivered any samples. If not, all figures are 0.
     pub(super) delivered: bool,
     pub(super) cpu_seconds_per_million: f64,
+    /// The share of the CPU time that threads other than shards used, if the agent has shards.
+    pub(super) outside_shards: Option<f64>,
+    pub(super) resident_mib: f64,
     pub(super) resident_bytes_per_series: f64,
     pub(super) wire_bytes_per_sample: f64,
     pub(super) disk_bytes_per_sample: f64,
@@ -66,10 +70,22 @@ pub(super) fn read(content: &Value) -> Option<Record> {
 
 fn load(value: &Value) -> Option<Load> {
     let number = |key: &str| value[key].as_u64();
+    let programs = value["programs"].as_array().into_iter().flatten();
+    let programs: Vec<&str> = programs.filter_map(Value::as_str).collect();
+    let replayed = match programs.is_empty() {
+        true => String::new(),
+        false => format!(", replaying {}", programs.join(", ")),
+    };
+    let side_by_side = match value["side_by_side"] == true {
+        true => ", all agents at the same time",
+        false => "",
+    };
     Some(Load {
+        targets: number("targets")? as f64,
         name: value["scenario"].as_str()?.to_owned(),
         text: format!(
-            "{} targets x {} series every {} s; medians of {} windows of {} s",
+            "{} targets x {} series every {} s{replayed}; medians of {} windows of {} s\
+             {side_by_side}",
             thousands(number("targets")? as f64),
             thousands(number("series")? as f64),
             value["interval_seconds"].as_f64()?,
@@ -94,6 +110,8 @@ fn agent(value: &Value) -> Option<Agent> {
         protocol: text("protocol")?,
         delivered: number("samples_per_second")? > 0.0,
         cpu_seconds_per_million: number("cpu_seconds_per_million")?,
+        outside_shards: number("outside_shards"),
+        resident_mib: number("resident_mib")?,
         resident_bytes_per_series: number("resident_bytes_per_series")?,
         wire_bytes_per_sample: number("wire_bytes_per_sample")?,
         disk_bytes_per_sample: number("disk_bytes_per_sample")?,

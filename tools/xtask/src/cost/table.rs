@@ -11,12 +11,19 @@ const FAILED: &str = "failed";
 /// at least one agent.
 const LOG_CPU: &str = "CPU of the log, ns per sample";
 
+/// The title of a row that is shown only if the record has this figure.
+const OUTSIDE_SHARDS: &str = "… share of threads other than shards";
+
 type Row = (&'static str, fn(&Agent) -> String);
 
 const ROWS: &[Row] = &[
     ("protocol", |a| a.protocol.clone()),
     ("CPU-seconds per million samples", |a| {
         format!("{:.2}", a.cpu_seconds_per_million)
+    }),
+    (OUTSIDE_SHARDS, |a| match a.outside_shards {
+        Some(share) => format!("{:.1} %", share * 100.0),
+        None => String::new(),
     }),
     ("resident bytes per series", |a| {
         thousands(a.resident_bytes_per_series)
@@ -80,29 +87,37 @@ pub(super) fn section(
     let head = row("", &Agent::title) + "|---|" + &"---:|".repeat(agents.len()) + "\n";
     out += &head;
     let has_log_cpu = agents.iter().any(|a| a.log_cpu_ns_per_sample.is_some());
-    for (name, cell) in ROWS.iter().filter(|row| row.0 != LOG_CPU || has_log_cpu) {
+    let is_shown = |row: &&Row| match row.0 {
+        LOG_CPU => has_log_cpu,
+        OUTSIDE_SHARDS => agents.iter().any(|a| a.outside_shards.is_some()),
+        _ => true,
+    };
+    for (name, cell) in ROWS.iter().filter(is_shown) {
         out += &row(name, &|agent| match agent.delivered {
             true => cell(agent),
             false => FAILED.to_owned(),
         });
     }
     if let Some(results) = saturation {
-        out += &row("most samples/s held on one core", &|a| {
-            highest_rate(results, a)
-        });
+        // `load saturate` has only generated pages.
+        let title = match first.name.as_str() {
+            "real" => "most samples/s held on one core, generated pages",
+            _ => "most samples/s held on one core",
+        };
+        out += &row(title, &|a| highest_rate(results, a));
     }
     if !others.is_empty() {
         out += "\nCPU-seconds per million samples / resident bytes per series of other loads:\n\n";
         out += &head;
     }
     for load in others {
-        out += &row(&load.name, &|a| cpu_and_memory(&load.agents, &a.name));
+        out += &row(&load.name, &|a| cpu_and_memory(&load.agents, &a.title()));
     }
     out
 }
 
-fn cpu_and_memory(agents: &[Agent], name: &str) -> String {
-    match agents.iter().find(|agent| agent.name == name) {
+fn cpu_and_memory(agents: &[Agent], title: &str) -> String {
+    match agents.iter().find(|agent| agent.title() == title) {
         None => "not measured".to_owned(),
         Some(agent) if !agent.delivered => FAILED.to_owned(),
         Some(agent) => {
@@ -140,7 +155,7 @@ mod tests {
         ]);
         let text = section(&record, "p.json", "c.svg", Some(&saturation));
         let rows: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
-        assert_eq!(rows.len(), ROWS.len() - 1 + 3 + 3);
+        assert_eq!(rows.len(), ROWS.len() - 2 + 3 + 3);
         let bars = record.loads[0].agents.len() + 2;
         assert!(
             rows.iter().all(|row| row.matches('|').count() == bars),

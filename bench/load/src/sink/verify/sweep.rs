@@ -26,7 +26,7 @@ impl Verifier {
         let since = |base| settled_ms.saturating_sub(base).clamp(0, u32::MAX.into()) as u32;
         let settled = self.base_ms.map_or(0, since);
         for state in self.table.iter() {
-            if state.class.shape().is_none() || state.last == 0 {
+            if !state.class.is_of_page() || state.last == 0 {
                 continue;
             }
             let target = self.targets.get(state.target);
@@ -37,6 +37,9 @@ impl Verifier {
                 let ended = scrapes.len() - next >= 2 && scrapes[next] < settled;
                 findings.missing_markers += u64::from(ended);
             }
+        }
+        if let Some(replayed) = &self.replayed {
+            findings.gaps += replayed.missing(settled);
         }
         for ((target, last, at), series) in &self.suspects {
             if !self.targets.get(*target).explains_absence(*last, *at) {

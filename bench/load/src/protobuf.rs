@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn bytes(&mut self, length: u64) -> Result<&'a [u8]> {
+    pub(crate) fn bytes(&mut self, length: u64) -> Result<&'a [u8]> {
         let length = usize::try_from(length).map_err(|_| DecodeError::Truncated)?;
         let (bytes, rest) = self
             .0

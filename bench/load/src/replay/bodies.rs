@@ -1,0 +1,194 @@
+//! Writes and compresses the bodies of a replaying fleet in advance, and frames them as responses.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::io::Write as _;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::template::Writing;
+use super::{ANSWER, Format, Program, Recording};
+use crate::body::{self, Encoder, SharedPart, gzip_around};
+use crate::scheme::{RESPONSES, place, responses_value};
+
+/// Go's HTTP server sends a longer body in chunks of this size. Source: `net/http/server.go`,
+/// `bufferBeforeChunkingSize`.
+const CHUNK_BYTES: usize = 2048;
+
+/// The bodies of all targets. Fleets that serve the same targets share them.
+pub(crate) struct Bodies {
+    pub(crate) recording: Arc<Recording>,
+    /// Whether protobuf is served to scrapers that ask for it.
+    protobuf: bool,
+    /// For each program, the level of compression that comes nearest to its own.
+    levels: Vec<i32>,
+    /// By [`Bodies::owner`] and index of the answer.
+    ready: HashMap<(u32, usize), SharedPart>,
+    /// Whether `ready` has all bodies. Others are written for each request.
+    pub(crate) is_complete: bool,
+}
+
+/// A response as it is sent.
+pub(crate) struct Response {
+    pub(crate) head: String,
+    pub(crate) chunks: Vec<u8>,
+    /// The length of the body, without the framing of its chunks.
+    pub(crate) body_bytes: usize,
+}
+
+impl fmt::Debug for Bodies {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.recording.fmt(out)
+    }
+}
+
+impl Bodies {
+    /// Prepares the bodies of `targets`, as far as they fit into `bytes_max`.
+    pub(crate) fn new(
+        recording: Arc<Recording>,
+        targets: Range<u32>,
+        protobuf: bool,
+        bytes_max: usize,
+    ) -> Bodies {
+        let programs = (0..).zip(&recording.programs);
+        let levels = programs.map(|(first, program)| nearest_level(&recording, first, program));
+        let mut bodies = Bodies {
+            levels: levels.collect(),
+            recording: recording.clone(),
+            protobuf,
+            ready: HashMap::new(),
+            is_complete: true,
+        };
+        let mut bytes = 0;
+        for target in targets {
+            let (owner, program) = (bodies.owner(target), recording.program(target));
+            if bodies.ready.contains_key(&(owner, 0)) {
+                continue;
+            }
+            if bytes > bytes_max {
+                bodies.is_complete = false;
+                break;
+            }
+            let kept = program.kept(recording.host(target));
+            let answers = program.answers.iter().enumerate();
+            for (index, _) in answers.filter(|(_, one)| protobuf || one.format == Format::Text) {
+                let body = bodies.make(target, index, &kept, true);
+                bytes += body.bytes.len();
+                bodies.ready.insert((owner, index), body);
+            }
+        }
+        bodies
+    }
+
+    /// The first target that has the same bodies as `target`.
+    fn owner(&self, target: u32) -> u32 {
+        match self.recording.host(target).is_as_recorded() {
+            true => target % self.levels.len() as u32,
+            false => target,
+        }
+    }
+
+    fn make(&self, target: u32, index: usize, kept: &[bool], accepts_gzip: bool) -> SharedPart {
+        let (program, host) = (self.recording.program(target), self.recording.host(target));
+        let answer = &program.answers[index];
+        let gzip = accepts_gzip && answer.gzip_bytes.is_some();
+        if let Some(own) = &answer.deflated
+            && gzip
+            && host.is_as_recorded()
+        {
+            return own.clone();
+        }
+        let (series, mut plain) = (&program.series, Vec::new());
+        let writing = Writing { host, series, kept };
+        answer.template.write(writing, &mut plain);
+        let level = self.levels[target as usize % self.levels.len()];
+        Encoder::at_level(level).encode(&plain, gzip)
+    }
+
+    /// Response `n` of `target`.
+    pub(crate) fn response(
+        &self,
+        target: u32,
+        n: u64,
+        accepts_protobuf: bool,
+        accepts_gzip: bool,
+    ) -> Response {
+        let program = self.recording.program(target);
+        let has_protobuf = self.protobuf && !program.range(Format::Protobuf).is_empty();
+        let format = match accepts_protobuf && has_protobuf {
+            true => Format::Protobuf,
+            false => Format::Text,
+        };
+        let range = program.range(format);
+        // Count among the targets of one program, so that they are at all places of the cycle.
+        let number = target / self.levels.len() as u32;
+        let index = range.start + place(number, n, range.len() as u32) as usize;
+        let is_compressed = program.answers[index].gzip_bytes.is_some();
+        let ready = self.ready.get(&(self.owner(target), index));
+        let rest = match ready.filter(|_| accepts_gzip || !is_compressed) {
+            Some(rest) => rest.clone(),
+            None => {
+                let kept = program.kept(self.recording.host(target));
+                self.make(target, index, &kept, accepts_gzip)
+            }
+        };
+        let front = front(target, n, index, format);
+        let (body, encoding) = if accepts_gzip && is_compressed {
+            let (before, after) = gzip_around(&front, &rest);
+            let body = [&before, &rest.bytes[..], &after].concat();
+            (body, "Content-Encoding: gzip\r\n")
+        } else {
+            ([&front, &rest.bytes[..]].concat(), "")
+        };
+        let mut out = Vec::with_capacity(body.len() + body.len() / 128 + 256);
+        let head = format!(
+            "HTTP/1.1 200 OK\r\nContent-Type: {}\r\n{encoding}Transfer-Encoding: chunked\r\n\r\n",
+            format.content_type()
+        );
+        for chunk in body.chunks(CHUNK_BYTES).chain([&[][..]]) {
+            let _ = write!(out, "{:x}\r\n", chunk.len());
+            out.extend_from_slice(chunk);
+            out.extend_from_slice(b"\r\n");
+        }
+        Response {
+            head,
+            chunks: out,
+            body_bytes: body.len(),
+        }
+    }
+}
+
+/// The level at which the program's first answer gets the size that the program gave it, or nearly.
+fn nearest_level(recording: &Recording, first_target: u32, program: &Program) -> i32 {
+    let (answer, host) = (&program.answers[0], recording.host(first_target));
+    let Some(wanted) = answer.gzip_bytes else {
+        return 1;
+    };
+    let (series, kept, mut plain) = (&program.series, &program.kept(host), Vec::new());
+    let writing = Writing { host, series, kept };
+    answer.template.write(writing, &mut plain);
+    let size = |level: i32| Encoder::at_level(level).encode(&plain, true).bytes.len();
+    let nearest = (1..=7).min_by_key(|level| size(*level).abs_diff(wanted));
+    nearest.unwrap_or(1)
+}
+
+/// The two series with which a response begins.
+fn front(target: u32, n: u64, answer: usize, format: Format) -> Vec<u8> {
+    let mut out = Vec::with_capacity(256);
+    if format == Format::Text {
+        body::front(target, n, body::Format::Text, None, &mut out);
+        let _ = writeln!(out, "# TYPE {ANSWER} gauge\n{ANSWER} {answer}");
+        return out;
+    }
+    for (name, value) in [
+        (RESPONSES, responses_value(target, n)),
+        (ANSWER, answer as f64),
+    ] {
+        // A family of the type gauge, with one metric that has no labels.
+        out.extend([name.len() as u8 + 17, 0x0a, name.len() as u8]);
+        out.extend_from_slice(name.as_bytes());
+        out.extend([0x18, 1, 0x22, 11, 0x12, 9, 0x09]);
+        out.extend_from_slice(&value.to_le_bytes());
+    }
+    out
+}

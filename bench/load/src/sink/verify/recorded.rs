@@ -1,0 +1,228 @@
+//! Verifies the samples of a fleet that replays recorded answers.
+//!
+//! The series [`ANSWER`] says which answer a scrape got. It may arrive after other samples of that
+//! scrape, which then wait for it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::{CHANGING, Verifier};
+use crate::replay::{self, ANSWER, Recording, TARGET_LABELS};
+use crate::scheme::{Check, Law, RESPONSES};
+use crate::sink::labels::{self, Class};
+use crate::sink::report::Defect;
+use crate::sink::table::Series;
+
+/// What is known about the targets that replay a recording.
+pub(in crate::sink) struct Replayed {
+    recording: Arc<Recording>,
+    /// By index in `Verifier::targets`.
+    targets: Vec<Option<Target>>,
+}
+
+struct Target {
+    number: u32,
+    labels: [String; 3],
+    /// The index of each series that the target has, by its identity.
+    series: HashMap<u64, u32>,
+    /// How many series it has in each answer.
+    counts: Vec<u32>,
+    /// Ascending by time.
+    scrapes: Vec<Scrape>,
+}
+
+#[derive(Default)]
+struct Scrape {
+    at: u32,
+    answer: Option<usize>,
+    samples: u32,
+    /// The series and values that came before the answer was known.
+    waiting: Vec<(u32, f64)>,
+}
+
+impl Target {
+    fn new(recording: &Recording, number: u32) -> Target {
+        let (program, host) = (recording.program(number), recording.host(number));
+        let mut series = HashMap::new();
+        for ((index, one), kept) in (0..).zip(&program.series).zip(program.kept(host)) {
+            if kept {
+                series.insert(replay::identity(borrowed(&one.labels(host))), index);
+            }
+        }
+        Target {
+            number,
+            labels: recording.target_labels(number),
+            series,
+            counts: program.counts(host),
+            scrapes: Vec::new(),
+        }
+    }
+
+    fn scrape(&mut self, at: u32) -> &mut Scrape {
+        let later = self.scrapes.iter().rev().take_while(|one| one.at >= at);
+        let index = self.scrapes.len() - later.count();
+        if self.scrapes.get(index).is_none_or(|one| one.at != at) {
+            let scrape = Scrape {
+                at,
+                ..Scrape::default()
+            };
+            self.scrapes.insert(index, scrape);
+        }
+        &mut self.scrapes[index]
+    }
+}
+
+fn borrowed(labels: &[(Vec<u8>, Vec<u8>)]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    labels.iter().map(|(name, value)| (&name[..], &value[..]))
+}
+
+impl Replayed {
+    pub(in crate::sink) fn new(recording: Arc<Recording>) -> Replayed {
+        Replayed {
+            recording,
+            targets: Vec::new(),
+        }
+    }
+
+    /// Sets the class of a new series of the replaying target `number`, and for a recorded series
+    /// its index as the identity. `added` are the names of the labels that the scraper adds.
+    ///
+    /// # Errors
+    /// The target has no series with these labels.
+    pub(super) fn classify(
+        &mut self,
+        series: &mut Series,
+        number: u32,
+        pairs: &[(&[u8], &[u8])],
+        added: &[String],
+    ) -> Result<(), &'static str> {
+        let index = series.target as usize;
+        if self.targets.len() <= index {
+            self.targets.resize_with(index + 1, || None);
+        }
+        let target =
+            self.targets[index].get_or_insert_with(|| Target::new(&self.recording, number));
+        let has = |name: &str, value: &str| pairs.contains(&(name.as_bytes(), value.as_bytes()));
+        let mut expected = TARGET_LABELS.iter().zip(&target.labels);
+        if !expected.all(|(name, value)| has(name, value)) {
+            return Err("a label of the target is missing or wrong");
+        }
+        if matches!(series.class, Class::Up | Class::Automatic) {
+            return Ok(());
+        }
+        if has("__name__", RESPONSES) {
+            series.class = Class::Responses;
+        } else if has("__name__", ANSWER) {
+            series.class = Class::Answer;
+        } else {
+            let is_own = |pair: &(&[u8], &[u8])| added.iter().all(|name| name.as_bytes() != pair.0);
+            let identity = replay::identity(pairs.iter().copied().filter(is_own));
+            let index = target.series.get(&identity);
+            series.identity = u64::from(*index.ok_or("the target has no such series")?);
+            series.class = Class::Recorded;
+            // Missing samples are counted by scrape, not by series.
+            series.flags |= CHANGING;
+        }
+        Ok(())
+    }
+
+    fn target(&mut self, index: u32) -> &mut Target {
+        let target = self.targets[index as usize].as_mut();
+        target.expect("BUG: a recorded series has no target")
+    }
+
+    /// Checks a value against what a series has in an answer of the target `number`.
+    fn check(&self, number: u32, answer: usize, series: u32, value: f64) -> Check {
+        let (program, host) = (self.recording.program(number), self.recording.host(number));
+        match program.value(host, answer, series) {
+            Some(expected) => Law::Constant(expected).check(value),
+            None => Check::Wrong,
+        }
+    }
+
+    /// Whether `value` can be that of a recorded series in the scrape at `at`.
+    pub(super) fn fits(&mut self, state: &Series, value: f64, at: u32) -> bool {
+        let target = self.target(state.target);
+        let (number, answer) = (target.number, target.scrape(at).answer);
+        let check = |answer| self.check(number, answer, state.identity as u32, value);
+        answer.is_none_or(|answer| check(answer) != Check::Wrong)
+    }
+
+    /// The samples that are missing in scrapes before `settled`. A target's last scrape is not
+    /// counted, because a sender that stops may have sent only a part of it.
+    pub(super) fn missing(&self, settled: u32) -> u64 {
+        let mut missing = 0;
+        for target in self.targets.iter().flatten() {
+            let earlier = target.scrapes.iter().rev().skip(1);
+            for scrape in earlier.filter(|scrape| scrape.at < settled) {
+                missing += u64::from(match scrape.answer {
+                    Some(answer) => target.counts[answer].saturating_sub(scrape.samples),
+                    None => 1,
+                });
+            }
+        }
+        missing
+    }
+}
+
+impl Verifier {
+    fn replayed(&mut self) -> &mut Replayed {
+        let replayed = self.replayed.as_mut();
+        replayed.expect("BUG: a recorded series without a recording")
+    }
+
+    /// Takes a sample of [`ANSWER`], and checks the samples that waited for it.
+    pub(super) fn check_answer(&mut self, state: &Series, value: f64, at: u32) {
+        let target = self.replayed().target(state.target);
+        let number = target.number;
+        if value.fract() != 0.0 || !(0.0..target.counts.len() as f64).contains(&value) {
+            return self.wrong_value(number, ANSWER.to_owned(), value, at);
+        }
+        let scrape = target.scrape(at);
+        scrape.answer = Some(value as usize);
+        for (series, waited) in std::mem::take(&mut scrape.waiting) {
+            self.compare(number, value as usize, series, waited, at);
+        }
+    }
+
+    /// Checks a sample of a recorded series, now or when the scrape's answer is known.
+    pub(super) fn check_recorded(&mut self, state: &Series, value: f64, at: u32) {
+        let target = self.replayed().target(state.target);
+        let (number, series) = (target.number, state.identity as u32);
+        let scrape = target.scrape(at);
+        scrape.samples += 1;
+        match scrape.answer {
+            Some(answer) => self.compare(number, answer, series, value, at),
+            None => scrape.waiting.push((series, value)),
+        }
+    }
+
+    fn compare(&mut self, number: u32, answer: usize, series: u32, value: f64, at: u32) {
+        let replayed = self.replayed();
+        match replayed.check(number, answer, series, value) {
+            Check::Right(_) => {}
+            Check::Inexact(_) => self.totals.inexact += 1,
+            Check::Wrong => {
+                let recording = &replayed.recording;
+                let one = &recording.program(number).series[series as usize];
+                let own = one.labels(recording.host(number));
+                let text = labels::text(&Vec::from_iter(borrowed(&own)));
+                self.wrong_value(number, text, value, at);
+            }
+        }
+    }
+
+    fn wrong_value(&mut self, number: u32, series: String, value: f64, at: u32) {
+        self.findings.wrong_values += 1;
+        if self.defects.len() < self.expect.defects_max {
+            let [instance, ..] = self.replayed().recording.target_labels(number);
+            self.defects.push(Defect {
+                kind: "wrong values".to_owned(),
+                series,
+                before_ms: 0,
+                at_ms: self.ms(at),
+                detail: format!("{value:?} is not what {instance} answered in this scrape"),
+            });
+        }
+    }
+}

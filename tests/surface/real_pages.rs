@@ -1,0 +1,76 @@
+//! Records real exporters with the load tool, and replays them to agents.
+
+use std::process::Command;
+use std::time::Duration;
+
+use ringscrape_tests::command::{cli, run};
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::process::Process;
+use ringscrape_tests::{debian, http, net, wait};
+use serde_json::Value;
+
+/// Runs `load compare` with a small load, and returns the names of the loads. Asserts that each
+/// agent delivered samples, and none that was wrong. A stalled machine can time a scrape out, so
+/// missing ones are not held against it.
+fn compare(flags: &str) -> Vec<String> {
+    let dir = temp_dir();
+    let report = dir.path().join("report.json");
+    let line = format!(
+        "load compare --side-by-side --targets 6 --scrape-interval 1s --warmup 2s --windows 1 \
+         --window-seconds 2 --report {} {flags}",
+        report.display()
+    );
+    let output = cli(&Vec::from_iter(line.split_whitespace())).output();
+    let said = String::from_utf8(output.unwrap().stderr).unwrap();
+    let record: Value = serde_json::from_slice(&std::fs::read(report).expect(&said)).unwrap();
+    let loads = record["scenarios"].as_array().unwrap();
+    for agent in loads.iter().flat_map(|l| l["agents"].as_array().unwrap()) {
+        let reason = agent["reason"].as_str().unwrap();
+        assert_ne!(agent["protocol"], "", "{reason}");
+        assert!(!reason.contains("wrong"), "{reason}");
+    }
+    let name = |load: &Value| load["scenario"].as_str().unwrap().to_owned();
+    loads.iter().map(name).collect()
+}
+
+#[test]
+fn a_recorded_node_exporter_is_replayed_as_text_and_protobuf() {
+    let package = "prometheus-node-exporter";
+    let (Some(program), Some(_)) = (
+        debian::program(package, package),
+        debian::program("curl", "curl"),
+    ) else {
+        return;
+    };
+    let (dir, address) = (temp_dir(), net::free_address());
+    let mut command = Command::new(program);
+    command.arg(format!("--web.listen-address={address}"));
+    command.args(["--collector.disable-defaults", "--collector.cpu"]);
+    let node = Process::spawn("node exporter", &mut command);
+    wait::until_true("the node exporter answers", Duration::from_secs(60), || {
+        http::get(address, "/metrics").is_ok()
+    });
+    let pages = dir.path().to_str().unwrap();
+    let record = |url: &str| {
+        let flags = ["--answers=3", "--interval=100ms", "--into", pages, url];
+        run(cli(&["load", "record"]).args(flags).env("no_proxy", "*"))
+    };
+    record(&format!("http://{address}/")).expect_message(1, "is this its metrics page?");
+    let url = format!("node=http://{address}/metrics");
+    record(&url).expect_message(0, "3 answers in text and 3 in protobuf");
+    record(&url).expect_message(1, "is taken");
+    drop(node);
+    let flags =
+        format!("--agent ringscrape --pages {pages} --scenario real --scenario real-protobuf");
+    assert_eq!(compare(&flags), ["real", "real-protobuf"]);
+}
+
+#[test]
+#[ignore = "starts and records several servers, which takes a minute"]
+fn the_scenario_real_records_debians_programs() {
+    if debian::program("prometheus", "prometheus").is_none() {
+        return;
+    }
+    let flags = "--agent ringscrape --agent prometheus --record-interval 1s --scenario real-snappy";
+    assert_eq!(compare(flags), ["real-snappy"]);
+}
