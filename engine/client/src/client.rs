@@ -79,6 +79,14 @@ impl Client {
         self
     }
 
+    /// Prepares the client for many responses that stay open for long, such as watches. They share
+    /// as few HTTP/2 connections as the server allows, and pings check each connection.
+    #[doc(hidden)]
+    pub fn for_long_responses(mut self) -> Self {
+        self.transport.multiplexes = true;
+        self
+    }
+
     /// Sends a request. A redirect that is not followed is returned as the response.
     ///
     /// # Errors

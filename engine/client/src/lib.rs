@@ -12,6 +12,7 @@ pub mod credentials;
 mod crypto;
 pub mod explain;
 mod files;
+mod multiplex;
 pub mod pem;
 pub mod proxy;
 pub mod reach;

@@ -4,6 +4,7 @@
 use crate::basic_auth::basic_of_url;
 use crate::connect::{CONNECT_TIMEOUT, Connector, KEEP_ALIVE, Resolver};
 use crate::explain::causes;
+use crate::multiplex::{Multiplexer, Outcome, Slot};
 use crate::proxy::{Proxies, ProxyKind};
 use crate::tls::{Tls, TlsSource};
 use bytes::Bytes;
@@ -93,6 +94,7 @@ pub struct Response {
     /// The response headers.
     pub headers: HeaderMap,
     body: Incoming,
+    slot: Option<Slot>,
     /// The request's headers that were marked as sensitive, kept for redacting the response.
     pub(crate) sent: Vec<(HeaderName, Secret)>,
 }
@@ -101,6 +103,12 @@ impl Response {
     /// The first value of a header field, if it is text.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Whether the response shares an HTTP/2 connection, which fails if a ping gets no answer.
+    #[doc(hidden)]
+    pub fn is_multiplexed(&self) -> bool {
+        self.slot.is_some()
     }
 
     /// The next part of the body as it arrives; `None` at its end.
@@ -160,6 +168,8 @@ pub(crate) struct Transport {
     /// be used.
     connector: Result<Connector, String>,
     tls: TlsSource,
+    /// Whether requests over HTTP/2 go through a [`Multiplexer`].
+    pub(crate) multiplexes: bool,
     /// The pool for plain connections and the pool for TLS connections.
     pools: Mutex<[Option<Arc<Pool>>; 2]>,
 }
@@ -167,6 +177,7 @@ pub(crate) struct Transport {
 #[derive(Debug)]
 struct Pool {
     client: legacy::Client<Connector, Full<Bytes>>,
+    multiplexer: Option<Multiplexer>,
     tls: Option<Arc<Tls>>,
 }
 
@@ -188,6 +199,7 @@ impl Transport {
                 timeout: CONNECT_TIMEOUT,
             }),
             tls: TlsSource::new(config.tls.clone()),
+            multiplexes: false,
             pools: Mutex::default(),
         }
     }
@@ -243,14 +255,30 @@ impl Transport {
             .map_err(|cause| format!("not a URL: {cause}"))?;
         *outgoing.method_mut() = request.method;
         *outgoing.headers_mut() = request.headers;
-        let answer = self.pool(connector, tls).client.request(outgoing).await;
-        let (head, body) = answer
-            .map_err(|error| failure(&error, is_https))?
-            .into_parts();
+        let pool = self.pool(connector, tls);
+        let outcome = match pool.multiplexer.as_ref().filter(|_| is_https) {
+            Some(multiplexer) => {
+                let outcome = Box::pin(multiplexer.send(outgoing)).await;
+                outcome.map_err(|message| Failure {
+                    message,
+                    may_have_arrived: true,
+                })?
+            }
+            None => Outcome::NotSent(outgoing),
+        };
+        let (answer, slot) = match outcome {
+            Outcome::Answered(answer, slot) => (answer, Some(slot)),
+            Outcome::NotSent(outgoing) => {
+                let answer = pool.client.request(outgoing).await;
+                (answer.map_err(|error| failure(&error, is_https))?, None)
+            }
+        };
+        let (head, body) = answer.into_parts();
         Ok(Response {
             status: head.status,
             headers: head.headers,
             body,
+            slot,
             sent,
         })
     }
@@ -260,17 +288,25 @@ impl Transport {
         let pool = &mut pools[usize::from(tls.is_some())];
         pool.take_if(|pool| pool.tls.as_ref().map(Arc::as_ptr) != tls.as_ref().map(Arc::as_ptr));
         let make = || {
+            let mut connector = Connector {
+                tls: tls.clone(),
+                ..connector.clone()
+            };
+            let multiplexer = (self.multiplexes && connector.offers_http2)
+                .then(|| Multiplexer::new(connector.clone()));
+            connector.offers_http2 &= multiplexer.is_none();
             let client = legacy::Client::builder(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIMEOUT)
                 // Pings detect a dead HTTP/2 connection, which a request timeout would not close.
                 .http2_keep_alive_interval(KEEP_ALIVE)
-                .build(Connector {
-                    tls: tls.clone(),
-                    ..connector.clone()
-                });
-            Arc::new(Pool { client, tls })
+                .build(connector);
+            Arc::new(Pool {
+                client,
+                multiplexer,
+                tls,
+            })
         };
         pool.get_or_insert_with(make).clone()
     }
