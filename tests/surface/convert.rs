@@ -158,6 +158,16 @@ fn credentials_of_vmagent_go_to_their_url_and_losses_are_named() {
 }
 
 #[test]
+fn the_role_endpointslices_of_vmagent_is_renamed() {
+    let entry = "{role: endpointslices, selectors: [{role: endpointslices, label: a=b}]}";
+    let jobs = format!("scrape_configs: [{{job_name: a, kubernetes_sd_configs: [{entry}]}}]");
+    let setup = Setup::new("", &[("s.yml", &jobs)]);
+    let line = "vmagent -promscrape.config=s.yml -remoteWrite.url=http://RECEIVER/a";
+    let (file, _) = setup.convert(line, 0);
+    assert_eq!(file.matches("role: endpointslice\n").count(), 2, "{file}");
+}
+
+#[test]
 fn converted_alloy_pipelines_keep_their_labels_and_receivers() {
     let files = [
         ("c.alloy", include_str!("convert/pipelines.alloy")),

@@ -5,6 +5,7 @@ use super::{files, relabel};
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, as_text, items, text, without_expansion};
 use ringscrape_engine::api::configs::yaml_text;
+use ringscrape_engine::config::yaml::Node;
 use ringscrape_engine::config::{files_matching, parse_duration_ms};
 use std::path::Path;
 
@@ -166,11 +167,28 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
         let rules = [global.list(key), job.take_list(key)].concat();
         job.append(key, relabel::convert(rules, report));
     }
+    for source in job.take_list("kubernetes_sd_configs") {
+        job.append("kubernetes_sd_configs", vec![convert_roles(source)]);
+    }
     let written = yaml_text(&job.clone().into_node());
     for label in LOST_LABELS.iter().filter(|label| written.contains(**label)) {
         report.lost(&place(label), "this target label has no effect");
     }
     job
+}
+
+/// Renames `role: endpointslices`, which only vmagent accepts, in a `kubernetes_sd_configs` entry
+/// and in its selectors.
+fn convert_roles(node: Node) -> Node {
+    let Some(mut entry) = Mapping::of(&node) else {
+        return node;
+    };
+    if entry.text("role") == Some("endpointslices") {
+        entry.set("role", text("endpointslice"));
+    }
+    let selectors = entry.take_list("selectors").into_iter();
+    entry.append("selectors", selectors.map(convert_roles).collect());
+    entry.into_node()
 }
 
 /// Caps the timeout at the interval. vmagent does this silently, whereas Prometheus rejects the
