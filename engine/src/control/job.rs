@@ -123,6 +123,17 @@ impl Job {
             && self.stored_in == wanted.stored_in
     }
 
+    /// Whether somebody other than the author of the file chose a server that the job's discovery
+    /// asks: in a stored configuration, or in an object of `kubernetes_monitors`.
+    pub(super) fn has_foreign_discovery(&self) -> bool {
+        let is_restricted = |config: &ScrapeConfig| {
+            (config.http_sd_configs.iter()).any(|one| one.networks.is_some())
+                || config.sd_configs.iter().any(|one| one.networks.is_some())
+        };
+        self.stored_in.is_some()
+            || (self.versions.last()).is_some_and(|one| is_restricted(&one.config))
+    }
+
     /// The version that this node announces to the cluster; `None` if the job is removed or not
     /// clustered.
     pub(super) fn shared_version(&self) -> Option<JobVersion> {

@@ -325,7 +325,7 @@ impl Jobs {
     }
 
     /// The sorted names of clustered jobs with a discovery source that has not answered yet. Jobs
-    /// of stored configurations count only if `with_stored`.
+    /// with foreign discovery count only if `with_stored`.
     pub(super) fn unanswered(&self, with_stored: bool) -> Vec<&str> {
         let open = self.open(with_stored);
         let mut names: Vec<&str> = open.map(|job| job.name.as_str()).collect();
@@ -334,15 +334,15 @@ impl Jobs {
         names
     }
 
-    /// Whether every discovery source of the clustered jobs has answered. Jobs of stored
-    /// configurations count only if `with_stored`.
+    /// Whether every discovery source of the clustered jobs has answered. Jobs with foreign
+    /// discovery count only if `with_stored`.
     pub(super) fn have_answered(&self, with_stored: bool) -> bool {
         !self.awaits_monitors && self.open(with_stored).next().is_none()
     }
 
     fn open(&self, with_stored: bool) -> impl Iterator<Item = &Job> {
         let is_open = move |job: &&Job| {
-            let is_asked = with_stored || job.stored_in.is_none();
+            let is_asked = with_stored || !job.has_foreign_discovery();
             is_asked && !job.has_answered && job.shared_version().is_some()
         };
         self.jobs.iter().filter(is_open)

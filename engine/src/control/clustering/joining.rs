@@ -9,7 +9,7 @@ use tracing::warn;
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a starting node waits for the configuration store, and for discovery of the jobs
 /// defined there. This timeout is shorter because a stored configuration may name a service that
-/// never answers, and must not keep nodes from joining.
+/// never answers, and must not keep nodes from joining. So may a Kubernetes ScrapeConfig.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delays joining until the node knows the targets that it would be assigned.
@@ -76,6 +76,17 @@ fn next_timeout(waited: Duration) -> Duration {
 mod tests {
     use super::*;
     use crate::control::jobs::tests::{configured, found};
+
+    #[test]
+    fn a_server_that_an_object_names_is_waited_for_like_a_stored_one() {
+        let mut object = configured("object, http_sd_configs: [url: 'http://sd.test']", None);
+        let source = &mut std::sync::Arc::make_mut(&mut object.config).http_sd_configs[0];
+        source.networks = Some(Default::default());
+        let mut jobs = Jobs::new(1);
+        jobs.apply(&[object], 0, 0);
+        assert!(!joins(Duration::from_secs(9), &jobs, true));
+        assert!(joins(Duration::from_secs(10), &jobs, true));
+    }
 
     #[test]
     fn the_file_is_waited_for_longer_than_what_is_stored() {
