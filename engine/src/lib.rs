@@ -71,6 +71,8 @@ pub use options::{MoreOptions, RunError, RunOptions};
 pub use ringscrape_api::cluster::fitness::FitnessView;
 pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
 #[doc(hidden)]
+pub use ringscrape_kubernetes::read_monitors_once;
+#[doc(hidden)]
 pub use ringscrape_shard::budget::set_limit as set_memory_limit;
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;

@@ -5,6 +5,7 @@ mod faults;
 mod monitors;
 mod real;
 mod roles;
+mod watches;
 
 use std::time::Duration;
 

@@ -237,7 +237,10 @@ fn shipped_rules_pass_promtool_and_use_metrics_that_exist() {
     run(command.current_dir(FOLDER)).expect(0);
 
     let (rules, tested) = (shipped("alerts.yml"), shipped("alerts_test.yml"));
-    let documented = include_str!("../../engine/docs/metrics.md");
+    let documented = concat!(
+        include_str!("../../engine/docs/metrics.md"),
+        include_str!("../../engine/docs/discovery-kinds.md")
+    );
     let words: BTreeSet<_> = rules
         .split(|c: char| !c.is_alphanumeric() && c != '_')
         .collect();

@@ -144,6 +144,8 @@ const PROTOCOL_NAMES: [(ScrapeProtocol, &str); 5] = [
 pub struct Global {
     /// Whether these are the defaults of a stored configuration, where some keys are not allowed.
     pub(crate) is_stored: bool,
+    /// The files that a job's HTTP client may name despite `is_stored`, each after its key.
+    pub(crate) allowed_files: Vec<(String, String)>,
     /// `scrape_interval`.
     pub scrape_interval_ms: u64,
     pub(crate) scrape_timeout_ms: u64,
@@ -218,6 +220,7 @@ pub(crate) fn read(
     };
     Global {
         is_stored: false,
+        allowed_files: Vec::new(),
         scrape_interval_ms,
         scrape_timeout_ms: scrape_timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT.min(scrape_interval_ms)),
         external_labels: external_labels(fields, |value| expand(value, variable)),

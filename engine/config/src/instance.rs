@@ -172,6 +172,23 @@ pub fn read(
     problems.finish().map(|()| config)
 }
 
+/// Reads the job of one of the Prometheus Operator's objects, which is restricted like a stored
+/// configuration. Its HTTP client may name the `allowed_files`: pairs of a key and a path.
+///
+/// # Errors
+/// Returns all problems found, sorted by position.
+pub fn read_monitor(
+    text: &str,
+    defaults: &Global,
+    allowed_files: Vec<(String, String)>,
+) -> Result<InstanceConfig, Vec<Problem>> {
+    let defaults = Global {
+        allowed_files,
+        ..defaults.clone()
+    };
+    read(text, &defaults, &BTreeMap::new())
+}
+
 fn entries_of(node: &mut Node) -> &mut [Entry] {
     match &mut node.value {
         Value::Map(entries) => entries,

@@ -48,6 +48,8 @@ pub use features::Features;
 pub use global::Global;
 #[doc(hidden)]
 pub use group_labels::{GroupLabels, TooManyCopies};
+#[doc(hidden)]
+pub use instance::read_monitor;
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
 #[doc(hidden)]

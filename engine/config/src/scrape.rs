@@ -194,7 +194,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         scheme: scheme.unwrap_or("http").to_owned(),
         params: params(fields),
         rules: Arc::new(rules(fields, global, naming, limits)),
-        http_client: clients.client(fields),
+        http_client: clients.allowing(&global.allowed_files).client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,
         failure_log_file: failure_log_file(fields, folder).or(global.failure_log_file.clone()),

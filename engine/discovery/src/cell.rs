@@ -3,6 +3,7 @@
 
 use crate::error::Error;
 use crate::metrics::{Counters, REFRESH_DURATION, REFRESH_FAILURES, REFRESH_HISTOGRAM, Registry};
+use crate::monitors::MonitorStatus;
 use crate::sync::lock;
 use ringscrape_target::TargetGroup;
 use std::collections::BTreeMap;
@@ -69,6 +70,8 @@ pub(crate) struct SourceCell {
     pub(crate) groups: Mutex<Option<Vec<Arc<TargetGroup>>>>,
     /// The files of a `file_sd_configs` entry, with their times of modification.
     pub(crate) files: Mutex<Vec<(String, SystemTime)>>,
+    /// The objects of `kubernetes_monitors`, once it has read them.
+    pub(crate) monitors: Mutex<Option<Arc<[MonitorStatus]>>>,
     history: Mutex<SourceStatus>,
     /// The current error of each failing part of the source, such as one watch.
     errors: Mutex<BTreeMap<String, String>>,

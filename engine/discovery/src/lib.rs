@@ -19,6 +19,8 @@ mod kind;
 mod labels;
 mod manager;
 pub mod metrics;
+#[doc(hidden)]
+pub mod monitors;
 mod once;
 mod schedule;
 mod source;

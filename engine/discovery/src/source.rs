@@ -6,6 +6,7 @@ use crate::cell::{SourceCell, count_targets};
 use crate::error::{Error, Result};
 use crate::labels::{Target, group};
 use crate::metrics::Metric;
+use crate::monitors::MonitorStatus;
 use crate::schedule::Schedule;
 use crate::sync::lock;
 use futures_util::future::BoxFuture;
@@ -223,6 +224,12 @@ impl Source {
             self.recovered(PART);
         }
         self.0.cell.publish(groups);
+    }
+
+    /// Replaces the states of the objects of `kubernetes_monitors`.
+    #[doc(hidden)]
+    pub fn publish_monitors(&self, monitors: Vec<MonitorStatus>) {
+        *lock(&self.0.cell.monitors) = Some(monitors.into());
     }
 
     /// Marks a part of the source, such as one watch, as failing until `recovered` is called for

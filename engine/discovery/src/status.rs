@@ -2,6 +2,7 @@
 
 use crate::cell::{SourceCell, SourceStatus, State, Subscriber};
 use crate::metrics::{self, Counters, Sample};
+use crate::monitors::{self, MonitorStatus};
 use crate::sync::lock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -21,6 +22,13 @@ impl Status {
     /// All sources, in the order of the names of their jobs.
     pub fn sources(&self) -> Vec<SourceStatus> {
         self.cells.iter().map(|cell| cell.status()).collect()
+    }
+
+    /// The objects of `kubernetes_monitors`, the worst states first; `None` until it has read them.
+    #[doc(hidden)]
+    pub fn monitors(&self) -> Option<Arc<[MonitorStatus]>> {
+        let mut cells = self.cells.iter();
+        cells.find_map(|cell| lock(&cell.monitors).clone())
     }
 
     /// The `data` of `/api/v1/discovery`.
@@ -45,7 +53,11 @@ impl Status {
                 "lastDuration": source.last_duration.as_secs_f64(),
             })
         });
-        json!({ "sources": sources.collect::<Value>() })
+        let monitors = self.monitors().unwrap_or_default();
+        json!({
+            "sources": sources.collect::<Value>(),
+            "monitors": monitors.iter().map(MonitorStatus::json).collect::<Value>(),
+        })
     }
 
     /// The samples of all discovery metrics, sorted by metric name.
@@ -68,6 +80,9 @@ impl Status {
             samples.push(Sample::new(metric, &[NAME], value as f64));
         }
         self.counters.series.collect(&mut samples);
+        if let Some(found) = self.monitors() {
+            monitors::collect(&found, &mut samples);
+        }
         for job in &self.jobs {
             let labels = [("config", job.job_name.as_str()), NAME];
             let (targets, updated_ms) = (job.targets.load(Relaxed), job.updated_ms.load(Relaxed));

@@ -1,7 +1,7 @@
-//! Defines and validates the keys of `kubernetes_sd_configs` and `kubernetes_monitors`.
+//! Defines and validates the keys of `kubernetes_sd_configs`, some of which `kubernetes_monitors`
+//! has too.
 
 use crate::api::access::server_url;
-use crate::objects::resource::Resource;
 use crate::selector::{LABEL_EXAMPLE, is_field_selector, is_label_selector};
 use ringscrape_discovery::prelude::*;
 
@@ -15,7 +15,7 @@ const ROLE: Type = Type::Choice(&[
 ]);
 
 /// The keys shared by `kubernetes_sd_configs` and `kubernetes_monitors`.
-const COMMON: &[Key] = &[
+pub(crate) const COMMON: &[Key] = &[
     key("api_server", Type::Text, "")
         .doc("URL of the API server. Without it and `kubeconfig_file`: the pod's own cluster."),
     key("kubeconfig_file", Type::File, "").doc("A kubeconfig whose current context is used."),
@@ -59,64 +59,6 @@ pub(crate) const SCHEMA: Schema = Schema {
     http: Http::All,
     check,
 };
-
-pub(crate) const MONITORS_SCHEMA: Schema = Schema {
-    name: ringscrape_config::sd::MONITORS,
-    about: "A key at the top of the file: jobs from the Prometheus Operator's objects; see \
-            [Kubernetes](kubernetes.md).",
-    keys: &[
-        &[
-            key("enabled", Type::Flag, "true").doc("Whether objects are read."),
-            key("kinds", Type::Texts, "")
-                .doc("Only some of `ServiceMonitor`, `PodMonitor`, `Probe` and `ScrapeConfig`."),
-            key("label_selector", Type::Text, "")
-                .doc("Only objects that this label selector matches."),
-            key(
-                "service_discovery_role",
-                Type::Choice(&["endpoints", "endpointslice"]),
-                "endpoints",
-            )
-            .doc("The role of a ServiceMonitor that sets none."),
-            key("refresh_interval", Type::Duration, "1m")
-                .doc("How often Secrets and ConfigMaps are read again."),
-        ],
-        COMMON,
-    ],
-    http: Http::All,
-    check: check_monitors,
-};
-
-/// The kinds of objects that `kubernetes_monitors` reads.
-pub(crate) fn monitor_kinds(settings: &Settings) -> Vec<Resource> {
-    let (names, mut kinds) = (settings.texts("kinds"), Resource::MONITORS.to_vec());
-    kinds.retain(|kind| {
-        names.is_empty()
-            || names
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(kind.name()))
-    });
-    if settings.flag("own_node") {
-        // Targets of Probes and ScrapeConfigs are not tied to a node, so every node would scrape
-        // them.
-        kinds.retain(|kind| matches!(kind, Resource::ServiceMonitor | Resource::PodMonitor));
-    }
-    kinds
-}
-
-fn check_monitors(entry: &Check<'_>) {
-    check_common(entry);
-    if monitor_kinds(entry).len() < entry.texts("kinds").len() {
-        let message = "`kinds` may name ServiceMonitor and PodMonitor, and without `own_node` \
-                       also Probe and ScrapeConfig, each once";
-        entry.refuse("kinds", message);
-    }
-    if !is_label_selector(entry.text("label_selector")) {
-        entry.refuse(
-            "label_selector",
-            &format!("`label_selector` {LABEL_EXAMPLE}"),
-        );
-    }
-}
 
 fn check(entry: &Check<'_>) {
     check_common(entry);
@@ -168,7 +110,7 @@ fn check(entry: &Check<'_>) {
     }
 }
 
-fn check_common(entry: &Check<'_>) {
+pub(crate) fn check_common(entry: &Check<'_>) {
     entry.at_most_one(&["api_server", "kubeconfig_file"]);
     if entry.has("api_server") {
         let request = Request::get(&server_url(entry.text("api_server"), entry.http()));
@@ -250,6 +192,44 @@ mod tests {
                 "`kinds` may name",
             ),
             (monitors("label_selector: a b"), "label selector"),
+            (monitors("namespace_selector: a b"), "label selector"),
+            (monitors("allowed_files: [token]"), "absolute path"),
+            (monitors("allowed_files: [/a/../b]"), "absolute path"),
+            (monitors("allowed_files: [path: /a/*/b]"), "absolute path"),
+            (monitors("allowed_files: [/*]"), "absolute path"),
+            (
+                monitors("allowed_files: [namespaces: [a]]"),
+                "`path` is missing",
+            ),
+            (
+                monitors("allowed_files: [{path: /a, namespaces: []}]"),
+                "`namespaces` is empty",
+            ),
+            (
+                monitors("allowed_files: [{path: /a, namespaces: ~}]"),
+                "`namespaces` is empty",
+            ),
+            (
+                monitors("allowed_files: [{path: /a, namespaces: ['*']}]"),
+                "not the name",
+            ),
+            (
+                monitors("scrape_classes: [name: a, name: a]"),
+                "has this name",
+            ),
+            (
+                monitors("scrape_classes: [{name: a, default: true}, {name: b, default: true}]"),
+                "is the default",
+            ),
+            (
+                monitors("scrape_classes: [{name: a, relabel_configs: [regex: (]}]"),
+                "scrape class \"a\": `relabel_configs`",
+            ),
+            (
+                monitors("scrape_classes: [{name: a, tls_config: {cert_file: c}}]"),
+                "needs `key`",
+            ),
+            (monitors("enforced_body_size_limit: 1Gi"), "must be a size"),
         ] {
             let error = parse(&text).unwrap_err();
             assert!(

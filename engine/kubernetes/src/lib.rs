@@ -16,7 +16,10 @@ mod scope;
 mod selector;
 
 pub use monitors::MonitorJobs;
+#[doc(hidden)]
+pub use monitors::read_monitors_once;
 
+use ringscrape_discovery::monitors::{COUNT, PROBLEM};
 use ringscrape_discovery::prelude::Kind;
 
 /// The discovery mechanisms that this crate provides, to be registered at start-up.
@@ -27,8 +30,8 @@ pub static KINDS: &[&Kind] = &[
         run: |source| Box::pin(roles::run(source)),
     },
     &Kind {
-        schema: keys::MONITORS_SCHEMA,
-        metrics: &[],
+        schema: monitors::keys::SCHEMA,
+        metrics: &[&COUNT, &PROBLEM],
         run: |source| Box::pin(monitors::run(source)),
     },
 ];

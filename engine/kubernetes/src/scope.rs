@@ -13,6 +13,12 @@ pub(crate) struct Scope {
     pub(crate) own_node: Option<String>,
 }
 
+/// Whether the `namespaces` of an allowed file or a scrape class have `namespace`, or are not set.
+pub(crate) fn includes_namespace(settings: &Settings, namespace: &str) -> bool {
+    let names = settings.texts("namespaces");
+    names.is_empty() || names.iter().any(|name| name == namespace)
+}
+
 impl Scope {
     /// Determines the scope, retrying until it succeeds. Meanwhile the source's status shows the
     /// error.

@@ -29,8 +29,8 @@ pub fn usual_jobs(access: &str, proxy: &str) -> String {
 pub enum Fault {
     /// Watches end, and all requests get this status.
     Status(u16),
-    /// Requests for single objects get this status.
-    Get(u16),
+    /// Like [`Fault::Status`], but only where the path and query contain this text.
+    Matching(&'static str, u16),
     /// List responses are truncated after half their items.
     HalfList,
     /// Each page after the first gets this status.
@@ -117,6 +117,15 @@ impl State {
         self.events
             .push(("DELETED", key.to_owned(), object.to_string().into()));
         object
+    }
+
+    /// The status with which the fault refuses a request for `target`.
+    fn refusal(&self, target: &str) -> Option<u16> {
+        match self.fault? {
+            Fault::Status(code) => Some(code),
+            Fault::Matching(part, code) if target.contains(part) => Some(code),
+            _ => None,
+        }
     }
 
     /// Discards the event history; a watch that still needs those events gets error 410.
@@ -229,10 +238,11 @@ impl Shared {
         {
             return refuse(stream, 401);
         }
-        match state.fault {
-            Some(Fault::Status(code)) => return refuse(stream, code),
-            Some(Fault::Hang) => return hang(state, stream),
-            _ => {}
+        if let Some(code) = state.refusal(&request.target) {
+            return refuse(stream, code);
+        }
+        if state.fault == Some(Fault::Hang) {
+            return hang(state, stream);
         }
         let steps = request
             .path()
@@ -242,9 +252,6 @@ impl Shared {
             [resource] => format!("{resource}/"),
             ["namespaces", namespace, resource] => format!("{resource}/{namespace}/"),
             ["namespaces", namespace, resource, name] => {
-                if let Some(Fault::Get(code)) = state.fault {
-                    return refuse(stream, code);
-                }
                 return match state.objects.get(&format!("{resource}/{namespace}/{name}")) {
                     Some(text) => answer(stream, 200, text),
                     None => refuse(stream, 404),
@@ -272,7 +279,7 @@ impl Shared {
         drop(state);
         match query.get("watch") {
             "" => self.list(&query, stream),
-            _ => self.watch(&query, stream),
+            _ => self.watch(&request.target, &query, stream),
         }
     }
 
@@ -317,7 +324,7 @@ impl Shared {
         out.flush()
     }
 
-    fn watch(&self, query: &Query, stream: &mut TcpStream) -> io::Result<()> {
+    fn watch(&self, target: &str, query: &Query, stream: &mut TcpStream) -> io::Result<()> {
         let event =
             |kind: &str, object: &str| format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n");
         let Ok(mut version) = query.get("resourceVersion").parse::<usize>() else {
@@ -329,7 +336,8 @@ impl Shared {
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             let is_idle = |state: &mut State| {
                 state.version() == version
-                    && !matches!(state.fault, Some(Fault::Status(_) | Fault::Hang))
+                    && state.refusal(target).is_none()
+                    && state.fault != Some(Fault::Hang)
             };
             let (state, _) = self
                 .changed
@@ -345,7 +353,7 @@ impl Shared {
                 .iter()
                 .filter(|(_, key, text)| key.starts_with(&query.prefix) && query.selects(text));
             let lines: String = events.map(|(kind, _, text)| event(kind, text)).collect();
-            let is_over = matches!(state.fault, Some(Fault::Status(_)));
+            let is_over = state.refusal(target).is_some();
             version = state.version();
             drop(state);
             stream.write_all(lines.as_bytes())?;

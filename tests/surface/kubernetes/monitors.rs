@@ -1,5 +1,9 @@
 //! Checks the scrape jobs generated from the Prometheus Operator's custom resources.
 
+mod policy;
+mod secrets;
+mod stack;
+
 use super::*;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ringscrape_tests::kubernetes::Fault;
@@ -17,12 +21,54 @@ pub(super) fn secret(namespace: &str, name: &str, token: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
 }
 
+pub(super) fn in_namespace(namespace: &str, mut object: Value) -> Value {
+    object["metadata"]["namespace"] = namespace.into();
+    object
+}
+
+/// A ScrapeConfig with `keys` and one target, which is scraped each second at the path `/NAME`.
+fn scrape_config(api: &ApiServer, name: &str, mut keys: Value) -> Value {
+    keys["proxyUrl"] = api.url().into();
+    keys["scrapeInterval"] = "1s".into();
+    keys["metricsPath"] = format!("/{name}").into();
+    keys["staticConfigs"] = json!([{"targets": ["192.0.2.8:1"]}]);
+    object("ScrapeConfig", name, keys)
+}
+
 fn section(api: &ApiServer) -> String {
-    let keys = "label_selector: for=us, refresh_interval: 1s";
-    format!(
-        "kubernetes_monitors: {{api_server: '{}', {keys}}}\n",
-        api.url()
-    )
+    section_with(api, "refresh_interval: 1s")
+}
+
+fn section_with(api: &ApiServer, keys: &str) -> String {
+    let url = api.url();
+    format!("kubernetes_monitors: {{api_server: '{url}', label_selector: for=us, {keys}}}\n")
+}
+
+/// Waits until the object `name` is in `state`, for a reason that contains `reason`.
+pub(super) fn expect_state(agent: &Agent, name: &str, state: &str, reason: &str) {
+    let look = || {
+        let mut all = agent.list("/api/v1/discovery", "monitors");
+        all.retain(|one| one["name"] == name);
+        format!(
+            "{}: {}",
+            distinct(&all, "/state"),
+            distinct(&all, "/reason")
+        )
+    };
+    agent.until(&format!("{name} is {state}: {reason}"), &look, &|found| {
+        found.starts_with(state) && found.contains(reason)
+    });
+}
+
+/// Waits for a scrape with this `Authorization` whose URL ends with `end`.
+pub(super) fn expect_sent(api: &ApiServer, agent: &Agent, end: &str, authorization: &str) {
+    let look = || {
+        let scrapes = api.state().scrapes.clone();
+        let found = scrapes.into_iter().find(|(url, _)| url.ends_with(end));
+        found.map_or("no scrape".to_owned(), |(_, sent)| sent)
+    };
+    let what = format!("{end} gets {authorization:?}");
+    agent.until(&what, &look, &|sent| sent == authorization);
 }
 
 /// Waits until the job's targets equal `expected`, each formatted as its URL and labels.
@@ -169,7 +215,7 @@ fn secrets_are_followed_and_a_refused_object_harms_no_other() {
             json!({"fileSDConfigs": [{"files": [file]}]}),
             "`fileSDConfigs`",
         ),
-        (json!({"bearer_token_file": file}), "`bearer_token_file`"),
+        (json!({"bearer_token_file": file}), "`bearerTokenFile`"),
         (
             json!({"bearerTokenSecret": reference("foreign")}),
             "shop/secrets/foreign",
@@ -200,19 +246,13 @@ fn secrets_are_followed_and_a_refused_object_harms_no_other() {
     api.state().delete("scrapeconfigs/shop/bad");
     agent.expect_no_error();
 
-    // Changing the settings starts a new discovery source, which at first cannot read the Secret.
-    api.state().fault = Some(Fault::Get(503));
-    agent.reload(&section(&api).replace("1s", "1h"));
-    let attempts = || {
-        let mut sources = agent.list("/api/v1/discovery", "sources");
-        // Skip the discovery source from before the reload. It has more failures: one for each
-        // invalid object earlier in this test.
-        sources.retain(|one| matches!(one["failures"].as_u64(), Some(2..8)));
-        distinct(&sources, "/lastError")
-    };
-    agent.until("it has failed twice", &attempts, &|error| {
-        error.contains("scripted 503")
-    });
+    // Changing the settings starts a new discovery source, which cannot read the Secret.
+    api.state().fault = Some(Fault::Matching("/secrets", 503));
+    let keys = json!({"scrapeClass": "new"});
+    api.state().put(&scrape_config(&api, "late", keys));
+    agent.reload(&section_with(&api, "scrape_classes: [name: new]"));
+    expect_sent(&api, &agent, "/late", "");
+    expect_state(&agent, "scrapeConfig/shop/good", "stale", "scripted 503");
     assert_eq!(agent.targets("scrapeConfig/shop/good").len(), 1);
     api.state().fault = None;
     agent.expect_no_error();

@@ -2,6 +2,7 @@
 //! documented RBAC rules, a custom resource and an API server restart.
 
 mod chart;
+mod load;
 
 use std::path::Path;
 
@@ -121,55 +122,97 @@ fn check_in_cluster(dir: &Path, port: u16, proxy: &ApiServer) {
     );
 }
 
+/// A kube-apiserver with its etcd. [`kubectl`] reaches it through the kubeconfig `admin`.
+struct RealServer {
+    process: Process,
+    _etcd: Process,
+    line: String,
+    port: u16,
+    cluster_keys: Value,
+    /// The `kubeconfig_file` setting for the administrator.
+    as_admin: String,
+}
+
+impl RealServer {
+    /// Starts it in `dir` with more `flags`. Returns `None` if a program is missing.
+    fn start(dir: &Path, flags: &str) -> Option<Self> {
+        let programs = [
+            ("kube-apiserver", "kubernetes-server"),
+            ("kubectl", "kubernetes-client"),
+            ("etcd", "etcd-server"),
+        ];
+        if programs
+            .iter()
+            .any(|(name, package)| debian::program(name, package).is_none())
+        {
+            return None;
+        }
+        let [etcd, peer, address] = [(); 3].map(|()| net::free_address());
+        let authority = Authority::new(dir, "cluster");
+        std::fs::copy(authority.file(), dir.join("ca.crt")).unwrap();
+        let server = authority.issue("server", "/CN=server", "IP:127.0.0.1");
+        let admin = authority.issue("admin", "/O=system:masters/CN=admin", "DNS:admin.example");
+        let line = format!(
+            "etcd --listen-client-urls=http://{etcd} --advertise-client-urls=http://{etcd} \
+             --listen-peer-urls=http://{peer}"
+        );
+        let etcd_process = Process::spawn("etcd", &mut command_in(dir, &line));
+        let (certificate, key, port) = (
+            server.certificate.display(),
+            server.key.display(),
+            address.port(),
+        );
+        let line = format!(
+            "kube-apiserver --etcd-servers=http://{etcd} --bind-address=127.0.0.1 --secure-port={port} \
+             --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --client-ca-file=ca.crt \
+             --tls-cert-file={certificate} --tls-private-key-file={key} --authorization-mode=RBAC \
+             --service-account-key-file={certificate} --service-account-signing-key-file={key} \
+             --service-account-issuer=https://{address} --service-cluster-ip-range=198.51.100.0/24 \
+             --disable-admission-plugins=ServiceAccount {flags}"
+        );
+        let line = line.trim_end().to_owned();
+        let process = Process::spawn("kube-apiserver", &mut command_in(dir, &line));
+        let cluster_keys =
+            json!({"server": format!("https://{address}"), "certificate-authority": "ca.crt"});
+        let key_data = BASE64_STANDARD.encode(std::fs::read(admin.key).unwrap());
+        let user = json!({"client-certificate": admin.certificate, "client-key-data": key_data});
+        let as_admin = kubeconfig(&dir.join("admin"), cluster_keys.clone(), user);
+        kubectl(dir, "get --raw /readyz", "");
+        Some(Self {
+            process,
+            _etcd: etcd_process,
+            line,
+            port,
+            cluster_keys,
+            as_admin,
+        })
+    }
+
+    /// Starts it again after it was killed.
+    fn restart(&mut self, dir: &Path) {
+        self.process = Process::spawn("kube-apiserver", &mut command_in(dir, &self.line));
+    }
+
+    /// Creates the agent's service account, and returns the `kubeconfig_file` setting for it.
+    fn agent_access(&self, dir: &Path) -> String {
+        write_file(dir.join("token"), service_account(dir));
+        let user = json!({"tokenFile": "token"});
+        kubeconfig(&dir.join("agent"), self.cluster_keys.clone(), user)
+    }
+}
+
 #[test]
 #[ignore = "runs with --deep"]
 fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restart() {
-    let programs = [
-        ("kube-apiserver", "kubernetes-server"),
-        ("kubectl", "kubernetes-client"),
-        ("etcd", "etcd-server"),
-    ];
-    if programs
-        .iter()
-        .any(|(name, package)| debian::program(name, package).is_none())
-    {
-        return;
-    }
     let Some(prometheus) = Prometheus::find() else {
         return debian::skip("there is no Prometheus with Kubernetes discovery");
     };
     let (folder, proxy) = (temp_dir(), ApiServer::start(&[]));
-    let (dir, [etcd, peer, address]) = (folder.path(), [(); 3].map(|()| net::free_address()));
-    let authority = Authority::new(dir, "cluster");
-    std::fs::copy(authority.file(), dir.join("ca.crt")).unwrap();
-    let server = authority.issue("server", "/CN=server", "IP:127.0.0.1");
-    let admin = authority.issue("admin", "/O=system:masters/CN=admin", "DNS:admin.example");
-    let line = format!(
-        "etcd --listen-client-urls=http://{etcd} --advertise-client-urls=http://{etcd} \
-         --listen-peer-urls=http://{peer}"
-    );
-    let _etcd = Process::spawn("etcd", &mut command_in(dir, &line));
-    let (certificate, key, port) = (
-        server.certificate.display(),
-        server.key.display(),
-        address.port(),
-    );
-    let line = format!(
-        "kube-apiserver --etcd-servers=http://{etcd} --bind-address=127.0.0.1 --secure-port={port} \
-         --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --client-ca-file=ca.crt \
-         --tls-cert-file={certificate} --tls-private-key-file={key} --authorization-mode=RBAC \
-         --service-account-key-file={certificate} --service-account-signing-key-file={key} \
-         --service-account-issuer=https://{address} --service-cluster-ip-range=198.51.100.0/24 \
-         --disable-admission-plugins=ServiceAccount"
-    );
-    let start = || Process::spawn("kube-apiserver", &mut command_in(dir, &line));
-    let mut api = start();
-    let cluster_keys =
-        json!({"server": format!("https://{address}"), "certificate-authority": "ca.crt"});
-    let key_data = BASE64_STANDARD.encode(std::fs::read(admin.key).unwrap());
-    let user = json!({"client-certificate": admin.certificate, "client-key-data": key_data});
-    let as_admin = kubeconfig(&dir.join("admin"), cluster_keys.clone(), user);
-    kubectl(dir, "get --raw /readyz", "");
+    let dir = folder.path();
+    let Some(mut server) = RealServer::start(dir, "") else {
+        return;
+    };
+    let as_admin = server.as_admin.clone();
     kubectl(dir, APPLY, DEFINITION);
     let token = json!({"name": "own", "key": "token"});
     let endpoint = json!({"port": "dns", "proxyUrl": proxy.url(), "bearerTokenSecret": token});
@@ -186,12 +229,7 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
         ]
         .concat(),
     );
-    write_file(dir.join("token"), service_account(dir));
-    let as_agent = kubeconfig(
-        &dir.join("agent"),
-        cluster_keys,
-        json!({"tokenFile": "token"}),
-    );
+    let as_agent = server.agent_access(dir);
 
     let jobs = match prometheus.is_version_2 {
         true => usual_jobs(&as_admin, &proxy.url()),
@@ -208,12 +246,12 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
     limited.expect("j", "pod_cronjob_name", "report");
     limited.expect("podMonitor/shop/m/0", "pod_name", "web-2");
     limited.expect_error("CustomResourceDefinition");
-    check_in_cluster(dir, port, &proxy);
+    check_in_cluster(dir, server.port, &proxy);
 
-    api.kill();
+    server.process.kill();
     ours.expect_error("cannot watch");
     assert_eq!(ours.values("annotated-pods", "pod_name"), "web-1 web-2");
-    let _api = start();
+    server.restart(dir);
     kubectl(dir, "-n shop annotate pod web-1 prometheus.io/scrape-", "");
     ours.expect("annotated-pods", "pod_name", "web-2");
     ours.expect_no_error();

@@ -1,5 +1,5 @@
 //! `ringscrape explain`: prints what each relabelling rule of a running node did to a target, and
-//! which node scrapes it.
+//! which node scrapes it. Also prints what became of the objects of `kubernetes_monitors`.
 
 use crate::cluster::client::Client;
 use crate::http::{AccessArguments, Failure};
@@ -18,6 +18,8 @@ Examples:
 Exit codes: 0 = found; 1 = not found; 2 = invalid command line; 3 = the node did not respond.")]
 pub(crate) struct ExplainArguments {
     /// Text to search for in the target's URL or label values, before or after relabelling.
+    ///
+    /// The names of the objects of `kubernetes_monitors` are searched too.
     text: Option<String>,
     /// Show only targets of this job.
     #[arg(long)]
@@ -53,23 +55,66 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     for target in data["targets"].as_array_mut().into_iter().flatten() {
         target["scrapes"] = scrapes(&client, target)?.into();
     }
-    let targets = list(&data["targets"]);
-    let explanation = |target| Text::of(|out| explain(out, target));
+    let mut monitors = monitors(&client, arguments)?;
+    let has_more = monitors.len() > arguments.limit as usize || data["hasMore"] == true;
+    monitors.truncate(arguments.limit as usize);
+    data["monitors"] = monitors.into();
+    let (monitors, targets) = (list(&data["monitors"]), list(&data["targets"]));
+    let of_monitors = monitors
+        .iter()
+        .map(|one| Text::of(|out| explain_monitor(out, one)));
+    let of_targets = targets.iter().map(|one| Text::of(|out| explain(out, one)));
     match arguments.output.as_str() {
         "json" => print(&format!("{data:#}\n")),
-        _ => print(&Vec::from_iter(targets.iter().map(explanation)).join("\n")),
+        _ => print(&Vec::from_iter(of_monitors.chain(of_targets)).join("\n")),
     }
-    if targets.is_empty() {
+    if targets.is_empty() && monitors.is_empty() {
         say!(
             "ringscrape: discovery has found no such target; the page /service-discovery shows \
              the state of each source"
         );
         return Ok(ExitCode::FAILURE);
     }
-    if data["hasMore"] == true {
+    if has_more {
         say!("ringscrape: more targets match; narrow the search or raise --limit");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The objects of `kubernetes_monitors` whose names have the text and that the job belongs to.
+/// Without either, those that are not accepted.
+fn monitors(client: &Client, arguments: &ExplainArguments) -> Result<Vec<Value>, Failure> {
+    if arguments.state.is_some() {
+        return Ok(Vec::new());
+    }
+    let matches = |one: &&Value| {
+        let name = text(&one["name"]);
+        let has_job = |job: &str| job.split('/').take(3).eq(name.split('/'));
+        match (arguments.text.as_deref(), arguments.job.as_deref()) {
+            (None, None) => one["state"] != "accepted",
+            (part, job) => {
+                part.is_none_or(|part| name.contains(part) || has_job(part))
+                    && job.is_none_or(has_job)
+            }
+        }
+    };
+    let data = client.get("/api/v1/discovery", &[])?;
+    Ok(list(&data["monitors"])
+        .iter()
+        .filter(matches)
+        .cloned()
+        .collect())
+}
+
+fn explain_monitor(out: &mut Text, monitor: &Value) {
+    let [name, state, reason] = ["name", "state", "reason"].map(|key| text(&monitor[key]));
+    match reason {
+        "" => writeln!(out, "{name} is {state}"),
+        _ => writeln!(out, "{name} is {state}: {reason}"),
+    }
+    for job in list(&monitor["jobs"]) {
+        writeln!(out, "  job {}", text(job));
+    }
 }
 
 /// Returns the owning node and the scrape health of each replica of a target that relabelling kept.

@@ -104,7 +104,7 @@ pub(crate) enum CheckCommand {
     ServiceDiscovery {
         /// Configuration file to read.
         file: PathBuf,
-        /// Name of the job to discover. Defaults to all jobs.
+        /// Name of a job, or of an object of `kubernetes_monitors`. Defaults to all jobs.
         job: Option<String>,
         /// Maximum time to wait for discovery results.
         #[arg(long = "timeout", value_name = "DURATION", default_value = "30s", value_parser = duration_ms)]

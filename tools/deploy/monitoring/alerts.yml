@@ -29,6 +29,14 @@ groups:
     annotations:
       summary: "A source of targets keeps failing."
       description: "Its last targets stay in force. /service-discovery shows the error."
+  - alert: RingscrapeMonitorNotApplied
+    # One alert for each object, however many nodes report it.
+    expr: max without (instance, pod) (ringscrape_kubernetes_monitor_problem) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.object }} is {{ $labels.state }}."
+      description: "A refused object is not scraped, and a stale one uses an old Secret. Run ringscrape explain {{ $labels.object }}."
   - alert: RingscrapeInvalidTargets
     expr: ringscrape_scrape_pool_failed_targets > 0
     for: 15m

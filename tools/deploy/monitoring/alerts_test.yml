@@ -8,6 +8,9 @@ tests:
   - {series: 'ringscrape_build_info', values: 1x30 1x30}
   - {series: 'ringscrape_scrapes_total{result="ok"}', values: 0+100x60}
   - {series: 'ringscrape_slots_missed_total{cause="late"}', values: 0x30 5+5x30}
+  - {series: 'ringscrape_kubernetes_monitor_problem{object="probe/a/b",state="stale"}', values: _x10 1x5}
+  - {series: 'ringscrape_kubernetes_monitor_problem{object="probe/a/c",state="refused",instance="a"}', values: _x31 1x29}
+  - {series: 'ringscrape_kubernetes_monitor_problem{object="probe/a/c",state="refused",instance="b"}', values: _x31 1x29}
   - {series: 'ringscrape_wal_cap_ratio', values: 0.5x30 0.9x30}
   - {series: 'ringscrape_wal_lost_samples_total', values: 0x30 1+1x30}
   - {series: 'ringscrape_wal_not_durable_records_total', values: 0x30 1+1x30}
@@ -34,6 +37,7 @@ tests:
     eval_time: 1h
     exp_samples:
     - {labels: '{alertname="RingscrapeDown"}', value: 1}
+    - {labels: '{alertname="RingscrapeMonitorNotApplied"}', value: 1}
     - {labels: '{alertname="RingscrapeScrapesMissed"}', value: 1}
     - {labels: '{alertname="RingscrapeLogNearCap"}', value: 1}
     - {labels: '{alertname="RingscrapeSamplesLost"}', value: 1}

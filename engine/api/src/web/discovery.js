@@ -1,14 +1,16 @@
 // Takes what discovery found and shows each source's state and what relabelling did to each target.
 
 import {
-  ago, ask, badge, count, fill, labels, make, notice, pageLink, prose, table,
+  ago, arrange, ask, badge, button, count, fill, labels, make, notice, pageLink, prose, table,
 } from "./dom.js";
 import { filter } from "./filter.js";
 
 const PAGE_SIZE = 25;
 const JOBS_SHOWN = 20;
+const MONITORS_SHOWN = 20;
 const CHEAP_MS = 300;
 const TONES = { active: "good", invalid: "bad", duplicate: "warn" };
+const MONITOR_TONES = { accepted: "good", refused: "bad", stale: "warn" };
 
 export function discovery(main, refreshNow) {
   // The node relabels targets to list them, so a slow list is fetched only on request.
@@ -22,7 +24,7 @@ export function discovery(main, refreshNow) {
   const counted = (head, state) => ({ head, number: true, show: (job) => job[state] > 0
     ? pageLink("service-discovery", { job: job.name, state }, count(job[state])) : count(job[state]) });
   const jobs = table("Jobs", [
-    { head: "Job", show: (job) =>
+    { head: "Job", class: "break", show: (job) =>
       job.name ? pageLink("service-discovery", { job: job.name }, job.name) : "no job" },
     { head: "Discovered", number: true, show: (job) => count(job.discovered) },
     counted("Active", "active"), counted("Dropped", "dropped"), counted("Invalid", "invalid"),
@@ -30,13 +32,17 @@ export function discovery(main, refreshNow) {
       ? job.sources.map(source) : badge("static") },
   ]);
   const [omitted, list] = [make("div"), make("div")];
+  const monitors = monitorList();
   if (parameters.has("target")) {
     main.append(make("p", {}, pageLink("service-discovery", {}, "‹ All discovered targets")), list);
-  } else main.append(jobs, omitted, make("h2", {}, "Discovered targets"), form, pager, list);
+  } else {
+    main.append(jobs, omitted, monitors, make("h2", {}, "Discovered targets"), form, pager, list);
+  }
 
   async function refresh() {
-    const [summary, { sources }] = await Promise.all(
+    const [summary, { sources, monitors: objects }] = await Promise.all(
       [ask("/api/v1/discovery/jobs"), ask("/api/v1/discovery")]);
+    monitors.show(objects);
     offer("job", summary.jobs.map((job) => job.name));
     const all = new Map(summary.jobs.map((job) => [job.name, { ...job, sources: [] }]));
     // A source that defines jobs belongs to none.
@@ -70,6 +76,32 @@ export function discovery(main, refreshNow) {
     return view.thisNode;
   }
   return { refresh, pause_ms: 5000 };
+}
+
+/** The objects of kubernetes_monitors, which the API sorts with the worst states first. */
+function monitorList() {
+  const rows = table("Kubernetes monitors", [
+    { head: "Object", class: "break", show: (one) => one.name },
+    { head: "State", show: (one) => badge(one.state, MONITOR_TONES[one.state]) },
+    { head: "Reason and jobs", class: "break wide", show: (one) => [
+      one.reason ? make("div", {}, prose(one.reason)) : null,
+      ...one.jobs.map((job) => make("div", {}, pageLink("service-discovery", { job }, job)))] },
+  ]);
+  const [node, heading] = [make("div"), make("h2", {}, "Kubernetes monitors")];
+  let [objects, isWhole] = [[], false];
+  const more = button("", () => {
+    isWhole = true;
+    node.show(objects);
+  });
+  node.show = (all) => {
+    objects = all;
+    const shown = isWhole ? all : all.slice(0, MONITORS_SHOWN);
+    rows.show(shown, (one) => one.name);
+    more.textContent = `Show all ${count(all.length)} objects`;
+    arrange(node, all.length === 0 ? []
+      : shown.length < all.length ? [heading, rows, more] : [heading, rows]);
+  };
+  return node;
 }
 
 function source(one) {

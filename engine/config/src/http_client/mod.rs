@@ -34,11 +34,24 @@ pub(crate) struct Reader<'a> {
     /// The base directory for relative paths.
     pub(crate) folder: &'a Path,
     pub(crate) is_stored: bool,
+    /// The files that may be named despite `is_stored`, each after its key.
+    allowed_files: &'a [(String, String)],
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(is_stored: bool, folder: &'a Path) -> Self {
-        Self { folder, is_stored }
+        Self {
+            folder,
+            is_stored,
+            allowed_files: &[],
+        }
+    }
+
+    pub(crate) fn allowing(self, allowed_files: &'a [(String, String)]) -> Self {
+        Self {
+            allowed_files,
+            ..self
+        }
     }
 
     /// Reads the client settings of a job or a discovery configuration.
@@ -134,11 +147,14 @@ impl<'a> Reader<'a> {
     /// Resolves a file path. Every file that an HTTP client's settings name is resolved here, so
     /// this is where stored configurations are denied access to files.
     fn file_at(self, fields: &Fields<'_>, key: &'static str, path: &str) -> Source {
-        self.refuse_stored(
-            fields,
-            key,
-            "cannot read the node's files: give the value inline, or use `${secret:NAME}`",
-        );
+        let mut allowed = self.allowed_files.iter();
+        if !allowed.any(|one| one.0 == key && one.1 == path) {
+            self.refuse_stored(
+                fields,
+                key,
+                "cannot read the node's files: give the value inline, or use `${secret:NAME}`",
+            );
+        }
         Source::File {
             key,
             path: self.folder.join(path),

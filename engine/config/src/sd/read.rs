@@ -6,7 +6,7 @@ use super::settings::{Key, REQUIRED, Setting, Settings, Type};
 use crate::http_client::{self, Reader};
 use crate::section::{Fields, Problems, Section};
 use crate::units::{parse_count, parse_duration_ms};
-use crate::yaml::{Node, Value};
+use crate::yaml::{Entry, Node, Value};
 use ringscrape_model::http_client::Secret;
 use std::sync::Arc;
 
@@ -164,9 +164,26 @@ fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting
         }
         Type::List(keys) => {
             let items = fields.list(name).filter(|items| !items.is_empty())?;
-            Some(Setting::Nested(
-                items.iter().map(|item| nested(item, keys)).collect(),
-            ))
+            let read = |item: &Node| match (&item.value, keys) {
+                (Value::Text(_), [Key { name: "path", .. }, ..]) => {
+                    nested(&under("path", item), keys)
+                }
+                _ => nested(item, keys),
+            };
+            Some(Setting::Nested(items.iter().map(read).collect()))
         }
+    }
+}
+
+/// A mapping that has only `key`, with the value `node`.
+fn under(key: &str, node: &Node) -> Node {
+    let entry = Entry {
+        key: key.to_owned(),
+        key_at: node.at,
+        node: node.clone(),
+    };
+    Node {
+        at: node.at,
+        value: Value::Map(vec![entry]),
     }
 }

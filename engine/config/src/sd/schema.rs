@@ -186,6 +186,12 @@ impl Check<'_> {
         }
     }
 
+    /// Whether there is a key at `path`, even one with an empty value.
+    #[doc(hidden)]
+    pub fn is_present(&self, path: &str) -> bool {
+        path.split('.').try_fold(self.node, Node::child).is_some()
+    }
+
     /// The settings of the entry's HTTP client.
     pub fn http(&self) -> &HttpClientConfig {
         &self.config.http_client

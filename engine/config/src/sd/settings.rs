@@ -35,7 +35,8 @@ pub enum Type {
     TextMap,
     /// A mapping with the listed keys.
     Map(&'static [Key]),
-    /// A list of mappings, each with the listed keys.
+    /// A list of mappings, each with the listed keys. If the first key is `path`, an item may be
+    /// just its value.
     List(&'static [Key]),
 }
 

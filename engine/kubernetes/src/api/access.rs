@@ -2,10 +2,13 @@
 //! pod's service account.
 
 use super::{Login, kubeconfig};
-use ringscrape_discovery::prelude::{Arc, Duration, HttpClientConfig, Source, host_port};
+use ringscrape_discovery::prelude::{
+    Api, Arc, Client, Duration, HttpClientConfig, Source, host_port, lock,
+};
 use ringscrape_model::http_client::{self, Auth};
 use ringscrape_model::networks::Networks;
 use std::path::Path;
+use std::sync::Weak;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -19,7 +22,7 @@ pub(crate) struct Access {
     api_server: String,
     kubeconfig_file: String,
     http: Arc<HttpClientConfig>,
-    pub(super) networks: Option<Arc<Networks>>,
+    networks: Option<Arc<Networks>>,
 }
 
 impl Access {
@@ -84,10 +87,17 @@ fn in_cluster() -> Option<Login> {
 }
 
 /// An API server, accessed as one user. All its clients share their credentials, so that a
-/// credential plugin runs only once for all of them.
+/// credential plugin runs only once for all of them, and their connections.
 pub(crate) struct Cluster {
-    pub(super) access: Access,
+    access: Access,
     login: Mutex<Option<(Instant, Login)>>,
+    connections: std::sync::Mutex<Option<Arc<Connections>>>,
+}
+
+/// An HTTP client with its pool of connections. Responses outlive it.
+pub(super) struct Connections {
+    http: Arc<HttpClientConfig>,
+    pub(super) api: Api,
 }
 
 impl Cluster {
@@ -95,7 +105,26 @@ impl Cluster {
         Self {
             access,
             login: Mutex::default(),
+            connections: std::sync::Mutex::default(),
         }
+    }
+
+    /// The connections for a request with the settings `http`.
+    pub(super) fn connections(&self, http: HttpClientConfig, source: &Source) -> Arc<Connections> {
+        let mut current = lock(&self.connections);
+        current.take_if(|known| *known.http != http);
+        let connect = || {
+            let http = Arc::new(http);
+            let client = Client::new(http.clone(), self.access.networks.clone());
+            let api = source.api_on("", client.for_long_responses());
+            Arc::new(Connections { http, api })
+        };
+        current.get_or_insert_with(connect).clone()
+    }
+
+    /// Sends no more requests over the connections that have `failed`.
+    pub(super) fn disconnect(&self, failed: &Weak<Connections>) {
+        lock(&self.connections).take_if(|known| Arc::as_ptr(known) == failed.as_ptr());
     }
 
     pub(super) async fn login(&self) -> Result<Login, String> {

@@ -1,38 +1,47 @@
-//! Sends requests to the Kubernetes API with the current credentials.
-//!
-//! Each watch has its own client, and so its own connection, because an API server limits the
-//! number of streams per connection.
+//! Sends requests to the Kubernetes API with the current credentials, over connections that all
+//! clients of one [`Cluster`] share.
 
-use super::access::Cluster;
+use super::access::{Cluster, Connections};
 use crate::objects::json::OBJECT_BYTES_MAX;
 use bytes::Bytes;
 use ringscrape_discovery::prelude::*;
+use ringscrape_model::http_client::{Auth, Source as Credential};
+use std::sync::Weak;
 
 pub(super) const JSON: &str = "application/json";
 /// The idle timeout before and during a response, except for watches.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-pub(crate) struct ApiClient {
+pub(super) struct ApiClient {
     cluster: Arc<Cluster>,
-    api: Api,
-    /// The HTTP client settings that the current API client was built with; `None` forces a
-    /// rebuild.
-    http: Option<Arc<HttpClientConfig>>,
+    source: Source,
+    /// The connections that the last request used.
+    used: Weak<Connections>,
 }
 
 impl ApiClient {
     pub(super) fn new(cluster: Arc<Cluster>, source: &Source) -> Self {
         Self {
             cluster,
-            api: source.api("").timeout(SILENCE_MAX),
-            http: None,
+            source: source.clone(),
+            used: Weak::new(),
         }
     }
 
-    /// Makes the next request open a new connection, which a load balancer may route to a healthy
-    /// server.
-    pub(crate) fn disconnect(&mut self) {
-        self.http = None;
+    /// Makes the next request of any client open a new connection, which a load balancer may route
+    /// to a healthy server. Has no effect if that has happened since this client's last request.
+    pub(super) fn disconnect(&self) {
+        self.cluster.disconnect(&self.used);
+    }
+
+    /// How many clients share the connections, each with one request or watch at a time.
+    pub(super) fn count(&self) -> usize {
+        Arc::strong_count(&self.cluster)
+    }
+
+    /// Whether the last request went over connections that new requests no longer use.
+    pub(super) fn is_left_behind(&self) -> bool {
+        self.used.strong_count() == 0
     }
 
     /// Sends a GET request and returns the response with its body unread. Empty parameters are left
@@ -44,14 +53,15 @@ impl ApiClient {
         accept: &str,
     ) -> Result<Response> {
         let login = self.cluster.login().await?;
-        if self.http.as_ref() != Some(&login.http) {
-            self.api = self.api.through(Client::new(
-                login.http.clone(),
-                self.cluster.access.networks.clone(),
-            ));
-            self.http = Some(login.http.clone());
-        }
-        let api = self.api.at(&login.server).header("Accept", accept);
+        let mut http = HttpClientConfig::clone(&login.http);
+        let token = take_token(&mut http);
+        let api = {
+            let connections = self.cluster.connections(http, &self.source);
+            self.used = Arc::downgrade(&connections);
+            connections.api.at(&login.server)
+        };
+        let api = api.timeout(SILENCE_MAX).header("Accept", accept);
+        let api = api.header("Authorization", token.expose());
         let response = api.open(api.request(path, query)?).await;
         if response
             .as_ref()
@@ -63,7 +73,7 @@ impl ApiClient {
     }
 
     /// Gets one object.
-    pub(crate) async fn get(&mut self, path: &str) -> Result<Value> {
+    pub(super) async fn get(&mut self, path: &str) -> Result<Value> {
         let (mut response, mut body) = (self.open(path, &[], JSON).await?, Vec::new());
         let read = tokio::time::timeout(SILENCE_MAX, response.read(&mut body, OBJECT_BYTES_MAX));
         read.await.map_err(|_| silent(SILENCE_MAX))??;
@@ -74,17 +84,29 @@ impl ApiClient {
     }
 }
 
-/// Reads the next chunk of a body. Yields to other discovery tasks first, as a list request can
-/// take many seconds.
-pub(super) async fn next_chunk(
-    response: &mut Response,
-    silence_max: Duration,
-) -> Result<Option<Bytes>> {
-    tokio::task::yield_now().await;
-    let chunk = tokio::time::timeout(silence_max, response.chunk()).await;
-    Ok(chunk.map_err(|_| silent(silence_max))??)
+/// Removes an inline token from `http` and returns it as the value of `Authorization`, so that a
+/// new token of a credential plugin needs no new connections.
+fn take_token(http: &mut HttpClientConfig) -> Secret {
+    let Some(Auth::Authorization {
+        kind,
+        credentials: Credential::Inline(token),
+    }) = &http.auth
+    else {
+        return Secret::default();
+    };
+    let header = Secret::new(format!("{kind} {}", token.expose()).trim_end());
+    http.auth = None;
+    header
 }
 
-fn silent(time: Duration) -> String {
+/// Reads the next chunk of a body. Yields to other discovery tasks first, as a list request can
+/// take many seconds.
+pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>> {
+    tokio::task::yield_now().await;
+    let chunk = tokio::time::timeout(SILENCE_MAX, response.chunk()).await;
+    Ok(chunk.map_err(|_| silent(SILENCE_MAX))??)
+}
+
+pub(super) fn silent(time: Duration) -> String {
     format!("the API server has sent nothing for {time:?}")
 }

@@ -1,7 +1,7 @@
 //! Access to the Kubernetes API: lists and watches objects, and keeps them in up-to-date tables.
 
 pub(crate) mod access;
-pub(crate) mod client;
+mod client;
 mod exec;
 mod kubeconfig;
 pub(crate) mod reflector;

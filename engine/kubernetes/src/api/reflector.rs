@@ -3,13 +3,14 @@
 //!
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
-use super::client::{ApiClient, JSON, SILENCE_MAX, next_chunk};
+use super::client::{ApiClient, JSON, next_chunk, silent};
 use super::store::Store;
 use crate::objects::json::{self, Splitter};
 use crate::objects::read;
 use crate::objects::record::{Record, Writer};
 use crate::objects::resource::Resource;
 use ringscrape_discovery::prelude::*;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::time::Instant;
 
@@ -24,9 +25,24 @@ pub(crate) static FAILURES: Metric = Metric::counter(
 
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const PAGE_OBJECTS: &str = "500";
-/// The minimum `timeoutSeconds` of a watch; up to 9 s of jitter are added. It is shorter than in
-/// other Kubernetes clients, so that a dead connection is noticed within a minute.
-const WATCH_SECONDS: u64 = 35;
+/// The least `timeoutSeconds` of a watch over HTTP/2, where pings notice a dead connection. Up to
+/// as much again is added at random, so that watches that began together do not end together.
+const LONG_WATCH_SECONDS: u64 = 300;
+/// With many watches each lasts longer: at least this long for each of them. That bounds the rate
+/// of requests.
+const SECONDS_PER_WATCH: u64 = 15;
+/// The range of `timeoutSeconds` over HTTP/1.1, where only the end of a watch shows that the server
+/// is there. Bookmarks do not: a server sends none while a resource does not change.
+const SHORT_WATCH_SECONDS: Range<u64> = 35..45;
+/// How often a silent watch checks whether to end.
+const CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// A watch of this age moves to the connections that new requests use, so that old ones close.
+const MOVABLE: Duration = Duration::from_secs(30);
+/// How long a Secret or ConfigMap that may not be watched is polled before a watch is tried again.
+/// The time grows with each refusal: a starting API server refuses all requests for a moment.
+const POLLING: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(600);
+/// The first pause before one that is missing or unreadable is polled again. It then doubles.
+const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// A watch that has lasted this long resets the backoff, even if it had no event.
 const STABLE: Duration = Duration::from_secs(10);
 /// The minimum time between the starts of two watches.
@@ -35,8 +51,8 @@ const WATCH_PAUSE: Duration = Duration::from_secs(1);
 /// through the scraping service's API.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
-pub(super) struct Reflector {
-    store: Arc<Store>,
+pub(super) struct Reflector<'a> {
+    store: &'a Store,
     client: ApiClient,
     writer: Writer,
     backoff: Backoff,
@@ -44,6 +60,10 @@ pub(super) struct Reflector {
     /// for the newest state, which older servers read from etcd.
     version: String,
     must_list: bool,
+    /// Whether the last response came over HTTP/2.
+    is_multiplexed: bool,
+    /// How long the next [`Reflector::poll`] lasts.
+    polling: Duration,
     /// The size in bytes of the cached objects when the current request began, plus the size of all
     /// objects received since. Only tracked for configurations submitted through the scraping
     /// service's API.
@@ -60,8 +80,8 @@ fn refuses_version(error: &Error) -> bool {
     matches!(error.status, Some(400 | 410 | 422 | 504))
 }
 
-impl Reflector {
-    pub(super) fn new(store: Arc<Store>, client: ApiClient, source: &Source) -> Self {
+impl<'a> Reflector<'a> {
+    pub(super) fn new(store: &'a Store, client: ApiClient, source: &Source) -> Self {
         let role = store.query.resource.name();
         let events = |event| source.counter(&EVENTS, &[("event", event), ("role", role)]);
         Self {
@@ -71,6 +91,8 @@ impl Reflector {
             backoff: Backoff::default(),
             version: "0".to_owned(),
             must_list: true,
+            is_multiplexed: false,
+            polling: POLLING.start,
             stored_bytes: source.is_stored().then_some(0),
             has_warned_of_truncation: false,
             failures: source.counter(&FAILURES, &[]),
@@ -115,16 +137,24 @@ impl Reflector {
             // If the server refuses the watch (status 403 to 405), list again, since listing may
             // still be allowed. Server errors (5xx) do not trigger a new list.
             self.must_list |= matches!(error.status, Some(403..=405));
+            if self.store.query.resource.has_data() && error.status == Some(403) {
+                self.poll().await;
+                // The version is older than what was polled.
+                self.version.clear();
+                tokio::time::sleep(POLL_PAUSE).await;
+                continue;
+            }
             self.failures.fetch_add(1, Relaxed);
-            let (what, advice) = (self.store.query.resource.plural(), self.advice(&error));
-            self.set_error(Some(format!("cannot {verb} {what}: {error}{advice}")));
-            self.client.disconnect();
+            self.fail(verb, &error);
             self.backoff.wait(&error).await;
         }
     }
 
     fn advice(&self, error: &Error) -> &'static str {
         match error.status {
+            Some(403) if self.store.query.resource.has_data() => {
+                "; grant `get`, `list` and `watch` on them in a Role or ClusterRole"
+            }
             Some(403) => "; grant `list` and `watch` on them in a Role or ClusterRole",
             Some(404) if Resource::MONITORS.contains(&self.store.query.resource) => {
                 "; install their CustomResourceDefinition, or leave them out of `kinds`"
@@ -133,11 +163,59 @@ impl Reflector {
         }
     }
 
-    fn set_error(&self, error: Option<String>) {
-        let mut contents = self.store.lock();
-        if contents.error != error {
-            contents.error = error;
-            contents.notify();
+    fn fail(&self, verb: &str, error: &Error) {
+        let (what, advice) = (self.store.query.resource.plural(), self.advice(error));
+        self.store.lock().set_error(Some(Error {
+            message: format!("cannot {verb} {what}: {error}{advice}"),
+            ..error.clone()
+        }));
+        // A server that refuses one request is healthy, and other watches share the connection.
+        if error.status.is_none_or(|status| status >= 500) {
+            self.client.disconnect();
+        }
+    }
+
+    /// Reads a Secret or ConfigMap again and again, which needs only the permission `get`. Returns
+    /// when a watch is worth another try.
+    async fn poll(&mut self) {
+        let query = &self.store.query;
+        let name = query.fields.trim_start_matches("metadata.name=");
+        let path = format!("{}/{name}", query.resource.path(&query.namespace));
+        let (began, mut pause, mut was_forbidden) = (Instant::now(), POLL_PAUSE, false);
+        let polling = self.polling;
+        self.polling = POLLING.end.min(polling * 4);
+        while began.elapsed() < polling {
+            let records = match self.client.get(&path).await {
+                Ok(object) => self.record(&object).map(|record| vec![record]),
+                Err(error) if error.status == Some(404) => Ok(Vec::new()),
+                Err(error) => Err(error),
+            };
+            let is_found = records.as_ref().is_ok_and(|records| !records.is_empty());
+            match records {
+                Ok(records) => {
+                    let mut contents = self.store.lock();
+                    contents.replace(records);
+                    contents.set_error(None);
+                    if was_forbidden {
+                        return;
+                    }
+                }
+                Err(error) => {
+                    was_forbidden |= error.status == Some(403);
+                    self.fail("get", &error);
+                }
+            }
+            // The pause is slept in steps, because a reload may shorten the interval.
+            let (read, longest) = (Instant::now(), if is_found { Duration::MAX } else { pause });
+            let is_due = || read.elapsed() >= longest.min(self.store.lock().poll_interval);
+            while !is_due() && began.elapsed() < polling {
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+            pause = if is_found {
+                POLL_PAUSE
+            } else {
+                pause.saturating_mul(2)
+            };
         }
     }
 
@@ -152,13 +230,16 @@ impl Reflector {
             ("labelSelector", &*query.labels),
             ("fieldSelector", &*query.fields),
         ];
-        self.client
+        let response = self
+            .client
             .open(
                 &query.resource.path(&query.namespace),
                 &[&selectors, parameters].concat(),
                 accept,
             )
-            .await
+            .await?;
+        self.is_multiplexed = response.is_multiplexed();
+        Ok(response)
     }
 
     /// Lists all objects, page by page. The store is updated only once the last page is complete.
@@ -194,10 +275,7 @@ impl Reflector {
             if next.is_empty() {
                 self.added.fetch_add(records.len() as u64, Relaxed);
                 (self.version, self.must_list) = (metadata.text("resourceVersion"), false);
-                let mut contents = self.store.lock();
-                contents.table.replace(records);
-                contents.is_synced = true;
-                contents.notify();
+                self.store.lock().replace(records);
                 return Ok(());
             }
             if std::mem::replace(&mut token, next) == token {
@@ -213,7 +291,7 @@ impl Reflector {
         records: &mut Vec<Arc<Record>>,
     ) -> Result<Value> {
         let mut splitter = Splitter::of_list();
-        while let Some(chunk) = next_chunk(&mut response, SILENCE_MAX).await? {
+        while let Some(chunk) = next_chunk(&mut response).await? {
             let mut rest = &*chunk;
             while let Some(text) = splitter.next(&mut rest)? {
                 records.push(self.record(&json::parse(self.store.query.resource, text)?)?);
@@ -242,7 +320,13 @@ impl Reflector {
 
     async fn watch(&mut self) -> Result<()> {
         let began = Instant::now();
-        let seconds = WATCH_SECONDS + ahash::RandomState::new().hash_one(0) % 10;
+        let least = LONG_WATCH_SECONDS.max(SECONDS_PER_WATCH * self.client.count() as u64);
+        let range = match self.is_multiplexed {
+            true => least..2 * least,
+            false => SHORT_WATCH_SECONDS,
+        };
+        let seconds =
+            range.start + ahash::RandomState::new().hash_one(0) % (range.end - range.start);
         let (version, timeout) = (self.version.clone(), seconds.to_string());
         let parameters = [
             ("watch", "true"),
@@ -251,9 +335,24 @@ impl Reflector {
             ("timeoutSeconds", &timeout),
         ];
         let mut response = self.open(&parameters).await?;
-        self.set_error(None);
+        self.store.lock().set_error(None);
+        self.polling = POLLING.start;
         let mut splitter = Splitter::of_watch();
-        while let Some(chunk) = next_chunk(&mut response, Duration::from_secs(seconds + 5)).await? {
+        let silence_max = Duration::from_secs(match self.is_multiplexed {
+            true => seconds + 5,
+            false => SHORT_WATCH_SECONDS.end + 5,
+        });
+        let mut heard = Instant::now();
+        while !(self.is_multiplexed && self.client.is_left_behind() && began.elapsed() >= MOVABLE) {
+            tokio::task::yield_now().await;
+            let Ok(chunk) = tokio::time::timeout(CHECK_PAUSE, response.chunk()).await else {
+                if heard.elapsed() >= silence_max {
+                    return Err(silent(silence_max).into());
+                }
+                continue;
+            };
+            let Some(chunk) = chunk? else { break };
+            heard = Instant::now();
             // List again after a bad event, because resuming the watch would fail at the same
             // event.
             self.take_events(&mut splitter, &chunk)
@@ -267,7 +366,7 @@ impl Reflector {
         while let Some(text) = splitter.next(&mut chunk)? {
             let event = json::parse(self.store.query.resource, text)?;
             let object = &event["object"];
-            let has_changed = match event["type"].as_str() {
+            match event["type"].as_str() {
                 Some(kind @ ("ADDED" | "MODIFIED")) => {
                     let counter = if kind == "ADDED" {
                         &self.added
@@ -276,16 +375,13 @@ impl Reflector {
                     };
                     counter.fetch_add(1, Relaxed);
                     let record = self.record(object)?;
-                    self.store.lock().table.insert(record)
+                    self.store.lock().insert(record);
                 }
                 Some("DELETED") => {
                     self.deleted.fetch_add(1, Relaxed);
-                    self.store
-                        .lock()
-                        .table
-                        .remove(&read::key(&object["metadata"]))
+                    self.store.lock().remove(&read::key(&object["metadata"]));
                 }
-                Some("BOOKMARK") => false,
+                Some("BOOKMARK") => {}
                 Some("ERROR") => {
                     let (code, message) = (object.number("code"), object.text("message"));
                     return Err(Error {
@@ -294,9 +390,6 @@ impl Reflector {
                     });
                 }
                 _ => return Err("the answer is not a stream of watch events".into()),
-            };
-            if has_changed {
-                self.store.lock().notify();
             }
             if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
                 version.clone_into(&mut self.version);

@@ -2,9 +2,11 @@
 //! that lists and watches them, updates the cache, and any number of discovery sources subscribe to
 //! it.
 
+use crate::objects::record::Record;
 use crate::objects::resource::Resource;
 use crate::objects::table::Table;
-use ringscrape_discovery::prelude::{Source, lock};
+use ahash::AHashMap;
+use ringscrape_discovery::prelude::{Duration, Error, Source, lock};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::Notify;
 
@@ -29,8 +31,14 @@ pub(crate) struct Contents {
     /// A complete list has been read once.
     pub(crate) is_synced: bool,
     /// Why the cached objects may be out of date.
-    pub(super) error: Option<String>,
+    error: Option<String>,
+    /// Whether that is for lack of permission.
+    is_forbidden: bool,
+    /// For a Secret or ConfigMap that may not be watched: the time between two reads.
+    pub(crate) poll_interval: Duration,
     subscribers: Vec<Weak<Notify>>,
+    /// The caches that get copies of one namespace's objects from this one, by namespace.
+    followers: AHashMap<String, Weak<Store>>,
 }
 
 impl Contents {
@@ -39,7 +47,106 @@ impl Contents {
         !self.is_synced && self.error.is_none()
     }
 
-    pub(super) fn notify(&mut self) {
+    pub(crate) fn error(&self) -> Option<&str> {
+        self.error.as_deref()
+    }
+
+    /// Whether caches of single namespaces can rely on this one. Where all namespaces cannot be
+    /// listed, a single one may still be allowed.
+    pub(super) fn can_be_followed(&self) -> bool {
+        !self.is_forbidden && (self.is_synced || self.is_pending())
+    }
+
+    pub(super) fn add_follower(&mut self, store: &Arc<Store>) {
+        let namespace = &store.query.namespace;
+        self.followers.retain(|_, one| one.strong_count() > 0);
+        (self.followers).insert(namespace.clone(), Arc::downgrade(store));
+        if self.is_synced {
+            let records = self.table.iter().filter(|one| one.namespace() == namespace);
+            let mut records: Vec<_> = records.collect();
+            records.sort_unstable_by(|a, b| a.key().cmp(b.key()));
+            let mut follower = store.lock();
+            follower.replace_with_copies(&records);
+            follower.show_error(self.error.clone());
+        }
+    }
+
+    pub(super) fn remove_follower(&mut self, store: &Store) {
+        self.followers.remove(&store.query.namespace);
+    }
+
+    /// The follower that the object with this key belongs in.
+    fn follower_of(&self, key: &str) -> Option<Arc<Store>> {
+        self.followers.get(key.split_once('/')?.0)?.upgrade()
+    }
+
+    /// Adds or replaces a record that has passed [`Table::deduplicate`].
+    pub(super) fn insert(&mut self, record: Arc<Record>) {
+        if !self.table.insert(record.clone()) {
+            return;
+        }
+        self.notify();
+        if let Some(follower) = self.follower_of(record.key()) {
+            let mut follower = follower.lock();
+            let copy = follower.table.adopt(&record);
+            follower.insert(copy);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &str) {
+        if self.table.remove(key) {
+            self.notify();
+        }
+        if let Some(follower) = self.follower_of(key) {
+            follower.lock().remove(key);
+        }
+    }
+
+    /// Replaces all records by those of a complete list, which have passed [`Table::deduplicate`].
+    pub(super) fn replace(&mut self, records: Vec<Arc<Record>>) {
+        if !self.followers.is_empty() {
+            let mut by_namespace = AHashMap::<_, Vec<_>>::new();
+            for record in &records {
+                by_namespace
+                    .entry(record.namespace())
+                    .or_default()
+                    .push(record);
+            }
+            for follower in self.followers.values().filter_map(Weak::upgrade) {
+                let own = by_namespace.remove(&*follower.query.namespace);
+                follower
+                    .lock()
+                    .replace_with_copies(&own.unwrap_or_default());
+            }
+        }
+        self.table.replace(records);
+        self.is_synced = true;
+        self.notify();
+    }
+
+    fn replace_with_copies(&mut self, records: &[&Arc<Record>]) {
+        let copies = records.iter().map(|one| self.table.adopt(one)).collect();
+        self.replace(copies);
+    }
+
+    pub(super) fn set_error(&mut self, error: Option<Error>) {
+        self.is_forbidden = error.as_ref().is_some_and(|one| one.status == Some(403));
+        self.show_error(error.map(|one| one.message));
+        if self.can_be_followed() {
+            for follower in self.followers.values().filter_map(Weak::upgrade) {
+                follower.lock().show_error(self.error.clone());
+            }
+        }
+    }
+
+    fn show_error(&mut self, error: Option<String>) {
+        if self.error != error {
+            self.error = error;
+            self.notify();
+        }
+    }
+
+    fn notify(&mut self) {
         self.subscribers.retain(|one| {
             one.upgrade()
                 .inspect(|changed| changed.notify_one())

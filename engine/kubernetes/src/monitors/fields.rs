@@ -4,14 +4,16 @@
 //! Nearly all fields are configuration keys in camel case. Unknown fields are converted too, so
 //! that the configuration parser rejects them by name.
 
+use crate::objects::resource::Resource;
 use ringscrape_discovery::prelude::{Json, Value};
 use serde_json::Map;
 
 /// Why a `spec` cannot be converted.
-#[derive(Clone, PartialEq)]
 pub(super) enum SpecError {
-    /// A Secret or ConfigMap could not be fetched. The Operator object keeps its previous jobs.
-    Unavailable,
+    /// A Secret or ConfigMap is being read for the first time. The object keeps its previous jobs.
+    Pending(String),
+    /// A Secret or ConfigMap could never be read. The object keeps its previous jobs.
+    Unavailable(String),
     /// The object is refused for this reason.
     Invalid(String),
 }
@@ -22,9 +24,8 @@ impl From<String> for SpecError {
     }
 }
 
-/// Looks up a value by resource (`secrets` or `configmaps`), object name and key.
-pub(super) type Lookup<'a> =
-    &'a mut dyn FnMut(&'static str, &str, &str) -> Result<String, SpecError>;
+/// Looks up a value by resource (Secret or ConfigMap), object name and key.
+pub(super) type Lookup<'a> = &'a mut dyn FnMut(Resource, &str, &str) -> Result<String, SpecError>;
 
 const RENAMED: &[(&str, &str)] = &[
     ("interval", "scrape_interval"),
@@ -83,17 +84,6 @@ pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<
     if value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty) {
         return Ok(Value::Null);
     }
-    if field.ends_with("File") || field == "fileSDConfigs" {
-        return Err(format!(
-            "`{field}`: objects may not read ringscrape's files: refer to a Secret, or write the \
-             job into the configuration file"
-        )
-        .into());
-    }
-    if field == "scrapeClass" {
-        let reason = "`scrapeClass` is not supported: give its settings in the object";
-        return Err(SpecError::Invalid(reason.to_owned()));
-    }
     Ok(match value {
         Value::String(text) => convert_text(field, text).into(),
         Value::Array(items) => items
@@ -102,9 +92,9 @@ pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<
             .collect::<Result<_, _>>()?,
         Value::Object(entries) => {
             for (resource, reference) in [
-                ("secrets", value),
-                ("secrets", &value["secret"]),
-                ("configmaps", &value["configMap"]),
+                (Resource::Secret, value),
+                (Resource::Secret, &value["secret"]),
+                (Resource::ConfigMap, &value["configMap"]),
             ] {
                 if TAKING_REFERENCES.contains(&field)
                     && let Some(key) = reference["key"].as_str()
@@ -145,8 +135,23 @@ fn convert_text(field: &str, text: &str) -> String {
         | "nameValidationScheme"
         | "nameEscapingScheme" => text.to_lowercase(),
         "service" => snake_case(text),
+        "nativeHistogramMinBucketFactor" => {
+            quantity(text).map_or_else(|| text.to_owned(), |number| number.to_string())
+        }
         _ => text.to_owned(),
     }
+}
+
+/// Parses a Kubernetes quantity with a suffix, such as `1100m` or `2Ki`.
+fn quantity(text: &str) -> Option<f64> {
+    let (number, suffix) = text.split_at(text.find(char::is_alphabetic)?);
+    let position = |suffixes: &[&str]| suffixes.iter().position(|one| *one == suffix);
+    if let Some(index) = position(&["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
+        return Some(number.parse::<f64>().ok()? * 1024_f64.powi(index as i32 + 1));
+    }
+    let index = position(&["n", "u", "m", "", "k", "M", "G", "T", "P", "E"])?;
+    // Multiplying would round twice.
+    format!("{number}e{}", 3 * index as i32 - 9).parse().ok()
 }
 
 fn key_of(field: &str) -> String {
@@ -167,4 +172,28 @@ fn snake_case(name: &str) -> String {
         snake.push(character.to_ascii_lowercase());
     }
     snake
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantities_become_numbers() {
+        for (text, expected) in [
+            ("1100m", "1.1"),
+            ("1002710u", "1.00271"),
+            ("0.5k", "500"),
+            ("2Ki", "2048"),
+            ("1.1", "1.1"),
+            ("11e-1", "11e-1"),
+            ("m", "m"),
+            ("1x", "1x"),
+        ] {
+            assert_eq!(
+                convert_text("nativeHistogramMinBucketFactor", text),
+                expected
+            );
+        }
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! Job names, target labels and the order of rules are those of the Prometheus Operator.
 
+use super::classes::Class;
 use crate::objects::record::Record;
 use crate::objects::resource::Resource;
 use ringscrape_discovery::prelude::{Json, Value, json, sanitize};
@@ -17,6 +18,7 @@ const COPIED_BYTES_MAX: usize = 1 << 20;
 pub(super) fn of(
     object: &Record,
     mut spec: Map<String, Value>,
+    class: &Class,
     default_role: &str,
 ) -> Result<Vec<Value>, String> {
     let name = format!("{}/{}", object.resource.name(), object.key());
@@ -31,9 +33,13 @@ pub(super) fn of(
         _ => {
             let mut job = start(spec);
             let label = job.take("job_name").text("");
-            job.set("job", &label);
             if object.resource == Resource::Probe {
+                job.set("job", &label);
                 job.probe()?;
+                job.rules.extend_from_slice(class.target_rules());
+            } else {
+                job.rules.extend_from_slice(class.target_rules());
+                job.set("job", &label);
             }
             return Ok(vec![job.finish(name)]);
         }
@@ -52,6 +58,8 @@ pub(super) fn of(
     // Ignore `selectorMechanism` and always select by relabelling: it finds the same targets, and
     // lets all monitors share watches.
     spec.remove("selector_mechanism");
+    spec.entry("attach_metadata")
+        .or_insert_with(|| class.attach_metadata().clone());
     let mut jobs = Vec::new();
     for (index, endpoint) in endpoints.items("").iter().enumerate() {
         let mut job = start(spec.clone());
@@ -60,6 +68,7 @@ pub(super) fn of(
             Resource::ServiceMonitor => job.service_monitor(default_role)?,
             _ => job.pod_monitor()?,
         }
+        job.rules.extend_from_slice(class.target_rules());
         jobs.push(job.finish(format!("{name}/{index}")));
     }
     Ok(jobs)

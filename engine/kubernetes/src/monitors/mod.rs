@@ -1,25 +1,29 @@
 //! Implements `kubernetes_monitors`: watches the Prometheus Operator's objects and passes their
 //! jobs to the control loop. An invalid object gets no jobs, and the source's status says why.
 
+mod classes;
 mod fields;
+mod files;
 mod jobs;
+pub(crate) mod keys;
+mod limits;
 mod secrets;
 mod settings;
+mod translator;
 
 use crate::api::registry;
 use crate::api::store::{Query, Subscription};
-use crate::keys::monitor_kinds;
-use crate::objects::field::Field;
 use crate::objects::record::Record;
+use crate::objects::resource::Resource;
 use crate::scope::Scope;
-use fields::SpecError;
 use ringscrape_config::{Config, Global, ScrapeConfig};
+use ringscrape_discovery::monitors::MonitorState;
 use ringscrape_discovery::prelude::*;
-use ringscrape_model::relabel::{STORED_REGEX_BYTES_MAX, with_regex_total_max};
-use secrets::Secrets;
-use std::collections::BTreeMap;
+use ringscrape_discovery::{Discovery, Status};
 use std::sync::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+use translator::Translator;
 
 /// How long changes to the Prometheus Operator's objects are batched before the jobs are rebuilt.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -58,13 +62,6 @@ impl MonitorJobs {
         self.changed.notified().await;
     }
 
-    /// The published jobs of the object with this name.
-    fn jobs_of(&self, object: &str) -> Vec<Arc<ScrapeConfig>> {
-        let mut jobs = lock(&self.jobs).clone().unwrap_or_default();
-        jobs.retain(|job| job.job_name.split('/').take(3).eq(object.split('/')));
-        jobs
-    }
-
     fn publish(&self, jobs: Vec<Arc<ScrapeConfig>>) {
         let mut known = lock(&self.jobs);
         if known.as_ref() != Some(&jobs) {
@@ -74,141 +71,117 @@ impl MonitorJobs {
     }
 }
 
-/// The result of translating one object into jobs.
-struct Translated {
-    /// The object's `spec` with its secrets resolved. The jobs are rebuilt only if this changes.
-    spec: Result<Value, SpecError>,
-    jobs: Vec<Arc<ScrapeConfig>>,
-}
-
-struct Translator {
-    source: Source,
-    secrets: Secrets,
-    defaults: Option<Global>,
-    /// The translated objects, keyed by `kind/namespace/name`.
-    objects: BTreeMap<String, Translated>,
+/// Reads the objects of `kubernetes_monitors` once, waiting at most `patience`. Returns their jobs,
+/// and a status with the state of each object.
+///
+/// # Errors
+/// Fails if a tokio runtime cannot be created.
+#[doc(hidden)]
+pub fn read_monitors_once(
+    config: &Config,
+    patience: Duration,
+) -> std::io::Result<(Vec<Arc<ScrapeConfig>>, Status)> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let found = ringscrape_runtime::task::block_on(&runtime, async {
+        let (sender, _updates) = mpsc::channel(1);
+        let mut discovery = Discovery::new(sender);
+        let shared = discovery.shared::<MonitorJobs>();
+        shared.configure(config);
+        if let Some(job) = &config.kubernetes_monitors {
+            discovery.apply(std::slice::from_ref(job));
+            let _ = tokio::time::timeout(patience, shared.changed()).await;
+        }
+        (
+            shared.configure(config).unwrap_or_default(),
+            discovery.status(),
+        )
+    });
+    runtime.shutdown_background();
+    Ok(found)
 }
 
 pub(crate) async fn run(source: Source) {
     let (shared, changed) = (source.shared::<MonitorJobs>(), Arc::new(Notify::new()));
-    let mut subscriptions = Vec::new();
-    for namespace in Scope::of(&source).await.namespaces {
-        for resource in monitor_kinds(&source) {
-            let query = Query {
-                resource,
-                namespace: namespace.clone(),
-                labels: source.text("label_selector").to_owned(),
-                fields: String::new(),
-            };
-            subscriptions.push(registry::subscribe(&source, query, &changed));
-        }
-    }
-    let mut translator = Translator {
-        source: source.clone(),
-        secrets: Secrets::new(&source),
-        defaults: None,
-        objects: BTreeMap::new(),
-    };
+    let mut objects = Objects::subscribe(&source, &changed).await;
+    let mut translator = Translator::new(&source, &changed);
     let mut configured = shared.defaults.subscribe();
-    let mut backoff = Backoff::default();
+    let mut has_published = false;
     loop {
-        let defaults = configured.borrow_and_update().clone();
-        if let (Some(objects), Some(defaults)) = (objects(&mut subscriptions, &source), defaults) {
-            shared.publish(translator.translate(objects, defaults).await);
-            source.publish(Vec::new());
-            if let Some(error) = translator.secrets.end_round() {
-                source.failed("secrets", &error);
-                backoff.wait(&error).await;
-                continue;
+        let (defaults, mut expires) = (configured.borrow_and_update().clone(), None);
+        if let (Some(objects), Some(defaults)) = (objects.all(&source), defaults) {
+            let round = translator.translate(objects, Arc::new(defaults)).await;
+            // The first jobs replace those from before a reload, and tell a starting node that it
+            // knows its targets, so none may be missing.
+            has_published |= (round.statuses.iter()).all(|one| one.state != MonitorState::Waiting);
+            source.publish_monitors(round.statuses);
+            if has_published {
+                source.publish(Vec::new());
+                shared.publish(round.jobs);
             }
-            source.recovered("secrets");
-            backoff.reset();
+            expires = round.expires;
         }
         tokio::time::sleep(PAUSE).await;
         tokio::select! {
             () = changed.notified() => {}
             _ = configured.changed() => {}
-            () = tokio::time::sleep(source.duration("refresh_interval")) => {}
+            () = sleep_until(expires.unwrap_or_else(Instant::now)), if expires.is_some() => {}
         }
     }
 }
 
-/// Returns all objects, or `None` while any initial list request is pending or none has succeeded.
-/// A resource type that cannot be listed does not hold up the others.
-fn objects(subscriptions: &mut [Subscription], source: &Source) -> Option<Vec<Arc<Record>>> {
-    let (mut objects, mut is_pending, mut has_list) = (Vec::new(), false, false);
-    for subscription in subscriptions {
-        subscription.report(source);
-        let contents = subscription.store.lock();
-        is_pending |= contents.is_pending();
-        has_list |= contents.is_synced;
-        objects.extend(contents.table.iter().cloned());
-    }
-    (has_list && !is_pending).then_some(objects)
+/// The watches that find the Prometheus Operator's objects.
+struct Objects {
+    monitors: Vec<Subscription>,
+    /// The namespaces that `namespace_selector` matches, if it is set.
+    namespaces: Option<Subscription>,
 }
 
-impl Translator {
-    async fn translate(
-        &mut self,
-        objects: Vec<Arc<Record>>,
-        defaults: Global,
-    ) -> Vec<Arc<ScrapeConfig>> {
-        let has_same_defaults = self.defaults.as_ref() == Some(&defaults);
-        let mut before = std::mem::take(&mut self.objects);
-        for object in objects {
-            let name = format!("{}/{}", object.resource.name(), object.key());
-            let spec = serde_json::from_str(object.get(Field::Spec)).unwrap_or_default();
-            let spec = self.secrets.convert(object.namespace(), &spec).await;
-            let known = before
-                .remove(&name)
-                .filter(|known| has_same_defaults && known.spec == spec);
-            let translated = known.unwrap_or_else(|| {
-                let jobs = match &spec {
-                    Ok(spec) => self.jobs(&object, spec, &defaults),
-                    Err(SpecError::Invalid(cause)) => Err(cause.clone()),
-                    Err(SpecError::Unavailable) => {
-                        let jobs = self.source.shared::<MonitorJobs>().jobs_of(&name);
-                        return Translated { spec, jobs };
-                    }
-                };
-                match &jobs {
-                    Ok(_) => self.source.recovered(&name),
-                    Err(cause) => {
-                        self.source
-                            .failed(&name, &format!("{name} is refused: {cause}").into());
-                    }
-                }
-                Translated {
-                    spec,
-                    jobs: jobs.unwrap_or_default(),
-                }
-            });
-            self.objects.insert(name, translated);
-            tokio::task::yield_now().await;
+impl Objects {
+    async fn subscribe(source: &Source, changed: &Arc<Notify>) -> Self {
+        let subscribe = |resource, namespace: &str, selector| {
+            let query = Query {
+                resource,
+                namespace: namespace.to_owned(),
+                labels: source.text(selector).to_owned(),
+                fields: String::new(),
+            };
+            registry::subscribe(source, query, changed)
+        };
+        let mut monitors = Vec::new();
+        for namespace in Scope::of(source).await.namespaces {
+            let kinds = keys::kinds(source).into_iter();
+            monitors.extend(kinds.map(|kind| subscribe(kind, &namespace, "label_selector")));
         }
-        for name in before.keys() {
-            self.source.recovered(name);
+        let namespaces = (source.has("namespace_selector"))
+            .then(|| subscribe(Resource::Namespace, "", "namespace_selector"));
+        Self {
+            monitors,
+            namespaces,
         }
-        self.defaults = Some(defaults);
-        self.objects
-            .values()
-            .flat_map(|one| one.jobs.clone())
-            .collect()
     }
 
-    fn jobs(
-        &self,
-        object: &Record,
-        spec: &Value,
-        defaults: &Global,
-    ) -> Result<Vec<Arc<ScrapeConfig>>, String> {
-        let spec = spec.as_object().cloned().unwrap_or_default();
-        let jobs = jobs::of(object, spec, self.source.text("service_discovery_role"))?;
-        let read = |job| settings::read(job, &self.source, defaults);
-        let mut jobs = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
-            jobs.into_iter().map(read).collect::<Result<Vec<_>, _>>()
-        })?;
-        ringscrape_config::divide_room(&mut jobs);
-        Ok(jobs)
+    /// Returns all objects, each with whether its namespace is selected. Returns `None` while any
+    /// initial list request is pending, none has succeeded, or the selected namespaces are unknown.
+    /// A resource type that cannot be listed does not hold up the others.
+    fn all(&mut self, source: &Source) -> Option<Vec<(Arc<Record>, bool)>> {
+        for subscription in self.monitors.iter_mut().chain(&mut self.namespaces) {
+            subscription.report(source);
+        }
+        let namespaces = self.namespaces.as_ref().map(|one| one.store.lock());
+        let is_selected = |object: &Record| {
+            let key = format!("/{}", object.namespace());
+            (namespaces.as_ref()).is_none_or(|selected| selected.table.get(&key).is_some())
+        };
+        let mut is_pending = namespaces.as_ref().is_some_and(|one| !one.is_synced);
+        let (mut objects, mut has_list) = (Vec::new(), false);
+        for subscription in &self.monitors {
+            let contents = subscription.store.lock();
+            is_pending |= contents.is_pending();
+            has_list |= contents.is_synced;
+            objects.extend((contents.table.iter()).map(|one| (one.clone(), is_selected(one))));
+        }
+        (has_list && !is_pending).then_some(objects)
     }
 }

@@ -1,132 +1,189 @@
 //! Resolves an object's references to Secrets and ConfigMaps in its own namespace.
 //!
-//! They are fetched by name and not watched, so this process needs no permission to list Secrets.
+//! Each one is watched by name, as a kubelet does it, so no other Secret reaches this process.
 
 use super::fields::{self, SpecError};
-use crate::api::client::ApiClient;
 use crate::api::registry;
+use crate::api::store::{Query, Subscription};
+use crate::objects::field::Field;
+use crate::objects::record::Record;
+use crate::objects::resource::Resource;
 use crate::selector::is_name;
+use ahash::{AHashMap, AHashSet};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringscrape_discovery::prelude::*;
 use std::collections::BTreeMap;
-use std::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The most bytes that the references of one object may stand for.
 const INSERTED_BYTES_MAX: usize = 32 << 20;
+/// The most Secrets and ConfigMaps that one object may refer to, since each needs a watch.
+const REFERRED_MAX: usize = 500;
 
 pub(super) struct Secrets {
-    client: ApiClient,
-    refresh_interval: Duration,
-    /// The cached Secrets and ConfigMaps, by API path.
-    known: BTreeMap<String, Reading>,
-    /// The API server's error, if it has failed during the current pass over the Operator's
-    /// objects. No more requests are sent until that pass ends (`end_round`).
-    outage: Option<Error>,
+    source: Source,
+    changed: Arc<Notify>,
+    watched: AHashMap<Query, Watched>,
 }
 
-struct Reading {
-    at: Option<Instant>,
-    values: Result<BTreeMap<String, String>, SpecError>,
+/// A `spec` whose references are resolved.
+pub(super) struct Resolved {
+    pub(super) spec: Value,
+    /// Why a value in it may be out of date.
+    pub(super) doubt: Option<String>,
+}
+
+/// One Secret or ConfigMap.
+struct Watched {
+    subscription: Subscription,
+    /// The last version that was read, and its decoded values.
+    last: Option<(Arc<Record>, BTreeMap<String, String>)>,
+    /// If it has been deleted, until when `last` stays in use. Tools often replace a Secret by
+    /// deleting and creating it.
+    kept_until: Option<Instant>,
     is_used: bool,
 }
 
-fn path(namespace: &str, resource: &str, name: &str) -> String {
-    format!("/api/v1/namespaces/{}/{resource}/{name}", escape(namespace))
+fn query(resource: Resource, namespace: &str, name: &str) -> Query {
+    Query {
+        resource,
+        namespace: namespace.to_owned(),
+        labels: String::new(),
+        fields: format!("metadata.name={name}"),
+    }
 }
 
 impl Secrets {
-    pub(super) fn new(source: &Source) -> Self {
+    /// `changed` is notified when a Secret or ConfigMap in use changes.
+    pub(super) fn new(source: &Source, changed: &Arc<Notify>) -> Self {
         Self {
-            client: registry::client(source),
-            refresh_interval: source.duration("refresh_interval"),
-            known: BTreeMap::new(),
-            outage: None,
+            source: source.clone(),
+            changed: changed.clone(),
+            watched: AHashMap::new(),
         }
     }
 
-    /// Fetches the Secrets and ConfigMaps that `spec` refers to, then applies [`fields::convert`].
-    pub(super) async fn convert(
-        &mut self,
-        namespace: &str,
-        spec: &Value,
-    ) -> Result<Value, SpecError> {
-        let mut references = Vec::new();
+    /// Watches the Secrets and ConfigMaps that `spec` refers to, and applies [`fields::convert`].
+    pub(super) fn resolve(&mut self, namespace: &str, spec: &Value) -> Result<Resolved, SpecError> {
+        let mut referred = AHashSet::new();
         fields::convert("", spec, &mut |resource, name, _| {
-            references.push((path(namespace, resource, name), resource == "secrets"));
+            referred.insert(query(resource, namespace, name));
+            if referred.len() > REFERRED_MAX {
+                let reason =
+                    format!("it refers to more than {REFERRED_MAX} Secrets and ConfigMaps");
+                return Err(reason.into());
+            }
             is_name(name)
                 .then(String::new)
                 .ok_or_else(|| format!("{name:?} is not the name of an object").into())
         })?;
-        for (path, is_base64) in references {
-            self.refresh(path, is_base64).await;
+        for query in referred {
+            self.refresh(query);
         }
-        let mut bytes = 0;
-        fields::convert("", spec, &mut |resource, name, key| {
-            let values = self.known[&path(namespace, resource, name)]
-                .values
-                .as_ref()
-                .map_err(SpecError::clone)?;
-            let Some(value) = values.get(key) else {
-                return Err(format!("{resource}/{name} has no key {key:?}").into());
+        let (mut bytes, mut doubt) = (0, None);
+        let spec = fields::convert("", spec, &mut |resource, name, key| {
+            let what = format!("{namespace}/{}/{name}", resource.plural());
+            let watched = &self.watched[&query(resource, namespace, name)];
+            let Some(value) = watched.values(&what, &mut doubt)?.get(key) else {
+                return Err(format!("{what} has no key {key:?}").into());
             };
             bytes += value.len();
             match bytes > INSERTED_BYTES_MAX {
                 true => Err(format!(
-                    "with {resource}/{name}, its references stand for more than \
-                     {INSERTED_BYTES_MAX} bytes"
+                    "with {what}, its references stand for more than {INSERTED_BYTES_MAX} bytes"
                 )
                 .into()),
                 false => Ok(value.clone()),
             }
-        })
+        })?;
+        Ok(Resolved { spec, doubt })
     }
 
-    /// Fetches the Secret or ConfigMap at `path` unless its cached values are fresh. If the server
-    /// is down, the cached values are kept.
-    async fn refresh(&mut self, path: String, is_base64: bool) {
-        let unread = || Reading {
-            at: None,
-            values: Err(SpecError::Unavailable),
-            is_used: true,
-        };
-        let reading = self.known.entry(path.clone()).or_insert_with(unread);
-        reading.is_used = true;
-        if self.outage.is_some()
-            || reading
-                .at
-                .is_some_and(|at| at.elapsed() < self.refresh_interval)
-        {
-            return;
+    fn refresh(&mut self, query: Query) {
+        let interval = self.source.duration("refresh_interval");
+        let watched = self.watched.entry(query).or_insert_with_key(|query| {
+            let subscription = registry::subscribe(&self.source, query.clone(), &self.changed);
+            subscription.store.lock().poll_interval = interval;
+            Watched {
+                subscription,
+                last: None,
+                kept_until: None,
+                is_used: false,
+            }
+        });
+        watched.is_used = true;
+        let current = watched
+            .subscription
+            .store
+            .lock()
+            .table
+            .iter()
+            .next()
+            .cloned();
+        match (current, &watched.last) {
+            (Some(record), last) => {
+                watched.kept_until = None;
+                if !last
+                    .as_ref()
+                    .is_some_and(|(known, _)| Arc::ptr_eq(known, &record))
+                {
+                    let values = decode(&record);
+                    watched.last = Some((record, values));
+                }
+            }
+            (None, Some(_)) => {
+                let now = Instant::now();
+                if *watched.kept_until.get_or_insert(now + interval) <= now {
+                    (watched.last, watched.kept_until) = (None, None);
+                }
+            }
+            (None, None) => {}
         }
-        let decode = |(key, value): (&str, &Value)| {
-            let text = match is_base64 {
-                true => String::from_utf8(BASE64_STANDARD.decode(value.as_str()?).ok()?).ok()?,
-                false => value.text(""),
-            };
-            Some((key.to_owned(), text))
-        };
-        reading.values = match self.client.get(&path).await {
-            Ok(object) => Ok(object
-                .entries("data")
-                .into_iter()
-                .filter_map(decode)
-                .collect()),
-            Err(error) if matches!(error.status, Some(400 | 403 | 404 | 414 | 431)) => {
-                Err(error.message.into())
-            }
-            Err(error) => {
-                self.outage = Some(error);
-                return self.client.disconnect();
-            }
-        };
-        reading.at = Some(Instant::now());
     }
 
-    /// Evicts cache entries that were not used since the last call. Returns the API server's error,
-    /// if it failed in that time.
-    pub(super) fn end_round(&mut self) -> Option<Error> {
-        self.known
-            .retain(|_, reading| std::mem::take(&mut reading.is_used));
-        self.outage.take()
+    /// Stops watching what was not used since the last call. Returns when the next deleted Secret
+    /// or ConfigMap goes out of use.
+    pub(super) fn end_round(&mut self) -> Option<Instant> {
+        self.watched
+            .retain(|_, watched| std::mem::take(&mut watched.is_used));
+        self.watched.values().filter_map(|one| one.kept_until).min()
     }
+}
+
+impl Watched {
+    /// The last values that were read. Sets `doubt` if they may be out of date. `what` names the
+    /// Secret or ConfigMap in messages.
+    fn values(
+        &self,
+        what: &str,
+        doubt: &mut Option<String>,
+    ) -> Result<&BTreeMap<String, String>, SpecError> {
+        let contents = self.subscription.store.lock();
+        let error = (contents.error()).map(|error| format!("{what} cannot be read: {error}"));
+        match (&self.last, error) {
+            (Some((_, values)), error) => {
+                let deleted = self.kept_until.map(|_| format!("{what} has been deleted"));
+                *doubt = doubt.take().or(error).or(deleted);
+                Ok(values)
+            }
+            (None, Some(error)) => Err(SpecError::Unavailable(error)),
+            (None, None) if contents.is_synced => Err(format!("{what} does not exist").into()),
+            (None, None) => Err(SpecError::Pending(format!("{what} is being read"))),
+        }
+    }
+}
+
+fn decode(record: &Record) -> BTreeMap<String, String> {
+    let data: Value = serde_json::from_str(record.get(Field::Spec)).unwrap_or_default();
+    let decode = |(key, value): (&str, &Value)| {
+        let text = match record.resource {
+            Resource::Secret => {
+                String::from_utf8(BASE64_STANDARD.decode(value.as_str()?).ok()?).ok()?
+            }
+            _ => value.text(""),
+        };
+        Some((key.to_owned(), text))
+    };
+    data.entries("").into_iter().filter_map(decode).collect()
 }

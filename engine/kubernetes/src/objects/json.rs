@@ -120,6 +120,7 @@ impl Splitter {
 pub(crate) fn parse(resource: Resource, text: &[u8]) -> Result<Value, String> {
     let pruned = Pruned {
         keeps_spec: Resource::MONITORS.contains(&resource),
+        keeps_data: resource.has_data(),
     };
     let value = pruned.deserialize(&mut serde_json::Deserializer::from_slice(text));
     value.map_err(|cause| format!("an object is not valid: {cause}"))
@@ -130,6 +131,7 @@ pub(crate) fn parse(resource: Resource, text: &[u8]) -> Result<Value, String> {
 #[derive(Clone, Copy)]
 struct Pruned {
     keeps_spec: bool,
+    keeps_data: bool,
 }
 
 fn is_kept_in_part(key: &str) -> bool {
@@ -195,7 +197,10 @@ impl<'de> Visitor<'de> for Pruned {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut kept = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
-            if is_kept_whole(&key) || (self.keeps_spec && key == "spec") {
+            if is_kept_whole(&key)
+                || (self.keeps_spec && key == "spec")
+                || (self.keeps_data && key == "data")
+            {
                 kept.insert(key, entries.next_value()?);
             } else if is_kept_in_part(&key) {
                 kept.insert(key, entries.next_value_seed(self)?);

@@ -44,6 +44,7 @@ pub(crate) fn record(resource: Resource, object: &Value, out: &mut Writer) -> Re
         Resource::Namespace => {}
         Resource::ReplicaSet => out.own(DeploymentName, owner_of_kind("Deployment")),
         Resource::Job => out.own(CronJobName, owner_of_kind("CronJob")),
+        Resource::Secret | Resource::ConfigMap => out.own(Spec, &object["data"].to_string()),
         Resource::ServiceMonitor
         | Resource::PodMonitor
         | Resource::Probe

@@ -22,7 +22,7 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 /// One version of a Kubernetes object, in compact encoding.
 pub(crate) struct Record {
     pub(crate) resource: Resource,
-    /// A sequence number that increases with each record that a [`Writer`] builds.
+    /// A sequence number that increases with each new record of a `Table`.
     pub(super) serial: u64,
     pub(super) target_count: u32,
     template: Arc<[u8]>,
@@ -121,6 +121,16 @@ impl Record {
             + 16 * count(Field::Port) * count(Field::Member)
     }
 
+    /// A record with the same fields, for another table.
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            template: self.template.clone(),
+            own: self.own.clone(),
+            is_outdated: AtomicBool::new(false),
+            ..*self
+        }
+    }
+
     pub(super) fn has_same_fields(&self, other: &Self) -> bool {
         self.own == other.own && self.template == other.template
     }
@@ -150,7 +160,6 @@ pub(crate) struct Writer {
     /// When the number of templates (the parts that similar records share) reaches this value, the
     /// unused ones are freed.
     sweep_at: usize,
-    serial: u64,
 }
 
 impl Writer {
@@ -206,10 +215,9 @@ impl Writer {
                 self.templates.insert(template.clone());
                 template
             });
-        self.serial += 1;
         let mut record = Record {
             resource,
-            serial: self.serial,
+            serial: 0,
             target_count: 0,
             template,
             own: self.own.as_slice().into(),

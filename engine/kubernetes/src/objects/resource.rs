@@ -15,6 +15,8 @@ pub(crate) enum Resource {
     Namespace,
     ReplicaSet,
     Job,
+    Secret,
+    ConfigMap,
     ServiceMonitor,
     PodMonitor,
     Probe,
@@ -43,6 +45,8 @@ impl Resource {
             Namespace => ["namespace", "namespaces", "api/v1"],
             ReplicaSet => ["replicaset", "replicasets", "apis/apps/v1"],
             Job => ["job", "jobs", "apis/batch/v1"],
+            Secret => ["secret", "secrets", "api/v1"],
+            ConfigMap => ["configmap", "configmaps", "api/v1"],
             ServiceMonitor => ["serviceMonitor", "servicemonitors", OPERATOR],
             PodMonitor => ["podMonitor", "podmonitors", OPERATOR],
             Probe => ["probe", "probes", OPERATOR],
@@ -79,6 +83,11 @@ impl Resource {
 
     pub(crate) fn has_endpoints(self) -> bool {
         matches!(self, Endpoints | EndpointSlice)
+    }
+
+    /// Whether objects have `data`. They are only ever read one at a time, by name.
+    pub(crate) fn has_data(self) -> bool {
+        matches!(self, Secret | ConfigMap)
     }
 
     pub(crate) fn needs_metadata_only(self) -> bool {

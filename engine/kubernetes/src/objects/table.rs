@@ -16,10 +16,12 @@ pub(crate) struct Table {
     /// The highest `Record::serial` of any record that has been in the table. Newer records have
     /// higher numbers.
     pub(super) serial: u64,
+    /// The last serial given to a record, which may not be in the table yet.
+    given_serial: u64,
 }
 
 impl Table {
-    pub(super) fn get(&self, key: &str) -> Option<&Arc<Record>> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Arc<Record>> {
         self.records.get(key).map(|found| &found.0)
     }
 
@@ -32,12 +34,19 @@ impl Table {
     }
 
     /// Returns the table's existing record if it equals `record`, so that a relist does not double
-    /// the memory used.
-    pub(crate) fn deduplicate(&self, record: Record) -> Arc<Record> {
+    /// the memory used. Otherwise numbers `record`. Each record of the table passes through here.
+    pub(crate) fn deduplicate(&mut self, mut record: Record) -> Arc<Record> {
+        self.given_serial += 1;
+        record.serial = self.given_serial;
         let equal = self
             .get(record.key())
             .filter(|known| known.has_same_fields(&record));
         equal.cloned().unwrap_or_else(|| Arc::new(record))
+    }
+
+    /// Like [`Table::deduplicate`], for a record of another table.
+    pub(crate) fn adopt(&mut self, record: &Record) -> Arc<Record> {
+        self.deduplicate(record.copy())
     }
 
     /// Adds or replaces a record. Returns whether that changed the table.

@@ -1,14 +1,17 @@
 //! `ringscrape check service-discovery`: runs discovery once and prints the targets in promtool's
 //! JSON format.
 
+use ringscrape_engine::config::sd::MONITORS;
 use ringscrape_engine::config::{Config, ScrapeConfig};
-use ringscrape_engine::discovery::{State, find_all_once};
+use ringscrape_engine::discovery::{SourceStatus, State, find_all_once};
 use ringscrape_engine::labels::{Labels, LabelsBuilder};
+use ringscrape_engine::read_monitors_once;
 use ringscrape_engine::relabel::{Rules, Verdict};
 use ringscrape_engine::target::JobTargets;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Prints the targets to standard output and any errors to standard error.
@@ -31,36 +34,85 @@ fn discover(
     timeout: Duration,
 ) -> Result<Vec<Value>, String> {
     let mut jobs = config.scrape_configs.clone();
+    let is_in_file = |name: &str| config.scrape_configs.iter().any(|job| job.job_name == name);
+    let mut of_object = Vec::new();
+    if config.kubernetes_monitors.is_some() && !name.is_some_and(is_in_file) {
+        let mut found;
+        (found, of_object) = read_monitors(config, name, timeout)?;
+        found.retain(|job| !is_in_file(&job.job_name));
+        jobs.extend(found);
+    }
     if let Some(name) = name {
-        jobs.retain(|job| job.job_name == name);
+        let known: Vec<String> = jobs.iter().map(|job| job.job_name.clone()).collect();
+        jobs.retain(|job| job.job_name == name || of_object.contains(&job.job_name));
         if jobs.is_empty() {
-            let known: Vec<&str> = config
-                .scrape_configs
-                .iter()
-                .map(|job| job.job_name.as_str())
-                .collect();
             let (file, known) = (file.display(), known.join(", "));
             return Err(format!("{file} has no job {name:?}; its jobs are: {known}"));
         }
     }
     let (found, sources) = find_all_once(&jobs, timeout).map_err(|error| error.to_string())?;
+    report_failures(sources, timeout);
+    Ok(jobs
+        .iter()
+        .zip(&found)
+        .flat_map(|(job, found)| describe(job, found))
+        .collect())
+}
+
+/// Reads the objects of `kubernetes_monitors` and reports the state of each, or of the one that
+/// `name` belongs to. Returns all their jobs, and the names of those of the object `name`.
+fn read_monitors(
+    config: &Config,
+    name: Option<&str>,
+    timeout: Duration,
+) -> Result<(Vec<Arc<ScrapeConfig>>, Vec<String>), String> {
+    let (jobs, status) = read_monitors_once(config, timeout).map_err(|error| error.to_string())?;
+    let monitors = status.monitors().unwrap_or_default();
+    let mut sources = status.sources();
+    // The source's error may be that of an object, which is reported below.
+    sources.retain(|source| {
+        !monitors
+            .iter()
+            .any(|one| source.last_error.starts_with(&one.name))
+    });
+    report_failures(sources, timeout);
+    let mut of_object = Vec::new();
+    for one in monitors.iter() {
+        if name.is_some_and(|name| !name.split('/').take(3).eq(one.name.split('/'))) {
+            continue;
+        }
+        let line = match one.reason.as_str() {
+            "" => format!("{} is {}", one.name, one.state.name()),
+            reason => format!("{} is {}: {reason}", one.name, one.state.name()),
+        };
+        if name.is_some() && one.jobs.is_empty() {
+            return Err(line);
+        }
+        say!("ringscrape: {line}");
+        if name == Some(&one.name) {
+            of_object.clone_from(&one.jobs);
+        }
+    }
+    Ok((jobs, of_object))
+}
+
+fn report_failures(sources: Vec<SourceStatus>, timeout: Duration) {
     for source in sources {
         let cause = match source.state {
             State::Up => continue,
             State::Starting => format!("no answer within {timeout:?}"),
             State::Failing => source.last_error,
         };
+        if source.kind == MONITORS {
+            say!("ringscrape: {MONITORS}: {cause}");
+            continue;
+        }
         let (kind, jobs) = (source.kind, source.jobs.join(", "));
         say!(
             "ringscrape: {kind}_sd_configs ({}) of job {jobs}: {cause}",
             source.description
         );
     }
-    Ok(jobs
-        .iter()
-        .zip(&found)
-        .flat_map(|(job, found)| describe(job, found))
-        .collect())
 }
 
 fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {
