@@ -89,10 +89,12 @@ pub(super) fn connections(agent: &Agent, port: u16) -> usize {
 
 /// Starts nginx with TLS in front of `api`, allowing 10 streams on an HTTP/2 connection, and an
 /// agent that watches the pods of 25 namespaces through it. `protocol` is `http2` or empty.
+/// nginx cuts a response after that much `silence`.
 fn behind_nginx(
     dir: &Path,
     api: &ApiServer,
     protocol: &str,
+    silence: &str,
 ) -> Option<(Process, SocketAddr, Agent)> {
     debian::program("nginx", "nginx").and(debian::program("openssl", "openssl"))?;
     let authority = Authority::new(dir, "ca");
@@ -106,7 +108,7 @@ fn behind_nginx(
          http {{ access_log off; {folders} server {{
            listen {address} ssl {protocol}; http2_max_concurrent_streams 10;
            ssl_certificate server.pem; ssl_certificate_key server.key;
-           location / {{ proxy_pass {behind}; proxy_buffering off; proxy_read_timeout 1h; }} }} }}"
+           location / {{ proxy_pass {behind}; proxy_buffering off; proxy_read_timeout {silence}; }} }} }}"
     );
     write_file(dir.join("nginx.conf"), config);
     let nginx = Process::spawn(
@@ -140,7 +142,7 @@ fn watch_seconds(api: &ApiServer) -> Vec<u64> {
 #[test]
 fn over_http2_long_watches_share_as_few_connections_as_the_server_allows() {
     let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
-    let Some((_nginx, address, agent)) = behind_nginx(dir.path(), &api, "http2") else {
+    let Some((_nginx, address, agent)) = behind_nginx(dir.path(), &api, "http2", "1h") else {
         return;
     };
     let count = || connections(&agent, address.port()).to_string();
@@ -151,7 +153,7 @@ fn over_http2_long_watches_share_as_few_connections_as_the_server_allows() {
 #[test]
 fn over_http1_watches_are_short_and_have_a_connection_each() {
     let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
-    let Some((_nginx, address, agent)) = behind_nginx(dir.path(), &api, "") else {
+    let Some((_nginx, address, agent)) = behind_nginx(dir.path(), &api, "", "1h") else {
         return;
     };
     wait::until_true("each has a connection", LIMIT, || {
@@ -161,10 +163,10 @@ fn over_http1_watches_are_short_and_have_a_connection_each() {
 }
 
 #[test]
-#[ignore = "waits 35 s for a ping to time out"]
+#[ignore = "waits a minute for a ping and a request to time out"]
 fn a_shared_connection_that_falls_silent_is_given_up() {
     let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
-    let Some((mut nginx, address, agent)) = behind_nginx(dir.path(), &api, "http2") else {
+    let Some((mut nginx, address, agent)) = behind_nginx(dir.path(), &api, "http2", "1h") else {
         return;
     };
     // The kernel still acknowledges all packets, so TCP notices nothing.
@@ -175,4 +177,19 @@ fn a_shared_connection_that_falls_silent_is_given_up() {
     agent.expect_no_error();
     expect_changes(&api, &agent);
     assert!(connections(&agent, address.port()) <= 4);
+}
+
+#[test]
+#[ignore = "waits twice for a proxy's timeout"]
+fn a_proxy_that_cuts_silent_watches_causes_no_error() {
+    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
+    let Some((_nginx, _, agent)) = behind_nginx(dir.path(), &api, "http2", "11s") else {
+        return;
+    };
+    wait::until_true("all were cut twice", LIMIT, || {
+        watch_seconds(&api).len() >= 75
+    });
+    expect_changes(&api, &agent);
+    let failures = "prometheus_sd_kubernetes_failures_total";
+    assert_eq!(agent.running.metric(failures, &[]), 0.0);
 }

@@ -351,6 +351,11 @@ impl<'a> Reflector<'a> {
                 }
                 continue;
             };
+            // Proxies cut long watches when they are silent. If the server has really failed, the
+            // next request shows that.
+            if chunk.is_err() && self.is_multiplexed && began.elapsed() >= STABLE {
+                break;
+            }
             let Some(chunk) = chunk? else { break };
             heard = Instant::now();
             // List again after a bad event, because resuming the watch would fail at the same

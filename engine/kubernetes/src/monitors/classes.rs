@@ -177,3 +177,36 @@ impl Class {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_keeps_its_own_settings_and_gets_the_files_that_it_lacks() {
+        let tls = json!({"ca_file": "a", "cert_file": "c", "key_file": "k", "server_name": "s"});
+        let class = Class(json!({
+            "tls_config": tls,
+            "authorization": {"credentials_file": "t"},
+            "fallback_scrape_protocol": "class",
+            "metric_relabel_configs": ["class"],
+        }));
+        let mut empty = json!({});
+        class.complete(&mut empty);
+        assert_eq!(empty, class.0);
+        let mut job = json!({
+            "tls_config": {"ca": "own"},
+            "basic_auth": {"username": "own"},
+            "fallback_scrape_protocol": "own",
+            "metric_relabel_configs": ["own"],
+        });
+        class.complete(&mut job);
+        let expected = json!({
+            "tls_config": {"ca": "own", "cert_file": "c", "key_file": "k"},
+            "basic_auth": {"username": "own"},
+            "fallback_scrape_protocol": "own",
+            "metric_relabel_configs": ["class", "own"],
+        });
+        assert_eq!(job, expected);
+    }
+}

@@ -52,3 +52,32 @@ pub(super) fn enforce(settings: &Settings, job: &mut ScrapeConfig) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_config::Config;
+
+    #[test]
+    fn each_key_caps_its_own_limit() {
+        ringscrape_discovery::register(crate::KINDS);
+        for Key { name, .. } in KEYS {
+            let key = name.trim_start_matches("enforced_");
+            let unit = if *name == BODY_SIZE { "B" } else { "" };
+            let job = |limit| {
+                let text = format!(
+                    "{{kubernetes_monitors: {{{name}: 5{unit}}}, \
+                     scrape_configs: [{{job_name: j, {key}: {limit}{unit}}}]}}"
+                );
+                let config = Config::parse("c.yml".as_ref(), &text, &|_| None).unwrap();
+                let job = ScrapeConfig::clone(&config.scrape_configs[0]);
+                (job, config.kubernetes_monitors.unwrap())
+            };
+            for (own, expected) in [(0, 5), (4, 4), (6, 5)] {
+                let (mut capped, monitors) = job(own);
+                enforce(&monitors.sd_configs[0].settings, &mut capped);
+                assert_eq!(capped, job(expected).0, "{key}: {own}");
+            }
+        }
+    }
+}

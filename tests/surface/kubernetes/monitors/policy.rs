@@ -100,7 +100,6 @@ fn scrape_classes_fill_in_what_an_object_leaves_out() {
         "relabel_configs": [set("class", "usual"), set("by", "class"), set("container", "")],
     }, {
         "name": "quiet",
-        "metric_relabel_configs": [{"action": "drop", "source_labels": ["__name__"], "regex": "m"}],
         "relabel_configs": [set("class", "quiet")],
     }]);
     let own = json!([{"targetLabel": "by", "replacement": "object"}]);
