@@ -30,7 +30,7 @@ pub fn send_log(
         .map_err(|error| RunError::start("the control thread", &error))?;
     let result = task::block_on(&runtime, async {
         let mut sender = LogSender::open(storage_path)?;
-        sender.connect(endpoints, runtime.handle()).await?;
+        sender.connect(endpoints).await?;
         let (mut finished, mut progress_at) = (0, Instant::now());
         let opened_by = Instant::now() + OPEN_TIMEOUT;
         loop {

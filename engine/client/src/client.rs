@@ -1,5 +1,5 @@
 //! The HTTP client for discovery and remote write: adds the configured credentials and follows
-//! redirects. Runs on the control plane; the caller applies the timeout.
+//! redirects. Runs on tokio; the caller applies the timeout.
 
 use crate::aws::Signer;
 use crate::credentials::{Credentials, keeps_secrets};

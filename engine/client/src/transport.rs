@@ -1,5 +1,7 @@
 //! Sends HTTP requests over pooled connections, which are dropped when a certificate changes. It
 //! follows no redirects and has no request timeout.
+//!
+//! A connection is served by the thread that opened it, so each thread has its own pools.
 
 use crate::basic_auth::basic_of_url;
 use crate::connect::{CONNECT_TIMEOUT, Connector, KEEP_ALIVE, Resolver};
@@ -18,7 +20,7 @@ use ringscrape_model::http_client::{HttpClientConfig, Secret, without_user};
 use ringscrape_model::networks::Networks;
 use std::error::Error;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use url::{Position, Url};
 
@@ -170,8 +172,19 @@ pub(crate) struct Transport {
     tls: TlsSource,
     /// Whether requests over HTTP/2 go through a [`Multiplexer`].
     pub(crate) multiplexes: bool,
-    /// The pool for plain connections and the pool for TLS connections.
-    pools: Mutex<[Option<Arc<Pool>>; 2]>,
+    pools: Mutex<Vec<ThreadPools>>,
+}
+
+thread_local! {
+    /// Identifies the thread, and is dropped when it ends.
+    static THREAD: Arc<()> = Arc::new(());
+}
+
+/// One thread's pool for plain connections, and its pool for TLS connections.
+#[derive(Debug)]
+struct ThreadPools {
+    thread: Weak<()>,
+    pools: [Option<Arc<Pool>>; 2],
 }
 
 #[derive(Debug)]
@@ -284,8 +297,16 @@ impl Transport {
     }
 
     fn pool(&self, connector: &Connector, tls: Option<Arc<Tls>>) -> Arc<Pool> {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let pool = &mut pools[usize::from(tls.is_some())];
+        let thread = THREAD.with(Arc::downgrade);
+        let mut all = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = all.iter().position(|one| one.thread.ptr_eq(&thread));
+        let index = known.unwrap_or_else(|| {
+            all.retain(|one| one.thread.strong_count() > 0);
+            let pools = Default::default();
+            all.push(ThreadPools { thread, pools });
+            all.len() - 1
+        });
+        let pool = &mut all[index].pools[usize::from(tls.is_some())];
         pool.take_if(|pool| pool.tls.as_ref().map(Arc::as_ptr) != tls.as_ref().map(Arc::as_ptr));
         let make = || {
             let mut connector = Connector {

@@ -293,6 +293,15 @@ impl<D: Driver> Fetcher<D> {
         self.driver.wait(timeout, wake_on_readable)
     }
 
+    /// Submits the queued socket operations, for a caller that sleeps elsewhere.
+    ///
+    /// # Errors
+    /// The driver's event queue failed, which is fatal for the shard.
+    #[doc(hidden)]
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.driver.flush()
+    }
+
     /// A handle with which any thread can end the current or next [`Fetcher::wait`].
     pub fn waker(&self) -> Arc<LoopWaker> {
         self.driver.waker()

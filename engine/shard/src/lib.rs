@@ -2,7 +2,8 @@
 //! samples and turns the log into remote write requests.
 //!
 //! Each shard has its own thread and executor. The event loop in this file does everything except
-//! waiting for the disk, which is left to the tasks that write the log (`Driver`).
+//! waiting for the disk and for receivers, which is left to the tasks that write the log (`Driver`)
+//! and post the requests.
 //!
 //! Waking the thread up is most of a scrape's cost, so the loop avoids it. When scrapes come due
 //! every few milliseconds, the loop reads responses, sends requests and writes the log only when it
@@ -76,7 +77,7 @@ pub use ringscrape_dns::hosts::lookup_sockets_max;
 pub use ringscrape_runtime::clock;
 pub use thread::ShardThread;
 
-use executor::{Io, Task};
+use executor::{Io, Sleeper, Task};
 use log::driver::{Driver, DriverOptions};
 use log::{SyncPolicy, prepare, restore, shard_dir};
 use mailbox::{EndpointLink, FromShard, ShardIndex, ToShard};
@@ -93,7 +94,6 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tracing::info;
@@ -151,8 +151,7 @@ struct Shard {
     restored: Rc<RefCell<HashMap<u64, Arc<Scrape>>>>,
     /// Whether the targets' last scrapes are still being read from the log of previous runs.
     restoring: Rc<Cell<bool>>,
-    /// Ends the loop's sleep.
-    waker: Waker,
+    sleeper: Sleeper,
     /// The current interval at which responses are polled.
     tick_ms: u64,
     /// Until this time responses are polled every `TICK_MS`.
@@ -160,9 +159,6 @@ struct Shard {
     /// The fetcher's count of received bytes (`Fetcher::flow_bytes`) before the last sleep, to tell
     /// how much has arrived since.
     flow_bytes: u64,
-    /// The longest that the loop may sleep while background tasks on its executor need to run, or 0
-    /// if they are idle.
-    busy_ms: u64,
     stop_deadline_ms: Option<i64>,
     sweep_at_ms: u64,
     /// Bytes freed since memory was last returned to the operating system.
@@ -188,6 +184,7 @@ impl Shard {
             ..FetcherLimits::default()
         };
         let fetcher = Fetcher::with_driver(sockets(options.io)?, limits);
+        let sleeper = Sleeper::new().map_err(|error| format!("cannot create a timer: {error}"))?;
         let dir = shard_dir(&options.storage_path, options.shard);
         let first_segment = prepare(&dir).map_err(|error| error.to_string())?;
         let log = Rc::new(RefCell::new(ShardLog::new(
@@ -234,7 +231,7 @@ impl Shard {
             scrapes: Scrapes::new(shard, log.clone(), reports.clone(), options.standstill_ms),
             sending,
             old_logs,
-            waker: Waker::from(fetcher.waker()),
+            sleeper,
             fetcher,
             log,
             driver,
@@ -251,7 +248,6 @@ impl Shard {
             restoring,
             tick_ms: TICK_MS,
             flow_bytes: 0,
-            busy_ms: 0,
             urgent_until_ms: 0,
             stop_deadline_ms: None,
             sweep_at_ms: 0,
@@ -323,19 +319,19 @@ impl Shard {
         }
         self.driver.stop();
         while !self.driving.has_ended() {
-            executor::yield_now().await;
-            self.sleep(Duration::from_millis(1))?;
+            executor::run_tasks().await;
+            self.sleep(Duration::from_millis(1)).await?;
         }
         while self.old_logs.borrow().is_working() {
-            executor::yield_now().await;
-            self.sleep(Duration::from_millis(1))?;
+            executor::run_tasks().await;
+            self.sleep(Duration::from_millis(1)).await?;
         }
         // Wait for the background read of the targets' last scrapes to end. Usually it only has to
         // finish its current batch.
         let deadline_ms = clock::monotonic_ms() + RESTORE_END_MS_MAX;
         while self.restoring.get() && clock::monotonic_ms() < deadline_ms {
-            executor::yield_now().await;
-            self.sleep(Duration::from_millis(1))?;
+            executor::run_tasks().await;
+            self.sleep(Duration::from_millis(1)).await?;
         }
         self.old_logs.borrow_mut().finish();
         Ok(())

@@ -91,7 +91,7 @@ pub enum ToShard {
     /// Resume after `Pause` or `FromShard::Stalled`. A scrape that came due during the pause is
     /// still made if its interval has not ended yet.
     Resume,
-    /// The configured endpoints, with their channels to the network thread.
+    /// The configured endpoints, with the channels to the tasks that post their requests.
     Endpoints(Vec<EndpointLink>),
     /// Ignored: a shard looks up names itself.
     Resolved(HostPort, Result<Addresses, String>),
@@ -143,7 +143,7 @@ pub struct JobCost {
     pub samples_per_s: f64,
 }
 
-/// An endpoint and a shard's channels to its task on the network thread.
+/// An endpoint and a shard's channels to the task that posts its requests.
 #[derive(Debug)]
 pub struct EndpointLink {
     /// The endpoint's settings.
@@ -154,7 +154,7 @@ pub struct EndpointLink {
     pub form: Option<Form>,
 }
 
-/// The channels between one shard and one endpoint's task on the network thread.
+/// The channels between one shard and the task that posts its requests to one endpoint.
 #[derive(Debug)]
 pub struct EndpointChannel {
     /// Requests to send. The shard keeps those that do not fit.

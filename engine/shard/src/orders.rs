@@ -7,6 +7,8 @@ use crate::Shard;
 use crate::figures::ShardFigures;
 use crate::log::folder::Folder;
 use crate::status::Health;
+use ringscrape_remote_write::post::ShardPoster;
+use ringscrape_runtime::task;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -34,6 +36,8 @@ pub enum Order {
     WatchLog(Arc<dyn Folder>),
     /// Work on this question between scrapes.
     Inspect(crate::slices::Task),
+    /// Post the requests that this shard puts into the channel of a new or changed endpoint.
+    Post(ShardPoster),
 }
 
 /// A shard's health counters, by which a node compares itself with its peers.
@@ -65,6 +69,7 @@ impl Shard {
                 Order::Condition(answer) => drop(answer.send(self.condition())),
                 Order::Inspect(task) => self.slices.add(task),
                 Order::WatchLog(folder) => self.driver.watch(folder),
+                Order::Post(poster) => drop(task::spawn(poster.run())),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),
             }
         }

@@ -1,6 +1,6 @@
 //! Feeds one endpoint's queue, first from the logs written with an earlier shard count and then
-//! from this run's (live) log. Exchanges the queue's requests and responses with the network
-//! thread.
+//! from this run's (live) log. Exchanges the queue's requests and responses with the task
+//! that posts them.
 
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
 use crate::mailbox::EndpointChannel;
@@ -282,7 +282,7 @@ impl Sender {
                         (*allowance, *bound) = (requests, of_all);
                     }
                     Poll::Ready(Some(PosterReply::Allowance { .. })) => {}
-                    // The network task was replaced, or the process is stopping.
+                    // The posting task was replaced, or the process is stopping.
                     Poll::Ready(None) => return is_current,
                     Poll::Pending => return true,
                 }

@@ -3,6 +3,7 @@
 use super::{RECOVERY_POLL_MS, Shard, TICK_MS};
 use crate::mailbox::ToShard;
 use crate::{clock, executor};
+use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -19,37 +20,37 @@ const COALESCE_MS: u64 = 50;
 const SLEEP_MS_MAX: u64 = 1_000;
 
 impl Shard {
-    /// Sleeps until the next deadline or poll of the sockets, or until a message or an awaited
-    /// response arrives.
+    /// Sleeps until the next deadline or poll of the sockets, or until a message, an awaited
+    /// response or the end of a file operation arrives.
     pub(super) async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
-        let write_at = self.driver.poll(Instant::now());
-        if self.driver.is_busy() || self.restoring.get() || self.old_logs.borrow().is_working() {
-            // Yield, so that the other tasks run and their finished I/O is collected. This task
-            // stays ready, so the executor never sleeps in io_uring. Such a sleep is expensive, and
-            // under load glommio 0.9 may never wake from it.
-            executor::yield_now().await;
-            self.busy_ms = (self.busy_ms * 2).clamp(1, TICK_MS);
-        } else {
-            self.busy_ms = 0;
+        let mut write_at = self.driver.poll(Instant::now());
+        if self.has_disk_work() {
+            executor::run_tasks().await;
+            write_at = self.driver.poll(Instant::now());
         }
         let now_us = clock::monotonic_us();
         let now_ms = now_us / 1_000;
         self.turn_at_ms = now_ms;
         self.detect_stall(now_ms, self.turn_began_ms);
         if more || send_at_ms <= now_ms || self.message.is_some() {
-            return Ok(());
+            return self.sleep(Duration::ZERO).await;
         }
         let write_in = write_at.map(|at| at.saturating_duration_since(Instant::now()));
         let write_at_ms = write_in.map_or(u64::MAX, |time| {
             now_ms + time.as_micros().div_ceil(1_000) as u64
         });
         let until_ms = self.wake_at_ms(now_ms, send_at_ms.min(write_at_ms));
-        if until_ms > now_ms && !self.poll_sources() {
-            self.turn_at_ms = until_ms;
-            let sleep_us = (until_ms * 1_000).saturating_sub(now_us);
-            self.sleep(Duration::from_micros(sleep_us))?;
+        if until_ms <= now_ms || poll_fn(|context| Poll::Ready(self.poll_sources(context))).await {
+            return self.sleep(Duration::ZERO).await;
         }
-        Ok(())
+        self.turn_at_ms = until_ms;
+        let sleep_us = (until_ms * 1_000).saturating_sub(now_us);
+        self.sleep(Duration::from_micros(sleep_us)).await
+    }
+
+    /// Whether any task that works on the log is ready or waits for the disk.
+    fn has_disk_work(&self) -> bool {
+        self.driver.is_busy() || self.restoring.get() || self.old_logs.borrow().is_working()
     }
 
     /// Pauses scraping if the loop is so late that other nodes may have taken the targets.
@@ -60,28 +61,28 @@ impl Shard {
         }
     }
 
-    /// Sleeps for at most `time`, blocking the whole thread. Data from targets does not end the
+    /// Sleeps for at most `time`, while requests are posted. Data from targets does not end the
     /// sleep.
-    pub(super) fn sleep(&mut self, time: Duration) -> Result<(), String> {
-        self.fetcher
-            .wait(Some(time), false)
-            .map_err(|error| format!("waiting for events failed: {error}"))
+    pub(super) async fn sleep(&mut self, time: Duration) -> Result<(), String> {
+        let failed = |error| format!("waiting for events failed: {error}");
+        self.fetcher.flush().map_err(failed)?;
+        let slept = self.sleeper.sleep(time, self.has_disk_work()).await;
+        slept.map_err(failed)
     }
 
     /// Whether a message or an awaited response is ready. If not, its arrival ends the next sleep.
-    fn poll_sources(&mut self) -> bool {
-        let mut context = Context::from_waker(&self.waker);
-        if let Poll::Ready(received) = self.messages.poll_recv(&mut context) {
+    fn poll_sources(&mut self, context: &mut Context<'_>) -> bool {
+        if let Poll::Ready(received) = self.messages.poll_recv(context) {
             // A closed mailbox means that the control loop has ended.
             self.message = Some(received.unwrap_or(ToShard::Stop { deadline_ms: 0 }));
         }
-        if let Poll::Ready(order) = self.orders.poll_recv(&mut context) {
+        if let Poll::Ready(order) = self.orders.poll_recv(context) {
             self.order = order;
         }
         let has_addresses =
-            self.stop_deadline_ms.is_none() && self.scrapes.names.poll_awaited(&mut context);
+            self.stop_deadline_ms.is_none() && self.scrapes.names.poll_awaited(context);
         let has_message = self.message.is_some() || self.order.is_some() || has_addresses;
-        self.sending.poll_answers(&mut context).is_ready() || has_message
+        self.sending.poll_answers(context).is_ready() || has_message
     }
 
     /// The earliest monotonic time at which a record can be logged, or 0 if unknown.
@@ -112,8 +113,9 @@ impl Shard {
         if self.links.is_some() || self.scrapes.targets.clients.is_busy() {
             until_ms = until_ms.min(now_ms + RECOVERY_POLL_MS);
         }
-        if self.busy_ms > 0 {
-            until_ms = until_ms.min(now_ms + self.busy_ms);
+        // The end of a file operation does not always end the sleep.
+        if self.has_disk_work() {
+            until_ms = until_ms.min(now_ms + TICK_MS);
         }
         let flow_bytes = self.fetcher.flow_bytes();
         if flow_bytes - std::mem::replace(&mut self.flow_bytes, flow_bytes) >= FLOW_BYTES_MIN {

@@ -129,7 +129,10 @@ impl Clustering {
         let nobody = vec![(i64::MIN, Arc::default())];
         let timeline = Arc::new(Timeline::new(gossip.thread.name.clone(), nobody));
         let (peers, runs) = (gossip.peers(), Runs::open(storage_path));
-        let (marks, links) = (Marks::new(shards.mailboxes()), Links::new(peers.clone()));
+        let (marks, links) = (
+            Marks::new(shards.mailboxes()),
+            Links::new(peers.clone(), network),
+        );
         let predecessors = Predecessors::new(storage_path, shards.mailboxes(), peers.clone());
         Self {
             applied: timeline.clone(),
@@ -147,7 +150,7 @@ impl Clustering {
             marks,
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
-                adopted: Adopted::new(storage_path, peers, links.clone(), network),
+                adopted: Adopted::new(storage_path, peers, links.clone()),
                 notices: Default::default(),
                 links,
                 predecessors,

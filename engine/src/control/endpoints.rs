@@ -1,18 +1,18 @@
-//! Starts a `Poster`, the task that sends the HTTP requests, for each remote-write endpoint, and
-//! builds each shard's channels to these tasks.
+//! Makes a `Poster`, which sends the HTTP requests, for each remote-write endpoint, and gives each
+//! shard its part of it.
 
 use super::forms::Forms;
 use crate::config::Endpoint;
 use crate::remote_write::post::{PostError, Poster, ShardRequest};
-use crate::task;
 use ringscrape_shard::mailbox::{EndpointChannel, EndpointLink};
+use ringscrape_shard::orders::Order;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::error;
 
-/// The capacity of the channel from all shards to the task that sends one endpoint's requests.
+/// The capacity of the channel from a shard to the task that sends its requests to one endpoint.
 const REQUESTS_WAITING_MAX: usize = 16;
 
 /// How long an endpoint keeps sending its backlog and staleness markers after the last stored
@@ -57,9 +57,9 @@ impl Endpoints {
         self.prepare = Some(Box::new(prepare));
     }
 
-    /// Starts a sending task for each new or changed endpoint; a replaced task finishes its
-    /// requests. Returns each shard's endpoints and channels, or `None` if nothing has changed. An
-    /// unusable endpoint in `stored` is logged and skipped.
+    /// Starts a sending task on each of the `shards` for each new or changed endpoint; a replaced
+    /// task finishes its requests. Returns each shard's endpoints and channels, or `None` if
+    /// nothing has changed. An unusable endpoint in `stored` is logged and skipped.
     ///
     /// # Errors
     /// An endpoint in `file` is unusable. Nothing has changed.
@@ -67,7 +67,7 @@ impl Endpoints {
         &mut self,
         file: &[Arc<Endpoint>],
         stored: &[Arc<Endpoint>],
-        shard_count: usize,
+        shards: &[mpsc::UnboundedSender<Order>],
         now_ms: i64,
     ) -> Result<Option<Vec<Vec<EndpointLink>>>, PostError> {
         let before = self.in_force.clone();
@@ -99,14 +99,14 @@ impl Endpoints {
         }
         self.has_sent_links = true;
         self.in_force.clear();
-        let mut links: Vec<Vec<EndpointLink>> = (0..shard_count).map(|_| Vec::new()).collect();
+        let mut links: Vec<Vec<EndpointLink>> = shards.iter().map(|_| Vec::new()).collect();
         for (endpoint, poster) in wanted {
             let channels = poster.map(|mut poster| {
                 self.forms.subscribe(&endpoint, &mut poster);
                 if let Some(prepare) = &self.prepare {
                     prepare(&endpoint, &mut poster);
                 }
-                start(poster, shard_count)
+                start(poster, shards)
             });
             let mut channels = channels.map(Vec::into_iter);
             for shard in &mut links {
@@ -143,22 +143,18 @@ impl Endpoints {
     }
 }
 
-/// Spawns the task that sends an endpoint's requests. It ends when all shards have dropped their
-/// channel to it.
-fn start(poster: Poster, shard_count: usize) -> Vec<EndpointChannel> {
-    let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
-    let mut answer_senders = Vec::with_capacity(shard_count);
-    let mut channels = Vec::with_capacity(shard_count);
-    for _ in 0..shard_count {
-        let (sender, answers) = mpsc::unbounded_channel();
-        answer_senders.push(sender);
-        channels.push(EndpointChannel {
-            requests: requests.clone(),
-            answers,
-        });
-    }
-    task::spawn(poster.run(received, answer_senders));
-    channels
+/// Has each shard start a task that sends its requests to an endpoint. The task ends when the shard
+/// has dropped the returned channel to it.
+fn start(poster: Poster, shards: &[mpsc::UnboundedSender<Order>]) -> Vec<EndpointChannel> {
+    let (replies, answers): (_, Vec<_>) = shards.iter().map(|_| mpsc::unbounded_channel()).unzip();
+    let poster = poster.share(replies);
+    let start = |(shard, answers): (&mpsc::UnboundedSender<Order>, _)| {
+        let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
+        // Ignore the error: a shard that has ended reports that itself.
+        let _ = shard.send(Order::Post(poster.for_shard(received)));
+        EndpointChannel { requests, answers }
+    };
+    shards.iter().zip(answers).map(start).collect()
 }
 
 #[cfg(test)]
@@ -185,8 +181,9 @@ mod tests {
     async fn unchanged_endpoints_keep_their_channels_and_stored_ones_linger() {
         let mut all = Endpoints::default();
         let (file, stored) = (endpoints(&["f"]), endpoints(&["a", "b"]));
+        let shards = [mpsc::unbounded_channel().0];
         let mut apply =
-            |stored: &[Arc<Endpoint>], now_ms| all.apply(&file, stored, 1, now_ms).unwrap();
+            |stored: &[Arc<Endpoint>], now_ms| all.apply(&file, stored, &shards, now_ms).unwrap();
         let url = |name: &str, is_new| (format!("http://{name}/"), is_new);
         let first = apply(&stored, 0).unwrap();
         assert_eq!(

@@ -17,12 +17,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// The shards that read one log, and the tasks that send its requests.
+/// The shards that read and send one log.
 pub(crate) struct LogSender {
     pub(super) shards: Shards,
     pub(super) endpoints: Endpoints,
@@ -65,19 +64,12 @@ impl LogSender {
         })
     }
 
-    /// Sends to these endpoints from now on. Their HTTP requests run on the `network` runtime.
+    /// Sends to these endpoints from now on.
     ///
     /// # Errors
     /// An endpoint cannot be used.
-    pub(crate) async fn connect(
-        &mut self,
-        endpoints: &[Arc<Endpoint>],
-        network: &Handle,
-    ) -> Result<(), RunError> {
-        let links = {
-            let _on_network = network.enter();
-            (self.endpoints).apply(endpoints, &[], self.shards.len(), clock::now_ms())
-        };
+    pub(crate) async fn connect(&mut self, endpoints: &[Arc<Endpoint>]) -> Result<(), RunError> {
+        let links = (self.endpoints).apply(endpoints, &[], &self.shards.orders(), clock::now_ms());
         let links = links.map_err(|error| RunError::start("remote write", &error))?;
         for (shard, links) in links.into_iter().flatten().enumerate() {
             self.shards.send(shard, ToShard::Endpoints(links)).await;

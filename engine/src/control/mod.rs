@@ -80,8 +80,8 @@ const UPDATES_MAX: usize = 64;
 
 /// The threads that the control loop gives work to.
 pub(crate) struct Threads {
-    /// Serves the API, posts remote-write requests and talks to the configuration store, so that
-    /// none of these is blocked while the control loop processes many targets.
+    /// Serves the API and talks to the configuration store, so that neither is blocked
+    /// while the control loop processes many targets.
     pub(crate) network: Background,
     pub(crate) shards: Shards,
     /// `None` without a cluster.

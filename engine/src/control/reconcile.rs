@@ -149,14 +149,12 @@ impl Control {
         desired.endpoints.extend(draining);
         self.jobs.awaits_monitors =
             super::monitors::add_jobs(&mut desired, &self.config, &self.discovery.shared());
-        let on_network = self.network.enter();
         let links = self.endpoints.apply(
             &self.config.remote_write,
             &desired.endpoints,
-            self.shards.len(),
+            &self.shards.orders(),
             now_ms,
         )?;
-        drop(on_network);
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
             clustering.set_endpoints(self.endpoints.in_force());
         }

@@ -82,6 +82,11 @@ impl Shards {
         self.threads.iter().map(|one| one.mailbox.clone()).collect()
     }
 
+    pub(super) fn orders(&self) -> Vec<mpsc::UnboundedSender<Order>> {
+        let threads = self.threads.iter();
+        threads.map(|one| one.orders().clone()).collect()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.threads.len()
     }

@@ -1,11 +1,11 @@
 //! Posts the shards' requests to one endpoint and returns the responses to the shards.
 //!
-//! Each endpoint has one sending task (`Poster`) on the network thread. Requests arrive through a
-//! bounded channel. The channels for responses need no bound, because each request has only one
-//! response.
+//! Each shard posts its own requests, over its own connections, in a task on its own thread
+//! (`shared`). Requests reach that task through a bounded channel. The channels for responses need
+//! no bound, because each request has only one response.
 //!
-//! The `pace` module limits the requests in flight. A `Retry-After` pauses the requests of all
-//! shards.
+//! The shards share the credentials, and the `limit` on requests in flight, which `pace` adapts. A
+//! `Retry-After` pauses the requests of all shards.
 //!
 //! The headers follow remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>,
 //! and 2.0, <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>. With zstd, 1.0 uses the
@@ -14,40 +14,37 @@
 
 mod dealer;
 mod failed;
+mod limit;
 pub(crate) mod pace;
 pub(crate) mod permits;
 #[doc(hidden)]
 pub mod route;
+mod shared;
 
 use crate::compress::request::{Compression, Form, Message};
 use crate::queue::Request;
 use crate::queue::RequestId;
-use crate::queue::retry::{
-    Action, RETRY_AFTER_MS_MAX, SendResult, Written, decide, retry_after_ms,
-};
+use crate::queue::retry::{SendResult, Written, retry_after_ms};
 use http::header::{
     CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
-use pace::{Ended, Load, Pace};
+use pace::Pace;
 use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::settings::Endpoint;
-use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::timeout_at;
 use url::Url;
 
-use dealer::Dealer;
+#[doc(hidden)]
+pub use shared::{ShardPoster, SharedPoster};
 
 /// The most bytes of a response body that are read.
 const ANSWER_BYTES_MAX: usize = 8 << 10;
 /// `Content-Type` of a 2.0 message.
 const CONTENT_TYPE_V2: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
-/// How often the shards' shares of the concurrency limit are recomputed.
-const DEAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request from a shard.
 #[derive(Debug)]
@@ -107,7 +104,7 @@ pub enum PostError {
     Client(#[source] std::io::Error),
 }
 
-/// Sends the requests of all shards to one endpoint, on the network thread.
+/// Sends the requests of all shards to one endpoint.
 #[derive(Debug)]
 pub struct Poster {
     call: Arc<Call>,
@@ -204,7 +201,8 @@ impl Poster {
         self.reporter = Some(FormReporter { key, last, to });
     }
 
-    /// Posts requests until all senders of `requests` are dropped and every request has completed.
+    /// Posts the requests of all shards on the calling runtime, until all senders of `requests` are
+    /// dropped and every request has completed.
     ///
     /// `shards[i]` receives the results of shard `i`. Requests that exceed the limit on requests in
     /// flight wait here in order. If the future is cancelled, it is unknown whether the requests in
@@ -214,147 +212,7 @@ impl Poster {
         requests: mpsc::Receiver<ShardRequest>,
         shards: Vec<mpsc::UnboundedSender<PosterReply>>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(self.post_all(requests, shards))
-    }
-
-    async fn post_all(
-        self,
-        mut requests: mpsc::Receiver<ShardRequest>,
-        shards: Vec<mpsc::UnboundedSender<PosterReply>>,
-    ) {
-        let Self {
-            call,
-            mut pace,
-            mut reporter,
-            route,
-        } = self;
-        let began = Instant::now();
-        let now_us = || began.elapsed().as_micros() as u64;
-        let mut dealer = Dealer::new(shards.len());
-        let mut waiting = VecDeque::new();
-        let mut in_flight = JoinSet::new();
-        let mut owners = HashMap::new();
-        let mut open = true;
-        let mut ticks = tokio::time::interval(DEAL_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        while open || !waiting.is_empty() || !in_flight.is_empty() {
-            let paused_us = pace.paused_until_us().saturating_sub(now_us());
-            tokio::select! {
-                next = requests.recv(), if open => match next {
-                    None => open = false,
-                    Some(next) => {
-                        dealer.backlog(next.shard, next.backlog_samples);
-                        waiting.push_back(next);
-                    }
-                },
-                Some(ended) = in_flight.join_next_with_id(), if !in_flight.is_empty() => {
-                    let (task, result, elapsed_us) = match ended {
-                        Ok((task, (result, elapsed_us))) => (task, result, elapsed_us),
-                        // If the task that sends the request panicked or was cancelled, report a
-                        // failed request. Otherwise the shard would wait for the result for ever.
-                        Err(error) => (error.id(), SendResult::Failed(error.to_string()), 0),
-                    };
-                    if let Some(owner) = owners.remove(&task) {
-                        let InFlight { shard, id, started_us, bytes, form } = owner;
-                        if let (Load::Fine, Some(form), Some(reporter)) =
-                            (load(&result), form, &mut reporter)
-                            && reporter.last.replace(form) != Some(form)
-                        {
-                            // Ignore the error: sending fails only at shutdown, when the channel's
-                            // receiving end is closed.
-                            let _ = reporter.to.send((reporter.key.clone(), form));
-                        }
-                        pace.ended(Ended {
-                            started_us,
-                            ended_us: now_us(),
-                            bytes,
-                            load: load(&result),
-                            retry_after_us: asked_pause_us(&result),
-                        });
-                        tell(&shards, shard, PosterReply::Ended { id, result, elapsed_us });
-                        if pace.bound() != dealer.bound() {
-                            dealer.deal(pace.bound(), &shards);
-                        }
-                    }
-                }
-                _ = ticks.tick() => {
-                    dealer.deal(pace.bound(), &shards);
-                    dealer.forget_half();
-                }
-                () = tokio::time::sleep(Duration::from_micros(paused_us)),
-                    if paused_us > 0 && !waiting.is_empty() => {}
-            }
-            while !waiting.is_empty()
-                && pace.may_start(now_us(), in_flight.len())
-                && let Some(next) = waiting.pop_front()
-            {
-                let (call, route) = (call.clone(), route.clone());
-                let started_us = now_us();
-                let owner = InFlight {
-                    shard: next.shard,
-                    id: next.request.id,
-                    started_us,
-                    bytes: next.request.body.len() as u64,
-                    form: Some(next.request.form).filter(|_| next.request.is_form_known),
-                };
-                let task = in_flight.spawn(async move {
-                    let started = Instant::now();
-                    let result = match route {
-                        Some(route) => route.post(next.request).await,
-                        None => Call::post(&call, next.request).await,
-                    };
-                    (result, started.elapsed().as_micros() as u64)
-                });
-                pace.started(started_us, in_flight.len());
-                owners.insert(task.id(), owner);
-            }
-        }
-    }
-}
-
-/// Bookkeeping for a request in flight.
-struct InFlight {
-    shard: usize,
-    id: RequestId,
-    started_us: u64,
-    bytes: u64,
-    /// The request's protocol version and compression, if their negotiation has ended.
-    form: Option<Form>,
-}
-
-/// Classifies a response by what it indicates about the receiver's load.
-fn load(result: &SendResult) -> Load {
-    match result {
-        SendResult::Status { code, .. } => match code {
-            200..=299 => Load::Fine,
-            // A limit on series says nothing about the load, even if it comes as a 429.
-            _ if decide(result, true) == Action::PartlyStored => Load::Fine,
-            429 => Load::Limited,
-            408 | 425 | 500.. => Load::Failing,
-            _ => Load::Unknown,
-        },
-        SendResult::TimedOut | SendResult::Failed(_) | SendResult::Unreached(_) => Load::Failing,
-    }
-}
-
-/// The pause that the receiver requests with `Retry-After`, capped at `RETRY_AFTER_MS_MAX`.
-fn asked_pause_us(result: &SendResult) -> Option<u64> {
-    match (load(result), result) {
-        (
-            Load::Limited | Load::Failing,
-            SendResult::Status {
-                retry_after_ms: Some(pause_ms),
-                ..
-            },
-        ) => Some((*pause_ms).min(RETRY_AFTER_MS_MAX) * 1_000),
-        _ => None,
-    }
-}
-
-/// Sends a reply, unless the shard has stopped.
-fn tell(shards: &[mpsc::UnboundedSender<PosterReply>], shard: usize, message: PosterReply) {
-    if let Some(sender) = shards.get(shard) {
-        let _ = sender.send(message);
+        Box::pin(self.share(shards).for_shard(requests).run())
     }
 }
 

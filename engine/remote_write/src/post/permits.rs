@@ -1,6 +1,6 @@
 //! Divides an endpoint's limit on requests in flight among the shards, according to their backlogs.
 //!
-//! Each shard gets at least one request. If that exceeds the limit, the network thread queues them.
+//! Each shard gets at least one request. If that exceeds the limit, their requests take turns.
 
 /// Returns each shard's share of `in_flight_max`. Every share is at least 1, and their sum is at
 /// most `max(in_flight_max, backlogs.len())`.

@@ -14,7 +14,8 @@ use ringscrape_model::settings::Endpoint;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
+use tokio::runtime::Runtime;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 /// Records requests. The first byte of a body selects the response.
 #[derive(Default)]
@@ -314,6 +315,45 @@ fn never_more_requests_than_the_endpoint_allows() {
         // The sending task ends when its request channel closes.
         drop(poster.requests);
         poster.run.await.unwrap();
+    });
+}
+
+#[test]
+fn a_shard_posts_while_another_stands_still() {
+    on_tokio(async {
+        let router = axum::Router::new().fallback(answer);
+        let address = serve(router.with_state(Arc::default())).await;
+        let mut one = endpoint();
+        one.url = format!("http://{address}/");
+        one.queue.requests_in_flight_max = 1;
+        let (replies, answers): (_, Vec<_>) = (0..2).map(|_| mpsc::unbounded_channel()).unzip();
+        let shared = Poster::new(&one, "1").unwrap().share(replies);
+        // Each shard's runtime is kept but runs no more, and neither does its idle connection.
+        let mut stalled = Vec::new();
+        for (shard, mut answers) in answers.into_iter().enumerate() {
+            let (requests, received) = mpsc::channel(1);
+            let next = ShardRequest {
+                shard,
+                ..request(1, "ok", 0)
+            };
+            requests.send(next).await.unwrap();
+            drop(requests);
+            let (poster, (done, ended)) = (shared.for_shard(received), oneshot::channel());
+            std::thread::spawn(move || {
+                let mut builder = tokio::runtime::Builder::new_current_thread();
+                let runtime = builder.enable_all().build().unwrap();
+                runtime.block_on(poster.run());
+                done.send(runtime).unwrap();
+            });
+            stalled.push(ended.await.unwrap());
+            let result = loop {
+                if let PosterReply::Ended { result, .. } = answers.try_recv().unwrap() {
+                    break result;
+                }
+            };
+            assert_eq!(result, retry_after(204, "", None));
+        }
+        stalled.into_iter().for_each(Runtime::shutdown_background);
     });
 }
 

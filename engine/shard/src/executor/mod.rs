@@ -1,13 +1,16 @@
-//! Runs a shard's tasks on a dedicated thread: on glommio if the kernel allows io_uring, otherwise
-//! on tokio with blocking file I/O.
+//! Runs a shard's tasks on a dedicated thread.
 //!
-//! The task functions here (`spawn`, `sleep` and so on) detect which executor the caller runs on.
+//! The main task, which is the shard's loop, and the tasks that post requests run on tokio. The
+//! tasks that work on the log run on glommio if the kernel allows io_uring, otherwise on tokio with
+//! blocking file I/O. Their functions here (`spawn`, `sleep` and so on) detect which it is.
 
-mod awake;
 mod probe;
+mod sleeper;
+mod uring;
 
-use awake::MainTask;
-use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+pub(crate) use sleeper::Sleeper;
+
+use glommio::ExecutorJoinHandle;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 use ringscrape_runtime::task::{self, LocalTask};
@@ -15,21 +18,8 @@ use std::any::Any;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-
-/// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
-/// log writes through the page cache.
-const IO_MEMORY_BYTES: usize = 128 << 10;
-/// Queue depth of the executor's io_uring rings. Scrape sockets do not use these rings.
-const RING_DEPTH: usize = 256;
-/// glommio's preemption interval: how long a task may run before it should yield to others.
-const PREEMPT: Duration = Duration::from_millis(5);
-/// How long an executor may take to start its task.
-const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many executors to try before giving up on starting the shard.
-const STARTS_MAX: usize = 20;
 
 /// The I/O backend of the shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -67,7 +57,7 @@ pub fn uring_refused() -> Option<String> {
 /// Like [`uring_refused`], for this many shards, which may be pinned to cores.
 #[doc(hidden)]
 pub fn uring_refused_for(shards: usize, are_pinned: bool) -> Option<String> {
-    probe::run(RING_DEPTH as u32, shards, are_pinned).err()
+    probe::run(uring::RING_DEPTH as u32, shards, are_pinned).err()
 }
 
 /// The handle of a running executor thread.
@@ -93,7 +83,7 @@ impl Thread {
     }
 }
 
-/// Runs the future that `main` returns on a new thread, pinned to `core` if given.
+/// Runs the future that `main` returns as the main task of a new thread, pinned to `core` if given.
 ///
 /// # Errors
 /// The thread or its io_uring instance cannot be created.
@@ -103,88 +93,32 @@ pub(crate) fn start<F: Future<Output = ()> + 'static>(
     core: Option<usize>,
     main: impl FnOnce() -> F + Send + 'static,
 ) -> Result<Thread, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_unpark(sleeper::after_wait)
+        .build()
+        .map_err(|error| error.to_string())?;
+    // The main task polls channels without awaiting them, so tokio must not put any of that off.
+    let main =
+        move || -> LocalTask { Box::pin(tokio::task::coop::unconstrained(async { main().await })) };
     match io {
-        Io::Uring => {
-            let thread = start_glommio(name, core, main);
-            thread.map_err(|error| format!("{error}; try --io=epoll to run without io_uring"))
-        }
+        Io::Uring => uring::start(name, core, runtime, main)
+            .map(Thread::Uring)
+            .map_err(|error| format!("{error}; try --io=epoll to run without io_uring")),
         Io::Epoll => {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_time()
-                .build()
-                .map_err(|error| error.to_string())?;
             let run = move || {
                 if let Some(core) = core {
                     pin_to(core);
                 }
                 let tasks = tokio::task::LocalSet::new();
-                task::block_on(&runtime, tasks.run_until(async move { main().await }));
+                task::block_on(&runtime, tasks.run_until(main()));
+                drop(tasks);
+                // A hung read of a file with credentials must not delay the exit.
+                runtime.shutdown_background();
             };
             let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
             Ok(Thread::Epoll(thread.map_err(|error| error.to_string())?))
         }
-    }
-}
-
-/// Runs `main` on a new glommio executor. The glommio bug described in the `awake` module can stall
-/// an executor before its first poll, when there is no waker yet to wake it. So this keeps starting
-/// executors until one of them picks up `main`.
-fn start_glommio<F: Future<Output = ()> + 'static>(
-    name: &str,
-    core: Option<usize>,
-    main: impl FnOnce() -> F + Send + 'static,
-) -> Result<Thread, String> {
-    let task = MainTask::watched()?;
-    let main = Arc::new(Mutex::new(Some((task, main))));
-    let (started, starts) = mpsc::channel();
-    let mut threads = Vec::new();
-    while threads.len() < STARTS_MAX {
-        let mut start = Start {
-            number: threads.len(),
-            has_begun: false,
-            started: started.clone(),
-        };
-        let mine = main.clone();
-        let placement = core.map_or(Placement::Unbound, Placement::Fixed);
-        let thread = LocalExecutorBuilder::new(placement)
-            .name(name)
-            .io_memory(IO_MEMORY_BYTES)
-            .ring_depth(RING_DEPTH)
-            .preempt_timer(PREEMPT)
-            .spawn(move || async move {
-                let main = mine.lock().ok().and_then(|mut main| main.take());
-                start.has_begun = main.is_some();
-                drop(start);
-                if let Some((task, main)) = main {
-                    task.run(main()).await;
-                }
-            });
-        threads.push(thread.map_err(|error| error.to_string())?);
-        match starts.recv_timeout(START_TIMEOUT) {
-            Ok((number, true)) => return Ok(Thread::Uring(threads.swap_remove(number))),
-            // An executor reports `false` if it did not pick up `main`, which also happens if
-            // another executor was faster. So this is only a failure if `main` has not been picked
-            // up at all.
-            Ok((_, false)) if main.lock().is_ok_and(|main| main.is_some()) => {
-                return Err("the shard's executor did not start".to_owned());
-            }
-            _ => {}
-        }
-    }
-    Err("the shard's executor stalled on every start attempt".to_owned())
-}
-
-/// Reports, when dropped, whether an executor has started its task.
-struct Start {
-    number: usize,
-    has_begun: bool,
-    started: mpsc::Sender<(usize, bool)>,
-}
-
-impl Drop for Start {
-    fn drop(&mut self) {
-        // The channel is closed if another executor has already picked up the task.
-        let _ = self.started.send((self.number, self.has_begun));
     }
 }
 
@@ -196,9 +130,9 @@ fn pin_to(core: usize) {
     }
 }
 
-/// Whether the calling task runs on tokio.
+/// Whether this thread's tasks that work on the log run on tokio.
 pub(crate) fn is_on_tokio() -> bool {
-    tokio::runtime::Handle::try_current().is_ok()
+    !uring::is_here() && tokio::runtime::Handle::try_current().is_ok()
 }
 
 /// A task spawned on the current thread.
@@ -224,17 +158,25 @@ impl Task {
     }
 }
 
-/// Starts a task on this thread.
+/// Starts a task that works on the log. It makes progress only if the main task calls `run_tasks`.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> Task {
     // Boxed, so that glommio's task code is compiled once.
     let task: LocalTask = Box::pin(task);
     match is_on_tokio() {
         true => Task::Epoll(task::spawn_local(task)),
-        false => Task::Uring(glommio::spawn_local(task)),
+        false => Task::Uring(uring::spawn(task)),
     }
 }
 
-/// Yields to the other tasks of this thread and collects their I/O completions.
+/// Lets the spawned tasks run and collects their I/O completions. Only the main task may call it.
+pub(crate) async fn run_tasks() {
+    match is_on_tokio() {
+        true => tokio::task::yield_now().await,
+        false => uring::give_turn().await,
+    }
+}
+
+/// Yields from a spawned task to the other tasks of this thread.
 pub(crate) async fn yield_now() {
     match is_on_tokio() {
         true => tokio::task::yield_now().await,
@@ -242,7 +184,7 @@ pub(crate) async fn yield_now() {
     }
 }
 
-/// Sleeps without blocking the thread.
+/// Puts a spawned task to sleep.
 pub(crate) async fn sleep(time: Duration) {
     match is_on_tokio() {
         true => tokio::time::sleep(time).await,
@@ -279,14 +221,38 @@ async fn blocking_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResu
     }
 }
 
+/// Runs `test` as a spawned task of a new thread, and returns its result.
+#[cfg(test)]
+pub(crate) fn run_test<T: Send + 'static, F: Future<Output = T> + 'static>(
+    io: Io,
+    test: impl FnOnce() -> F + Send + 'static,
+) -> T {
+    let (done, ended) = std::sync::mpsc::channel();
+    let main = move || async move {
+        let sleeper = Sleeper::new().expect("a timer");
+        let mut task = spawn(async move { done.send(test().await).expect("the test waits") });
+        while !task.has_ended() {
+            run_tasks().await;
+            let slept = sleeper.sleep(Duration::from_millis(1), true).await;
+            slept.expect("a timer");
+        }
+    };
+    let thread = start(io, "test", None, main).expect("a thread");
+    assert_eq!(thread.io(), io);
+    thread.join();
+    (ended.try_recv()).unwrap_or_else(|_| panic!("failed on {io:?}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use futures_util::FutureExt;
     use nix::sys::pthread::{pthread_kill, pthread_self};
-    use std::cell::Cell;
-    use std::rc::Rc;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::sync::{Arc, mpsc};
+    use tokio::io::AsyncReadExt;
+
+    const HOUR: Duration = Duration::from_secs(3600);
 
     fn allowed_backends() -> Vec<Io> {
         let Some(reason) = uring_refused() else {
@@ -297,50 +263,65 @@ mod tests {
     }
 
     #[test]
-    fn tasks_run_beside_each_other_on_both() {
+    fn blocking_work_runs_on_another_thread() {
         for io in allowed_backends() {
-            let (done, ended) = mpsc::channel();
-            let main = move || async move {
-                let count = Rc::new(Cell::new(0));
-                let (slow, here) = (count.clone(), std::thread::current().id());
-                let mut task = spawn(async move {
-                    sleep(Duration::from_millis(5)).await;
-                    let there = blocking(|| std::thread::current().id()).await;
-                    assert_ne!(here, there);
-                    slow.set(slow.get() + 1);
-                });
-                while !task.has_ended() {
-                    yield_now().await;
-                }
-                done.send(count.get()).expect("the test waits");
-            };
-            let thread = start(io, "test", None, main).expect("a thread");
-            assert_eq!(thread.io(), io);
-            assert_eq!(ended.recv_timeout(Duration::from_secs(20)), Ok(1), "{io:?}");
-            thread.join();
+            let (here, there) = run_test(io, || async {
+                sleep(Duration::from_millis(5)).await;
+                let there = blocking(|| std::thread::current().id()).await;
+                (std::thread::current().id(), there)
+            });
+            assert_ne!(here, there);
         }
     }
 
     #[test]
     fn a_panic_in_blocking_work_reaches_its_task() {
         for io in allowed_backends() {
-            let (done, ended) = mpsc::channel();
-            let main = move || async move {
+            let result = run_test(io, || async {
                 let failing = AssertUnwindSafe(blocking::<()>(|| panic!("on purpose")));
                 let has_panicked = failing.catch_unwind().await.is_err();
-                let next = blocking(|| 7).await;
-                done.send((has_panicked, next)).expect("the test waits");
+                (has_panicked, blocking(|| 7).await)
+            });
+            assert_eq!(result, (true, 7), "{io:?}");
+        }
+    }
+
+    #[test]
+    fn sockets_are_served_during_a_sleep_and_a_message_ends_it() {
+        for io in allowed_backends() {
+            let (mut near, far) = std::os::unix::net::UnixStream::pair().unwrap();
+            far.set_nonblocking(true).unwrap();
+            let (done, ended) = mpsc::channel();
+            let main = move || async move {
+                let (answer, mut answered) = tokio::sync::oneshot::channel();
+                task::spawn(async move {
+                    let mut far = tokio::net::UnixStream::from_std(far).unwrap();
+                    answer.send(far.read_u8().await.unwrap()).unwrap();
+                });
+                let sleeper = Sleeper::new().unwrap();
+                // An expired timer must not disturb the next sleep.
+                let short = Duration::from_micros(1);
+                sleeper.sleep(short, false).await.unwrap();
+                done.send(0).unwrap();
+                loop {
+                    if let Some(byte) = futures_util::future::poll_immediate(&mut answered).await {
+                        return done.send(byte.unwrap()).unwrap();
+                    }
+                    sleeper.sleep(HOUR, false).await.unwrap();
+                }
             };
             let thread = start(io, "test", None, main).expect("a thread");
-            let result = ended.recv_timeout(Duration::from_secs(60));
-            assert_eq!(result, Ok((true, 7)), "{io:?}");
+            let next = || ended.recv_timeout(Duration::from_secs(120));
+            assert_eq!(next(), Ok(0), "{io:?}");
+            std::io::Write::write_all(&mut near, &[7]).unwrap();
+            assert_eq!(next(), Ok(7), "{io:?}");
             thread.join();
         }
     }
 
     /// Signal handler that stalls the interrupted thread, to simulate the kernel descheduling it.
     extern "C" fn deschedule(_signal: libc::c_int) {
-        std::thread::sleep(PREEMPT + Duration::from_millis(1));
+        std::thread::sleep(Duration::from_millis(6));
     }
 
     #[test]
@@ -352,9 +333,14 @@ mod tests {
         let stop = Arc::new(AtomicBool::new(false));
         let is_stopped = stop.clone();
         let main = move || async move {
+            let _helped = spawn(async {
+                loop {
+                    blocking(|| ()).await;
+                }
+            });
             while !is_stopped.load(Relaxed) {
                 let _is_full = turn.try_send(pthread_self());
-                sleep(Duration::from_micros(20)).await;
+                run_tasks().await;
             }
         };
         // SAFETY: the handler only sleeps, and no other test uses this signal.
@@ -364,8 +350,8 @@ mod tests {
         for round in 0..400 {
             // Wait for three loop iterations, because the first two may predate the last signal.
             let id = [next_turn(), next_turn(), next_turn()][0];
-            // Vary the delay. About one signal in a hundred arrives at the point in glommio's loop
-            // where being descheduled stalls the executor.
+            // Vary the delay. About one signal in a hundred arrives just after glommio has set its
+            // preemption timer.
             std::thread::sleep(Duration::from_micros(round % 100));
             pthread_kill(id, nix::sys::signal::SIGUSR1).expect("the thread runs");
         }

@@ -23,7 +23,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tracing::{error, info, warn};
 
@@ -43,7 +42,6 @@ pub(super) struct Adopted {
     pub(super) dir: AdoptedDir,
     peers: Arc<GossipPeers>,
     links: Links,
-    network: Handle,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
     is_closed: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
@@ -95,17 +93,11 @@ pub(super) async fn on_disk<T: Send + 'static>(
 const STOPPING: &str = "it is stopping";
 
 impl Adopted {
-    pub(super) fn new(
-        storage_path: &Path,
-        peers: Arc<GossipPeers>,
-        links: Links,
-        network: Handle,
-    ) -> Self {
+    pub(super) fn new(storage_path: &Path, peers: Arc<GossipPeers>, links: Links) -> Self {
         Self {
             dir: AdoptedDir::new(storage_path),
             peers,
             links,
-            network,
             endpoints: watch::Sender::default(),
             is_closed: watch::Sender::default(),
             table: Arc::default(),
@@ -303,7 +295,7 @@ impl Adopted {
                 wanted.dedup();
                 missing_since = (!has_all).then(|| missing_since.unwrap_or_else(Instant::now));
                 if !wanted.is_empty() {
-                    sender.connect(&wanted, &self.network).await?;
+                    sender.connect(&wanted).await?;
                 }
             }
             if missing_since.is_some_and(|since| since.elapsed() > MISSING_KEPT_FOR) {

@@ -47,6 +47,8 @@ pub(in crate::control) struct Links {
 #[derive(Debug)]
 struct Relay {
     peers: Arc<dyn Peers>,
+    /// The network thread, which posts probes and the requests of peers.
+    network: Handle,
     permits: Semaphore,
     relayed: AtomicU64,
 }
@@ -58,8 +60,6 @@ pub(super) struct Link {
     /// The hash of the endpoint's settings.
     pub(super) hash: u64,
     direct: Arc<dyn Route>,
-    /// The network thread, on which the endpoint's connections live.
-    network: Handle,
     relay: Arc<Relay>,
     state: Mutex<LinkState>,
 }
@@ -112,25 +112,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Links {
-    pub(super) fn new(peers: Arc<dyn Peers>) -> Self {
+    pub(super) fn new(peers: Arc<dyn Peers>, network: Handle) -> Self {
         Self {
             by_identity: Arc::default(),
             relay: Arc::new(Relay {
                 peers,
+                network,
                 permits: Semaphore::new(RELAYED_MAX),
                 relayed: AtomicU64::new(0),
             }),
         }
     }
 
-    /// Creates the endpoint's `Link`, and makes its new `Poster` (the task that sends its requests)
-    /// use it. Call it within the network thread's runtime context.
+    /// Creates the endpoint's `Link`, and makes its new `Poster`, which sends its requests, use it.
     pub(in crate::control) fn attach(&self, endpoint: &Endpoint, poster: &mut Poster) {
         let link = Arc::new(Link {
             identity: endpoint.identity.clone(),
             hash: endpoint_hash(endpoint),
             direct: poster.direct_route(),
-            network: Handle::current(),
             relay: self.relay.clone(),
             state: Mutex::default(),
         });
@@ -253,7 +252,7 @@ impl Link {
     ) -> SendResult {
         let posting = self.clone().post_directly(request);
         let posting = async move { tokio::time::timeout(timeout, posting).await };
-        match self.network.spawn(posting).await {
+        match self.relay.network.spawn(posting).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => SendResult::TimedOut,
         }

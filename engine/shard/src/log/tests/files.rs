@@ -11,7 +11,6 @@ use ringscrape_wal::segments::{DiskRead, Segments};
 use ringscrape_wal::tail::{Entry, TailRead};
 use ringscrape_wal::tools::{IndexState, segments, verify};
 use std::cell::RefCell;
-use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -66,19 +65,6 @@ impl Source {
 }
 
 const BACKENDS: [Io; 2] = [Io::Uring, Io::Epoll];
-
-fn on_executor<F: Future<Output = ()> + 'static>(
-    io: Io,
-    test: impl FnOnce() -> F + Send + 'static,
-) {
-    let (done, ended) = std::sync::mpsc::channel();
-    let main = move || async move {
-        test().await;
-        done.send(()).unwrap();
-    };
-    executor::start(io, "test", None, main).unwrap().join();
-    assert!(ended.try_recv().is_ok(), "failed on {io:?}");
-}
 
 pub(super) fn options(dir: &Path, first_segment: u64, sync: SyncPolicy) -> DriverOptions {
     DriverOptions {
@@ -164,7 +150,7 @@ fn what_one_run_writes_the_next_one_reads() {
     {
         let temp = tempfile::tempdir().unwrap();
         let dir = shard_dir(temp.path(), 0);
-        on_executor(io, move || async move {
+        executor::run_test(io, move || async move {
             let source = Source::new("e", 100);
             let small = LogOptions {
                 segment_bytes_max: 20_000,
@@ -283,7 +269,7 @@ fn a_full_disk_is_survived_on(io: Io) {
     let path = temp.0.path().to_path_buf();
     let dir = shard_dir(&path, 0);
     let filler = path.join("filler");
-    on_executor(io, move || async move {
+    executor::run_test(io, move || async move {
         let source = Source::new("e", 1000);
         std::fs::write(&filler, vec![0; 900 << 10]).unwrap();
         let run = Running::start(&dir, SyncPolicy::Always, LogOptions::default());

@@ -1,0 +1,141 @@
+//! Posts each shard's requests on that shard's thread, within the limit that all shards share.
+
+use super::limit::Limit;
+use super::pace::Load;
+use super::route::Route;
+use super::{FormReporter, Poster, PosterReply, ShardRequest};
+use crate::queue::RequestId;
+use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult, decide};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+/// What the shards share for one endpoint: its settings, credentials and limit.
+#[derive(Debug, Clone)]
+pub struct SharedPoster(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    route: Arc<dyn Route>,
+    limit: Arc<Limit>,
+    shards: Vec<mpsc::UnboundedSender<PosterReply>>,
+    reporter: Option<Mutex<FormReporter>>,
+}
+
+/// Posts the requests that arrive through one channel.
+#[derive(Debug)]
+pub struct ShardPoster {
+    shared: Arc<Shared>,
+    requests: mpsc::Receiver<ShardRequest>,
+}
+
+impl Poster {
+    /// Prepares to post on several threads. `shards[i]` receives the results of shard `i`.
+    #[doc(hidden)]
+    pub fn share(self, shards: Vec<mpsc::UnboundedSender<PosterReply>>) -> SharedPoster {
+        SharedPoster(Arc::new(Shared {
+            route: self.route.unwrap_or(self.call),
+            limit: Limit::new(self.pace, shards.clone()),
+            shards,
+            reporter: self.reporter.map(Mutex::new),
+        }))
+    }
+}
+
+impl SharedPoster {
+    /// The poster of these requests, to be run on the thread that makes them.
+    pub fn for_shard(&self, requests: mpsc::Receiver<ShardRequest>) -> ShardPoster {
+        let shared = self.0.clone();
+        ShardPoster { shared, requests }
+    }
+}
+
+impl ShardPoster {
+    /// Posts until all senders of the channel are dropped and every request has completed.
+    pub async fn run(mut self) {
+        let mut running = JoinSet::new();
+        while let Some(next) = self.requests.recv().await {
+            while running.try_join_next().is_some() {}
+            running.spawn(post(self.shared.clone(), next));
+        }
+        while running.join_next().await.is_some() {}
+    }
+}
+
+async fn post(shared: Arc<Shared>, next: ShardRequest) {
+    let request = next.request;
+    let mut reply = Reply {
+        to: shared.shards.get(next.shard),
+        id: request.id,
+        ended: None,
+    };
+    let bytes = request.body.len() as u64;
+    let known_form = Some(request.form).filter(|_| request.is_form_known);
+    let permit = shared.limit.permit(next.shard, next.backlog_samples).await;
+    let started = Instant::now();
+    let result = shared.route.clone().post(request).await;
+    let load = load(&result);
+    permit.end(bytes, load, asked_pause_us(load, &result));
+    if let (Load::Fine, Some(form), Some(reporter)) = (load, known_form, &shared.reporter) {
+        let mut reporter = reporter.lock().unwrap_or_else(PoisonError::into_inner);
+        if reporter.last.replace(form) != Some(form) {
+            // Ignore the error: the channel is closed only at shutdown.
+            let _ = reporter.to.send((reporter.key.clone(), form));
+        }
+    }
+    reply.ended = Some((result, started.elapsed().as_micros() as u64));
+}
+
+/// Reports the end of a request when dropped, so that its shard does not wait for ever if the task
+/// that posts it panics.
+struct Reply<'a> {
+    to: Option<&'a mpsc::UnboundedSender<PosterReply>>,
+    id: RequestId,
+    /// The result, and the request's duration in microseconds.
+    ended: Option<(SendResult, u64)>,
+}
+
+impl Drop for Reply<'_> {
+    fn drop(&mut self) {
+        let abandoned = || (SendResult::Failed("the request was abandoned".into()), 0);
+        let (result, elapsed_us) = self.ended.take().unwrap_or_else(abandoned);
+        if let Some(shard) = self.to {
+            // Ignore the error: a shard that has stopped needs no reply.
+            let _ = shard.send(PosterReply::Ended {
+                id: self.id,
+                result,
+                elapsed_us,
+            });
+        }
+    }
+}
+
+/// Classifies a response by what it indicates about the receiver's load.
+fn load(result: &SendResult) -> Load {
+    match result {
+        SendResult::Status { code, .. } => match code {
+            200..=299 => Load::Fine,
+            // A limit on series says nothing about the load, even if it comes as a 429.
+            _ if decide(result, true) == Action::PartlyStored => Load::Fine,
+            429 => Load::Limited,
+            408 | 425 | 500.. => Load::Failing,
+            _ => Load::Unknown,
+        },
+        SendResult::TimedOut | SendResult::Failed(_) | SendResult::Unreached(_) => Load::Failing,
+    }
+}
+
+/// The pause that the receiver requests with `Retry-After`, capped at `RETRY_AFTER_MS_MAX`.
+fn asked_pause_us(load: Load, result: &SendResult) -> Option<u64> {
+    match (load, result) {
+        (
+            Load::Limited | Load::Failing,
+            SendResult::Status {
+                retry_after_ms: Some(pause_ms),
+                ..
+            },
+        ) => Some((*pause_ms).min(RETRY_AFTER_MS_MAX) * 1_000),
+        _ => None,
+    }
+}

@@ -1,0 +1,130 @@
+//! Runs a shard on glommio, which never sleeps: the shard sleeps in tokio, and gives glommio a turn
+//! while the log has work.
+//!
+//! glommio 0.9 cannot wait for tokio's sockets, and its sleep costs an interrupt on every core. It
+//! also goes to sleep with tasks ready, possibly for ever, if its preemption timer expires between
+//! being set and the start of a task. So that timer is set never to expire.
+
+use glommio::timer::Timer;
+use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use ringscrape_runtime::task::LocalTask;
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+
+/// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
+/// log writes through the page cache.
+const IO_MEMORY_BYTES: usize = 128 << 10;
+/// Queue depth of the executor's io_uring rings. Scrape sockets do not use these rings.
+pub(super) const RING_DEPTH: usize = 256;
+const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+/// How often one turn submits file operations, if each time some complete at once.
+const ROUNDS_MAX: usize = 4;
+
+thread_local! {
+    /// Whether this thread was started by `start`.
+    static IS_HERE: Cell<bool> = const { Cell::new(false) };
+    /// Whether the main task waits for glommio to have a turn.
+    static WANTS_TURN: Cell<bool> = const { Cell::new(false) };
+    /// Whether another task has run since this was last cleared.
+    static HAS_RUN: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs the main task that `main` returns on a new thread. It runs within `runtime`.
+pub(super) fn start(
+    name: &str,
+    core: Option<usize>,
+    runtime: Runtime,
+    main: impl FnOnce() -> LocalTask + Send + 'static,
+) -> Result<ExecutorJoinHandle<()>, String> {
+    let run = move || async move {
+        IS_HERE.set(true);
+        let mut main = main();
+        while !run_until_turn(&runtime, &mut main) {
+            turn().await;
+        }
+        runtime.shutdown_background();
+    };
+    LocalExecutorBuilder::new(core.map_or(Placement::Unbound, Placement::Fixed))
+        .name(name)
+        .io_memory(IO_MEMORY_BYTES)
+        .ring_depth(RING_DEPTH)
+        .preempt_timer(NEVER)
+        .spawn(run)
+        .map_err(|error| error.to_string())
+}
+
+pub(super) fn is_here() -> bool {
+    IS_HERE.get()
+}
+
+/// Starts a task, which runs in glommio's turns.
+pub(super) fn spawn(mut task: LocalTask) -> glommio::Task<()> {
+    glommio::spawn_local(poll_fn(move |context| {
+        HAS_RUN.set(true);
+        task.as_mut().poll(context)
+    }))
+}
+
+/// Suspends the main task for one turn of glommio.
+pub(super) async fn give_turn() {
+    WANTS_TURN.set(true);
+    // No waker is needed: the main task is polled again after the turn.
+    let mut is_over = false;
+    poll_fn(|_| match std::mem::replace(&mut is_over, true) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await;
+}
+
+/// Runs `main` and tokio's tasks until `main` gives glommio a turn. Returns whether it has ended.
+fn run_until_turn(runtime: &Runtime, main: &mut LocalTask) -> bool {
+    runtime.block_on(poll_fn(|context| match main.as_mut().poll(context) {
+        Poll::Ready(()) => Poll::Ready(true),
+        Poll::Pending if WANTS_TURN.take() => Poll::Ready(false),
+        Poll::Pending => Poll::Pending,
+    }))
+}
+
+/// Runs the tasks that are ready, and submits the file operations that they start.
+async fn turn() {
+    let run_tasks = async || glommio::executor().yield_task_queue_now().await;
+    run_tasks().await;
+    for _ in 0..ROUNDS_MAX {
+        HAS_RUN.set(false);
+        poll_rings().await;
+        run_tasks().await;
+        if !HAS_RUN.get() {
+            return;
+        }
+    }
+}
+
+/// Makes glommio submit operations and collect completions. It does so only when no task is ready,
+/// and then sleeps unless something wakes one. So this waits for a timer that has just expired.
+async fn poll_rings() {
+    let mut registered = None;
+    let mut time = Duration::from_micros(1);
+    poll_fn(|context| {
+        if registered.is_some() {
+            return Poll::Ready(());
+        }
+        // A timer that has expired before its first poll is not registered.
+        while registered.is_none() {
+            time *= 2;
+            let mut timer = Timer::new(time);
+            let is_pending = Pin::new(&mut timer).poll(context).is_pending();
+            registered = is_pending.then_some(timer);
+        }
+        let expiry = Instant::now() + time;
+        while Instant::now() <= expiry {
+            std::hint::spin_loop();
+        }
+        Poll::Pending
+    })
+    .await;
+}
