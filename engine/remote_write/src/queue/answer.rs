@@ -8,30 +8,22 @@
 //! into requests before, so records that may have been sent then are checked one by one.
 
 use super::negotiation::Verdict;
+use super::reports::{SHOWN_BYTES_MAX, answer_text};
 use super::window::{Kind, RequestId, State};
-use super::{Notice, Now, ShardQueue};
+use super::{Now, ShardQueue};
 use crate::encode::wire::labels_text;
 use crate::queue::batch::{Payload, RecordSlice};
 use crate::queue::receivers::{Stored, known_error};
 use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
 use crate::queue::retry::{decide, is_about_age, is_out_of_order};
-use crate::queue::stats::{DropCause, LastAnswer};
+use crate::queue::stats::DropCause;
 
 /// The longest pause before retrying after a failure to connect to the receiver.
 const UNREACHED_PAUSE_MS: u64 = 2_000;
-/// The minimum time between two log messages that say that requests are being retried.
-const RETRYING_QUIET_MS: u64 = 60_000;
-/// The minimum time between two log messages that say that the receiver wrote only part of a
-/// request.
-const UNWRITTEN_QUIET_MS: u64 = 10 * 60_000;
-/// The minimum time between two log messages about samples dropped for the same cause.
-const GIVEN_UP_QUIET_MS: u64 = 60_000;
 /// To test whether a request with a lost response was stored, single log records from it, each of a
 /// different target, are resent. The request counts as stored once this many of them are refused as
 /// out of order.
 const TEST_RECORDS: u32 = 2;
-/// The maximum number of bytes of a series' labels or of a response that a log message shows.
-const SHOWN_BYTES_MAX: usize = 300;
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
@@ -77,9 +69,8 @@ impl ShardQueue {
             SendResult::Status { code, .. } => usize::from(code / 100).min(5),
             _ => 0,
         };
-        if let Some((_, families)) = self.metadata_in_flight.filter(|(have, _)| *have == id) {
+        if let Some(families) = self.metadata_requests.end(id) {
             self.stats.requests[class] += 1;
-            self.metadata_in_flight = None;
             match class {
                 2 => self.stats.metadata_sent += u64::from(families),
                 _ => self.stats.metadata_failed += u64::from(families),
@@ -95,10 +86,7 @@ impl ShardQueue {
         };
         self.stats.requests[class] += 1;
         self.stats.latency.record(elapsed_us);
-        match &mut self.last_answer {
-            Some(last) if class == 2 && last.status / 100 == 2 => last.at_ms = now.unix_ms,
-            _ => self.note_answer(result, now),
-        }
+        self.reports.note_answer(result, now);
         let batch = self.window.get_mut(sequence);
         batch.state = State::Due(now.monotonic_ms);
         match self.negotiation.answered(batch.payloads[0].form, result) {
@@ -111,11 +99,7 @@ impl ShardQueue {
                 // A 2xx response without the `X-Prometheus-Remote-Write-*-Written` headers causes
                 // the fallback to 1.0, but the receiver may still have stored the samples.
                 batch.payloads[0].may_have_arrived |= class == 2;
-                if !std::mem::replace(&mut self.fell_back, true) {
-                    self.notice(Notice::FellBack {
-                        answer: answer_text(result),
-                    });
-                }
+                self.reports.note_fallback(result);
                 return;
             }
         }
@@ -128,9 +112,7 @@ impl ShardQueue {
         match action {
             Action::Done => {
                 self.acknowledged(sequence, result, now);
-                if self.retrying_until_ms.take().is_some() {
-                    self.notice(Notice::Recovered);
-                }
+                self.reports.note_accepted();
             }
             Action::PartlyStored => {
                 self.stats.requests_partly_stored += 1;
@@ -156,31 +138,18 @@ impl ShardQueue {
                 }
                 batch.state = State::Due(now.monotonic_ms + pause_ms);
                 if retry_after_ms.is_some() {
-                    self.pause(now.monotonic_ms + pause_ms);
+                    self.timing.pause(now.monotonic_ms + pause_ms);
                 }
-                if self
-                    .retrying_until_ms
-                    .is_none_or(|quiet_ms| now.monotonic_ms >= quiet_ms)
-                {
-                    self.retrying_until_ms = Some(now.monotonic_ms + RETRYING_QUIET_MS);
-                    self.notice(Notice::Retrying {
-                        answer: answer_text(result),
-                    });
-                }
+                self.reports.note_retry(result, now);
             }
             Action::ConfigFault => {
                 let due_ms = now.monotonic_ms + CONFIG_FAULT_PAUSE_MS;
                 let batch = self.window.get_mut(sequence);
                 batch.attempt += 1;
                 batch.state = State::Due(due_ms);
-                self.pause(due_ms);
+                self.timing.pause(due_ms);
                 self.stats.config_faults += 1;
-                if let SendResult::Status { code, reason, .. } = result {
-                    self.notice(Notice::ConfigFault {
-                        code: *code,
-                        reason: shown(reason),
-                    });
-                }
+                self.reports.note_config_fault(result);
             }
             Action::TooLarge => self.too_large(sequence, result, now),
             Action::OutOfOrder => self.out_of_order(sequence, result, now),
@@ -201,31 +170,6 @@ impl ShardQueue {
             .sum();
         self.stats.drop_samples(cause, samples);
         self.window.finish(sequence);
-    }
-
-    fn pause(&mut self, until_ms: u64) {
-        self.paused_until_ms = self.paused_until_ms.max(until_ms);
-    }
-
-    /// Keeps the response for the status page.
-    fn note_answer(&mut self, result: &SendResult, now: Now) {
-        let (status, text) = match result {
-            SendResult::Status { code, reason, .. } => (*code, reason.as_str()),
-            SendResult::TimedOut => (0, "the request timed out"),
-            SendResult::Failed(error) | SendResult::Unreached(error) => (0, error.as_str()),
-        };
-        let is_same = |last: &&LastAnswer| last.status == status;
-        let since_ms = self.last_answer.as_ref().filter(is_same);
-        let answer = LastAnswer {
-            status,
-            text: shown(text.trim().lines().next().unwrap_or_default()).into(),
-            since_ms: since_ms.map_or(now.unix_ms, |last| last.since_ms),
-            at_ms: now.unix_ms,
-        };
-        if status / 100 != 2 {
-            self.last_error = Some(answer.clone());
-        }
-        self.last_answer = Some(answer);
     }
 
     /// Handles a response which says that the receiver has stored the valid samples of the batch's
@@ -274,14 +218,8 @@ impl ShardQueue {
                 .drop_samples(outcome.cause, outcome.refused.into());
             self.stats
                 .drop_samples(DropCause::BudgetSpent, unknown.into());
-            if now.monotonic_ms >= self.unwritten_quiet_until_ms {
-                self.unwritten_quiet_until_ms = now.monotonic_ms + UNWRITTEN_QUIET_MS;
-                self.notice(Notice::NotWritten {
-                    samples: outcome.refused,
-                    of: payload.series,
-                    answer: answer_text(result),
-                });
-            }
+            self.reports
+                .note_unwritten(outcome.refused, payload.series, result, now);
         }
         self.end_payload(sequence);
     }
@@ -303,7 +241,7 @@ impl ShardQueue {
     fn unsent_and_too_old(&self, payload: &Payload, result: &SendResult) -> u32 {
         let is_old = matches!(result, SendResult::Status { reason, .. } if is_about_age(reason));
         let slices = payload.slices.iter();
-        let unsent = slices.filter(|slice| slice.position >= self.highest_sent_at_start);
+        let unsent = slices.filter(|slice| !self.sent.was_sent(slice.position));
         match is_old && !payload.may_have_arrived {
             true => unsent.map(|slice| slice.series).sum(),
             false => 0,
@@ -360,19 +298,7 @@ impl ShardQueue {
         describe: impl FnOnce() -> (String, String),
     ) {
         self.stats.drop_samples(cause, samples.into());
-        let (unreported, quiet_until_ms) = &mut self.given_up[cause as usize];
-        *unreported = unreported.saturating_add(samples);
-        if now.monotonic_ms >= *quiet_until_ms {
-            *quiet_until_ms = now.monotonic_ms + GIVEN_UP_QUIET_MS;
-            let samples = std::mem::take(unreported);
-            let (series, answer) = describe();
-            self.notice(Notice::Dropped {
-                cause,
-                samples,
-                series,
-                answer,
-            });
-        }
+        self.reports.note_dropped(cause, samples, now, describe);
     }
 
     fn too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
@@ -465,25 +391,4 @@ impl ShardQueue {
         self.put_parts(sequence, [rest, None]);
         self.end_payload(sequence);
     }
-}
-
-/// Describes the outcome of a request for a log message.
-pub(super) fn answer_text(result: &SendResult) -> String {
-    match result {
-        SendResult::Status { code, reason, .. } => {
-            format!("{code}: {}", shown(reason)).trim_end().to_owned()
-        }
-        SendResult::TimedOut => "the request timed out".to_owned(),
-        SendResult::Failed(error) | SendResult::Unreached(error) => shown(error),
-    }
-}
-
-/// Truncates a text and puts it on one line, for a log message.
-fn shown(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .take(SHOWN_BYTES_MAX)
-        .collect::<String>()
-        .trim()
-        .to_owned()
 }

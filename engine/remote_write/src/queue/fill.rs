@@ -1,5 +1,6 @@
 //! Adds log records to the open batch, and closes the batch when it is full or due.
 
+use super::positions::ReadPoint;
 use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
 use crate::compress::construct::Template;
@@ -18,11 +19,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Uncompressed bytes at which a batch is full.
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
-/// A batch with this many uncompressed bytes is worth sending early.
-const BATCH_BYTES_WORTH: usize = 64 << 10;
-/// The shorter send deadline of a batch that is large enough to send early (`BATCH_BYTES_WORTH`),
-/// or holds the rest of a scrape begun in an earlier batch.
-const WORTH_DEADLINE_MS: u64 = 200;
 /// The approximate maximum number of samples that one poll of the queue encodes, so that scrapes on
 /// the same thread are not delayed.
 const POLL_SAMPLES_MAX: u32 = 10_000;
@@ -62,19 +58,17 @@ impl ShardQueue {
             if samples_left == 0 {
                 return Filled::More;
             }
-            match source.next(self.read) {
+            match source.next(self.read.position()) {
                 Next::End => return Filled::AtEnd,
                 Next::Pending => return Filled::Pending,
                 Next::Skip { next } => {
-                    debug_assert!(next > self.read);
-                    self.read = next;
-                    self.read_slice = 0;
+                    debug_assert!(next > self.read.position());
+                    self.read = ReadPoint::at(next);
                 }
                 Next::Record(entry)
                     if self.is_live && self.held.skips(&entry.scrape, entry.position) =>
                 {
-                    self.read = entry.end;
-                    self.read_slice = 0;
+                    self.read = ReadPoint::at(entry.end);
                 }
                 Next::Record(entry) => {
                     let samples = self.add(entry.position, entry.end, &entry.scrape, now);
@@ -99,12 +93,9 @@ impl ShardQueue {
         if self.endpoint.send_metadata {
             self.metadata.observe(&scrape.layout);
         }
-        if position != self.read {
-            self.read = position;
-            self.read_slice = 0;
-        }
         let total = positions(scrape);
-        let from = self.read_slice.min(total);
+        let from = self.read.samples_taken_of(position).min(total);
+        self.read = ReadPoint::within(position, from);
         let slice_len = self.endpoint.queue.samples_per_send_max.max(1);
         let to = total.min(from.saturating_add(slice_len));
         let samples_max = self.size.samples();
@@ -195,10 +186,9 @@ impl ShardQueue {
         stats.drop_samples(DropCause::CustomBuckets, counts.custom_buckets.into());
         stats.drop_samples(DropCause::Malformed, counts.malformed.into());
         if counts.end >= total {
-            self.read = end;
-            self.read_slice = 0;
+            self.read = ReadPoint::at(end);
         } else {
-            self.read_slice = counts.end;
+            self.read = ReadPoint::within(position, counts.end);
         }
         to - from
     }
@@ -319,11 +309,9 @@ impl ShardQueue {
             // `samples`, and the later ones are read from the log again.
             self.open = OpenBatch::default();
             self.unfiltered.clear();
-            self.read = until;
-            self.read_slice = 0;
-        } else if self.read < until {
-            self.read = until;
-            self.read_slice = 0;
+            self.read = ReadPoint::at(until);
+        } else if self.read.position() < until {
+            self.read = ReadPoint::at(until);
         }
     }
 
@@ -344,37 +332,25 @@ impl ShardQueue {
 
     /// Tells the queue the monotonic time of the next expected record.
     pub fn expect_none_before(&mut self, next_record_ms: u64) {
-        self.next_record_ms = next_record_ms;
+        self.timing.expect_none_before(next_record_ms);
     }
 
-    pub(super) fn open_deadline_ms(&self) -> u64 {
+    pub(super) fn open_deadline_ms(&self, now: Now) -> u64 {
         let wait_ms = self.endpoint.queue.batch_send_deadline_ms;
-        let worth = self.is_hurried
-            || self.open.has_rest
-            || self.open.request.raw_len() >= BATCH_BYTES_WORTH;
-        self.open.opened_ms
-            + if worth {
-                wait_ms.min(WORTH_DEADLINE_MS)
-            } else {
-                wait_ms
-            }
+        self.timing
+            .deadline_ms(&self.open, wait_ms, now.monotonic_ms)
     }
 
     pub(super) fn close_is_due(&self, now: Now, filled: Filled) -> bool {
-        // If no further record is expected before the batch's send deadline, close the batch now
-        // instead of waiting.
-        let until_ms = match filled {
-            Filled::AtEnd => self.next_record_ms.max(now.monotonic_ms),
-            _ => now.monotonic_ms,
-        };
-        !self.open.is_empty()
-            && (self.open.full || self.flushing || self.open_deadline_ms() <= until_ms)
+        let (deadline_ms, is_at_end) = (self.open_deadline_ms(now), filled == Filled::AtEnd);
+        let is_due = self.timing.is_due(deadline_ms, is_at_end, now.monotonic_ms);
+        !self.open.is_empty() && (self.open.full || is_due)
     }
 
     /// Closes the open batch and sends it. Returns false if it has to wait.
     pub(super) fn close(&mut self, now: Now, free: &mut u32, out: &mut Vec<Request>) -> bool {
         let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
-        if self.retrying_until_ms.is_some() {
+        if self.reports.is_retrying() {
             batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
         }
         if *free == 0
@@ -389,7 +365,7 @@ impl ShardQueue {
         let payload = self.open.take_payload(&mut self.compressor);
         self.size.made(raw_len, payload.body.len());
         let mut payloads = VecDeque::from([payload]);
-        self.highest_sent = self.highest_sent.max(self.open.end);
+        self.sent.extend_to(self.open.end);
         if self.window.apart() > 0 {
             let compressor = &mut self.compressor;
             self.window

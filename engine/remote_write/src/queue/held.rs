@@ -6,6 +6,7 @@
 //! Once the previous owner is done, a second pass over the log sends the skipped records.
 
 use super::fill::Filled;
+use super::positions::ReadPoint;
 use super::{Now, Request, ShardQueue};
 use crate::queue::batch::RecordSlice;
 use crate::read::source::{LogSource, Next};
@@ -200,12 +201,12 @@ impl ShardQueue {
         // records in between are already acknowledged, so do not hold them back, or they would be
         // sent again later.
         let from = match self.is_live {
-            true => from.max(self.read),
+            true => from.max(self.read.position()),
             false => from,
         };
         for target in targets {
             self.held.hold(handover, *target, from);
-            if self.is_live && from < self.resend_end {
+            if self.is_live && self.sent.was_perhaps_sent(from) {
                 let unsent_from = self.held.unsent_from.entry(*target).or_insert(from);
                 *unsent_from = from.min(*unsent_from);
             }
@@ -215,7 +216,8 @@ impl ShardQueue {
     /// Whether an earlier process may have sent this record.
     pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
         let unsent_from = self.held.unsent_from.get(&slice.target);
-        slice.position < self.resend_end && unsent_from.is_none_or(|from| slice.position < *from)
+        self.sent.was_perhaps_sent(slice.position)
+            && unsent_from.is_none_or(|from| slice.position < *from)
     }
 
     /// Allows the records held back for this handover to be sent, because the previous owner has
@@ -232,7 +234,7 @@ impl ShardQueue {
         let under_way = self.window.oldest().into_iter().chain(open).min();
         let has_plain = match under_way {
             Some(first) => first >= end,
-            None => at_end || self.read >= end,
+            None => at_end || self.read.position() >= end,
         };
         has_plain && !self.held.lacks(end, is_here)
     }
@@ -256,13 +258,13 @@ impl ShardQueue {
         }
         let mut samples_left = SAMPLES_MAX;
         for _ in 0..READS_MAX {
-            self.held.release(self.read);
+            self.held.release(self.read.position());
             let place = self.held.pass.as_ref().map(|pass| (pass.read, pass.slice));
             let Some((read, slice)) = place else {
                 return Filled::AtEnd;
             };
-            if read >= self.read {
-                self.held.end_pass(self.read);
+            if read >= self.read.position() {
+                self.held.end_pass(self.read.position());
                 continue;
             }
             if self.open.full && !self.close(now, free, out) {
@@ -273,7 +275,7 @@ impl ShardQueue {
             }
             let entry = match source.next(read) {
                 Next::End => {
-                    self.held.end_pass(self.read);
+                    self.held.end_pass(self.read.position());
                     continue;
                 }
                 Next::Pending => return Filled::Pending,
@@ -285,18 +287,18 @@ impl ShardQueue {
             };
             let key = entry.scrape.target.key;
             let is_wanted = self.held.wants(key, entry.position);
-            if !is_wanted || entry.position >= self.read {
+            if !is_wanted || entry.position >= self.read.position() {
                 self.move_second_pass(entry.end, 0);
                 samples_left = samples_left.saturating_sub(1);
                 continue;
             }
             // `add` advances the queue's normal read position, so temporarily replace that with the
             // position of the second pass, which reads the held-back records.
-            let place = (self.read, self.read_slice);
-            (self.read, self.read_slice) = (read, slice);
+            let first_pass = std::mem::replace(&mut self.read, ReadPoint::within(read, slice));
             let samples = self.add(entry.position, entry.end, &entry.scrape, now);
-            let (read, slice) = (self.read, self.read_slice);
-            (self.read, self.read_slice) = place;
+            let second_pass = std::mem::replace(&mut self.read, first_pass);
+            let read = second_pass.position();
+            let slice = second_pass.samples_taken_of(read);
             self.move_second_pass(read, slice);
             if read >= entry.end
                 && let Some(held) = self.held.targets.get_mut(&key)

@@ -15,20 +15,25 @@
 
 mod answer;
 pub(crate) mod batch;
+mod budget;
 pub(crate) mod cut;
 mod fill;
 mod held;
+mod metadata_requests;
 mod negotiation;
 mod notice;
+mod positions;
 pub(crate) mod progress;
 pub(crate) mod receivers;
 mod refusals;
+mod reports;
 pub(crate) mod retry;
 mod search;
 mod send;
 mod size;
 pub(crate) mod stats;
 mod suspects;
+mod timing;
 mod trial;
 mod window;
 
@@ -41,35 +46,26 @@ use crate::compress::request::{Compressor, Form};
 use crate::encode::metadata::Metadata;
 use crate::read::source::LogSource;
 use batch::{OpenBatch, Repeat};
+use budget::SearchBudget;
 use bytes::Bytes;
 use fill::{Filled, PENDING_MS};
 use held::HeldTargets;
+use metadata_requests::MetadataRequests;
 use negotiation::ProtocolNegotiation;
+use positions::{ReadPoint, Sent};
 use refusals::Refusals;
+use reports::Reports;
 use retry::Backoff;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
-use search::CREDIT;
 use size::SizeLimit;
-use stats::{DropCause, LastAnswer, QueueStats};
+use stats::{LastAnswer, QueueStats};
 use std::sync::Arc;
+use timing::Timing;
 use trial::Trials;
-use window::{State, Window};
+use window::{RequestIds, State, Window};
 
-/// Metadata is first sent this long after the start, or after its interval if that is shorter.
-const METADATA_FIRST_MS: u64 = 10_000;
-/// The cursor is saved at most once a second, so after a crash more may have been sent than it
-/// records. The rest of the cursor's log segment, and this many bytes of the next segment, are
-/// therefore treated as possibly sent.
-const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
-/// The minimum capacity of the token bucket that rate-limits the requests that bisect a refused
-/// request to find the offending series.
-const ISOLATION_BURST_MIN: f64 = 5.0;
 const REFUSED_SHOWN_MAX: usize = 20;
-/// How long batches are sent early, even if small, after targets are handed over to another node.
-/// That node waits for the targets' last records, which may not have been read from the log yet.
-const HURRY_MS: u64 = 2_000;
-const NOTICES_MAX: usize = 32;
 
 /// The current time on the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -130,78 +126,42 @@ pub struct Polled {
 #[derive(Debug)]
 pub struct ShardQueue {
     endpoint: Arc<Endpoint>,
-    deriver: Deriver,
-    metadata: Metadata,
-    compressor: Compressor,
-    negotiation: ProtocolNegotiation,
-    /// The log position at which reading continues: the start or end of a record.
-    read: Position,
-    /// How many samples of the log record at the read position are already in batches.
-    read_slice: u32,
-    highest_sent: Position,
-    /// `highest_sent` as an earlier process saved it.
-    highest_sent_at_start: Position,
-    /// Records before this position may have been sent before the last restart.
-    resend_end: Position,
-    open: OpenBatch,
-    pub(crate) window: Window,
-    next_request: u64,
-    size: SizeLimit,
-    /// Nothing is sent before this monotonic time.
-    paused_until_ms: u64,
-    metadata_due_ms: Option<u64>,
-    metadata_ready: Vec<(Bytes, u32)>,
-    metadata_in_flight: Option<(RequestId, u32)>,
-    flushing: bool,
-    /// The monotonic time at which the next log record is expected, as the shard has announced with
-    /// `expect_none_before`.
-    next_record_ms: u64,
-    /// Until this monotonic time, small batches close early instead of waiting for more samples.
-    hurried_until_ms: u64,
-    /// Whether small batches are sent early, because another node is taking over targets.
-    is_hurried: bool,
-    isolation_tokens: f64,
-    isolation_tokens_at_ms: u64,
-    isolation_requests_per_s: f64,
-    /// How many more requests may be refused while bisecting to find the series that the receiver
-    /// rejects. Accepted requests raise this number.
-    search_credit: u32,
-    /// The compressed size of the separate batches that isolate or retry series that the receiver
-    /// refuses.
-    bytes_apart: usize,
-    /// Whether the last request belonged to a search for refused series. If only one request may be
-    /// sent, searches and ordinary batches take turns.
-    was_apart: bool,
-    /// When the receiver last accepted a request.
-    taken_at_ms: u64,
-    refusals: Refusals,
-    /// The most that the receiver has tolerated in a request that was sent again after a refusal.
-    tolerated: Repeat,
-    trials: Trials,
+
+    // Reading the log.
+    read: ReadPoint,
+    sent: Sent,
     /// Targets whose records are held back until their previous owner has finished sending.
     held: HeldTargets,
     /// Whether the log being read is the one that the shard is writing, rather than one left by an
-    /// earlier process. Only in the current log are records held back until their target's previous
-    /// owner has finished sending.
+    /// earlier process. Records are held back only in that one.
     is_live: bool,
-    /// Targets that have series in the batch being filled that the receiver is known to refuse, and
-    /// that must be filtered out before sending.
+
+    // Filling a batch.
+    deriver: Deriver,
+    metadata: Metadata,
+    compressor: Compressor,
+    open: OpenBatch,
+    size: SizeLimit,
+    timing: Timing,
+
+    // Sending.
+    pub(crate) window: Window,
+    ids: RequestIds,
+    negotiation: ProtocolNegotiation,
+    metadata_requests: MetadataRequests,
+
+    // Finding the series that the receiver refuses.
+    budget: SearchBudget,
+    refusals: Refusals,
+    trials: Trials,
+    /// The most that the receiver has tolerated in a request that was sent again after a refusal.
+    tolerated: Repeat,
+    /// Targets that have series in the open batch that the receiver is known to refuse, and that
+    /// must be filtered out before sending.
     unfiltered: Vec<u64>,
-    /// The latest response. `last_error` is the latest one that was an error.
-    last_answer: Option<LastAnswer>,
-    last_error: Option<LastAnswer>,
-    /// For each cause of dropping samples: the number not yet reported in a log message, and the
-    /// earliest time for the next message.
-    given_up: [(u32, u64); DropCause::ALL.len()],
-    notices: Vec<Notice>,
-    /// During an outage of the receiver, the earliest time for the next log message about retries.
-    /// `None` otherwise.
-    retrying_until_ms: Option<u64>,
-    /// Whether the fallback from remote write 2.0 to 1.0 has been reported.
-    fell_back: bool,
-    /// The earliest time for the next log message that says that the receiver wrote only part of a
-    /// request.
-    unwritten_quiet_until_ms: u64,
+
+    // Reporting.
+    reports: Reports,
     stats: QueueStats,
 }
 
@@ -209,48 +169,29 @@ impl ShardQueue {
     /// Creates a queue that resumes at the cursor in `options`.
     pub fn new(options: QueueOptions, now: Now) -> Self {
         let endpoint = options.endpoint;
+        let mut metadata_requests = MetadataRequests::default();
+        metadata_requests.configure(&endpoint, now.monotonic_ms);
         Self {
+            read: ReadPoint::at(options.low_water),
+            sent: Sent::new(options.highest_sent, options.run_start),
+            held: HeldTargets::default(),
+            is_live: true,
             deriver: Deriver::new(&endpoint),
             metadata: Metadata::default(),
             compressor: Compressor::new(),
-            negotiation: ProtocolNegotiation::new(&endpoint),
-            read: options.low_water,
-            read_slice: 0,
-            highest_sent: options.highest_sent,
-            highest_sent_at_start: options.highest_sent,
-            resend_end: resend_end(options.highest_sent, options.run_start),
             open: OpenBatch::default(),
-            window: Window::default(),
-            next_request: 0,
             size: SizeLimit::new(endpoint.queue.samples_per_send_max),
-            paused_until_ms: 0,
-            metadata_due_ms: first_metadata_ms(&endpoint, now),
-            metadata_ready: Vec::new(),
-            metadata_in_flight: None,
-            flushing: false,
-            next_record_ms: 0,
-            hurried_until_ms: 0,
-            is_hurried: false,
-            isolation_tokens: ISOLATION_BURST_MIN,
-            isolation_tokens_at_ms: now.monotonic_ms,
-            isolation_requests_per_s: options.isolation_requests_per_s,
-            search_credit: CREDIT,
-            bytes_apart: 0,
-            was_apart: false,
-            taken_at_ms: 0,
+            timing: Timing::default(),
+            window: Window::default(),
+            ids: RequestIds::default(),
+            negotiation: ProtocolNegotiation::new(&endpoint),
+            metadata_requests,
+            budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
             refusals: Refusals::default(),
-            tolerated: Repeat::No,
             trials: Trials::default(),
-            held: HeldTargets::default(),
-            is_live: true,
+            tolerated: Repeat::No,
             unfiltered: Vec::new(),
-            last_answer: None,
-            last_error: None,
-            given_up: Default::default(),
-            notices: Vec::new(),
-            retrying_until_ms: None,
-            fell_back: false,
-            unwritten_quiet_until_ms: 0,
+            reports: Reports::default(),
             stats: QueueStats::default(),
             endpoint,
         }
@@ -267,7 +208,7 @@ impl ShardQueue {
     /// they count as lost rather than as duplicates.
     #[doc(hidden)]
     pub fn trust_cursor(&mut self) {
-        self.resend_end = self.highest_sent;
+        self.sent.trust_cursor();
     }
 
     /// Reads and encodes records, and appends at most `requests_free` requests to `out`.
@@ -280,24 +221,20 @@ impl ShardQueue {
         requests_free: u32,
         out: &mut Vec<Request>,
     ) -> Polled {
-        self.refill_isolation(now);
-        self.is_hurried = now.monotonic_ms < self.hurried_until_ms;
+        self.budget.refill(now.monotonic_ms);
         self.refusals.suspects.sweep(now.monotonic_ms);
         self.trials.expire(now);
-        let may_send = requests_free > 0 && now.monotonic_ms >= self.paused_until_ms;
+        let paused_until_ms = self.timing.paused_until_ms(now.monotonic_ms);
+        let may_send = requests_free > 0 && paused_until_ms.is_none();
         let mut free = match may_send && !self.trials.is_running() {
             true => requests_free,
             false => 0,
         };
         let later_due = self.send_due(now, &mut free, out);
-        self.bytes_apart = self.window.bytes_apart();
-        // Requests that search for refused series may take half of the free request slots now,
-        // ahead of ordinary batches. At the end of the poll they may also take any slots that are
-        // still free.
-        let mut reserved = match free {
-            1 => u32::from(!self.was_apart),
-            free => free.div_ceil(2),
-        };
+        self.budget.set_bytes_apart(self.window.bytes_apart());
+        // Searches for refused series may take some request slots now, and at the end of the poll
+        // any that are still free.
+        let mut reserved = self.budget.reserved(free);
         free -= reserved;
         self.send_apart(now, &mut reserved, out);
         free += reserved;
@@ -316,13 +253,13 @@ impl ShardQueue {
         }
         // If the open batch's send deadline has passed, it needs no timer: it is waiting for a
         // response or for the end of a pause, and both wake the shard.
-        let deadline_ms = (!self.open.is_empty()).then(|| self.open_deadline_ms());
+        let deadline_ms = (!self.open.is_empty()).then(|| self.open_deadline_ms(now));
         let due_ms = [
             later_due,
             apart_due,
-            self.metadata_due_ms,
+            self.metadata_requests.due_ms(),
             deadline_ms.filter(|at_ms| *at_ms > now.monotonic_ms),
-            (self.paused_until_ms > now.monotonic_ms).then_some(self.paused_until_ms),
+            paused_until_ms,
             (filled == Filled::Pending).then_some(now.monotonic_ms + PENDING_MS),
         ];
         Polled {
@@ -338,37 +275,37 @@ impl ShardQueue {
         let open = (!self.open.is_empty()).then_some(self.open.first);
         let held = self.held.first().filter(|_| self.is_live);
         let others = [self.window.oldest(), open, held];
-        let low_water = others.into_iter().flatten().fold(self.read, Position::min);
-        (low_water, self.highest_sent)
+        let low_water = others
+            .into_iter()
+            .flatten()
+            .fold(self.read.position(), Position::min);
+        (low_water, self.sent.highest())
     }
 
     /// Switches to another log and continues at `cursor`; the queue must have no pending samples.
     /// No earlier process can have sent the records after `run_start`.
     pub fn go_on_in(&mut self, cursor: (Position, Position), run_start: Position) {
         let (low_water, highest_sent) = cursor;
-        self.read = low_water;
-        self.read_slice = 0;
-        self.highest_sent = highest_sent;
-        self.highest_sent_at_start = highest_sent;
-        self.resend_end = resend_end(highest_sent, run_start);
+        self.read = ReadPoint::at(low_water);
+        self.sent = Sent::new(highest_sent, run_start);
     }
 
     /// Makes batches close as soon as there is nothing more to read. Call this before stopping,
     /// then poll until `is_drained` or a deadline. Unacknowledged samples stay in the log.
     pub fn flush(&mut self) {
-        self.flushing = true;
+        self.timing.flush();
     }
 
     /// Closes small batches early for a while, because another node takes over some targets.
     pub fn hurry(&mut self, now: Now) {
-        self.hurried_until_ms = now.monotonic_ms + HURRY_MS;
+        self.timing.hurry(now.monotonic_ms);
     }
 
     /// Whether everything read is acknowledged. After `flush`, records that wait for their target's
     /// previous owner are ignored.
     pub fn is_drained(&self) -> bool {
         let is_held = self.is_live
-            && match self.flushing {
+            && match self.timing.is_flushing() {
                 true => !self.held.is_idle(),
                 false => !self.held.is_empty(),
             };
@@ -394,9 +331,9 @@ impl ShardQueue {
         self.tolerated = Repeat::No;
         self.trials.reset();
         self.size = SizeLimit::new(endpoint.queue.samples_per_send_max);
-        self.paused_until_ms = 0;
+        self.timing.end_pause();
         self.negotiation = ProtocolNegotiation::new(&endpoint);
-        self.fell_back = false;
+        self.reports.forget_fallback();
         for sequence in self.window.active().to_vec() {
             let batch = self.window.get_mut(sequence);
             batch.backoff =
@@ -405,7 +342,8 @@ impl ShardQueue {
                 *due_ms = now.monotonic_ms;
             }
         }
-        self.metadata_due_ms = first_metadata_ms(&endpoint, now);
+        self.metadata_requests
+            .configure(&endpoint, now.monotonic_ms);
         self.endpoint = endpoint;
     }
 
@@ -419,7 +357,7 @@ impl ShardQueue {
             .sum::<u64>()
             + u64::from(self.open.samples);
         stats.requests_in_flight = self.window.in_flight()
-            + u32::from(self.metadata_in_flight.is_some())
+            + u32::from(self.metadata_requests.is_in_flight())
             + u32::from(self.trials.in_flight().is_some());
         stats.batches_pending = self.window.active().len() as u32;
         stats.samples_per_send = self.size.samples();
@@ -441,7 +379,7 @@ impl ShardQueue {
 
     /// Returns the latest response and the latest error response.
     pub fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
-        (self.last_answer.as_ref(), self.last_error.as_ref())
+        self.reports.answers()
     }
 
     /// Whether any batch is isolating or retrying series that the receiver refuses, or a trial is
@@ -452,32 +390,6 @@ impl ShardQueue {
 
     /// Returns the notices for the operator that have accumulated since the last call.
     pub fn take_notices(&mut self) -> Vec<Notice> {
-        std::mem::take(&mut self.notices)
+        self.reports.take_notices()
     }
-
-    fn notice(&mut self, notice: Notice) {
-        if self.notices.len() < NOTICES_MAX {
-            self.notices.push(notice);
-        }
-    }
-
-    fn refill_isolation(&mut self, now: Now) {
-        let elapsed_ms = now.monotonic_ms.saturating_sub(self.isolation_tokens_at_ms);
-        self.isolation_tokens_at_ms = now.monotonic_ms;
-        let refill = elapsed_ms as f64 / 1_000.0 * self.isolation_requests_per_s;
-        self.isolation_tokens = (self.isolation_tokens + refill)
-            .min(self.isolation_requests_per_s.max(ISOLATION_BURST_MIN));
-    }
-}
-
-/// The log position up to which records may have been sent before this process started.
-fn resend_end(highest_sent: Position, run_start: Position) -> Position {
-    let sent_end = Position::new(highest_sent.segment + 1, SENT_AFTER_SAVE_BYTES);
-    sent_end.min(run_start).max(highest_sent)
-}
-
-/// When metadata is first due after a start or a reload.
-fn first_metadata_ms(endpoint: &Endpoint, now: Now) -> Option<u64> {
-    let due_ms = now.monotonic_ms + endpoint.metadata_interval_ms.clamp(1, METADATA_FIRST_MS);
-    endpoint.send_metadata.then_some(due_ms)
 }

@@ -9,11 +9,9 @@
 //! because they come again. So a series is omitted only after it was refused alone, and only if
 //! coming again cannot have been the reason. Otherwise it is one of the `suspects`.
 //!
-//! Each refused request uses up credit and each accepted one earns some; without credit, a refused
-//! request is dropped instead of bisected. A receiver that refuses everything therefore gets
-//! `CREDIT` requests, and after that only one for each batch.
+//! The `budget` module limits the requests of all searches.
 
-use super::answer::answer_text;
+use super::reports::answer_text;
 use super::size::SMALL_BYTES;
 use super::window::{Kind, State};
 use super::{Now, ShardQueue};
@@ -25,21 +23,8 @@ use ahash::AHashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The initial credit: the number of refused requests that the search for bad series may cause
-/// before any request succeeds.
-pub(super) const CREDIT: u32 = 64;
-const CREDIT_PER_TAKEN: u32 = 4;
-const CREDIT_MAX: u32 = 1_024;
-/// The credit that is kept for ordinary requests. Those of suspects are refused again and again.
-const CREDIT_RESERVED: u32 = 16;
-/// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
-/// many compressed bytes.
-const BYTES_APART_MAX: usize = 32 << 20;
-/// During an outage, further samples for those batches wait in the log beyond this many bytes.
-const BYTES_APART_IN_OUTAGE_MAX: usize = 1 << 20;
 /// If a batch has more request bodies than this, as after an outage, the search for its refused
-/// series is not rate-limited. Only the budget of refused requests (`search_credit`) bounds it
-/// then.
+/// series is not rate-limited. Only the credit bounds it then.
 const PAYLOADS_BACKLOG: usize = 100;
 /// The search for a batch's refused series is abandoned if the batch has more request bodies than
 /// this, since every poll iterates over them all.
@@ -69,29 +54,19 @@ impl ShardQueue {
         if batch.payloads.len() > PAYLOADS_BACKLOG {
             return None;
         }
-        if self.isolation_tokens < 1.0 {
-            return Some(now.monotonic_ms + 10);
-        }
-        self.isolation_tokens -= 1.0;
-        None
+        (!self.budget.take_token()).then_some(now.monotonic_ms + 10)
     }
 
     fn search_is_spent(&self, sequence: u64) -> bool {
-        self.search_credit == 0
-            || self.bytes_apart > BYTES_APART_MAX
-            || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
+        self.budget.is_spent() || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
     }
 
     /// Whether the open batch must wait, because it would add to separate batches that are full.
     pub(super) fn is_apart_full(&self) -> bool {
         // A 429 may concern only the separate batches, and then the other targets must go on.
-        let is_down = self.retrying_until_ms.is_some()
-            && (self.last_answer.as_ref()).is_some_and(|last| last.status != 429);
-        let bytes_max = match is_down {
-            true => BYTES_APART_IN_OUTAGE_MAX,
-            false => BYTES_APART_MAX,
-        };
-        !self.unfiltered.is_empty() && self.bytes_apart > bytes_max
+        let (last, _) = self.reports.answers();
+        let is_down = self.reports.is_retrying() && last.is_some_and(|last| last.status != 429);
+        !self.unfiltered.is_empty() && self.budget.is_full(is_down)
     }
 
     /// Prepares a batch that isolates or retries refused series, and returns whether its next
@@ -169,9 +144,8 @@ impl ShardQueue {
 
     /// Notes that the receiver accepted a payload.
     pub(super) fn taken(&mut self, payload: &Payload, is_probe: bool, now: Now) {
-        self.taken_at_ms = now.monotonic_ms;
+        self.budget.note_taken(now.monotonic_ms);
         self.size.taken(now.monotonic_ms);
-        self.search_credit = (self.search_credit + CREDIT_PER_TAKEN).min(CREDIT_MAX);
         // If the payload contained previously refused series, they are now accepted. Such series
         // are retried in `Probe` batches, and also in the separate batch of a target with refused
         // series, where `is_filtered` marks the payloads.
@@ -243,11 +217,11 @@ impl ShardQueue {
         self.trials.note_refused(payload, result);
         let are_suspects = self.has_only_suspects(payload);
         // A search that ends above single series proves nothing, so save up for a whole one.
-        if are_suspects && self.search_credit <= CREDIT_RESERVED + splits_to_single(payload) {
+        if are_suspects && !self.budget.can_spare(splits_to_single(payload)) {
             return self.give_up_refused(sequence, cause, result, now);
         }
         let is_spent = self.search_is_spent(sequence);
-        self.search_credit = self.search_credit.saturating_sub(1);
+        self.budget.note_refused();
         if payload.series == 1 || is_spent {
             return self.give_up_refused(sequence, cause, result, now);
         }
@@ -283,7 +257,7 @@ impl ShardQueue {
         let payload = self.take_payload(sequence);
         let mut parts = payload.halve(&mut self.compressor);
         // The credit may last for only one path, which must not be the same at every scrape.
-        let is_swapped = xxh3_64(&self.next_request.to_le_bytes()) & 1 == 1;
+        let is_swapped = xxh3_64(&self.ids.count().to_le_bytes()) & 1 == 1;
         if are_suspects && is_swapped && !payload.has_a_target_twice() {
             parts.reverse();
         }
@@ -340,11 +314,10 @@ impl ShardQueue {
 
     /// Whether a 429 means the tenant's series limit rather than a rate limit.
     pub(super) fn is_limit_of_series(&mut self, sequence: u64, now: Now) -> bool {
-        let (taken_at_ms, credit) = (self.taken_at_ms, self.search_credit);
         let batch = self.window.get_mut(sequence);
         let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
         let lasts_ms = now.monotonic_ms.saturating_sub(since_ms);
-        let are_others_taken = taken_at_ms > since_ms;
+        let are_others_taken = self.budget.has_taken_since(since_ms);
         if batch.payloads[0].series == 1 {
             let is_asked_enough = batch.attempt >= SERIES_LIMIT_ATTEMPTS;
             return lasts_ms >= SERIES_LIMIT_MS && are_others_taken && is_asked_enough;
@@ -353,7 +326,7 @@ impl ShardQueue {
             true => SERIES_LIMIT_MS,
             false => SERIES_LIMIT_ALONE_MS,
         };
-        lasts_ms >= needed_ms && credit > CREDIT / 2
+        lasts_ms >= needed_ms && self.budget.is_ample()
     }
 
     /// Handles a 413 for a single series. If the body is small, the error is probably transient, so

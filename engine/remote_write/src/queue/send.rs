@@ -1,7 +1,7 @@
 //! Creates the requests for batches and metadata that are due.
 
-use super::window::{Kind, RequestId, State};
-use super::{METADATA_FIRST_MS, Now, Request, ShardQueue};
+use super::window::{Kind, State};
+use super::{Now, Request, ShardQueue};
 use crate::compress::request::{Compression, Form, Message};
 use crate::compress::v2::rewrite::fit_first_version;
 use crate::queue::stats::DropCause;
@@ -77,8 +77,7 @@ impl ShardQueue {
         if self.waits_for_trial(sequence) {
             return;
         }
-        let id = RequestId(self.next_request);
-        self.next_request += 1;
+        let id = self.ids.take();
         self.cut_to_size(sequence);
         let batch = self.window.get_mut(sequence);
         let payload = batch
@@ -91,7 +90,7 @@ impl ShardQueue {
         if form.compression == Compression::Snappy || form.message == Message::V1 {
             payload.transform(form, &mut self.compressor);
         }
-        self.was_apart = batch.kind != Kind::Plain;
+        self.budget.note_started(batch.kind != Kind::Plain);
         self.stats.bytes_sent += payload.body.len() as u64;
         if batch.attempt > 0 {
             self.stats.samples_retried += u64::from(payload.series);
@@ -160,42 +159,17 @@ impl ShardQueue {
     }
 
     pub(super) fn send_metadata(&mut self, now: Now, free: &mut u32, out: &mut Vec<Request>) {
-        if self
-            .metadata_due_ms
-            .is_some_and(|due| due <= now.monotonic_ms)
+        let (requests, message) = (&mut self.metadata_requests, self.negotiation.form().message);
+        requests.prepare(
+            &mut self.metadata,
+            message,
+            &mut self.compressor,
+            now.monotonic_ms,
+        );
+        if *free > 0
+            && let Some((id, body)) = requests.start(|| self.ids.take())
         {
-            let interval_ms = match self.metadata.is_empty() {
-                // No scrape has provided metadata yet, so check again soon.
-                true => self
-                    .endpoint
-                    .metadata_interval_ms
-                    .clamp(1, METADATA_FIRST_MS),
-                false => self.endpoint.metadata_interval_ms.max(1),
-            };
-            self.metadata_due_ms = Some(now.monotonic_ms + interval_ms);
-            // The new metadata requests replace any that are still unsent.
-            self.metadata_ready.clear();
-            self.metadata.end_round();
-            // Remote write 2.0 needs no separate metadata requests, because it sends metadata with
-            // each series.
-            let requests = match self.negotiation.form().message {
-                Message::V1 => self.metadata.requests(),
-                Message::V2 => Vec::new(),
-            };
-            for (raw, families) in requests {
-                // Metadata is rare and small, so it always uses snappy.
-                let body = self.compressor.compress(&raw, Compression::Snappy);
-                self.metadata_ready.push((body, families));
-            }
-        }
-        if *free == 0 || self.metadata_in_flight.is_some() {
-            return;
-        }
-        if let Some((body, families)) = self.metadata_ready.pop() {
             *free -= 1;
-            let id = RequestId(self.next_request);
-            self.next_request += 1;
-            self.metadata_in_flight = Some((id, families));
             self.stats.bytes_sent += body.len() as u64;
             out.push(Request {
                 id,

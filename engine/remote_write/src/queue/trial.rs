@@ -15,7 +15,6 @@
 //! requests can cost a sample. A result applies only to errors that read like the one tried. It
 //! expires unless a later trial with other series renews it.
 
-use super::search::CREDIT;
 use super::window::RequestId;
 use super::{Now, Request, ShardQueue};
 use crate::compress::request::{Form, Message};
@@ -427,7 +426,7 @@ impl ShardQueue {
             return;
         }
         self.trials.cut_at = self.trials.refusals * 2;
-        self.search_credit = self.search_credit.max(CREDIT);
+        self.budget.restore_credit();
         let mut seen = AHashSet::new();
         let firsts = payload.slices.iter().filter(|one| seen.insert(one.target));
         let firsts: AHashSet<(u64, u32)> = firsts
@@ -448,8 +447,7 @@ impl ShardQueue {
         if running.in_flight.is_some() || self.window.in_flight() > 0 {
             return;
         }
-        let id = RequestId(self.next_request);
-        self.next_request += 1;
+        let id = self.ids.take();
         running.in_flight = Some(id);
         let (raw, samples) = &running.requests[running.step];
         let form = Form::v1(self.negotiation.form().compression);

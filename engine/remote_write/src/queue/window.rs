@@ -19,6 +19,22 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct RequestId(pub u64);
 
+/// Numbers the requests of one queue.
+#[derive(Debug, Default)]
+pub(super) struct RequestIds(u64);
+
+impl RequestIds {
+    pub(super) fn take(&mut self) -> RequestId {
+        self.0 += 1;
+        RequestId(self.0 - 1)
+    }
+
+    /// How many numbers have been taken.
+    pub(super) fn count(&self) -> u64 {
+        self.0
+    }
+}
+
 /// What a batch waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {

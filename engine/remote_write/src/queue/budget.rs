@@ -1,0 +1,125 @@
+//! Limits the requests that search for refused series, by rate and by credit.
+//!
+//! Each refused request uses up credit and each accepted one earns some; without credit, a refused
+//! request is dropped instead of bisected. A receiver that refuses everything therefore gets
+//! `CREDIT` requests, and after that only one for each batch.
+
+/// The initial credit: the number of refused requests that the search for bad series may cause
+/// before any request succeeds.
+const CREDIT: u32 = 64;
+const CREDIT_PER_TAKEN: u32 = 4;
+const CREDIT_MAX: u32 = 1_024;
+/// The credit that is kept for ordinary requests. Those of suspects are refused again and again.
+const CREDIT_RESERVED: u32 = 16;
+/// The minimum capacity of the token bucket.
+const BURST_MIN: f64 = 5.0;
+/// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
+/// many compressed bytes.
+const BYTES_APART_MAX: usize = 32 << 20;
+/// During an outage, further samples for those batches wait in the log beyond this many bytes.
+const BYTES_APART_IN_OUTAGE_MAX: usize = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct SearchBudget {
+    requests_per_s: f64,
+    tokens: f64,
+    refilled_at_ms: u64,
+    /// How many more requests may be refused.
+    credit: u32,
+    /// When the receiver last accepted a request.
+    taken_at_ms: u64,
+    /// The compressed size of the separate batches that isolate or retry refused series.
+    bytes_apart: usize,
+    /// Whether the last request belonged to a search.
+    was_apart: bool,
+}
+
+impl SearchBudget {
+    pub(super) fn new(requests_per_s: f64, now_ms: u64) -> Self {
+        Self {
+            requests_per_s,
+            tokens: BURST_MIN,
+            refilled_at_ms: now_ms,
+            credit: CREDIT,
+            taken_at_ms: 0,
+            bytes_apart: 0,
+            was_apart: false,
+        }
+    }
+
+    /// Adds the tokens for the time since the last call.
+    pub(super) fn refill(&mut self, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(self.refilled_at_ms);
+        self.refilled_at_ms = now_ms;
+        let refill = elapsed_ms as f64 / 1_000.0 * self.requests_per_s;
+        self.tokens = (self.tokens + refill).min(self.requests_per_s.max(BURST_MIN));
+    }
+
+    /// Takes the token for one request, if there is one.
+    pub(super) fn take_token(&mut self) -> bool {
+        let has_token = self.tokens >= 1.0;
+        if has_token {
+            self.tokens -= 1.0;
+        }
+        has_token
+    }
+
+    /// How many of `free` request slots searches may take ahead of ordinary batches: half. For a
+    /// single slot they take turns.
+    pub(super) fn reserved(&self, free: u32) -> u32 {
+        match free {
+            1 => u32::from(!self.was_apart),
+            free => free.div_ceil(2),
+        }
+    }
+
+    /// Notes the start of a request, which belongs to a search if `is_apart`.
+    pub(super) fn note_started(&mut self, is_apart: bool) {
+        self.was_apart = is_apart;
+    }
+
+    pub(super) fn note_taken(&mut self, now_ms: u64) {
+        self.taken_at_ms = now_ms;
+        self.credit = (self.credit + CREDIT_PER_TAKEN).min(CREDIT_MAX);
+    }
+
+    pub(super) fn note_refused(&mut self) {
+        self.credit = self.credit.saturating_sub(1);
+    }
+
+    pub(super) fn set_bytes_apart(&mut self, bytes: usize) {
+        self.bytes_apart = bytes;
+    }
+
+    /// Raises the credit to what it was at first.
+    pub(super) fn restore_credit(&mut self) {
+        self.credit = self.credit.max(CREDIT);
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.credit == 0 || self.is_full(false)
+    }
+
+    /// Whether the separate batches may take no more samples.
+    pub(super) fn is_full(&self, is_receiver_down: bool) -> bool {
+        match is_receiver_down {
+            true => self.bytes_apart > BYTES_APART_IN_OUTAGE_MAX,
+            false => self.bytes_apart > BYTES_APART_MAX,
+        }
+    }
+
+    /// Whether this many refused requests of suspects leave enough credit for ordinary ones.
+    pub(super) fn can_spare(&self, requests: u32) -> bool {
+        self.credit > CREDIT_RESERVED + requests
+    }
+
+    /// Whether more than half of the initial credit is left.
+    pub(super) fn is_ample(&self) -> bool {
+        self.credit > CREDIT / 2
+    }
+
+    /// Whether the receiver has accepted a request after `since_ms`.
+    pub(super) fn has_taken_since(&self, since_ms: u64) -> bool {
+        self.taken_at_ms > since_ms
+    }
+}

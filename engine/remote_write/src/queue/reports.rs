@@ -1,0 +1,172 @@
+//! Keeps what a queue tells the operator: the latest responses, and notices at a limited rate.
+
+use super::retry::SendResult;
+use super::stats::{DropCause, LastAnswer};
+use super::{Notice, Now};
+
+const NOTICES_MAX: usize = 32;
+/// The minimum time between two notices that say that requests are being retried.
+const RETRYING_QUIET_MS: u64 = 60_000;
+/// The minimum time between two notices that say that the receiver wrote only part of a request.
+const UNWRITTEN_QUIET_MS: u64 = 10 * 60_000;
+/// The minimum time between two notices about samples dropped for the same cause.
+const DROPPED_QUIET_MS: u64 = 60_000;
+/// The maximum number of bytes of a series' labels or of a response that a notice shows.
+pub(super) const SHOWN_BYTES_MAX: usize = 300;
+
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    notices: Vec<Notice>,
+    last_answer: Option<LastAnswer>,
+    last_error: Option<LastAnswer>,
+    /// For each cause of dropping samples: the number not yet reported, and the earliest time for
+    /// the next notice.
+    dropped: [(u32, u64); DropCause::ALL.len()],
+    /// During an outage of the receiver, the earliest time for the next notice about retries.
+    retrying_quiet_until_ms: Option<u64>,
+    unwritten_quiet_until_ms: u64,
+    /// Whether the fallback from remote write 2.0 to 1.0 has been reported.
+    has_fallen_back: bool,
+}
+
+impl Reports {
+    pub(super) fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
+    }
+
+    /// The latest response, and the latest one that was an error.
+    pub(super) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+        (self.last_answer.as_ref(), self.last_error.as_ref())
+    }
+
+    /// Whether a request had to be retried since the receiver last accepted a whole one.
+    pub(super) fn is_retrying(&self) -> bool {
+        self.retrying_quiet_until_ms.is_some()
+    }
+
+    /// Keeps the response for the status page.
+    pub(super) fn note_answer(&mut self, result: &SendResult, now: Now) {
+        let (status, text) = match result {
+            SendResult::Status { code, reason, .. } => (*code, reason.as_str()),
+            SendResult::TimedOut => (0, "the request timed out"),
+            SendResult::Failed(error) | SendResult::Unreached(error) => (0, error.as_str()),
+        };
+        if let Some(last) = &mut self.last_answer
+            && status / 100 == 2
+            && last.status / 100 == 2
+        {
+            last.at_ms = now.unix_ms;
+            return;
+        }
+        let is_same = |last: &&LastAnswer| last.status == status;
+        let since_ms = self.last_answer.as_ref().filter(is_same);
+        let answer = LastAnswer {
+            status,
+            text: shown(text.trim().lines().next().unwrap_or_default()).into(),
+            since_ms: since_ms.map_or(now.unix_ms, |last| last.since_ms),
+            at_ms: now.unix_ms,
+        };
+        if status / 100 != 2 {
+            self.last_error = Some(answer.clone());
+        }
+        self.last_answer = Some(answer);
+    }
+
+    /// Notes that the receiver has accepted a whole request, which ends an outage.
+    pub(super) fn note_accepted(&mut self) {
+        if self.retrying_quiet_until_ms.take().is_some() {
+            self.notice(Notice::Recovered);
+        }
+    }
+
+    pub(super) fn note_retry(&mut self, result: &SendResult, now: Now) {
+        let quiet_until_ms = self.retrying_quiet_until_ms.unwrap_or_default();
+        if now.monotonic_ms >= quiet_until_ms {
+            self.retrying_quiet_until_ms = Some(now.monotonic_ms + RETRYING_QUIET_MS);
+            let answer = answer_text(result);
+            self.notice(Notice::Retrying { answer });
+        }
+    }
+
+    pub(super) fn note_config_fault(&mut self, result: &SendResult) {
+        if let SendResult::Status { code, reason, .. } = result {
+            let (code, reason) = (*code, shown(reason));
+            self.notice(Notice::ConfigFault { code, reason });
+        }
+    }
+
+    pub(super) fn note_fallback(&mut self, result: &SendResult) {
+        if !std::mem::replace(&mut self.has_fallen_back, true) {
+            let answer = answer_text(result);
+            self.notice(Notice::FellBack { answer });
+        }
+    }
+
+    /// Makes the next fallback be reported again.
+    pub(super) fn forget_fallback(&mut self) {
+        self.has_fallen_back = false;
+    }
+
+    /// Notes that the receiver has not written at least `samples` of a request's `of`.
+    pub(super) fn note_unwritten(&mut self, samples: u32, of: u32, result: &SendResult, now: Now) {
+        if now.monotonic_ms >= self.unwritten_quiet_until_ms {
+            self.unwritten_quiet_until_ms = now.monotonic_ms + UNWRITTEN_QUIET_MS;
+            let answer = answer_text(result);
+            self.notice(Notice::NotWritten {
+                samples,
+                of,
+                answer,
+            });
+        }
+    }
+
+    /// Notes dropped samples. `describe` returns one of their series and the reason.
+    pub(super) fn note_dropped(
+        &mut self,
+        cause: DropCause,
+        samples: u32,
+        now: Now,
+        describe: impl FnOnce() -> (String, String),
+    ) {
+        let (unreported, quiet_until_ms) = &mut self.dropped[cause as usize];
+        *unreported = unreported.saturating_add(samples);
+        if now.monotonic_ms >= *quiet_until_ms {
+            *quiet_until_ms = now.monotonic_ms + DROPPED_QUIET_MS;
+            let samples = std::mem::take(unreported);
+            let (series, answer) = describe();
+            self.notice(Notice::Dropped {
+                cause,
+                samples,
+                series,
+                answer,
+            });
+        }
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        if self.notices.len() < NOTICES_MAX {
+            self.notices.push(notice);
+        }
+    }
+}
+
+/// Describes the outcome of a request for a log message.
+pub(super) fn answer_text(result: &SendResult) -> String {
+    match result {
+        SendResult::Status { code, reason, .. } => {
+            format!("{code}: {}", shown(reason)).trim_end().to_owned()
+        }
+        SendResult::TimedOut => "the request timed out".to_owned(),
+        SendResult::Failed(error) | SendResult::Unreached(error) => shown(error),
+    }
+}
+
+/// Truncates a text and puts it on one line, for a log message.
+fn shown(text: &str) -> String {
+    text.chars()
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .take(SHOWN_BYTES_MAX)
+        .collect::<String>()
+        .trim()
+        .to_owned()
+}

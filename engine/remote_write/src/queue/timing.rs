@@ -1,0 +1,75 @@
+//! Decides when a queue's open batch is due although it is not full, and whether sending is paused.
+//!
+//! All times are monotonic.
+
+use super::batch::OpenBatch;
+
+/// A batch with this many uncompressed bytes is worth sending early.
+const BATCH_BYTES_WORTH: usize = 64 << 10;
+/// The shorter send deadline of a batch that is large enough to send early (`BATCH_BYTES_WORTH`),
+/// or holds the rest of a scrape begun in an earlier batch.
+const WORTH_DEADLINE_MS: u64 = 200;
+/// How long batches are sent early, even if small, after targets are handed over to another node.
+/// That node waits for the targets' last records, which may not have been read from the log yet.
+const HURRY_MS: u64 = 2_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Timing {
+    paused_until_ms: u64,
+    is_flushing: bool,
+    /// When the next log record is expected.
+    next_record_ms: u64,
+    /// Until this time, small batches close early instead of waiting for more samples.
+    hurried_until_ms: u64,
+}
+
+impl Timing {
+    /// Sends nothing before `until_ms`.
+    pub(super) fn pause(&mut self, until_ms: u64) {
+        self.paused_until_ms = self.paused_until_ms.max(until_ms);
+    }
+
+    pub(super) fn end_pause(&mut self) {
+        self.paused_until_ms = 0;
+    }
+
+    /// The end of the pause, if there is one at `now_ms`.
+    pub(super) fn paused_until_ms(&self, now_ms: u64) -> Option<u64> {
+        Some(self.paused_until_ms).filter(|until_ms| *until_ms > now_ms)
+    }
+
+    /// Makes every batch due from now on.
+    pub(super) fn flush(&mut self) {
+        self.is_flushing = true;
+    }
+
+    pub(super) fn is_flushing(&self) -> bool {
+        self.is_flushing
+    }
+
+    pub(super) fn hurry(&mut self, now_ms: u64) {
+        self.hurried_until_ms = now_ms + HURRY_MS;
+    }
+
+    pub(super) fn expect_none_before(&mut self, next_record_ms: u64) {
+        self.next_record_ms = next_record_ms;
+    }
+
+    /// When `open` has waited long enough, if the configuration lets it wait for `wait_ms`.
+    pub(super) fn deadline_ms(&self, open: &OpenBatch, wait_ms: u64, now_ms: u64) -> u64 {
+        let is_worth = now_ms < self.hurried_until_ms
+            || open.has_rest
+            || open.request.raw_len() >= BATCH_BYTES_WORTH;
+        match is_worth {
+            true => open.opened_ms + wait_ms.min(WORTH_DEADLINE_MS),
+            false => open.opened_ms + wait_ms,
+        }
+    }
+
+    /// Whether a batch with this deadline is due. Once the log is read to its end, it also is if no
+    /// record is expected before the deadline.
+    pub(super) fn is_due(&self, deadline_ms: u64, is_at_end: bool, now_ms: u64) -> bool {
+        let is_in_vain = is_at_end && deadline_ms <= self.next_record_ms;
+        self.is_flushing || deadline_ms <= now_ms || is_in_vain
+    }
+}
