@@ -19,7 +19,7 @@ use ringscrape_shard::log::folder::Folder;
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use ringscrape_shard::memory;
 use ringscrape_shard::orders::Order;
-use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread};
+use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, program_pages};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         }
         drop(reports);
         let storage_path = storage.path().to_owned();
-        let folder = watch(storage, &shards);
+        let folder = watch(storage, &shards)?;
         let scheme = if sites.current().has_tls() {
             "https"
         } else {
@@ -146,6 +146,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             let file = options.config_file.clone();
             task::spawn(follow::reload_on_change(file, interval_ms));
         }
+        task::spawn(program_pages::keep_releasing());
         let threads = Threads {
             network,
             shards: Shards::new(shards, reported).inspected(options.lifecycle),
@@ -170,7 +171,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
 }
 
 /// Starts to watch the storage folder and the shards' logs.
-fn watch(storage: Storage, shards: &[ShardThread]) -> Arc<WatchedFolder> {
+fn watch(storage: Storage, shards: &[ShardThread]) -> Result<Arc<WatchedFolder>, RunError> {
     // Segments are kept open with up to a hundredth of the descriptors.
     let share = nofile_limits().0 as usize / 100 / shards.len();
     let folder = WatchedFolder::new(storage, share.clamp(4, 256));
@@ -180,8 +181,9 @@ fn watch(storage: Storage, shards: &[ShardThread]) -> Arc<WatchedFolder> {
         // A shard that has ended reports that by itself.
         let _ = shard.orders().send(Order::WatchLog(folder.clone()));
     }
-    task::spawn(folder.clone().watch());
-    folder
+    let watched = folder.watch();
+    watched.map_err(|error| RunError::start("the storage thread", &error))?;
+    Ok(folder)
 }
 
 /// The listen backlog: how many connections may wait to be accepted.
@@ -242,8 +244,8 @@ fn serve(
     service.map_err(|reason| RunError::start("the scraping service", &reason))
 }
 
-/// Open files that each shard needs besides its connections.
-const FILES_PER_SHARD: u64 = 16;
+/// Open files that each shard needs besides its connections to targets.
+const FILES_PER_SHARD: u64 = 24;
 
 /// How many connections one shard may keep open: its share of the process's open file limit, after
 /// reserving descriptors for the log, the API, remote write and lookups of host names.

@@ -20,6 +20,8 @@ mod messages;
 mod options;
 #[doc(hidden)]
 pub mod orders;
+#[doc(hidden)]
+pub mod program_pages;
 mod thread;
 mod waiting;
 

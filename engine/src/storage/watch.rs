@@ -5,7 +5,6 @@
 
 use super::{Storage, StorageError};
 use crate::metrics::Exposition;
-use crate::task;
 use nix::unistd::{AccessFlags, access};
 use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
 use ringscrape_shard::log::folder::{Folder, copy_back, is_at};
@@ -87,14 +86,21 @@ impl WatchedFolder {
         })
     }
 
-    /// Checks the folder for ever.
-    pub(crate) async fn watch(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let folder = self.clone();
-            // `claim` logs its errors.
-            let _ = task::blocking(move || folder.claim()).await;
-        }
+    /// Starts a thread that checks the folder until it is dropped.
+    pub(crate) fn watch(self: &Arc<Self>) -> io::Result<()> {
+        let folder = Arc::downgrade(self);
+        let watch = move || {
+            loop {
+                std::thread::sleep(CHECK_INTERVAL);
+                let Some(folder) = folder.upgrade() else {
+                    return;
+                };
+                // `claim` logs its errors.
+                let _ = folder.claim();
+            }
+        };
+        let thread = std::thread::Builder::new().name("storage".to_owned());
+        thread.spawn(watch).map(drop)
     }
 
     /// The number of unsent samples that the shards could not write when they stopped.
