@@ -35,7 +35,17 @@ pub fn unzigzag(value: u64) -> i64 {
 }
 
 /// Reads the varint at offset `at` and advances `at` past it.
+#[inline]
 pub fn get_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Malformed> {
+    // Tags and most lengths have one byte.
+    if let Some(&byte @ 0..0x80) = bytes.get(*at) {
+        *at += 1;
+        return Ok(u64::from(byte));
+    }
+    long_varint(bytes, at)
+}
+
+fn long_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Malformed> {
     let mut value = 0_u64;
     for shift in (0..70).step_by(7) {
         let byte = *bytes.get(*at).ok_or(Malformed)?;
@@ -50,6 +60,7 @@ pub fn get_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Malformed> {
 
 /// Reads a length prefix at offset `at`, returns the range of the data that follows, and advances
 /// `at` past that data.
+#[inline]
 pub fn get_content(bytes: &[u8], at: &mut usize) -> Result<Range<usize>, Malformed> {
     let len = usize::try_from(get_varint(bytes, at)?).map_err(|_| Malformed)?;
     let end = at.checked_add(len).filter(|end| *end <= bytes.len());
@@ -77,6 +88,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// The field has another wire type.
+    #[inline]
     pub fn varint(self) -> Result<u64, Malformed> {
         match self {
             Value::Varint(value) => Ok(value),
@@ -88,6 +100,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// The field has another type.
+    #[inline]
     pub fn double(self) -> Result<f64, Malformed> {
         match self {
             Value::Fixed64(bits) => Ok(f64::from_bits(bits)),
@@ -99,6 +112,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// The field has another type.
+    #[inline]
     pub fn bytes(self) -> Result<&'a [u8], Malformed> {
         match self {
             Value::Bytes(bytes) => Ok(bytes),
@@ -116,10 +130,19 @@ pub struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// Creates an iterator over the fields of the message in `bytes`.
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }
 
+    /// The fields that have not been read.
+    #[doc(hidden)]
+    #[inline]
+    pub fn rest(&self) -> &'a [u8] {
+        &self.bytes[self.at..]
+    }
+
+    #[inline(always)]
     fn field(&mut self) -> Result<(u64, Value<'a>), Malformed> {
         let key = get_varint(self.bytes, &mut self.at)?;
         if key >> 3 == 0 {
@@ -146,6 +169,7 @@ impl<'a> Fields<'a> {
 impl<'a> Iterator for Fields<'a> {
     type Item = Result<(u64, Value<'a>), Malformed>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.bytes.len() {
             return None;

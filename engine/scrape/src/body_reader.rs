@@ -52,10 +52,11 @@ impl BodyReader {
             matcher.guess(tables.recent());
         }
         let protobuf = (dialect == Dialect::Protobuf).then(|| Box::new(Reader::new(&state.rules)));
+        let converter = TextConverter::new(&state.rules, dialect, matcher.hasher());
         Self {
             matcher,
             protobuf,
-            converter: TextConverter::new(&state.rules, dialect),
+            converter,
             error: None,
             line_bytes: Need::line_bytes(state.target.labels.len()),
             checks: Checks::default(),
@@ -75,6 +76,26 @@ impl BodyReader {
             line_bytes: Need::line_bytes(0),
             checks: Checks::default(),
         }
+    }
+
+    /// Like `begin_unmatched`, but also for protobuf and for text that is converted.
+    pub(crate) fn begin_decoding(
+        tables: &mut Tables,
+        state: &TargetState,
+        dialect: Dialect,
+    ) -> Self {
+        Self {
+            protobuf: (dialect == Dialect::Protobuf).then(|| Box::new(Reader::new(&state.rules))),
+            converter: TextConverter::new(&state.rules, dialect, tables.hasher()),
+            ..Self::begin_unmatched(tables, dialect)
+        }
+    }
+
+    /// How many lines of protobuf or of converted text were not recognised by their bytes.
+    #[cfg(test)]
+    pub(crate) fn decoded(&self) -> u32 {
+        self.protobuf.as_ref().map_or(0, |reader| reader.written())
+            + self.converter.as_ref().map_or(0, |one| one.decoded())
     }
 
     /// Reads samples from the start of `window`, the next chunk of the body, and returns the number

@@ -43,6 +43,7 @@ mod report;
 mod rollback;
 mod series_added;
 mod sides;
+mod source_line;
 mod staleness;
 mod target_state;
 mod text_converter;

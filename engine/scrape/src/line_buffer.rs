@@ -1,21 +1,24 @@
-//! Rewrites samples from protobuf or converted text as text lines, because only text can be matched
-//! against the lines of the previous scrape.
+//! Passes samples from protobuf or converted text to the matcher as text lines, because the lines
+//! of the previous scrape are text.
 //!
-//! Every line ends in the value 0, so two scrapes give identical lines as long as their series are
-//! the same. The real values and all other data are stored separately, by line number.
+//! A line is written only if the matcher does not know its key (see `matcher::origins`). It ends in
+//! the value 0; the true value and all other data are passed separately.
 
-use crate::matcher::{HistogramFault, RawExemplar, RawHistogram, Scratch};
+use crate::matcher::{
+    BodyError, HistogramFault, LINE_END, Matcher, RawExemplar, RawHistogram, Scratch,
+};
 use crate::need::Need;
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_model::names::Validation;
 
-/// The text lines generated from a body, and the data of their samples. The fields correspond to
+/// The line that is being written, and the data of a body's samples. The fields correspond to
 /// those of `Scratch`, the matcher's buffers.
 #[derive(Debug, Default)]
 pub(crate) struct LineBuffer {
-    /// Lines that the matcher has not consumed yet.
+    /// The line that is being written, with its comments.
     pub(crate) text: Vec<u8>,
-    values: Vec<f64>,
+    /// How many lines had to be written.
+    pub(crate) written: u32,
     stamps: Vec<(u32, i64)>,
     pub(crate) starts: Vec<(u32, i64)>,
     pub(crate) exemplars: Vec<RawExemplar>,
@@ -26,15 +29,44 @@ pub(crate) struct LineBuffer {
 }
 
 impl LineBuffer {
-    /// Ends the line whose series was just written, and returns its index among the sample lines.
-    pub(crate) fn end_line(&mut self, value: f64, timestamp_ms: Option<i64>) -> u32 {
-        self.text.extend_from_slice(b" 0\n");
-        let raw = self.values.len() as u32;
-        // Normalise NaN, so that a target cannot inject staleness markers.
-        self.values
-            .push(if value.is_nan() { NORMAL_NAN } else { value });
-        self.stamps.extend(timestamp_ms.map(|ms| (raw, ms)));
+    /// Passes on the line that the matcher expects, and returns its index among the sample lines.
+    /// `text_bytes` is about its length.
+    #[inline(always)]
+    pub(crate) fn expected_line(
+        &mut self,
+        matcher: &mut Matcher,
+        text_bytes: usize,
+        value: f64,
+        timestamp_ms: Option<i64>,
+    ) -> u32 {
+        let raw = matcher.scratch.values.len() as u32;
+        matcher.take_expected(normal(value), text_bytes);
+        if let Some(ms) = timestamp_ms {
+            self.stamps.push((raw, ms));
+        }
         raw
+    }
+
+    /// Passes on the line whose series was just written, and returns its index among the sample
+    /// lines.
+    ///
+    /// # Errors
+    /// The line is too long.
+    pub(crate) fn end_line(
+        &mut self,
+        matcher: &mut Matcher,
+        key: u64,
+        value: f64,
+        timestamp_ms: Option<i64>,
+    ) -> Result<u32, BodyError> {
+        self.written += 1;
+        self.text.extend_from_slice(LINE_END);
+        let raw = matcher.scratch.values.len() as u32;
+        let taken = matcher.take_written(&self.text, key, normal(value));
+        self.text.clear();
+        taken?;
+        self.stamps.extend(timestamp_ms.map(|ms| (raw, ms)));
+        Ok(raw)
     }
 
     /// Adds the native histogram of line `raw`.
@@ -55,24 +87,23 @@ impl LineBuffer {
             + size_of_val(&*self.histograms)
             + self.arena.len()
             + self.histogram_bytes;
-        Need::buffer(self.text.len() + size_of_val(&*self.values)) + Need::logged(logged)
+        Need::buffer(self.text.len()) + Need::logged(logged)
     }
 
-    /// Moves the values, timestamps, exemplars and histograms into `scratch`.
-    pub(crate) fn give(mut self, scratch: &mut Scratch) {
-        let count = scratch.values.len().min(self.values.len());
-        scratch.values[..count].copy_from_slice(&self.values[..count]);
-        let is_read = |raw: u32| (raw as usize) < count;
-        self.stamps.retain(|&(raw, _)| is_read(raw));
-        self.exemplars.retain(|exemplar| is_read(exemplar.raw));
-        self.histograms.retain(|histogram| is_read(histogram.raw));
-        self.starts.retain(|&(raw, _)| is_read(raw));
+    /// Moves the timestamps, exemplars and histograms into `scratch`.
+    pub(crate) fn give(self, scratch: &mut Scratch) {
         scratch.starts = self.starts;
         scratch.stamps = self.stamps;
         scratch.exemplars = self.exemplars;
         scratch.arena = self.arena;
         scratch.histograms = self.histograms;
     }
+}
+
+/// Normalises NaN, so that a target cannot inject staleness markers.
+#[inline(always)]
+fn normal(value: f64) -> f64 {
+    if value.is_nan() { NORMAL_NAN } else { value }
 }
 
 /// Writes `name="value"`.

@@ -1,90 +1,99 @@
 //! Rewrites a text body before its lines are compared with the previous scrape: converts classic
 //! histograms to native ones, and `_created` series to start timestamps.
 //!
-//! Only jobs that enable one of the two conversions use this slower path, which parses every line.
+//! The line that the matcher expects next remembers which lines of the body led to it. These are
+//! compared, and only others are parsed.
+//!
 //! Source of the semantics: Prometheus model/textparse, nhcbparse.go and openmetricsparse.go.
 
-use crate::line_buffer::{LineBuffer, put_label, put_name};
-use crate::matcher::{BodyError, HistogramFault, Matcher, RawExemplar, Scratch};
+mod family;
+
+use crate::line_buffer::LineBuffer;
+use crate::matcher::{BodyError, HistogramFault, Matcher, RawExemplar, Scratch, Sources};
 use crate::need::Need;
 use crate::protobuf::nhcb::Classic;
+use crate::source_line::{Role, SourceLine};
 use ahash::{AHashMap, RandomState};
-use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed, Next, Piece};
-use ringscrape_model::names::Validation;
+use family::Family;
+use ringscrape_exposition::{self as exposition, Dialect, Next, ValueLine};
 use ringscrape_model::settings::ScrapeRules;
-use ringscrape_wal::definition::FamilyKind;
+
+/// A line remembers at most this many of the lines that led to it.
+const SOURCES_MAX: usize = 1024;
+/// A longer line is not remembered, since it may be compared with each new line that comes.
+const SOURCE_BYTES_MAX: usize = 4096;
 
 /// Converts one text body.
 #[derive(Debug)]
 pub(crate) struct TextConverter {
     dialect: Dialect,
-    converts: bool,
     keeps_classic: bool,
     buckets_max: u64,
     reads_starts: bool,
+    /// Its text holds the comments that wait for the next line.
     out: LineBuffer,
-    /// The bytes of `out.text` that the matcher left unconsumed last time.
-    left_bytes: usize,
+    /// A keyed hash of the lines that brought those comments; 0 without any.
+    comments_key: u64,
     /// The number of lines read from the body so far.
     lines: u64,
-    /// Name and type of the last TYPE line.
-    family: (String, FamilyKind),
-    /// The current line's labels without name, `le` or `quantile`, which identify its metric:
-    /// `,a="b",c="d"`.
-    metric: Vec<u8>,
-    histogram: Option<OpenHistogram>,
+    family: Family,
+    histogram: OpenHistogram,
     invalid_histograms: u32,
-    hasher: RandomState,
-    /// The current family's lines, as pairs of line index and hash of the labels that identify the
-    /// line's metric. `starts` maps that hash to a start timestamp.
+    /// The current family's lines, as pairs of line index and `SourceLine::metric`. `starts` maps
+    /// the latter to a start timestamp.
     members: Vec<(u32, u64)>,
     starts: AHashMap<u64, i64>,
+    /// The lines read since a line was last passed to the matcher.
+    sources: Vec<SourceLine>,
+    /// What `sources` came to in an earlier scrape.
+    expected: Option<Sources>,
+    /// Whether one of `sources` had to be parsed.
+    has_news: bool,
+    /// How many lines were parsed, and the bytes of the sources that were remembered.
+    parsed: u32,
+    remembered_bytes: usize,
 }
 
 /// A classic histogram whose lines are being read.
 #[derive(Debug, Default)]
 struct OpenHistogram {
-    metric: Vec<u8>,
+    /// Its `SourceLine::metric`; `None` if no histogram is open.
+    metric: Option<u64>,
+    /// Name and labels of its first line.
+    series: Vec<u8>,
     classic: Classic,
     timestamp_ms: Option<i64>,
     exemplars: Vec<RawExemplar>,
 }
 
-/// The role of a line in the family of the last TYPE line.
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Role {
-    Bucket(f64),
-    Count,
-    Sum,
-    /// A `_created` series, and whether it belongs to this family.
-    Created(bool),
-    /// A series of this family that has none of the special roles.
-    Member,
-    Unrelated,
-}
-
 impl TextConverter {
     /// Returns `None` if these rules require no conversion for this dialect.
-    pub(crate) fn new(rules: &ScrapeRules, dialect: Dialect) -> Option<Box<Self>> {
+    pub(crate) fn new(
+        rules: &ScrapeRules,
+        dialect: Dialect,
+        hasher: &RandomState,
+    ) -> Option<Box<Self>> {
         let converts = rules.convert_classic_histograms_to_nhcb && dialect != Dialect::Protobuf;
         let reads_starts = rules.start_timestamps.are_read() && dialect == Dialect::OpenMetrics;
         (converts || reads_starts).then(|| {
             Box::new(Self {
                 dialect,
-                converts,
                 keeps_classic: rules.always_scrape_classic_histograms,
                 buckets_max: rules.native_histogram_bucket_limit,
                 reads_starts,
                 out: LineBuffer::default(),
-                left_bytes: 0,
+                comments_key: 0,
                 lines: 0,
-                family: Default::default(),
-                metric: Vec::new(),
-                histogram: None,
+                family: Family::new(dialect, converts, reads_starts, hasher),
+                histogram: OpenHistogram::default(),
                 invalid_histograms: 0,
-                hasher: RandomState::new(),
                 members: Vec::new(),
                 starts: AHashMap::new(),
+                sources: Vec::new(),
+                expected: None,
+                has_news: false,
+                parsed: 0,
+                remembered_bytes: 0,
             })
         })
     }
@@ -103,27 +112,38 @@ impl TextConverter {
         let mut labels = Vec::new();
         let mut at = 0;
         let stop = loop {
-            match exposition::next_piece(self.dialect, &window[at..], last) {
-                Ok(Next::Sample(piece)) => {
-                    self.piece(&piece, &mut labels);
-                    at += piece.len;
-                }
-                other => break other,
+            if let Some(len) = self.pass_unchanged(matcher, window, at, last) {
+                at += len;
+                continue;
             }
+            let (line, value) = match self.recognise(matcher, window, at, last) {
+                Some(known) => known,
+                None => match exposition::next_piece(self.dialect, &window[at..], last) {
+                    Ok(Next::Sample(piece)) => {
+                        (self.has_news, self.parsed) = (true, self.parsed + 1);
+                        let line = self.family.decode(&piece, &mut labels);
+                        let value = ValueLine {
+                            value: piece.value,
+                            timestamp_ms: piece.timestamp_ms,
+                            exemplar: piece.exemplar,
+                            len: piece.len - line.len,
+                        };
+                        (line, value)
+                    }
+                    other => break other,
+                },
+            };
+            self.take(matcher, &line, &window[at..], &value)?;
+            at += line.len + value.len;
         };
-        self.lines += memchr::memchr_iter(b'\n', &window[..at]).count() as u64;
+        if !last || stop.is_err() {
+            self.lines += memchr::memchr_iter(b'\n', &window[..at]).count() as u64;
+        }
         if matches!(stop, Ok(Next::NeedMore)) {
-            // Feed the matcher again only when the text is over twice as long as what it left
-            // unconsumed last time. Otherwise a long line would be rescanned in quadratic time.
-            if self.out.text.len() > 2 * self.left_bytes {
-                let taken = matcher.feed(&self.out.text, false)?;
-                self.out.text.drain(..taken);
-                self.left_bytes = self.out.text.len();
-            }
             return Ok(at);
         }
         if stop.is_ok() {
-            self.end_family();
+            self.end_family(matcher)?;
         }
         self.out.text.extend_from_slice(b"# EOF\n");
         matcher.feed(&self.out.text, true)?;
@@ -135,177 +155,247 @@ impl TextConverter {
 
     /// The memory needed for the samples so far, without their lines in the matcher.
     pub(crate) fn need(&self) -> Need {
-        let open = self.histogram.as_ref().map_or(0, |open| {
-            size_of_val(&*open.classic.buckets) + size_of_val(&*open.exemplars)
-        });
+        let open = &self.histogram;
+        let open = size_of_val(&*open.classic.buckets) + size_of_val(&*open.exemplars);
         let starts = size_of_val(&*self.members) + 2 * self.starts.len() * size_of::<(u64, i64)>();
-        self.out.need() + Need::logged(open) + Need::buffer(starts)
+        self.out.need() + Need::logged(open) + Need::buffer(starts + self.remembered_bytes)
     }
 
-    /// Moves the values, timestamps, exemplars and histograms into `scratch`.
+    /// How many lines had to be parsed or written.
+    #[cfg(test)]
+    pub(crate) fn decoded(&self) -> u32 {
+        self.parsed + self.out.written
+    }
+
+    /// Moves the timestamps, exemplars and histograms into `scratch`.
     pub(crate) fn give(self, scratch: &mut Scratch) {
         self.out.give(scratch);
         scratch.invalid_histograms = self.invalid_histograms;
     }
 
-    fn piece<'a>(&mut self, piece: &Piece<'a>, labels: &mut Vec<Exposed<'a>>) {
-        let comments = &piece.prefix[..piece.series.as_ptr().addr() - piece.prefix.as_ptr().addr()];
-        if comments.contains(&b'#') {
-            self.end_family();
-            for comment in exposition::comments(self.dialect, piece.prefix) {
-                if let Comment::Type(name, kind) = comment {
-                    self.family = (name.into_owned(), kind);
-                }
-            }
+    /// Reads the value at `at`. Returns `None` if it needs the full parser or more bytes.
+    #[inline(always)]
+    fn value<'a>(&self, window: &'a [u8], at: usize, last: bool) -> Option<ValueLine<'a>> {
+        match exposition::plain_value(window, at) {
+            Some((value, len)) => Some(ValueLine {
+                value,
+                timestamp_ms: None,
+                exemplar: None,
+                len,
+            }),
+            None => exposition::value_line(self.dialect, &window[at..], last).ok()?,
+        }
+    }
+
+    /// Passes on the line at `at` if nothing is to be converted and the matcher expects this very
+    /// text, so that such lines need no `SourceLine`. Returns its length.
+    #[inline(always)]
+    fn pass_unchanged(
+        &mut self,
+        matcher: &mut Matcher,
+        window: &[u8],
+        at: usize,
+        last: bool,
+    ) -> Option<usize> {
+        let has_no_comments = window.get(at).is_some_and(|byte| *byte > b'#');
+        if !(self.family.is_plain() && has_no_comments && self.sources.is_empty()) {
+            return None;
+        }
+        debug_assert!(
+            self.out.text.is_empty(),
+            "BUG: comments wait without a source"
+        );
+        let len = matcher.expected_prefix(&window[at..])?;
+        let line = self.value(window, at + len, last)?;
+        let raw = (self.out).expected_line(matcher, len, line.value, line.timestamp_ms);
+        if let Some(exemplar) = &line.exemplar {
+            let exemplar = RawExemplar::new(raw, exemplar, &mut self.out.arena);
+            self.out.exemplars.push(exemplar);
+        }
+        Some(len + line.len)
+    }
+
+    /// The line at `at` with its value, if it is the one that came here in an earlier scrape.
+    #[inline(always)]
+    fn recognise<'a>(
+        &mut self,
+        matcher: &Matcher,
+        window: &'a [u8],
+        at: usize,
+        last: bool,
+    ) -> Option<(SourceLine, ValueLine<'a>)> {
+        if self.sources.is_empty() {
+            self.expected = matcher.expected_sources();
+        }
+        let line = self.expected.as_ref()?.get(self.sources.len())?;
+        if !self.family.recognises(line, &window[at..]) {
+            return None;
+        }
+        Some((*line, self.value(window, at + line.len, last)?))
+    }
+
+    /// Converts `line`, with which `text` begins.
+    #[inline(always)]
+    fn take(
+        &mut self,
+        matcher: &mut Matcher,
+        line: &SourceLine,
+        text: &[u8],
+        value: &ValueLine<'_>,
+    ) -> Result<(), BodyError> {
+        if self.sources.len() < SOURCES_MAX {
+            self.sources.push(*line);
+        }
+        let (comments, series) = text[..line.series.1].split_at(line.series.0);
+        if line.has_comments {
+            self.end_family(matcher)?;
+            self.family.enter(line, &text[..line.len]);
             self.out.text.extend_from_slice(comments);
+            self.comments_key = matcher.hasher().hash_one((self.comments_key, line.key));
         }
-        let role = self.role(piece.series, labels);
-        if let Role::Created(is_member) = role {
-            if is_member && piece.value.is_finite() {
-                let metric = self.hasher.hash_one(&self.metric);
-                self.starts
-                    .entry(metric)
-                    .or_insert((piece.value * 1000.0) as i64);
+        if let Role::Created(is_member) = line.role {
+            if is_member && value.value.is_finite() {
+                let start_ms = (value.value * 1000.0) as i64;
+                self.starts.entry(line.metric).or_insert(start_ms);
             }
-            return;
+            return Ok(());
         }
-        if role == Role::Unrelated
-            || self
-                .histogram
-                .as_ref()
-                .is_some_and(|open| open.metric != self.metric)
-        {
-            self.end_histogram();
+        let is_other = |open| open != line.metric || line.role == Role::Unrelated;
+        if self.histogram.metric.is_some_and(is_other) {
+            self.end_histogram(matcher)?;
         }
-        let exemplar = piece
-            .exemplar
-            .as_ref()
-            .map(|one| RawExemplar::new(0, one, &mut self.out.arena));
-        if matches!(role, Role::Bucket(_) | Role::Count | Role::Sum) {
-            self.add_to_histogram(role, piece, exemplar);
+        let exemplar = value.exemplar.as_ref();
+        let exemplar = exemplar.map(|one| RawExemplar::new(0, one, &mut self.out.arena));
+        if matches!(line.role, Role::Bucket(_) | Role::Count | Role::Sum) {
+            self.histogram.add(line, series, value, exemplar);
             if !self.keeps_classic {
-                return;
+                return Ok(());
             }
         }
-        self.out.text.extend_from_slice(piece.series);
-        let raw = self.out.end_line(piece.value, piece.timestamp_ms);
-        self.out
-            .exemplars
-            .extend(exemplar.map(|one| RawExemplar { raw, ..one }));
-        if self.reads_starts && role != Role::Unrelated {
-            self.members.push((raw, self.hasher.hash_one(&self.metric)));
+        let sample = (value.value, value.timestamp_ms);
+        let write = |own: &mut Self| own.out.text.extend_from_slice(series);
+        let raw = self.pass(matcher, line.key, series.len(), sample, write)?;
+        if let Some(one) = exemplar {
+            self.out.exemplars.push(RawExemplar { raw, ..one });
         }
+        if self.reads_starts && line.role != Role::Unrelated {
+            self.members.push((raw, line.metric));
+        }
+        Ok(())
     }
 
-    /// Determines a line's role in the current metric family. Also stores the labels that identify
-    /// its metric in `self.metric`, unless the line is unrelated to the family.
-    fn role<'a>(&mut self, series: &'a [u8], labels: &mut Vec<Exposed<'a>>) -> Role {
-        let (family, kind) = &self.family;
-        let bound_label = match kind {
-            FamilyKind::Histogram => "le",
-            FamilyKind::Summary if self.reads_starts => "quantile",
-            FamilyKind::Counter if self.reads_starts => "",
-            _ => return Role::Unrelated,
+    /// Passes a line to the matcher, after the comments that wait, and returns its index. `write`
+    /// appends its series, which has about `series_bytes` and of which `key` is a keyed hash.
+    #[inline(always)]
+    fn pass(
+        &mut self,
+        matcher: &mut Matcher,
+        key: u64,
+        series_bytes: usize,
+        (value, timestamp_ms): (f64, Option<i64>),
+        write: impl FnOnce(&mut Self),
+    ) -> Result<u32, BodyError> {
+        let key = match std::mem::take(&mut self.comments_key) {
+            0 => key,
+            comments => matcher.hasher().hash_one((comments, key)),
         };
-        // Invalid labels fail the scrape later.
-        if exposition::sorted_labels(self.dialect, series, FamilyKind::Unknown, labels).is_err() {
-            return Role::Unrelated;
+        let raw = if matcher.expects(key) {
+            let text_bytes = self.out.text.len() + series_bytes;
+            self.out.text.clear();
+            (self.out).expected_line(matcher, text_bytes, value, timestamp_ms)
+        } else {
+            write(self);
+            self.out.end_line(matcher, key, value, timestamp_ms)?
+        };
+        if std::mem::take(&mut self.has_news)
+            && self.is_worth_remembering()
+            && matcher.note_sources(&self.sources)
+        {
+            self.remembered_bytes += size_of_val(&*self.sources);
         }
-        let (mut name, mut bound) = ("", "");
-        self.metric.clear();
-        for label in &*labels {
-            if label.name == "__name__" {
-                name = &label.value;
-            } else if label.name == bound_label {
-                bound = &label.value;
-            } else {
-                self.metric.push(b',');
-                put_label(&mut self.metric, &label.name, &label.value);
-            }
-        }
-        let suffix = name.strip_prefix(family.as_str());
-        if self.reads_starts && name.ends_with("_created") {
-            return Role::Created(suffix == Some("_created"));
-        }
-        let converts = self.converts && *kind == FamilyKind::Histogram;
-        match suffix {
-            Some("_bucket") if converts => {
-                let bound = exposition::parse_float(bound).filter(|bound| !bound.is_nan());
-                bound.map_or(Role::Member, Role::Bucket)
-            }
-            Some("_count") if converts => Role::Count,
-            Some("_sum") if converts => Role::Sum,
-            Some(_) => Role::Member,
-            None => Role::Unrelated,
-        }
+        self.sources.clear();
+        Ok(raw)
     }
 
-    fn add_to_histogram(&mut self, role: Role, piece: &Piece<'_>, exemplar: Option<RawExemplar>) {
-        let open = self.histogram.get_or_insert_with(|| OpenHistogram {
-            metric: self.metric.clone(),
-            ..OpenHistogram::default()
-        });
-        match role {
-            Role::Bucket(bound) => open.classic.buckets.push((bound, piece.value)),
-            Role::Count => open.classic.count = Some(piece.value),
-            _ => open.classic.sum = piece.value,
-        }
-        open.timestamp_ms = piece.timestamp_ms;
-        // Keep only exemplars that have a timestamp, because without one a new exemplar cannot be
-        // told from one already sent.
-        open.exemplars
-            .extend(exemplar.filter(|one| one.timestamp_ms.is_some()));
+    fn is_worth_remembering(&self) -> bool {
+        let passes_unchanged =
+            self.family.is_plain() && matches!(&*self.sources, [line] if line.series.0 == 0);
+        !passes_unchanged && self.sources.iter().all(|line| line.len <= SOURCE_BYTES_MAX)
     }
 
     /// Writes the classic histogram whose lines have been collected as one native histogram line,
     /// or counts it as invalid if it is inconsistent.
-    fn end_histogram(&mut self) {
-        let Some(mut open) = self.histogram.take() else {
-            return;
+    fn end_histogram(&mut self, matcher: &mut Matcher) -> Result<(), BodyError> {
+        let open = &mut self.histogram;
+        let Some(metric) = open.metric.take() else {
+            return Ok(());
         };
-        let form = open.classic.log_form(false, self.buckets_max);
+        // The next histogram is likely to have as many buckets.
+        let next = Classic {
+            buckets: Vec::with_capacity(open.classic.buckets.len().min(SOURCES_MAX)),
+            ..Classic::default()
+        };
+        let form = std::mem::replace(&mut open.classic, next).log_form(false, self.buckets_max);
+        let mut exemplars = std::mem::take(&mut open.exemplars);
         if matches!(form, Err(HistogramFault::Invalid(_))) {
             self.invalid_histograms += 1;
-            return;
+            return Ok(());
         }
-        put_series(&mut self.out.text, &self.family.0, &open.metric);
-        let raw = self.out.end_line(0.0, open.timestamp_ms);
+        let (key, series_bytes) = (self.family.key_of(metric), open.series.len());
+        let sample = (0.0, open.timestamp_ms);
+        let write =
+            |own: &mut Self| (own.family).put_histogram(&mut own.out.text, &own.histogram.series);
+        let raw = self.pass(matcher, key, series_bytes, sample, write)?;
         self.out.push_histogram(raw, form);
-        open.exemplars.sort_by_key(|one| one.timestamp_ms);
-        self.out.exemplars.extend(
-            open.exemplars
-                .into_iter()
-                .map(|one| RawExemplar { raw, ..one }),
-        );
+        exemplars.sort_by_key(|one| one.timestamp_ms);
+        let exemplars = exemplars.into_iter().map(|one| RawExemplar { raw, ..one });
+        self.out.exemplars.extend(exemplars);
         if self.reads_starts {
-            self.members.push((raw, self.hasher.hash_one(&open.metric)));
+            self.members.push((raw, metric));
         }
+        Ok(())
     }
 
-    fn end_family(&mut self) {
-        self.end_histogram();
-        let starts = std::mem::take(&mut self.starts);
-        for (raw, metric) in self.members.drain(..) {
-            if let Some(&start_ms) = starts.get(&metric).filter(|ms| **ms != 0) {
-                self.out.starts.push((raw, start_ms));
+    fn end_family(&mut self, matcher: &mut Matcher) -> Result<(), BodyError> {
+        self.end_histogram(matcher)?;
+        if !self.starts.is_empty() {
+            for (raw, metric) in &self.members {
+                if let Some(&start_ms) = self.starts.get(metric).filter(|ms| **ms != 0) {
+                    self.out.starts.push((*raw, start_ms));
+                }
             }
+            // Clearing a large table for each of many small families would take quadratic time.
+            self.starts.clear();
+            self.starts.shrink_to(64);
         }
+        self.members.clear();
+        Ok(())
     }
 }
 
-/// Writes a series from its name and `labels`, in which each label is preceded by a comma.
-fn put_series(out: &mut Vec<u8>, name: &str, mut labels: &[u8]) {
-    if Validation::Legacy.allows_metric(name) {
-        out.extend_from_slice(name.as_bytes());
-        let Some(rest) = labels.strip_prefix(b",") else {
-            return;
-        };
-        out.push(b'{');
-        labels = rest;
-    } else {
-        out.push(b'{');
-        put_name(out, name, false);
+impl OpenHistogram {
+    #[inline(always)]
+    fn add(
+        &mut self,
+        line: &SourceLine,
+        series: &[u8],
+        value: &ValueLine<'_>,
+        exemplar: Option<RawExemplar>,
+    ) {
+        if self.metric.replace(line.metric).is_none() {
+            self.series.clear();
+            self.series.extend_from_slice(series);
+        }
+        match line.role {
+            Role::Bucket(bound) => self.classic.buckets.push((bound, value.value)),
+            Role::Count => self.classic.count = Some(value.value),
+            _ => self.classic.sum = value.value,
+        }
+        self.timestamp_ms = value.timestamp_ms;
+        // Keep only exemplars that have a timestamp, because without one a new exemplar cannot be
+        // told from one already sent.
+        if let Some(one) = exemplar.filter(|one| one.timestamp_ms.is_some()) {
+            self.exemplars.push(one);
+        }
     }
-    out.extend_from_slice(labels);
-    out.push(b'}');
 }

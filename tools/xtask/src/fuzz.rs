@@ -17,6 +17,7 @@ const TARGETS: &[&str] = &[
     "text",
     "openmetrics",
     "protobuf",
+    "converted",
     "http_response",
     "wal_directory",
     "wal_reader",

@@ -12,6 +12,9 @@
 //! the body, dropped ones included. A *kept index* numbers the entries of one block that
 //! relabelling kept. A *position* numbers the values of a logged scrape.
 //!
+//! Protobuf, and text that is converted, are first written as lines. `origins` saves that work for
+//! bytes that were there last time.
+//!
 //! **Memory.** Blocks that targets do not share are compacted (`usage`, `sweep`): hashes replace
 //! their text (`hashed`) and their labels are compressed. The series of a large body are first
 //! sorted by the object that they describe, such as a pod (`regroup`).
@@ -27,6 +30,7 @@ mod interner;
 pub(crate) mod kinds;
 mod layout;
 mod lines;
+mod origins;
 mod preview;
 mod regroup;
 mod resync;
@@ -42,11 +46,13 @@ mod walk;
 pub(crate) use derive::{Derivation, SeriesRules};
 pub(crate) use derived_block::Reject;
 pub(crate) use layout::{Layout, push_run};
+pub(crate) use origins::Sources;
 pub(crate) use scratch::{HistogramFault, RawExemplar, RawHistogram, Scratch, Segment, Source};
 pub use sweep::MemoryUse;
 pub(crate) use tables::Parts;
 pub use tables::Tables;
 pub(crate) use text_block::TextRun;
+pub(crate) use walk::written::LINE_END;
 pub(crate) use walk::{BodyError, Matcher};
 
 /// The size of the reference counts in an `Rc` or `Arc` allocation.

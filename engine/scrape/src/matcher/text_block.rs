@@ -6,6 +6,7 @@ use super::derived_block::DerivedBlock;
 use super::hashed::{Hashed, Syntax};
 use super::interner::Interner;
 use super::lines::Lines;
+use super::origins::Origins;
 use super::usage::Usage;
 use ahash::RandomState;
 use ringscrape_exposition::{self as exposition, Dialect, Piece};
@@ -45,6 +46,7 @@ pub(crate) struct TextBlock {
     /// The metric types of each sample line, parallel to `hashes`.
     pub(crate) kinds: Box<[EntryKind]>,
     pub(super) usage: Usage,
+    pub(super) origins: Origins,
     form: RefCell<Form>,
     /// Set once replacing the text with hashes has turned out to save too little memory.
     keeps_text: Cell<bool>,
@@ -193,9 +195,18 @@ impl TextBlock {
         }
     }
 
+    /// The length of the text before the value of sample line `index`.
+    pub(super) fn prefix_len(&self, index: u32) -> usize {
+        match &*self.form.borrow() {
+            Form::Text(lines) => lines.prefix(index).len(),
+            Form::Hashed(hashed) => usize::from(hashed.lens[index as usize]),
+        }
+    }
+
     /// The block's memory in bytes as (text form, hashed form). One of the two is 0.
     pub(crate) fn memory_bytes(&self) -> (usize, usize) {
-        let own = RC_BYTES + size_of::<Self>() + self.hashes.len() * 10;
+        let own =
+            RC_BYTES + size_of::<Self>() + self.hashes.len() * 10 + self.origins.memory_bytes();
         match &*self.form.borrow() {
             Form::Text(lines) => {
                 let lines =
@@ -419,6 +430,7 @@ impl Fresh {
             kinds: entries.iter().map(|entry| entry.kind).collect(),
             form: RefCell::new(Form::Text(Rc::new(lines))),
             usage: Usage::default(),
+            origins: Origins::default(),
             keeps_text: Cell::new(false),
             taken: Cell::default(),
         }
@@ -464,34 +476,4 @@ pub(crate) fn prefix_hash(hasher: &RandomState, prefix: &[u8]) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_series_whose_kind_matters_is_missed() {
-        let names = ["le", "quantile", "mode", "file", "le2", "xle"];
-        let (mut all, mut mattering, mut parsed) = (0, 0, 0);
-        for dialect in [Dialect::Text, Dialect::OpenMetrics] {
-            for (before, after) in [("", ""), (" ", ""), ("", " "), (" ", "\t"), ("\"", "\"")] {
-                for name in names {
-                    for value in ["0.5", "idle", "a=b"] {
-                        for first in ["", "a=\"le\",", "le_=\"1\","] {
-                            let label = format!("{before}{name}{after}=\"{value}\"");
-                            let series = format!("some_file{{{first}{label}}}");
-                            let matters = exposition::kind_matters(dialect, series.as_bytes());
-                            let may = may_have_bound_label(series.as_bytes());
-                            assert!(may || !matters, "{series}");
-                            all += 1;
-                            mattering += u32::from(matters);
-                            parsed += u32::from(may);
-                        }
-                    }
-                }
-            }
-        }
-        assert!(
-            mattering > 0 && parsed < all * 3 / 4,
-            "{mattering}, {parsed} of {all}"
-        );
-    }
-}
+mod tests;

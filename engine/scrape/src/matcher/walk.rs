@@ -6,6 +6,8 @@
 //! the whole layout (the line moved), and otherwise treats it as new. No expected line is matched
 //! twice, so the second of two equal lines is new.
 
+pub(super) mod written;
+
 use super::layout::Layout;
 use super::scratch::{Scratch, Segment, Source};
 use super::tables::Recent;

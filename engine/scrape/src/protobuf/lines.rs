@@ -1,12 +1,11 @@
-//! Converts protobuf metric families to one text line per series, and stores the values separately.
+//! Converts protobuf metric families to one text line per series, unless the matcher knows it.
 
-use super::message::{Bucket, Exemplar, Family, Histogram, Metric, Type};
+use super::message::{Bucket, Exemplar, Family, Histogram, Labels, Metric, Type};
 use super::native::{self, Limits};
 use super::nhcb::Classic;
-use crate::line_buffer::{LineBuffer, put_escaped, put_label, put_name};
-use crate::matcher::{HistogramFault, RawExemplar};
-use ringscrape_exposition::bound;
-use ringscrape_model::names::Validation;
+use super::text::{Series, Text, put_labels};
+use crate::line_buffer::LineBuffer;
+use crate::matcher::{BodyError, HistogramFault, LINE_END, Matcher, RawExemplar};
 
 /// The number of bytes of text that may be generated from any protobuf body, however small it is.
 const TEXT_BYTES_FREE: usize = 16 << 20;
@@ -32,25 +31,37 @@ pub(super) struct Options {
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     pub(super) out: LineBuffer,
-    family: FamilyText,
-    /// The bytes of text generated so far, which must not exceed `text_bytes_max`.
-    text_bytes: usize,
+    text: Text,
+    /// About the size of all lines so far, written or not. It must not exceed `text_bytes_max`.
+    pub(super) text_bytes: usize,
     text_bytes_max: usize,
 }
 
 /// The family whose metrics are being read.
-#[derive(Debug, Default)]
-struct FamilyText {
-    name: String,
-    /// Whether the name can be written without quotes.
-    is_plain: bool,
-    /// The HELP, TYPE and UNIT comments to write before the family's first line.
-    comments: Vec<u8>,
-    /// Labels of the metric: `a="b",c="d"`.
-    labels: Vec<u8>,
-    /// The metric's timestamp; 0 = none.
-    timestamp_ms: i64,
-    /// The metric's start timestamp; 0 = none.
+pub(super) struct FamilyLines<'a> {
+    family: &'a Family<'a>,
+    pub(super) kind: Type,
+    /// A keyed hash of name, help, unit and type.
+    key: u64,
+    has_lines: bool,
+    /// Whether `Lines::text` has this family's name and comments.
+    is_written: bool,
+}
+
+/// The metric whose lines are being passed to the matcher.
+pub(super) struct MetricLines<'a, 'f> {
+    lines: &'a mut Lines,
+    matcher: &'a mut Matcher,
+    family: &'a mut FamilyLines<'f>,
+    labels: &'a Labels<'a>,
+    /// A keyed hash of family and labels.
+    key: u64,
+    /// About the length of one line.
+    line_bytes: usize,
+    /// Whether `Lines::text` has these labels.
+    is_written: bool,
+    timestamp_ms: Option<i64>,
+    /// The start timestamp; 0 = none.
     start_ms: i64,
 }
 
@@ -64,86 +75,85 @@ impl Lines {
             .max(TEXT_BYTES_FREE)
             .saturating_add(more);
     }
+}
 
-    /// Starts a new family and returns its type.
-    ///
+impl<'f> FamilyLines<'f> {
     /// # Errors
-    /// Name, help, unit or type are not valid.
-    pub(super) fn begin(&mut self, family: &Family<'_>) -> Result<Type, String> {
-        let name = text(family.name, "a metric name")?;
-        if name.is_empty() || name.contains('\0') {
-            return Err(format!("invalid metric name {name:?}"));
-        }
-        let help = text(family.help, "a HELP text")?;
-        let unit = text(family.unit, "a unit")?;
-        let kind = Type::of(family.kind)
-            .ok_or_else(|| format!("unknown metric type {} of {name:?}", family.kind))?;
-        check_unit(name, kind, unit)?;
-        let own = &mut self.family;
-        own.name.clear();
-        own.name.push_str(name);
-        own.is_plain = Validation::Legacy.allows_metric(name);
-        let comments = &mut own.comments;
-        comments.clear();
-        let mut comment = |word: &str, write: &dyn Fn(&mut Vec<u8>)| {
-            comments.extend_from_slice(word.as_bytes());
-            put_name(comments, name, own.is_plain);
-            comments.push(b' ');
-            write(comments);
-            comments.push(b'\n');
-        };
-        if !help.is_empty() {
-            comment("# HELP ", &|out| put_escaped(out, help));
-        }
-        comment("# TYPE ", &|out| {
-            out.extend_from_slice(kind.word().as_bytes());
-        });
-        // Unlike the help text, a unit is written without escaping, so one that contains a newline
-        // is left out.
-        if !unit.is_empty() && !unit.contains('\n') {
-            comment("# UNIT ", &|out| out.extend_from_slice(unit.as_bytes()));
-        }
-        Ok(kind)
+    /// The type is unknown.
+    pub(super) fn new(family: &'f Family<'f>, matcher: &Matcher) -> Result<Self, String> {
+        let kind = Type::of(family.kind).ok_or_else(|| {
+            let name = String::from_utf8_lossy(family.name);
+            format!("unknown metric type {} of {name:?}", family.kind)
+        })?;
+        let header = (family.name, family.help, family.unit, family.kind);
+        Ok(Self {
+            family,
+            kind,
+            key: matcher.hasher().hash_one(header),
+            has_lines: false,
+            is_written: false,
+        })
     }
 
-    /// Adds a metric of the family.
+    pub(super) fn name_bytes(&self) -> usize {
+        self.family.name.len()
+    }
+
+    /// Begins the metric with these labels.
+    #[inline(always)]
+    pub(super) fn of<'a>(
+        &'a mut self,
+        labels: &'a Labels<'a>,
+        lines: &'a mut Lines,
+        matcher: &'a mut Matcher,
+    ) -> MetricLines<'a, 'f> {
+        MetricLines {
+            key: matcher.hasher().hash_one((self.key, labels)),
+            line_bytes: self.name_bytes() + labels.bytes() + LINE_END.len(),
+            lines,
+            matcher,
+            family: self,
+            labels,
+            is_written: false,
+            timestamp_ms: None,
+            start_ms: 0,
+        }
+    }
+}
+
+impl MetricLines<'_, '_> {
+    /// Adds a metric that is nothing but a value.
     ///
     /// # Errors
-    /// The metric is malformed or has invalid labels.
-    pub(super) fn metric(
-        &mut self,
-        kind: Type,
-        metric: &Metric<'_>,
-        options: &Options,
-    ) -> Result<(), String> {
-        let mut labels = std::mem::take(&mut self.family.labels);
-        labels.clear();
-        let put = put_labels(&mut labels, &metric.labels);
-        self.family.labels = labels;
-        put?;
-        self.family.timestamp_ms = metric.timestamp_ms;
+    /// The family or the labels are invalid.
+    #[inline(always)]
+    pub(super) fn plain(&mut self, value: f64) -> Result<(), String> {
+        self.line(Series::Whole, value).map(drop)
+    }
+
+    /// Adds any metric.
+    ///
+    /// # Errors
+    /// The metric is malformed, or the family or the labels are invalid.
+    pub(super) fn metric(&mut self, metric: &Metric<'_>, options: &Options) -> Result<(), String> {
+        let kind = self.family.kind;
+        self.timestamp_ms = Some(metric.timestamp_ms).filter(|ms| *ms != 0);
         if options.start_timestamps {
-            self.family.start_ms = metric.start_ms(kind).map_err(|error| error.to_string())?;
+            self.start_ms = metric.start_ms(kind).map_err(|error| error.to_string())?;
         }
         match kind {
             Type::Counter => {
-                let raw = self.line("", None, metric.counter)?;
+                let raw = self.line(Series::Whole, metric.counter)?;
                 self.exemplar(raw, metric.counter_exemplar)
             }
-            Type::Gauge => {
-                self.line("", None, metric.gauge)?;
-                Ok(())
-            }
-            Type::Untyped => {
-                self.line("", None, metric.untyped)?;
-                Ok(())
-            }
+            Type::Gauge => self.plain(metric.gauge),
+            Type::Untyped => self.plain(metric.untyped),
             Type::Summary => {
                 let summary = &metric.summary;
-                self.line("_count", None, summary.count as f64)?;
-                self.line("_sum", None, summary.sum)?;
+                self.line(Series::Count, summary.count as f64)?;
+                self.line(Series::Sum, summary.sum)?;
                 for &(quantile, value) in &summary.quantiles {
-                    self.line("", Some(("quantile", quantile)), value)?;
+                    self.line(Series::Quantile(quantile), value)?;
                 }
                 Ok(())
             }
@@ -192,14 +202,15 @@ impl Lines {
         histogram: &Histogram<'_>,
         form: Result<Box<[u8]>, HistogramFault>,
     ) -> Result<(), String> {
-        let raw = self.line("", None, 0.0)?;
+        let raw = self.line(Series::Whole, 0.0)?;
         let form = form.map_err(|fault| match fault {
             HistogramFault::Invalid(reason) => {
-                HistogramFault::Invalid(format!("{}: {reason}", self.family.name))
+                let name = String::from_utf8_lossy(self.family.family.name);
+                HistogramFault::Invalid(format!("{name}: {reason}"))
             }
             HistogramFault::Buckets => fault,
         });
-        self.out.push_histogram(raw, form);
+        self.lines.out.push_histogram(raw, form);
         let of_buckets: Vec<_> = match histogram.exemplars.is_empty() {
             true => histogram
                 .buckets
@@ -208,7 +219,7 @@ impl Lines {
                 .collect(),
             false => Vec::new(),
         };
-        let first = self.out.exemplars.len();
+        let first = self.lines.out.exemplars.len();
         for exemplar in histogram.exemplars.iter().chain(&of_buckets) {
             let exemplar = Exemplar::read(exemplar).map_err(|error| error.to_string())?;
             // Keep only exemplars that have a timestamp, because without one a new exemplar cannot
@@ -217,19 +228,19 @@ impl Lines {
                 self.put_exemplar(raw, &exemplar)?;
             }
         }
-        self.out.exemplars[first..].sort_by_key(|exemplar| exemplar.timestamp_ms);
+        self.lines.out.exemplars[first..].sort_by_key(|exemplar| exemplar.timestamp_ms);
         Ok(())
     }
 
     fn classic(&mut self, histogram: &Histogram<'_>) -> Result<(), String> {
         let count = either(histogram.count_float, histogram.count);
-        self.line("_count", None, count)?;
-        self.line("_sum", None, histogram.sum)?;
+        self.line(Series::Count, count)?;
+        self.line(Series::Sum, histogram.sum)?;
         let mut is_open = true;
         for bucket in &histogram.buckets {
             let Bucket { upper_bound, .. } = *bucket;
             let count = either(bucket.count_float, bucket.count);
-            let raw = self.line("_bucket", Some(("le", upper_bound)), count)?;
+            let raw = self.line(Series::Bucket(upper_bound), count)?;
             self.exemplar(raw, bucket.exemplar)?;
             if upper_bound == f64::INFINITY {
                 is_open = false;
@@ -237,66 +248,68 @@ impl Lines {
             }
         }
         if is_open {
-            self.line("_bucket", Some(("le", f64::INFINITY)), count)?;
+            self.line(Series::Bucket(f64::INFINITY), count)?;
         }
         Ok(())
     }
 
-    /// Appends a line and returns its index among the sample lines.
+    /// Adds a line and returns its index among the sample lines.
     ///
     /// # Errors
-    /// The generated text would exceed its limit.
-    fn line(
-        &mut self,
-        suffix: &str,
-        bound_label: Option<(&str, f64)>,
-        value: f64,
-    ) -> Result<u32, String> {
-        let (family, text) = (&mut self.family, &mut self.out.text);
-        self.text_bytes += family.comments.len() + family.name.len() + family.labels.len();
-        if self.text_bytes > self.text_bytes_max {
-            return Err(format!(
-                "names and labels expand to more than {} bytes, {TEXT_PER_BYTE} times what was \
-                 received",
-                self.text_bytes_max
-            ));
+    /// The family or the labels are invalid, or the generated text would exceed its limit.
+    #[inline(always)]
+    fn line(&mut self, series: Series, value: f64) -> Result<u32, String> {
+        self.lines.text_bytes += self.line_bytes;
+        if self.lines.text_bytes > self.lines.text_bytes_max {
+            return Err(too_large(self.lines.text_bytes_max));
         }
-        text.append(&mut family.comments);
-        let mut separator: &[u8] = b"{";
-        if family.is_plain {
-            text.extend_from_slice(family.name.as_bytes());
-            text.extend_from_slice(suffix.as_bytes());
-        } else {
-            text.extend_from_slice(b"{\"");
-            put_escaped(text, &family.name);
-            text.extend_from_slice(suffix.as_bytes());
-            text.push(b'"');
-            separator = b",";
-        }
-        if !family.labels.is_empty() {
-            text.extend_from_slice(separator);
-            text.extend_from_slice(&family.labels);
-            separator = b",";
-        }
-        if let Some((name, value)) = bound_label {
-            text.extend_from_slice(separator);
-            text.extend_from_slice(name.as_bytes());
-            text.extend_from_slice(b"=\"");
-            text.extend_from_slice(bound(value).as_bytes());
-            text.push(b'"');
-            separator = b",";
-        }
-        if separator == b"," {
-            text.push(b'}');
-        }
-        let timestamp_ms = Some(family.timestamp_ms).filter(|ms| *ms != 0);
-        let raw = self.out.end_line(value, timestamp_ms);
-        if family.start_ms != 0 {
-            self.out.starts.push((raw, family.start_ms));
+        let (number, bound) = match series {
+            Series::Whole => (0_u64, 0.0),
+            Series::Count => (2, 0.0),
+            Series::Sum => (4, 0.0),
+            Series::Bucket(bound) => (6, bound),
+            Series::Quantile(quantile) => (8, quantile),
+        };
+        // The comments are a part of the family's first line.
+        let is_first = !std::mem::replace(&mut self.family.has_lines, true);
+        let which = (self.key, number + u64::from(is_first), bound.to_bits());
+        let key = self.matcher.hasher().hash_one(which);
+        let raw = match self.matcher.expects(key) {
+            true => (self.lines.out).expected_line(
+                self.matcher,
+                self.line_bytes,
+                value,
+                self.timestamp_ms,
+            ),
+            false => self.write(series, is_first, key, value)?,
+        };
+        if self.start_ms != 0 {
+            self.lines.out.starts.push((raw, self.start_ms));
         }
         Ok(raw)
     }
 
+    #[inline(never)]
+    fn write(
+        &mut self,
+        series: Series,
+        is_first: bool,
+        key: u64,
+        value: f64,
+    ) -> Result<u32, String> {
+        let Lines { text, out, .. } = &mut *self.lines;
+        if !std::mem::replace(&mut self.family.is_written, true) {
+            text.set_family(self.family.family, self.family.kind)?;
+        }
+        if !std::mem::replace(&mut self.is_written, true) {
+            text.set_labels(self.labels)?;
+        }
+        text.put_series(&mut out.text, series, is_first);
+        let ended = out.end_line(self.matcher, key, value, self.timestamp_ms);
+        ended.map_err(line_error)
+    }
+
+    #[inline]
     fn exemplar(&mut self, raw: u32, bytes: Option<&[u8]>) -> Result<(), String> {
         match bytes {
             None => Ok(()),
@@ -308,13 +321,16 @@ impl Lines {
     }
 
     fn put_exemplar(&mut self, raw: u32, exemplar: &Exemplar<'_>) -> Result<(), String> {
-        let start = self.out.arena.len();
-        self.out.arena.push(b'{');
-        put_labels(&mut self.out.arena, &exemplar.labels)?;
-        self.out.arena.push(b'}');
-        self.out.exemplars.push(RawExemplar {
+        let start = self.lines.out.arena.len();
+        self.lines.out.arena.push(b'{');
+        put_labels(
+            &mut self.lines.out.arena,
+            exemplar.labels.iter().copied().map(Ok),
+        )?;
+        self.lines.out.arena.push(b'}');
+        self.lines.out.exemplars.push(RawExemplar {
             raw,
-            labels: (start, self.out.arena.len()),
+            labels: (start, self.lines.out.arena.len()),
             value: exemplar.value,
             timestamp_ms: exemplar.timestamp_ms,
         });
@@ -322,41 +338,19 @@ impl Lines {
     }
 }
 
+pub(super) fn line_error(error: BodyError) -> String {
+    format!("as a line: {}", error.reason)
+}
+
+#[cold]
+fn too_large(bytes_max: usize) -> String {
+    format!(
+        "names and labels expand to more than {bytes_max} bytes, {TEXT_PER_BYTE} times what was \
+         received"
+    )
+}
+
 /// The float count if it is set, else the integer count.
 fn either(float: f64, whole: u64) -> f64 {
     if float == 0.0 { whole as f64 } else { float }
-}
-
-/// As in Prometheus, a unit must be a suffix of its family's name, ignoring a counter's `_total`.
-fn check_unit(name: &str, kind: Type, unit: &str) -> Result<(), String> {
-    let front = match kind {
-        Type::Counter => name.strip_suffix("_total").unwrap_or(name),
-        _ => name,
-    };
-    let ends = front.strip_suffix(unit).is_some_and(|f| f.ends_with('_'));
-    match unit.is_empty() || ends {
-        true => Ok(()),
-        false => Err(format!("unit {unit:?} is not a suffix of metric {name:?}")),
-    }
-}
-
-fn text<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
-    std::str::from_utf8(bytes).map_err(|_| {
-        let start = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]);
-        format!("{what} is not UTF-8: {start:?}")
-    })
-}
-
-fn put_labels(out: &mut Vec<u8>, labels: &[(&[u8], &[u8])]) -> Result<(), String> {
-    for (index, (name, value)) in labels.iter().enumerate() {
-        let (name, value) = (text(name, "a label name")?, text(value, "a label value")?);
-        if name.is_empty() || name.contains('\0') {
-            return Err(format!("invalid label name {name:?}"));
-        }
-        if index > 0 {
-            out.push(b',');
-        }
-        put_label(out, name, value);
-    }
-    Ok(())
 }

@@ -6,6 +6,11 @@
 
 use ringscrape_exposition::protobuf::{Fields, Malformed, Value, get_varint, unzigzag};
 
+const METRIC_TAG: u8 = 0x22;
+const LABEL_TAG: u8 = 0x0a;
+/// A bucket takes at least this many bytes, as client libraries write it.
+const BUCKET_BYTES: usize = 13;
+
 /// The protobuf enum `MetricType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Type {
@@ -25,13 +30,23 @@ pub(super) struct Family<'a> {
     pub(super) unit: &'a [u8],
     /// The `MetricType` as its enum number.
     pub(super) kind: u64,
-    pub(super) metrics: Vec<&'a [u8]>,
+    /// The message from its first metric on.
+    from_first_metric: &'a [u8],
+}
+
+/// The labels of a metric, not decoded yet.
+#[derive(Debug, Default, Hash)]
+pub(super) struct Labels<'a> {
+    /// The fields of the short labels with which the message begins. These are usually all.
+    leading: &'a [u8],
+    /// The `LabelPair` messages of the others.
+    later: Vec<&'a [u8]>,
 }
 
 /// A decoded `Metric` message.
 #[derive(Debug, Default)]
 pub(super) struct Metric<'a> {
-    pub(super) labels: Vec<(&'a [u8], &'a [u8])>,
+    pub(super) labels: Labels<'a>,
     pub(super) timestamp_ms: i64,
     pub(super) gauge: f64,
     pub(super) counter: f64,
@@ -126,26 +141,128 @@ impl Type {
 impl<'a> Family<'a> {
     pub(super) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut family = Self::default();
-        for field in Fields::new(bytes) {
+        let mut fields = Fields::new(bytes);
+        loop {
+            if let Some((_, rest)) = short_field(fields.rest(), METRIC_TAG)
+                && family.has_metrics()
+            {
+                fields = Fields::new(rest);
+                continue;
+            }
+            let rest = fields.rest();
+            let Some(field) = fields.next() else {
+                return Ok(family);
+            };
             match field? {
                 (1, name) => family.name = name.bytes()?,
                 (2, help) => family.help = help.bytes()?,
                 (3, kind) => family.kind = kind.varint()?,
-                (4, metric) => family.metrics.push(metric.bytes()?),
+                (4, metric) => {
+                    metric.bytes()?;
+                    if !family.has_metrics() {
+                        family.from_first_metric = rest;
+                    }
+                }
                 (5, unit) => family.unit = unit.bytes()?,
                 _ => {}
             }
         }
-        Ok(family)
+    }
+
+    pub(super) fn has_metrics(&self) -> bool {
+        !self.from_first_metric.is_empty()
+    }
+
+    /// The `Metric` messages.
+    pub(super) fn metrics(&self) -> impl Iterator<Item = &'a [u8]> {
+        let mut rest = self.from_first_metric;
+        std::iter::from_fn(move || {
+            loop {
+                if let Some((metric, after)) = short_field(rest, METRIC_TAG) {
+                    rest = after;
+                    return Some(metric);
+                }
+                let mut fields = Fields::new(rest);
+                // `read` has found all fields valid.
+                let field = fields.next()?.ok()?;
+                rest = fields.rest();
+                if let (4, Value::Bytes(metric)) = field {
+                    return Some(metric);
+                }
+            }
+        })
     }
 }
 
+/// The content of the field with which `bytes` begin and what follows it, if the field has this tag
+/// and fewer than 128 bytes.
+#[inline(always)]
+fn short_field(bytes: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+    match bytes {
+        [first, len @ 0..0x80, rest @ ..] if *first == tag => {
+            rest.split_at_checked(usize::from(*len))
+        }
+        _ => None,
+    }
+}
+
+impl<'a> Labels<'a> {
+    /// Splits the short labels off the start of a `Metric` message.
+    #[inline(always)]
+    pub(super) fn split(metric: &'a [u8]) -> (Self, &'a [u8]) {
+        let mut rest = metric;
+        while let Some((_, after)) = short_field(rest, LABEL_TAG) {
+            rest = after;
+        }
+        let labels = Self {
+            leading: &metric[..metric.len() - rest.len()],
+            later: Vec::new(),
+        };
+        (labels, rest)
+    }
+
+    /// Their encoded size, which is about that of their text.
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        self.leading.len() + self.later.iter().map(|pair| pair.len()).sum::<usize>()
+    }
+
+    /// The names and values.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = Result<(&'a [u8], &'a [u8]), Malformed>> {
+        let leading = Fields::new(self.leading).map(|field| field?.1.bytes());
+        let pairs = leading.chain(self.later.iter().copied().map(Ok));
+        pairs.map(|pair| label(pair?))
+    }
+}
+
+/// The value of a metric whose fields after the labels, `rest`, are nothing but a counter, gauge or
+/// untyped value of the type `kind`. A counter's start timestamp is allowed if it is not read.
+#[inline(always)]
+pub(super) fn plain_value(kind: Type, rest: &[u8], reads_start: bool) -> Option<f64> {
+    let tag = match kind {
+        Type::Gauge => 0x12,
+        Type::Counter => 0x1a,
+        Type::Untyped => 0x2a,
+        _ => return None,
+    };
+    let ([0x09, content @ ..], []) = short_field(rest, tag)? else {
+        return None;
+    };
+    let (value, more) = content.split_first_chunk()?;
+    let is_start = || matches!(short_field(more, 0x1a), Some((_, [])));
+    (more.is_empty() || !reads_start && is_start()).then(|| f64::from_le_bytes(*value))
+}
+
 impl<'a> Metric<'a> {
-    pub(super) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let mut metric = Self::default();
+    /// Decodes the fields `bytes` that follow the `labels` of [`Labels::split`].
+    pub(super) fn read(labels: Labels<'a>, bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let mut metric = Self {
+            labels,
+            ..Self::default()
+        };
         for field in Fields::new(bytes) {
             match field? {
-                (1, pair) => metric.labels.push(label(pair.bytes()?)?),
+                (1, pair) => metric.labels.later.push(pair.bytes()?),
                 (2, gauge) => double(gauge.bytes()?, &mut metric.gauge)?,
                 (3, counter) => metric.read_counter(counter.bytes()?)?,
                 (4, summary) => metric.summary.add(summary.bytes()?)?,
@@ -209,6 +326,7 @@ impl<'a> Summary<'a> {
 
 impl<'a> Histogram<'a> {
     fn add(&mut self, bytes: &'a [u8]) -> Result<(), Malformed> {
+        self.buckets.reserve(bytes.len() / BUCKET_BYTES);
         for field in Fields::new(bytes) {
             match field? {
                 (1, count) => self.count = count.varint()?,
@@ -294,8 +412,19 @@ fn label(bytes: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
     Ok(pair)
 }
 
+#[inline(always)]
 fn bucket(bytes: &[u8]) -> Result<Bucket<'_>, Malformed> {
     let mut bucket = Bucket::default();
+    // Nearly every bucket is an integer count followed by its bound.
+    let mut at = 1;
+    if bytes.first() == Some(&0x08)
+        && let Ok(count) = get_varint(bytes, &mut at)
+        && let [0x11, bound @ ..] = &bytes[at..]
+        && let Ok(bound) = bound.try_into()
+    {
+        (bucket.count, bucket.upper_bound) = (count, f64::from_le_bytes(bound));
+        return Ok(bucket);
+    }
     for field in Fields::new(bytes) {
         match field? {
             (1, count) => bucket.count = count.varint()?,

@@ -1,7 +1,8 @@
 //! Reads a protobuf body in windows and feeds the matcher one text line per series.
 //!
-//! The matcher needs text that stays the same between scrapes, so each series is first written as a
-//! line. From there on the body is handled like a text body, and the lines identify the series.
+//! Each series is a line of text to the matcher, and from there on the body is handled like a text
+//! body. Names and labels are decoded, validated and written as a line only if their bytes are not
+//! those of the line that the matcher expects.
 //!
 //! Source of the semantics: Prometheus model/textparse/protobufparse.go. **Deviations**:
 //! 1. A name that contains NUL is rejected.
@@ -13,6 +14,7 @@ mod lines;
 mod message;
 pub(crate) mod native;
 pub(crate) mod nhcb;
+mod text;
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -20,14 +22,14 @@ pub(super) mod tests;
 use super::outcome::ScrapeError;
 use crate::matcher::{Matcher, Scratch};
 use crate::need::{Allows, Need};
-use lines::{Lines, Options};
-use message::{Family, Metric};
-use ringscrape_exposition::protobuf::{Fields, get_varint};
+use lines::{FamilyLines, Lines, Options};
+use message::{Family, Labels, Metric, plain_value};
+use ringscrape_exposition::protobuf::get_varint;
 use ringscrape_model::settings::ScrapeRules;
 
 /// The maximum size of one message, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 64 << 20;
-/// Generated lines are passed to the matcher once they reach this many bytes.
+/// Memory is asked for whenever the lines have grown by this many bytes.
 const TEXT_BYTES: usize = 128 << 10;
 /// The maximum size of a message's varint length prefix.
 const LENGTH_BYTES_MAX: usize = 5;
@@ -54,8 +56,10 @@ pub(super) struct Reader {
     pending: Vec<u8>,
     /// The number of body bytes that precede the incomplete message in `pending`.
     offset: u64,
-    /// The bytes of the messages that are being decoded, and of their list of metrics.
+    /// The bytes of the messages that are being decoded.
     decoding_bytes: usize,
+    /// The size of the lines when memory was last asked for.
+    asked_at: usize,
 }
 
 /// Where the generated lines go, and who is asked for memory.
@@ -64,14 +68,6 @@ pub(super) struct Output<'a> {
     /// See `Need::line_bytes`.
     pub(super) line_bytes: usize,
     pub(super) allows: Allows<'a>,
-}
-
-impl Output<'_> {
-    /// Consumes lines and returns the bytes used. It may leave the last line for later.
-    fn take(&mut self, lines: &[u8], last: bool) -> Result<usize, String> {
-        let taken = self.matcher.feed(lines, last);
-        taken.map_err(|error| format!("as a line: {}", error.reason))
-    }
 }
 
 impl Reader {
@@ -91,6 +87,7 @@ impl Reader {
             pending: Vec::new(),
             offset: 0,
             decoding_bytes: 0,
+            asked_at: 0,
         }
     }
 
@@ -112,10 +109,9 @@ impl Reader {
             // Do not add `# EOF` to the text generated from an empty body, so that the matcher also
             // sees the body as empty.
             let offset = self.offset;
-            let text = &mut self.lines.out.text;
-            text.extend_from_slice(if offset == 0 { b"" } else { b"# EOF\n" });
-            let ended = output.take(text, true).map(|_| ());
-            text.clear();
+            let end: &[u8] = if offset == 0 { b"" } else { b"# EOF\n" };
+            let ended = output.matcher.feed(end, true);
+            let ended = ended.map(|_| ()).map_err(lines::line_error);
             ended.map_err(|reason| Fault { offset, reason })
         });
         ended.map_err(|Fault { offset, reason }| ScrapeError::Protobuf { offset, reason })
@@ -153,9 +149,6 @@ impl Reader {
         if last && result.is_ok() && at < bytes.len() {
             result = Err("the body ends in the middle of a message".to_owned());
         }
-        if !self.lines.out.text.is_empty() {
-            result = self.flush(output).and(result);
-        }
         self.offset += at as u64;
         match pending.is_empty() {
             true => pending.extend_from_slice(&window[at..]),
@@ -185,51 +178,63 @@ impl Reader {
         }
     }
 
-    /// Moves the values, timestamps, exemplars and histograms into `scratch`.
+    /// Moves the timestamps, exemplars and histograms into `scratch`.
     pub(super) fn give(self, scratch: &mut Scratch) {
         self.lines.out.give(scratch);
     }
 
+    /// How many lines had to be written.
+    #[cfg(test)]
+    pub(super) fn written(&self) -> u32 {
+        self.lines.out.written
+    }
+
     fn family(&mut self, message: &[u8], output: &mut Output<'_>) -> Result<(), String> {
         if message.len() > UNASKED_BYTES_MAX {
-            let fields = Fields::new(message).take_while(Result::is_ok).count();
-            self.ask(output, fields * size_of::<&[u8]>() + message.len())?;
+            self.ask(output, message.len())?;
         }
         let family = Family::read(message).map_err(|error| error.to_string())?;
-        self.decoding_bytes += size_of_val(&*family.metrics);
         self.lines.grant(message.len());
-        if family.metrics.is_empty() {
+        if !family.has_metrics() {
             return Ok(());
         }
-        let kind = self.lines.begin(&family)?;
-        for bytes in &family.metrics {
-            let decoded_bytes = bytes.len() * DECODED_PER_BYTE;
-            if decoded_bytes > UNASKED_BYTES_MAX {
-                self.ask(output, decoded_bytes)?;
+        let mut own = FamilyLines::new(&family, output.matcher)?;
+        for bytes in family.metrics() {
+            let (labels, rest) = Labels::split(bytes);
+            if bytes.len() * DECODED_PER_BYTE > UNASKED_BYTES_MAX {
+                self.ask(output, bytes.len() * DECODED_PER_BYTE)?;
             }
-            let metric = Metric::read(bytes).map_err(|error| error.to_string())?;
-            // Each bucket or quantile becomes a line that repeats the name and the labels.
-            let lines = metric.histogram.buckets.len() + metric.summary.quantiles.len();
-            if lines * (family.name.len() + bytes.len()) > UNASKED_BYTES_MAX {
-                let label_bytes = |(name, value): &(&[u8], &[u8])| name.len() + value.len();
-                let labels: usize = metric.labels.iter().map(label_bytes).sum();
-                let text = Need::logged(family.name.len() + labels).peak_bytes();
-                self.ask(output, decoded_bytes + lines * (text + output.line_bytes))?;
+            match plain_value(own.kind, rest, self.options.start_timestamps) {
+                Some(value) => own
+                    .of(&labels, &mut self.lines, output.matcher)
+                    .plain(value)?,
+                None => self.metric(&mut own, labels, rest, output)?,
             }
-            self.lines.metric(kind, &metric, &self.options)?;
-            if self.lines.out.text.len() >= TEXT_BYTES {
-                self.flush(output)?;
+            if self.lines.text_bytes - self.asked_at >= TEXT_BYTES {
+                self.asked_at = self.lines.text_bytes;
                 self.ask(output, 0)?;
             }
         }
         Ok(())
     }
 
-    fn flush(&mut self, output: &mut Output<'_>) -> Result<(), String> {
-        let text = &mut self.lines.out.text;
-        let taken = output.take(text, false);
-        text.drain(..*taken.as_ref().unwrap_or(&text.len()));
-        taken.map(|_| ())
+    fn metric<'a>(
+        &mut self,
+        family: &mut FamilyLines<'_>,
+        labels: Labels<'a>,
+        rest: &'a [u8],
+        output: &mut Output<'_>,
+    ) -> Result<(), String> {
+        let metric = Metric::read(labels, rest).map_err(|error| error.to_string())?;
+        // Each bucket or quantile becomes a line that repeats the name and the labels.
+        let lines = metric.histogram.buckets.len() + metric.summary.quantiles.len();
+        let series_bytes = family.name_bytes() + metric.labels.bytes();
+        if lines * (series_bytes + rest.len()) > UNASKED_BYTES_MAX {
+            let line = Need::logged(series_bytes).peak_bytes() + output.line_bytes;
+            self.ask(output, rest.len() * DECODED_PER_BYTE + lines * line)?;
+        }
+        let mut own = family.of(&metric.labels, &mut self.lines, output.matcher);
+        own.metric(&metric, &self.options)
     }
 }
 

@@ -13,6 +13,7 @@ mod memory;
 mod prometheus;
 mod protobuf;
 mod protobuf_random;
+mod recognised;
 mod semantics;
 
 use super::model::Record;
