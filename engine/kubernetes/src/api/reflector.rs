@@ -25,12 +25,12 @@ pub(crate) static FAILURES: Metric = Metric::counter(
 
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const PAGE_OBJECTS: &str = "500";
-/// The least `timeoutSeconds` of a watch over HTTP/2, where pings notice a dead connection. Up to
-/// as much again is added at random, so that watches that began together do not end together.
-const LONG_WATCH_SECONDS: u64 = 300;
-/// With many watches each lasts longer: at least this long for each of them. That bounds the rate
-/// of requests.
-const SECONDS_PER_WATCH: u64 = 15;
+/// Over HTTP/2, where pings notice a dead connection, `timeoutSeconds` is this much for each watch
+/// that the process has, which bounds the rate of requests. Up to as much again is added at random,
+/// so that watches that began together do not end together.
+const SECONDS_PER_WATCH: u64 = 30;
+/// The bounds of that time, before the random part.
+const LONG_WATCH_SECONDS: Range<u64> = 300..3_600;
 /// The range of `timeoutSeconds` over HTTP/1.1, where only the end of a watch shows that the server
 /// is there. Bookmarks do not: a server sends none while a resource does not change.
 const SHORT_WATCH_SECONDS: Range<u64> = 35..45;
@@ -320,7 +320,8 @@ impl<'a> Reflector<'a> {
 
     async fn watch(&mut self) -> Result<()> {
         let began = Instant::now();
-        let least = LONG_WATCH_SECONDS.max(SECONDS_PER_WATCH * self.client.count() as u64);
+        let least = SECONDS_PER_WATCH * self.client.count() as u64;
+        let least = least.clamp(LONG_WATCH_SECONDS.start, LONG_WATCH_SECONDS.end);
         let range = match self.is_multiplexed {
             true => least..2 * least,
             false => SHORT_WATCH_SECONDS,

@@ -118,8 +118,8 @@ fn sixty_monitors_in_forty_namespaces_leave_an_idle_api_server_alone() {
     // The watches after a restart are checked against roles that allow less: to watch the Secrets
     // of one namespace, to get those of another, and nothing elsewhere.
     let patch = json!([
-        {"op": "test", "path": "/rules/8/resources/0", "value": "secrets"},
-        {"op": "remove", "path": "/rules/8"},
+        {"op": "test", "path": "/rules/9/resources/0", "value": "secrets"},
+        {"op": "remove", "path": "/rules/9"},
     ]);
     kubectl(
         dir,
