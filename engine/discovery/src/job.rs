@@ -15,12 +15,6 @@ use tokio::time::{Instant, sleep_until};
 
 /// Shortest time between two updates of a job.
 const UPDATE_PAUSE: Duration = Duration::from_millis(250);
-/// How much each target of a job adds to the pause between its updates, once all its discovery
-/// sources have answered. Larger jobs wait longer because each update is processed in full.
-const UPDATE_PAUSE_PER_TARGET: Duration = Duration::from_micros(50);
-/// The longest pause between two updates of a job, reached at 100,000 targets. Prometheus uses this
-/// pause for every job.
-const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a job keeps its old targets while it waits for newly added sources to answer. Without
 /// this, a reload would make targets vanish for a moment.
@@ -153,16 +147,6 @@ fn static_groups(config: &ScrapeConfig) -> Vec<Arc<TargetGroup>> {
     groups.collect()
 }
 
-/// The minimum time between `update` and the next update.
-fn pause_after(update: &JobUpdate) -> Duration {
-    let targets = count_targets(&update.groups);
-    let counted = match update.complete {
-        true => u32::try_from(targets).unwrap_or(u32::MAX),
-        false => 0,
-    };
-    (UPDATE_PAUSE_PER_TARGET * counted).clamp(UPDATE_PAUSE, UPDATE_PAUSE_MAX)
-}
-
 struct Collector {
     job: Arc<Subscriber>,
     inputs: watch::Receiver<Inputs>,
@@ -222,15 +206,8 @@ impl Collector {
                 return;
             }
             self.counters.updates.fetch_add(1, Relaxed);
-            let pause = pause_after(&update);
             sent = Some(update);
             tokio::time::sleep(UPDATE_PAUSE).await;
-            // A configuration reload ends the pause early. The new settings are already being
-            // applied to the old target groups, so the new groups must follow quickly.
-            tokio::select! {
-                () = tokio::time::sleep(pause - UPDATE_PAUSE) => {}
-                _ = self.inputs.changed() => {}
-            }
         }
     }
 
@@ -248,31 +225,5 @@ impl Collector {
             groups,
             complete,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ringscrape_model::labels::Labels;
-
-    #[test]
-    fn large_jobs_are_updated_less_often() {
-        let pause = |targets, complete| {
-            pause_after(&JobUpdate {
-                job_name: "a".to_owned(),
-                groups: vec![Arc::new(TargetGroup {
-                    targets: vec![Labels::default(); targets],
-                    ..TargetGroup::default()
-                })],
-                complete,
-            })
-        };
-        assert_eq!(pause(0, true), UPDATE_PAUSE);
-        assert_eq!(pause(50_000, true), UPDATE_PAUSE_MAX / 2);
-        assert_eq!(pause(1_000_000, true), UPDATE_PAUSE_MAX);
-        // The pause stays short until all sources have answered, so that their first targets are
-        // not delayed.
-        assert_eq!(pause(1_000_000, false), UPDATE_PAUSE);
     }
 }

@@ -98,9 +98,8 @@ pub struct Discovery {
 
 impl Discovery {
     /// Creates a discovery that sends to `updates`. A job's first update is sent as soon as a
-    /// source has answered. Later ones are limited to four a second, slowing to one every five
-    /// seconds at 100,000 targets. If the channel is full, a job waits, and merges later changes
-    /// into its next update.
+    /// source has answered. Later ones are limited to four a second. If the channel is full, a job
+    /// waits, and merges later changes into its next update.
     pub fn new(updates: mpsc::Sender<JobUpdate>) -> Self {
         let counters = Arc::<Counters>::default();
         Self {

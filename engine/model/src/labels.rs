@@ -114,7 +114,11 @@ impl LabelsBuilder {
 
     /// Keeps only the labels for whose name `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&str) -> bool) {
-        self.entries.retain(|(name, _)| keep(name));
+        for (name, value) in self.entries.extract_if(.., |(name, _)| !keep(name)) {
+            if let (Value::Text(text), ..SPARE_MAX) = (value, self.spare.len()) {
+                self.spare.extend([text, name]);
+            }
+        }
     }
 
     /// Name and value pairs, sorted by name.

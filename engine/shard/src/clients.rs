@@ -56,7 +56,7 @@ impl Clients {
     /// `http` URL.
     pub(super) fn of(&mut self, target: &Target, needs_tls: bool) -> Option<Client> {
         let job = &target.scrape_config;
-        let needs_tls = needs_tls || target.url.is_https();
+        let needs_tls = needs_tls || target.is_https();
         let is_needed =
             needs_tls || job.http_client.digest.is_some() || target.url.unix_socket.is_some();
         is_needed.then(|| {

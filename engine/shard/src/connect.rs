@@ -33,11 +33,10 @@ impl Scrapes {
             Ok(request) => request,
             Err(error) => return self.fetch_failed(index, error),
         };
-        let url = &entry.target.url;
-        match entry
-            .host
-            .get_or_insert_with(|| Host::new(&url.host, url.port))
-        {
+        match entry.host.get_or_insert_with(|| {
+            let url = entry.target.url_parts();
+            Host::new(&url.host, url.port)
+        }) {
             Host::Address(addresses) => {
                 let addresses = addresses.clone();
                 fetcher.start(index as u32, request, addresses, self.now, self);
@@ -105,10 +104,9 @@ impl TargetEntry {
         access: Option<Arc<Access>>,
     ) -> Result<Arc<FetchRequest>, FetchError> {
         if request.access().map(Arc::as_ptr) != access.as_ref().map(Arc::as_ptr) {
-            let url = &self.target.url;
             request = Arc::new(FetchRequest::clone(&request).via(Transport {
-                is_https: url.is_https(),
-                unix_socket: url.unix_socket.clone(),
+                is_https: self.target.is_https(),
+                unix_socket: self.target.url.unix_socket.clone(),
                 access,
             })?);
             self.request = Some(request.clone());

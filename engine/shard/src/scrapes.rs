@@ -441,8 +441,8 @@ fn outcome(
                 },
                 other => Failure::Other(other.to_string()),
             };
-            let stored = is_stored.then_some(&entry.target.url);
-            entry.last_error = error_text::fetch_error(&error, stored);
+            let stored = is_stored.then(|| entry.target.url_parts());
+            entry.last_error = error_text::fetch_error(&error, stored.as_deref());
             return (fail(tables, entry.state(), failure, &report), error.cause());
         }
     };

@@ -449,7 +449,7 @@ impl Targets {
                 settings
             }
         };
-        let url = &target.url;
+        let url = target.url_parts();
         FetchRequest::new(&url.authority, &url.path_and_query, settings)
             .map(|made| request.insert(Arc::new(made)).clone())
             .map_err(|error| error.to_string())

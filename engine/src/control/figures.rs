@@ -76,7 +76,7 @@ impl Control {
                 && let Some(mut figures) = figures.await
             {
                 let counted = task::blocking(move || {
-                    count_targets(&mut figures.view, &fleet);
+                    count_targets(&mut figures.view, &fleet.listed());
                     figures
                 });
                 if let Ok(figures) = counted.await {

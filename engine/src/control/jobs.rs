@@ -2,22 +2,27 @@
 //! that each shard must add and remove.
 
 mod lookup;
+mod views;
 
 pub(super) use super::job::{Change, Configured};
-use super::job::{Job, Syncs};
-use super::version::Version;
-use crate::api::{DiscoveredJob, JobView};
+use super::job::{Job, Relabelled};
+use super::version::{Basis, Version};
+use crate::config::ScrapeConfig;
 use crate::discovery::JobUpdate;
-use crate::target::Target;
 pub(super) use lookup::discovered;
 use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::{JobId, JobVersion, ZoneId};
 use ringscrape_shard::mailbox::ForcedError;
-use ringscrape_target::Identity;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use ringscrape_target::{Identity, TargetSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use tracing::warn;
+pub(super) use views::{JobFigures, LazyFleet};
+
+/// The most targets of one job that are checked in one turn of the control loop, unless the
+/// cluster's ownership has changed. They take a few milliseconds.
+const CHECKED_PER_TURN_MAX: usize = 4_000;
 
 /// All jobs and their targets.
 pub(super) struct Jobs {
@@ -39,18 +44,10 @@ pub(super) struct Jobs {
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     pub(super) awaits_monitors: bool,
     identity: Identity,
-}
-
-/// The metrics of one job, for `/metrics`.
-#[derive(Debug, Clone)]
-pub(super) struct JobFigures {
-    pub(super) name: String,
-    /// Targets that this node scrapes, or is going to.
-    pub(super) active: usize,
-    pub(super) dropped: u64,
-    pub(super) failed: u64,
-    pub(super) limit_exceeded: bool,
-    pub(super) syncs: Syncs,
+    /// The names of the jobs that have targets left to check. They take turns.
+    unfinished: VecDeque<String>,
+    /// By job name, the targets that were relabelled in advance for the reload being applied.
+    pub(super) upcoming: HashMap<String, TargetSet>,
 }
 
 impl Jobs {
@@ -65,6 +62,8 @@ impl Jobs {
             versions: Arc::from([]),
             awaits_monitors: false,
             identity: Identity::Labels,
+            unfinished: VecDeque::new(),
+            upcoming: HashMap::new(),
         }
     }
 
@@ -120,7 +119,8 @@ impl Jobs {
                     if job.is_configured_as(wanted) {
                         continue;
                     }
-                    job.take(Version::new(wanted.config.clone(), self.identity, now_ms));
+                    let version = Version::new(wanted.config.clone(), self.identity, now_ms);
+                    job.take(version, self.upcoming.remove(&job.name));
                     *index
                 }
                 None => {
@@ -135,7 +135,6 @@ impl Jobs {
             configs.extend(self.jobs[index].stored_in.clone());
             self.leave_config(index);
             let job = &mut self.jobs[index];
-            job.is_removed = false;
             job.configure(wanted);
             if let Some(config) = &job.stored_in {
                 let of_config = self.of_config.entry(config.clone()).or_default();
@@ -148,12 +147,12 @@ impl Jobs {
             if !self.jobs[index].is_removed {
                 configs.extend(self.jobs[index].stored_in.clone());
                 self.leave_config(index);
-                self.jobs[index].is_removed = true;
+                self.jobs[index].set_removed(true);
                 touched.push(index);
             }
         }
         for index in &touched {
-            self.jobs[*index].build();
+            self.jobs[*index].build(Relabelled::default());
         }
         for config in &configs {
             touched.extend(self.limit(config));
@@ -174,8 +173,8 @@ impl Jobs {
         }
         for job in self.jobs.iter_mut().filter(|job| !job.is_removed) {
             if let Some(config) = job.versions.last().map(|newest| newest.config.clone()) {
-                job.take(Version::new(config, identity, now_ms));
-                job.build();
+                job.take(Version::new(config, identity, now_ms), None);
+                job.build(Relabelled::default());
             }
         }
         let all = Vec::from_iter(0..self.jobs.len());
@@ -187,24 +186,27 @@ impl Jobs {
         self.jobs.get_mut(*self.index.get(name)?)
     }
 
-    /// Applies one update of discovery.
-    #[cfg(test)]
-    pub(super) fn update(&mut self, update: JobUpdate, now_ms: i64) -> Vec<Change> {
-        let touched = self.find_targets(update);
-        self.reconcile(&touched, now_ms)
+    /// What relabels a job's targets for new settings; `None` if that needs no relabelling.
+    pub(super) fn basis_for(&self, config: &Arc<ScrapeConfig>) -> Option<Basis> {
+        let job = &self.jobs[*self.index.get(&config.job_name)?];
+        job.basis_for(config, self.identity)
     }
 
-    /// Builds a job's targets from an update, and returns the jobs to `reconcile`. That is a
-    /// separate call because building is slow, and `reconcile` needs the current time.
-    pub(super) fn find_targets(&mut self, update: JobUpdate) -> Vec<usize> {
+    /// Applies one update of discovery.
+    pub(super) fn update(&mut self, update: JobUpdate, now_ms: i64) -> Vec<Change> {
+        let touched = self.find_targets(update, Relabelled::default());
+        let changes = self.reconcile(&touched, now_ms);
+        self.finish(changes)
+    }
+
+    /// Builds a job's targets from an update, and returns the jobs to `reconcile`.
+    pub(super) fn find_targets(&mut self, update: JobUpdate, relabelled: Relabelled) -> Vec<usize> {
         // The update may be for a job that a reload has just removed.
         let Some(&index) = self.index.get(&update.job_name) else {
             return Vec::new();
         };
         let job = &mut self.jobs[index];
-        job.groups = update.groups;
-        job.has_answered |= update.complete;
-        job.build();
+        job.discover(update.groups, update.complete, relabelled);
         let config = job.stored_in.clone();
         let mut touched = vec![index];
         if let Some(config) = config {
@@ -232,17 +234,8 @@ impl Jobs {
             )
             .into(),
         });
-        let mut changed = Vec::new();
-        for index in of_config {
-            let job = &mut self.jobs[*index];
-            // If only the target count in the error message has changed, do not send all
-            // assignments again.
-            if job.limit_error.is_some() != limit_error.is_some() {
-                job.limit_error.clone_from(&limit_error);
-                job.resends_all = true;
-                changed.push(*index);
-            }
-        }
+        let mut changed = Vec::from_iter(of_config.iter().copied());
+        changed.retain(|index| self.jobs[*index].set_limit_error(limit_error.as_ref()));
         if is_over && !changed.is_empty() {
             warn!(
                 config = &**config,
@@ -302,7 +295,10 @@ impl Jobs {
     ) -> Vec<Change> {
         let before = std::mem::replace(&mut self.timeline, timeline);
         let all = Vec::from_iter(0..self.jobs.len());
-        let changes = self.reconcile_after(before.as_deref(), &all, now_ms);
+        self.jobs.iter_mut().for_each(Job::check_all);
+        self.unfinished.clear();
+        // All at once: handovers and the shards' resumption rely on the new assignments.
+        let changes = self.reconcile_after(before.as_deref(), &all, now_ms, usize::MAX);
         self.drop_ended(all.into_iter());
         changes
     }
@@ -355,20 +351,13 @@ impl Jobs {
     /// Keys of the targets of a stored configuration that this node scrapes, or is going to.
     pub(super) fn keys_of(&self, config: &str) -> impl Iterator<Item = u64> {
         let jobs = self.of_config.get(config).into_iter().flatten();
-        jobs.flat_map(|index| self.jobs[*index].sent.keys().copied())
+        jobs.flat_map(|index| self.jobs[*index].sent.keys())
     }
 
     /// Names of the jobs of these stored configurations.
     pub(super) fn names_of(&self, configs: &[Arc<str>]) -> impl Iterator<Item = &str> {
         let jobs = configs.iter().filter_map(|name| self.of_config.get(name));
         jobs.flatten().map(|index| self.jobs[*index].name.as_str())
-    }
-
-    /// All discovered targets, whoever scrapes them, in no order.
-    pub(super) fn targets(&self) -> Vec<Arc<Target>> {
-        let newest = self.configured().filter_map(|job| job.versions.last());
-        let targets = newest.flat_map(|version| version.found.values());
-        targets.cloned().collect()
     }
 
     /// Cluster-wide target counts of the clustered jobs, by job, zone and replica index.
@@ -378,7 +367,7 @@ impl Jobs {
             newest.config.is_clustered.then_some((job.id, newest))
         });
         let counts = shared.flat_map(|(job, newest)| {
-            let zones = newest.zones.iter();
+            let zones = newest.found.zones().iter();
             zones.map(move |((zone, index), count)| ((job, *zone, *index), *count))
         });
         counts.collect()
@@ -389,7 +378,7 @@ impl Jobs {
         let mut jobs = self.configured().filter(|job| job.id == id);
         jobs.any(|job| {
             let newest = job.versions.last();
-            newest.is_some_and(|version| version.has_place(place))
+            newest.is_some_and(|version| version.found.has_place(place))
         })
     }
 
@@ -421,59 +410,20 @@ impl Jobs {
         jobs
     }
 
-    pub(super) fn views(&self) -> Vec<JobView> {
-        let newest = |job: &Job| {
-            job.versions.last().map(|version| JobView {
-                name: job.name.clone(),
-                config: version.config.clone(),
-                dropped: version.dropped.clone(),
-                dropped_count: version.dropped_count,
-            })
-        };
-        self.in_order().into_iter().filter_map(newest).collect()
-    }
-
-    pub(super) fn discovered(&self) -> Vec<DiscoveredJob> {
-        let newest = |job: &Job| {
-            let version = job.versions.last().filter(|_| !job.is_removed)?;
-            Some(DiscoveredJob {
-                config: version.config.clone(),
-                stored_in: job.stored_in.clone(),
-                groups: job.groups.clone(),
-                active: version.found.len() / usize::from(version.config.replication_factor),
-                dropped: version.dropped_count,
-                invalid: version.failed_count,
-            })
-        };
-        self.in_order().into_iter().filter_map(newest).collect()
-    }
-
-    pub(super) fn figures(&self) -> Vec<JobFigures> {
-        let newest = |job: &Job| {
-            job.versions.last().map(|version| JobFigures {
-                name: job.name.clone(),
-                active: job.sent.len(),
-                dropped: version.dropped_count,
-                failed: version.failed_count,
-                limit_exceeded: version.limit_exceeded,
-                syncs: job.syncs,
-            })
-        };
-        self.in_order().into_iter().filter_map(newest).collect()
-    }
-
-    /// The changes that the shards need for these jobs.
+    /// The changes that the shards need for these jobs. Of a large job's, [`Jobs::resume`] gives the
+    /// rest.
     pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
-        self.reconcile_after(None, touched, now_ms)
+        self.reconcile_after(None, touched, now_ms, CHECKED_PER_TURN_MAX)
     }
 
-    /// Computes the changes that the shards need for the `touched` jobs. `before` is the target
-    /// ownership that has just been replaced, if any.
+    /// Computes the changes that the shards need for up to `count` targets of each `touched` job.
+    /// `before` is the target ownership that has just been replaced, if any.
     fn reconcile_after(
         &mut self,
         before: Option<&Timeline>,
         touched: &[usize],
         now_ms: i64,
+        count: usize,
     ) -> Vec<Change> {
         let ownership = Ownership {
             timeline: self.timeline.as_deref(),
@@ -482,11 +432,42 @@ impl Jobs {
         };
         let is_empty = |(removed, added): &(Vec<_>, Vec<_>)| removed.is_empty() && added.is_empty();
         let changes = touched.iter().filter_map(|index| {
+            let job = &mut self.jobs[*index];
             let mut change: Change = vec![Default::default(); self.shard_count];
-            self.jobs[*index].reconcile(ownership, &mut change);
+            job.reconcile(ownership, count, &mut change);
+            if job.is_unfinished() && !self.unfinished.contains(&job.name) {
+                self.unfinished.push_back(job.name.clone());
+            }
             (!change.iter().all(is_empty)).then_some(change)
         });
         changes.collect()
+    }
+
+    /// Whether [`Jobs::resume`] has more to do.
+    pub(super) fn is_unfinished(&self) -> bool {
+        !self.unfinished.is_empty()
+    }
+
+    /// The next of the changes that `reconcile` has left for later.
+    pub(super) fn resume(&mut self) -> Option<Change> {
+        let name = self.unfinished.pop_front()?;
+        let index = *self.index.get(&name)?;
+        let job = &mut self.jobs[index];
+        let mut change: Change = vec![Default::default(); self.shard_count];
+        job.resume(self.timeline.as_deref(), CHECKED_PER_TURN_MAX, &mut change);
+        match job.is_unfinished() {
+            true => self.unfinished.push_back(name),
+            false => self.drop_ended([index].into_iter()),
+        }
+        Some(change)
+    }
+
+    /// Appends all changes that were left for later.
+    pub(super) fn finish(&mut self, mut changes: Vec<Change>) -> Vec<Change> {
+        while self.is_unfinished() {
+            changes.extend(self.resume());
+        }
+        changes
     }
 }
 

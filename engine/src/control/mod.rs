@@ -125,9 +125,10 @@ enum Event {
     Shards(ShardEvent),
     Cluster(ClusterEvent),
     Discovered(JobUpdate),
-    /// Targets are waiting to be relabelled, and the loop has yielded to other tasks, so
-    /// relabelling may continue.
+    /// Targets have been relabelled, or relabelling may start.
     Relabel,
+    /// The loop has yielded to other tasks, so more of a large change may be sent to the shards.
+    Resume,
     Stored(StoreUpdate),
     /// The jobs found by `kubernetes_monitors` have changed.
     Monitors,
@@ -228,6 +229,7 @@ impl Control {
                 event = Clustering::next(&mut self.clustering) => Event::Cluster(event),
                 Some(update) = self.updates.recv() => Event::Discovered(update),
                 () = self.relabelling.turn() => Event::Relabel,
+                () = tokio::task::yield_now(), if self.jobs.is_unfinished() => Event::Resume,
                 stored = Service::next(&mut self.service) => Event::Stored(stored),
                 () = monitors.changed() => Event::Monitors,
                 () = self.clock_steps.next_large() => Event::ClockSetBack,
@@ -339,6 +341,7 @@ impl Control {
                 return Ok(Continue(Changed::Relabelling));
             }
             Event::Relabel => return Ok(Continue(Changed::Relabelling)),
+            Event::Resume => return Ok(Continue(Changed::Unfinished)),
             Event::Stored(stored) => {
                 let names = self.service.as_mut().map(|service| service.take(&stored));
                 // After a periodic listing of the store, even a failed one, apply everything again

@@ -1,6 +1,7 @@
 //! Answers the web UI's queries from the state of the control loop and the shards.
 
 use super::Control;
+use super::jobs::LazyFleet;
 use super::rate::Rate;
 use super::shards::reply_with;
 use crate::api::ProcessStatus;
@@ -45,18 +46,18 @@ fn host_name() -> Arc<str> {
 
 impl Control {
     /// All targets and who owns them.
-    pub(super) fn fleet(&self) -> Fleet {
+    pub(super) fn fleet(&self) -> LazyFleet {
         if let Some(clustering) = &self.clustering {
             return clustering.fleet(&self.jobs);
         }
-        Fleet {
+        self.jobs.complete(Fleet {
             me: self.pages.host.clone(),
             now_ms: clock::now_ms(),
-            targets: self.jobs.targets(),
+            targets: Vec::new(),
             timeline: None,
             local_jobs: self.jobs.local_names(),
             peers: None,
-        }
+        })
     }
 
     /// Replies with the cluster's members, whose target counts are not filled in, and with a
@@ -64,13 +65,15 @@ impl Control {
     pub(super) fn cluster(&self, answer: oneshot::Sender<(ClusterView, Fleet)>) {
         let fleet = self.fleet();
         let Some(clustering) = &self.clustering else {
-            let _ = answer.send((status::unclustered(&fleet), fleet));
+            task::blocking(move || {
+                let _ = answer.send((status::unclustered(&fleet.fleet), fleet.listed()));
+            });
             return;
         };
         let figures = clustering.figures(&self.jobs);
         task::spawn(async move {
             if let Some(figures) = figures.await {
-                let _ = answer.send((figures.view, fleet));
+                task::blocking(move || drop(answer.send((figures.view, fleet.listed()))));
             }
         });
     }

@@ -29,7 +29,10 @@ impl Control {
                 }
             }
             Query::Reload(answer) => self.reloader.request(self.service.as_ref(), Some(answer)),
-            Query::Fleet(answer) => drop(answer.send(self.fleet())),
+            Query::Fleet(answer) => {
+                let fleet = self.fleet();
+                crate::task::blocking(move || drop(answer.send(fleet.listed())));
+            }
             Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
             Query::Metadata(answer) => {
                 reply_with(self.shards.ask(ToShard::Metadata).await, answer, flatten)
@@ -65,7 +68,7 @@ impl Control {
                 let jobs = self.jobs.views();
                 let asked = self.shards.ask(ToShard::Statuses).await;
                 reply_with(asked, answer, |answers| {
-                    let mut statuses = flatten(answers);
+                    let (jobs, mut statuses) = (jobs(), flatten(answers));
                     statuses.sort_by(|a: &api::TargetStatus, b| {
                         (a.job(), &a.target.scrape_url).cmp(&(b.job(), &b.target.scrape_url))
                     });

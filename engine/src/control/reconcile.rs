@@ -6,8 +6,8 @@
 
 use super::Control;
 use super::desired::Desired;
+use super::job::Relabelled;
 use super::jobs::Change;
-use super::relabelling::slice;
 use super::reloading::Loaded;
 use super::service::{ReloadedService, Service};
 use crate::config::{Config, remote_write};
@@ -26,8 +26,10 @@ pub(super) enum Changed {
     /// Nothing, except perhaps the cluster's target ownership or this node's role, which are always
     /// checked.
     Nothing,
-    /// Discovery updates or reloads wait to be relabelled and applied.
+    /// Discovery updates or reloads wait to be relabelled or applied.
     Relabelling,
+    /// Nothing more, but a large change has been sent to the shards only in part.
+    Unfinished,
     /// The stored configurations with these names.
     Stored(Vec<Arc<str>>),
     /// Any job or endpoint.
@@ -49,11 +51,17 @@ impl Control {
         match changed {
             Changed::Nothing => {}
             Changed::Relabelling => {
-                let updates = self.relabelling.advance_updates(&mut self.jobs, &slice());
+                let updates = self.relabelling.take_updates(&mut self.jobs);
                 self.apply_targets(updates).await;
-                if let Some(loaded) = self.relabelling.advance_reload(&mut self.jobs, &slice()) {
+                while let Some(loaded) = self.relabelling.take_reload(&mut self.jobs) {
                     self.apply_reload(loaded).await;
+                    self.jobs.upcoming.clear();
                 }
+                self.relabelling.start_updates(&mut self.jobs);
+            }
+            Changed::Unfinished => {
+                let changes = Vec::from_iter(self.jobs.resume());
+                self.assign(changes).await;
             }
             Changed::Stored(names) => self.apply_stored(&names).await?,
             Changed::Everything => self.apply_all().await?,
@@ -66,10 +74,10 @@ impl Control {
         Ok(())
     }
 
-    async fn apply_targets(&mut self, updates: Vec<JobUpdate>) {
+    async fn apply_targets(&mut self, updates: Vec<(JobUpdate, Relabelled)>) {
         let mut touched = Vec::new();
-        for update in updates {
-            touched.extend(self.jobs.find_targets(update));
+        for (update, relabelled) in updates {
+            touched.extend(self.jobs.find_targets(update, relabelled));
         }
         touched.sort_unstable();
         touched.dedup();
@@ -174,7 +182,9 @@ impl Control {
     async fn assign(&mut self, changes: Vec<Change>) {
         if !changes.is_empty() {
             self.shards.assign(changes).await;
-            self.warn_if_out_of_files();
+            if !self.jobs.is_unfinished() {
+                self.warn_if_out_of_files();
+            }
         }
     }
 

@@ -317,8 +317,8 @@ pub(super) async fn ask_each<T>(
     asked
 }
 
-/// Collects the shards' answers in a task, merges them with `combine` and sends the result to
-/// `reply`. If a shard does not answer, `reply` is dropped.
+/// Collects the shards' answers in a task, merges them with `combine` on a blocking thread and
+/// sends the result to `reply`. If a shard does not answer, `reply` is dropped.
 pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
     asked: Vec<oneshot::Receiver<T>>,
     reply: oneshot::Sender<R>,
@@ -326,7 +326,7 @@ pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
 ) {
     crate::task::spawn(async move {
         if let Some(answers) = collect(asked).await {
-            let _ = reply.send(combine(answers));
+            crate::task::blocking(move || drop(reply.send(combine(answers))));
         }
     });
 }

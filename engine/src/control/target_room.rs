@@ -25,6 +25,8 @@ pub(super) struct TargetRoom {
     /// In a cluster, it is not known in advance how many of the targets this node will scrape.
     is_clustered: bool,
     refused: BTreeMap<String, Refused>,
+    /// By job, the memory that was granted to updates which are still being relabelled.
+    granted: BTreeMap<String, u64>,
     pub(super) retry_at: Option<Instant>,
 }
 
@@ -54,7 +56,8 @@ impl TargetRoom {
         let job = update.job_name.clone();
         let was_refused = self.refused.remove(&job).is_some();
         let mut update = Some(update);
-        if need_bytes > 0 && need_bytes > room_bytes(jobs) {
+        self.release(&job);
+        if need_bytes > 0 && need_bytes + self.granted.values().sum::<u64>() > room_bytes(jobs) {
             if !was_refused {
                 error!(
                     job,
@@ -68,11 +71,19 @@ impl TargetRoom {
             let update = update.take();
             self.refused.insert(job, Refused { update, added });
             self.retry_at.get_or_insert_with(|| Instant::now() + RETRY);
-        } else if was_refused {
-            info!(job, "the job's targets fit into memory again");
+        } else {
+            if was_refused {
+                info!(job, "the job's targets fit into memory again");
+            }
+            self.granted.insert(job, need_bytes);
         }
         budget::set_targets_refused(self.refused.values().map(|one| one.added as u64).sum());
         update
+    }
+
+    /// Records that the job's admitted update has been relabelled.
+    pub(super) fn release(&mut self, job: &str) {
+        self.granted.remove(job);
     }
 
     /// Drops the held update of a job, because a newer one has arrived.

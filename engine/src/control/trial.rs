@@ -76,8 +76,7 @@ impl ConfigTrial {
                 })],
                 complete: true,
             };
-            let touched = trial.jobs.find_targets(update);
-            trial.jobs.reconcile(&touched, trial.now_ms);
+            trial.jobs.update(update, trial.now_ms);
         }
         trial.reshard(nodes);
         trial
@@ -134,7 +133,7 @@ impl ConfigTrial {
         let changes = self.jobs.apply(&desired.jobs, 0, self.now_ms);
         drop(desired);
         self.routes.sweep();
-        changed_targets(changes)
+        changed_targets(self.jobs.finish(changes))
     }
 
     /// Replaces one configuration. Returns the number of changed targets.
@@ -167,7 +166,7 @@ impl ConfigTrial {
         let changes = (self.jobs).apply_stored(&changed, &desired.jobs, self.now_ms);
         drop(desired);
         self.routes.sweep();
-        changed_targets(changes)
+        changed_targets(self.jobs.finish(changes))
     }
 
     /// Builds the response that lists all names, and returns its size in bytes.

@@ -3,14 +3,11 @@
 //! In a cluster, each such change can move the target to another owner. This module does no I/O.
 
 use crate::target::Target;
-use ahash::AHashMap;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// A label is reported after this many changes; one or two are probably deliberate.
 const CHANGES_MIN: u32 = 3;
-/// Maximum number of new targets examined in one update.
-const EXAMINED_MAX: usize = 1_000;
 
 /// Counts the label changes in one job's targets.
 #[derive(Debug, Default)]
@@ -20,21 +17,13 @@ pub(super) struct Unstable {
 }
 
 impl Unstable {
-    /// Records an update. Returns a label's name once, when it reaches `CHANGES_MIN` changes.
-    pub(super) fn observe(
-        &mut self,
-        before: &AHashMap<u64, Arc<Target>>,
-        after: &AHashMap<u64, Arc<Target>>,
-    ) -> Option<String> {
-        let new = after.iter().filter(|(key, _)| !before.contains_key(key));
-        let new: Vec<&Arc<Target>> = new.map(|(_, target)| target).take(EXAMINED_MAX).collect();
-        if new.is_empty() || before.is_empty() {
-            return None;
-        }
-        let gone = before.iter().filter(|(key, _)| !after.contains_key(key));
+    /// Records an update that replaced the targets `gone` with `new`. Returns a label's name once,
+    /// when it reaches `CHANGES_MIN` changes.
+    pub(super) fn observe(&mut self, gone: &[Arc<Target>], new: &[Arc<Target>]) -> Option<String> {
         let replica = |target: &Arc<Target>| target.spot.replica.index;
         let gone: HashMap<(&str, u8), &Arc<Target>> = gone
-            .map(|(_, target)| ((target.scrape_url.as_str(), replica(target)), target))
+            .iter()
+            .map(|target| ((target.scrape_url.as_str(), replica(target)), target))
             .collect();
         let mut changed: Vec<&str> = new
             .iter()
@@ -86,7 +75,7 @@ mod tests {
     use crate::target;
     use std::path::Path;
 
-    fn targets(clustering: &str, revision: &str, zone: &str) -> AHashMap<u64, Arc<Target>> {
+    fn targets(clustering: &str, revision: &str, zone: &str) -> Vec<Arc<Target>> {
         let text = format!("scrape_configs:\n- job_name: j\n  clustering: {{{clustering}}}\n");
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
         let labels = |n: u32| {
@@ -102,9 +91,7 @@ mod tests {
             labels: Labels::default(),
             objects: None,
         };
-        let built = target::targets(&config.scrape_configs[0], &[Arc::new(group)]);
-        let by_key = |target: Arc<Target>| (target.key.0, target);
-        built.targets.into_iter().map(by_key).collect()
+        target::targets(&config.scrape_configs[0], &[Arc::new(group)]).targets
     }
 
     fn reported(clustering: &str, steps: &[(&str, &str)]) -> Vec<String> {
@@ -135,7 +122,7 @@ mod tests {
     fn places_follow_from_the_labels_named() {
         let places = |clustering: &str, revision: &str| {
             let mut all: Vec<_> = targets(clustering, revision, "a")
-                .into_values()
+                .into_iter()
                 .map(|target| target.spot.key.0)
                 .collect();
             all.sort_unstable();

@@ -4,17 +4,16 @@ use super::unstable::Unstable;
 use crate::config::{ScrapeConfig, settings_hash};
 use crate::discovery::TargetGroup;
 use crate::labels::Labels;
-use crate::target::{Discovered, JobTargets, Target, TargetCache};
-use ahash::AHashMap;
+use crate::target::Target;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
-use ringscrape_cluster::member::ZoneId;
 use ringscrape_shard::mailbox::ForcedError;
-use ringscrape_target::Identity;
-use std::cell::OnceCell;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use ringscrape_target::{Identity, IndexChanges, Prepared, TargetSet};
+use std::sync::{Arc, LazyLock};
 use tracing::{info, warn};
+
+/// Freeing more targets than this would delay the control loop.
+const FREED_HERE_MAX: usize = 20_000;
 
 /// The hash by which nodes compare a job's settings. Nodes that compute target keys differently
 /// must not share the job, so their hashes differ too.
@@ -25,139 +24,170 @@ pub(super) fn shared_hash(config: &ScrapeConfig, identity: Identity) -> u64 {
     }
 }
 
+/// The kind of key that the targets of a job get. Only those of a job that nodes share have to suit
+/// other nodes.
+fn identity_of(config: &ScrapeConfig, of_cluster: Identity) -> Identity {
+    match config.is_clustered {
+        true => of_cluster,
+        false => Identity::Labels,
+    }
+}
+
+/// The number of threads that relabel one large job.
+fn threads() -> usize {
+    static CORES: LazyLock<usize> =
+        LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+    *CORES
+}
+
+/// Drops `found`, on another thread if it belongs to a job with many targets.
+fn free(found: impl Send + 'static, target_count: usize) {
+    if target_count > FREED_HERE_MAX {
+        // If the thread cannot be started, the targets are dropped here.
+        let thread = std::thread::Builder::new().name("relabel".into());
+        let _ = thread.spawn(move || drop(found));
+    }
+}
+
+/// All that another thread needs to relabel a job's targets.
+pub(super) struct Basis {
+    found: TargetSet,
+    config: Arc<ScrapeConfig>,
+    identity: Identity,
+}
+
+impl Basis {
+    pub(super) fn new(found: TargetSet, config: Arc<ScrapeConfig>, identity: Identity) -> Self {
+        Self {
+            found,
+            identity: identity_of(&config, identity),
+            config,
+        }
+    }
+
+    pub(super) fn prepare(&self, groups: &[Arc<TargetGroup>]) -> Prepared {
+        (self.found).prepare(&self.config, self.identity, groups, threads())
+    }
+
+    /// The targets of `groups`, as a set of their own.
+    pub(super) fn build(mut self, groups: &[Arc<TargetGroup>]) -> TargetSet {
+        self.found.commit(self.prepare(groups));
+        self.found
+    }
+}
+
 /// A job's settings and its relabelled targets.
 pub(super) struct Version {
     pub(super) config: Arc<ScrapeConfig>,
+    identity: Identity,
     /// The hash of the settings. Nodes with equal hashes share the job's targets.
     pub(super) hash: u64,
     /// When this node got these settings, Unix ms.
     pub(super) since_ms: i64,
-    /// All discovered targets, whoever scrapes them, by key.
-    pub(super) found: AHashMap<u64, Arc<Target>>,
+    /// All discovered targets, whoever scrapes them.
+    pub(super) found: TargetSet,
     /// The error with which every scrape fails while `target_limit` is exceeded.
-    pub(super) forced: Option<ForcedError>,
+    forced: Option<ForcedError>,
     /// Whether all targets have to be sent to the shards again.
     pub(super) changes_all: bool,
-    pub(super) dropped: Vec<Discovered>,
-    pub(super) dropped_count: u64,
-    pub(super) failed_count: u64,
-    pub(super) limit_exceeded: bool,
-    /// Target counts by zone and replica index.
-    pub(super) zones: BTreeMap<(ZoneId, u8), u64>,
-    /// The number of targets at each position on the hash ring, counting only targets whose
-    /// position is not their own key.
-    places: AHashMap<u64, u32>,
-    /// The number of targets that share their ring position with another.
-    merged: u64,
     unstable: Unstable,
-    by_labels: OnceCell<AHashMap<Labels, Arc<Target>>>,
-    /// The sum of the hashes of the targets' URLs and labels. It is equal on nodes that have found
-    /// the same targets.
-    pub(super) digest: u64,
-    pub(super) cache: TargetCache,
+    reported: Counts,
+}
+
+/// The counts whose changes are logged.
+#[derive(Default)]
+struct Counts {
+    targets: usize,
+    failed: u64,
+    merged: u64,
+    is_over_limit: bool,
+}
+
+impl Drop for Version {
+    fn drop(&mut self) {
+        self.replace_found(TargetSet::default());
+    }
 }
 
 impl Version {
     pub(super) fn new(config: Arc<ScrapeConfig>, identity: Identity, since_ms: i64) -> Self {
-        // Only the keys of a job that nodes share have to suit other nodes.
-        let identity = if config.is_clustered {
-            identity
-        } else {
-            Identity::Labels
-        };
+        let identity = identity_of(&config, identity);
         Self {
             hash: shared_hash(&config, identity),
             config,
+            identity,
             since_ms,
-            found: AHashMap::new(),
+            found: TargetSet::default(),
             forced: None,
             changes_all: false,
-            dropped: Vec::new(),
-            dropped_count: 0,
-            failed_count: 0,
-            limit_exceeded: false,
-            zones: BTreeMap::new(),
-            places: AHashMap::new(),
-            merged: 0,
             unstable: Unstable::default(),
-            by_labels: OnceCell::new(),
-            digest: 0,
-            cache: TargetCache::new(identity),
+            reported: Counts::default(),
         }
+    }
+
+    pub(super) fn replace_found(&mut self, found: TargetSet) {
+        let count = self.found.len();
+        free(std::mem::replace(&mut self.found, found), count);
     }
 
     /// A target with these labels.
     pub(super) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
-        let entry = |target: &Arc<Target>| (target.labels.clone(), target.clone());
-        let all = || self.found.values().map(entry).collect();
-        self.by_labels.get_or_init(all).get(labels)
+        self.found.with_labels(&self.config.job_name, labels)
     }
 
-    /// Builds the targets from the groups. Unchanged targets keep their `Arc`. Changes and problems
-    /// are logged only if `is_newest`.
-    pub(super) fn build(&mut self, groups: &[Arc<TargetGroup>], is_newest: bool) {
-        let built = self.cache.targets(&self.config, groups);
-        self.report(&built, is_newest);
-        let forced = built.target_limit_exceeded.then(|| ForcedError {
+    pub(super) fn basis(&self) -> Basis {
+        Basis::new(self.found.clone(), self.config.clone(), self.identity)
+    }
+
+    /// Whether `prepared` was made from the present targets and settings.
+    pub(super) fn accepts(&self, prepared: &Prepared) -> bool {
+        self.found.accepts(prepared) && prepared.holds_for(&self.config)
+    }
+
+    /// Builds the targets from the groups, unless `prepared` has them. Returns the keys of those
+    /// that have changed, or `None` if that concerns all. Changes and problems are logged only if
+    /// `is_newest`.
+    pub(super) fn build(
+        &mut self,
+        groups: &[Arc<TargetGroup>],
+        prepared: Option<Prepared>,
+        is_newest: bool,
+    ) -> Option<Vec<u64>> {
+        // Leaving the set as it is keeps an update valid that is being prepared.
+        let is_current = || {
+            self.found
+                .is_built_from(&self.config, self.identity, groups)
+        };
+        let prepared = prepared.or_else(|| (!is_current()).then(|| self.basis().prepare(groups)));
+        let changes = prepared.map_or_else(IndexChanges::default, |prepared| {
+            let (obsolete, count) = (self.found.made_obsolete_by(&prepared), self.found.len());
+            let changes = self.found.commit(prepared);
+            free(obsolete, count);
+            changes
+        });
+        let counts = Counts {
+            targets: self.found.len(),
+            failed: self.found.failed_count(),
+            merged: self.found.merged(),
+            is_over_limit: self.found.exceeds_limit(),
+        };
+        if is_newest {
+            self.report(&counts, &changes);
+        }
+        let forced = counts.is_over_limit.then(|| ForcedError {
             cause: "target_limit",
             message: format!(
                 "target_limit exceeded (number of targets: {}, limit: {})",
-                built.targets.len() / usize::from(self.config.replication_factor),
+                self.found.len_without_replicas(),
                 self.config.target_limit
             )
             .into(),
         });
-        self.changes_all |= self.forced != forced;
+        self.reported = counts;
+        let changes_all = self.forced != forced;
+        self.changes_all |= changes_all;
         self.forced = forced;
-        let before = std::mem::take(&mut self.found);
-        let kept = |target: Arc<Target>| {
-            let key = target.key.0;
-            let known = before.get(&key).filter(|known| same(known, &target));
-            (key, known.cloned().unwrap_or(target))
-        };
-        self.found = built.targets.into_iter().map(kept).collect();
-        if is_newest
-            && self.config.is_clustered
-            && let Some(label) = self.unstable.observe(&before, &self.found)
-        {
-            warn!(
-                job = self.config.job_name,
-                label,
-                "a target label keeps changing, which moves the target to another node each time; \
-                 add it to the job's `clustering: {{exclude_labels: […]}}`, or list the stable \
-                 labels in `key_labels`"
-            );
-        }
-        self.by_labels = OnceCell::new();
-        self.digest = 0;
-        self.zones.clear();
-        self.places.clear();
-        for target in self.found.values() {
-            self.digest = self.digest.wrapping_add(target.common_key.0);
-            let placement = &target.spot;
-            let zone = (placement.zone, placement.replica.index);
-            *self.zones.entry(zone).or_default() += 1;
-            if placement.key != target.key {
-                *self.places.entry(placement.key.0).or_default() += 1;
-            }
-        }
-        let shared = self.places.values().filter(|count| **count > 1);
-        let merged = shared.map(|count| u64::from(*count)).sum();
-        if is_newest && merged > self.merged {
-            warn!(
-                job = self.config.job_name,
-                targets = merged,
-                "some targets have the same values in all labels that decide their owner, so they \
-                 go to the same node; all are scraped"
-            );
-        }
-        self.merged = merged;
-    }
-
-    /// Whether a target has this position on the ring.
-    pub(super) fn has_place(&self, place: u64) -> bool {
-        let found = self.found.get(&place);
-        found.is_some_and(|target| target.spot.key.0 == place) || self.places.contains_key(&place)
+        (!changes_all).then_some(changes.keys)
     }
 
     /// The error with which every scrape of the target must fail, if any.
@@ -169,40 +199,56 @@ impl Version {
         self.forced.clone().or(blocked)
     }
 
-    /// Stores how many targets relabelling dropped and how many were invalid. Logs changes if this
-    /// is the newest version of the job's settings (`is_newest`).
-    fn report(&mut self, built: &JobTargets, is_newest: bool) {
-        let name = &self.config.job_name;
-        if is_newest && built.failed_count > self.failed_count {
-            let first = built.failed.first();
+    /// Logs what has changed since the last build.
+    fn report(&mut self, counts: &Counts, changes: &IndexChanges) {
+        let (job, before) = (&self.config.job_name, &self.reported);
+        if counts.failed > before.failed {
+            let first = self.found.failed().next();
+            let first = first.as_ref();
             warn!(
-                job = name,
-                targets = built.failed_count,
+                job,
+                targets = counts.failed,
                 first_reason = first.map(|one| display(&one.reason)),
-                first_labels = first.map(|one| debug(one.discovered.as_slice())),
+                first_labels = first.map(|one| debug(one.discovered.to_pairs())),
                 "discovered targets cannot be scraped"
             );
         }
-        if is_newest && built.target_limit_exceeded && !self.limit_exceeded {
+        if counts.is_over_limit && !before.is_over_limit {
             warn!(
-                job = name,
-                targets = built.targets.len(),
+                job,
+                targets = counts.targets,
                 limit = self.config.target_limit,
                 "target_limit exceeded: all targets of the job fail"
             );
         }
-        if is_newest && built.targets.len() != self.found.len() {
+        if counts.targets != before.targets {
             info!(
-                job = name,
-                targets = built.targets.len(),
-                dropped = built.dropped_count,
+                job,
+                targets = counts.targets,
+                dropped = self.found.dropped_count(),
                 "targets of the job changed"
             );
         }
-        self.dropped.clone_from(&built.dropped);
-        self.dropped_count = built.dropped_count;
-        self.failed_count = built.failed_count;
-        self.limit_exceeded = built.target_limit_exceeded;
+        if self.config.is_clustered
+            && before.targets > 0
+            && let Some(label) = self.unstable.observe(&changes.gone, &changes.new)
+        {
+            warn!(
+                job,
+                label,
+                "a target label keeps changing, which moves the target to another node each time; \
+                 add it to the job's `clustering: {{exclude_labels: […]}}`, or list the stable \
+                 labels in `key_labels`"
+            );
+        }
+        if counts.merged > before.merged {
+            warn!(
+                job,
+                targets = counts.merged,
+                "some targets have the same values in all labels that decide their owner, so they \
+                 go to the same node; all are scraped"
+            );
+        }
     }
 }
 
@@ -216,23 +262,11 @@ impl SettingsVersion for Version {
     }
 
     fn placement(&self, key: u64) -> Option<&PlacementKey> {
-        self.found.get(&key).map(|target| &target.spot)
+        self.found.get(key).map(|target| &target.spot)
     }
 
     fn continues_series(&self, previous: &Self, key: u64) -> bool {
-        let target = previous.found.get(&key);
+        let target = previous.found.get(key);
         target.is_some_and(|target| self.with_labels(&target.labels).is_some())
     }
-}
-
-/// Whether two targets with the same key are also equal in the fields that the key does not cover.
-pub(super) fn same(known: &Arc<Target>, target: &Arc<Target>) -> bool {
-    Arc::ptr_eq(known, target)
-        || (Arc::ptr_eq(&known.scrape_config, &target.scrape_config)
-            || known.scrape_config == target.scrape_config)
-            && known.interval_ms == target.interval_ms
-            && known.timeout_ms == target.timeout_ms
-            && known.blocked == target.blocked
-            && known.spot == target.spot
-            && known.discovered == target.discovered
 }

@@ -1,161 +1,40 @@
-//! A cache of relabelling results, so that only a job's new targets are built.
-//!
-//! Discovery reports all groups again whenever one changes, and building a target costs hundreds of
-//! times more than comparing its labels.
+//! Gives the targets of a job as a list, and relabels only those that are new since the last call.
 
-mod list;
-mod prefilter;
-
-use super::{Discovered, FAILED_KEPT_MAX, FailedTarget, JobTargets, Outcome};
-use crate::size::JobRoom;
-use crate::{Identity, TargetGroup, populate, populate_large};
-use ahash::{AHashMap, AHashSet};
-use list::ListCache;
-use ringscrape_cluster::TargetKey;
+use crate::relabeller::Form;
+use crate::set::DROPPED_OF_OBJECTS_DEFAULT;
+use crate::{JobTargets, TargetGroup, TargetSet};
 use ringscrape_config::ScrapeConfig;
-use ringscrape_model::labels::Labels;
 use std::sync::Arc;
-
-/// How many dropped targets of an [`crate::ObjectList`] (a source's discovered objects, such as
-/// pods) are kept for display, unless `keep_dropped_targets` is set. Keeping all for a large
-/// cluster would make gigabytes of JSON.
-const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
-
-/// Invalid targets are kept for display until their discovered labels have this many bytes.
-const FAILED_BYTES_MAX: usize = 4 << 20;
 
 /// The results of relabelling a job's discovered targets.
 #[derive(Debug, Default, Clone)]
-pub struct TargetCache {
-    identity: Identity,
-    /// The job's settings as last given, and a copy of them without the discovery sources. The
-    /// targets share that copy.
-    configs: Option<(Arc<ScrapeConfig>, Arc<ScrapeConfig>)>,
-    /// Relabelling results, keyed by the target's own labels and its group's labels.
-    outcomes: AHashMap<(Labels, Labels), Outcome>,
-    /// Relabelling results for each `ObjectList` (a source's discovered objects, such as pods),
-    /// keyed by its id.
-    lists: AHashMap<u64, ListCache>,
-    /// The large targets for which the job had room.
-    large: AHashMap<Discovered, Outcome>,
-}
+pub struct TargetCache(TargetSet);
 
-/// The position reached in an incremental pass over the targets of some groups.
+/// Fills caches ahead of their use.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
-    group: usize,
-    target: usize,
-}
+pub struct Progress(());
 
 impl Progress {
-    /// Fills the caches ahead of [`TargetCache::targets`]: relabels at least one target, and
-    /// continues while `has_time` returns true. Returns whether all targets are done.
+    /// Fills the caches ahead of [`TargetCache::targets`]. It finishes in one call whatever
+    /// `has_time` returns, and so returns true.
     pub fn advance(
         &mut self,
         groups: &[Arc<TargetGroup>],
         has_time: &dyn Fn() -> bool,
         caches: &mut [(&mut TargetCache, &Arc<ScrapeConfig>)],
     ) -> bool {
-        while let Some(group) = groups.get(self.group) {
-            while let Some(own) = group.targets.get(self.target) {
-                self.target += 1;
-                for (cache, config) in caches.iter_mut() {
-                    let config = cache.configure(config);
-                    let entry = cache.outcomes.entry((own.clone(), group.labels.clone()));
-                    entry.or_insert_with(|| {
-                        let discovered = Discovered::of_group(own, &group.labels);
-                        cache.identity.apply(populate(&config, &discovered))
-                    });
-                }
-                if !has_time() {
-                    return false;
-                }
-            }
-            if let Some(list) = &group.objects {
-                for (cache, config) in caches.iter_mut() {
-                    let config = cache.configure(config);
-                    let cached = cache
-                        .lists
-                        .entry(list.id)
-                        .or_insert_with(|| ListCache::new(&config, cache.identity));
-                    if !cached.prepare(list, has_time) {
-                        return false;
-                    }
-                }
-            }
-            (self.group, self.target) = (self.group + 1, 0);
+        let _ = has_time;
+        for (cache, config) in caches {
+            cache.0.update_in(config, Form::default(), groups, 1);
         }
         true
     }
 }
 
-/// A copy of `config` without its discovery sources, which have no effect on relabelling.
-fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
-    ScrapeConfig {
-        static_configs: Vec::new(),
-        file_sd_configs: Vec::new(),
-        http_sd_configs: Vec::new(),
-        sd_configs: Vec::new(),
-        ..config.clone()
-    }
-}
-
 impl TargetCache {
-    /// An empty cache that gives targets this kind of key.
-    #[doc(hidden)]
-    pub fn new(identity: Identity) -> Self {
-        Self {
-            identity,
-            ..Self::default()
-        }
-    }
-
-    /// A cache with this kind of key, and with as many of this cache's results as can be converted.
-    #[doc(hidden)]
-    pub fn with_identity(&self, identity: Identity) -> Self {
-        if identity == self.identity {
-            return self.clone();
-        } else if self.identity != Identity::UrlAndLabels {
-            return Self::new(identity);
-        }
-        let mut cache = Self {
-            identity,
-            ..self.clone()
-        };
-        for outcome in cache.outcomes.values_mut().chain(cache.large.values_mut()) {
-            *outcome = identity.apply(outcome.clone());
-        }
-        (cache.lists.values_mut()).for_each(|list| list.set_identity(identity));
-        cache
-    }
-
-    /// The kind of key that the targets get.
-    #[doc(hidden)]
-    pub fn identity(&self) -> Identity {
-        self.identity
-    }
-
     /// Whether the cached results are valid for these settings.
     pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
-        self.configs.as_ref().is_some_and(|(given, of_targets)| {
-            Arc::ptr_eq(given, config) || **of_targets == without_sources(config)
-        })
-    }
-
-    /// Clears the cache if the job's settings have changed. Returns the settings without their
-    /// discovery sources.
-    fn configure(&mut self, config: &Arc<ScrapeConfig>) -> Arc<ScrapeConfig> {
-        let of_targets = match &self.configs {
-            Some((_, of_targets)) if self.holds_for(config) => of_targets.clone(),
-            _ => {
-                self.outcomes.clear();
-                self.lists.clear();
-                self.large.clear();
-                Arc::new(without_sources(config))
-            }
-        };
-        self.configs = Some((config.clone(), of_targets.clone()));
-        of_targets
+        self.0.holds_for(config)
     }
 
     /// Builds the targets of a job from all its groups. Targets that the previous call also
@@ -174,134 +53,8 @@ impl TargetCache {
         groups: &[Arc<TargetGroup>],
         dropped_of_objects_default: usize,
     ) -> JobTargets {
-        let config = &self.configure(config);
-        let dropped_max = |default| match config.keep_dropped_targets {
-            0 => default,
-            limit => usize::try_from(limit).unwrap_or(usize::MAX),
-        };
-        let mut lists_before = std::mem::take(&mut self.lists);
-        let mut before = std::mem::take(&mut self.outcomes);
-        let mut collector = Collector {
-            config,
-            dropped_max: dropped_max(usize::MAX),
-            keys: AHashSet::with_capacity(before.len()),
-            identity: self.identity,
-            room: JobRoom::new(config),
-            large_before: std::mem::take(&mut self.large),
-            large: AHashMap::new(),
-            failed_bytes: 0,
-            result: JobTargets::default(),
-        };
-        self.outcomes.reserve(before.len());
-        for group in groups {
-            for own in &group.targets {
-                let discovered = Discovered::of_group(own, &group.labels);
-                let key = (own.clone(), group.labels.clone());
-                // Also look among the results of this pass, because the same target may be listed
-                // twice.
-                let cached = before.remove(&key).or_else(|| self.outcomes.remove(&key));
-                let outcome =
-                    cached.unwrap_or_else(|| self.identity.apply(populate(config, &discovered)));
-                collector.add(group, &discovered, &outcome);
-                self.outcomes.insert(key, outcome);
-            }
-            let Some(list) = &group.objects else {
-                continue;
-            };
-            let cached = self.lists.entry(list.id).or_insert_with(|| {
-                lists_before
-                    .remove(&list.id)
-                    .unwrap_or_else(|| ListCache::new(config, self.identity))
-            });
-            let kept = cached.kept(list);
-            for one in kept {
-                collector.add(group, &one.discovered, &one.outcome);
-            }
-            let result = &mut collector.result;
-            let dropped_count = list.target_count() - kept.len();
-            let room = dropped_max(dropped_of_objects_default).saturating_sub(result.dropped.len());
-            result
-                .dropped
-                .extend(list::dropped(list, kept, room.min(dropped_count)));
-            result.dropped_count += dropped_count as u64;
-        }
-        let Collector {
-            keys,
-            large,
-            mut result,
-            ..
-        } = collector;
-        self.identity.tell_apart(&mut result.targets);
-        self.large = large;
-        result.target_limit_exceeded =
-            config.target_limit > 0 && keys.len() as u64 > config.target_limit;
-        result
-    }
-}
-
-/// Sorts one job's relabelling results into valid, duplicate, dropped and invalid targets.
-struct Collector<'a> {
-    config: &'a Arc<ScrapeConfig>,
-    dropped_max: usize,
-    keys: AHashSet<TargetKey>,
-    identity: Identity,
-    room: JobRoom,
-    /// The large targets of the previous pass, and of this one.
-    large_before: AHashMap<Discovered, Outcome>,
-    large: AHashMap<Discovered, Outcome>,
-    failed_bytes: usize,
-    result: JobTargets,
-}
-
-impl Collector<'_> {
-    fn add(&mut self, group: &TargetGroup, discovered: &Discovered, outcome: &Outcome) {
-        let result = &mut self.result;
-        match outcome {
-            // Targets with equal keys have equal labels and URL, barring a collision of the 64-bit
-            // hash.
-            Outcome::Target(target) if self.keys.insert(target.common_key) => {
-                result.targets.push(target.clone());
-            }
-            Outcome::Replicas(replicas) if self.keys.insert(replicas[0].common_key) => {
-                result.targets.extend(replicas.iter().cloned());
-            }
-            Outcome::Target(_) | Outcome::Replicas(_) => result.duplicate_count += 1,
-            Outcome::Dropped => {
-                result.dropped_count += 1;
-                if result.dropped.len() < self.dropped_max {
-                    result.dropped.push(discovered.clone());
-                }
-            }
-            Outcome::Failed(reason) => {
-                result.failed_count += 1;
-                if result.failed.len() < FAILED_KEPT_MAX && self.failed_bytes < FAILED_BYTES_MAX {
-                    let discovered = discovered.labels(self.config);
-                    self.failed_bytes += discovered.byte_len();
-                    result.failed.push(FailedTarget {
-                        source: group.source.clone(),
-                        discovered,
-                        reason: reason.to_string(),
-                    });
-                }
-            }
-            Outcome::Large(key, _) if self.keys.contains(key) => result.duplicate_count += 1,
-            Outcome::Large(_, added_bytes) => {
-                let outcome = self.large(discovered, *added_bytes);
-                self.add(group, discovered, &outcome);
-            }
-        }
-    }
-
-    /// Builds a large target if the job has room for it. Those that are listed first get the room.
-    fn large(&mut self, discovered: &Discovered, added_bytes: u32) -> Outcome {
-        if let Err(reason) = self.room.take(added_bytes) {
-            return Outcome::failed(&reason);
-        }
-        let known = self.large_before.remove(discovered);
-        let outcome =
-            known.unwrap_or_else(|| self.identity.apply(populate_large(self.config, discovered)));
-        self.large.insert(discovered.clone(), outcome.clone());
-        outcome
+        self.0.update_in(config, Form::default(), groups, 1);
+        self.0.in_order(dropped_of_objects_default)
     }
 }
 
@@ -310,7 +63,7 @@ mod tests {
     use super::super::targets;
     use super::super::tests::{group, job};
     use super::*;
-    use crate::{LabelWriter, Object, ObjectList};
+    use crate::{Discovered, LabelWriter, Object, ObjectList};
     use proptest::prelude::*;
 
     /// Job settings for the tests; some drop targets, and one makes targets invalid.
@@ -378,7 +131,7 @@ mod tests {
     fn both_forms(list: &ObjectList, config: &ScrapeConfig) -> [[Arc<TargetGroup>; 1]; 2] {
         let (mut lazy, mut plain) = (TargetGroup::default(), TargetGroup::default());
         lazy.objects = Some(Arc::new(list.clone()));
-        for (_, object) in &list.entries {
+        for object in list.iter() {
             let labels = |index| Discovered::of_object(object, index).labels(config);
             plain.targets.extend((0..object.target_count()).map(labels));
         }

@@ -44,31 +44,48 @@ impl Discovered {
 
     /// The discovered labels, and the job's defaults for those that are missing.
     pub(super) fn builder(&self, config: &ScrapeConfig) -> LabelsBuilder {
-        let mut labels = LabelsBuilder::from(&self.group);
-        for (name, value) in self.own.iter() {
+        let mut labels = LabelsBuilder::new();
+        self.write_labels(&Defaults::of(config), &mut labels);
+        labels
+    }
+
+    /// Like `builder`, but replaces the contents of `labels`.
+    pub(super) fn write_labels(&self, defaults: &Defaults, labels: &mut LabelsBuilder) {
+        labels.clear();
+        for (name, value) in self.group.iter().chain(self.own.iter()) {
             labels.set_text(name, value);
         }
         if let Some(ObjectTarget { object, index }) = self.object.as_deref() {
-            object.write_labels(*index, &mut LabelWriter::new(&mut labels, None));
+            object.write_labels(*index, &mut LabelWriter::new(labels, None));
         }
-        let mut default = |name: &str, value: &str| {
+        for (name, value) in &defaults.0 {
             if labels.get(name).is_none() {
                 labels.set_text(name, value);
             }
-        };
-        default("job", &config.job_name);
-        default(INTERVAL, &format_duration(config.scrape_interval_ms));
-        default(TIMEOUT, &format_duration(config.scrape_timeout_ms));
-        default(METRICS_PATH, &config.metrics_path);
-        default(SCHEME, &config.scheme);
+        }
+    }
+}
+
+/// The labels that a job gives to the targets that lack them.
+pub(super) struct Defaults(Vec<(String, String)>);
+
+impl Defaults {
+    pub(super) fn of(config: &ScrapeConfig) -> Self {
+        let mut labels = Vec::new();
+        let mut add = |name: &str, value: &str| labels.push((name.to_owned(), value.to_owned()));
+        add("job", &config.job_name);
+        add(INTERVAL, &format_duration(config.scrape_interval_ms));
+        add(TIMEOUT, &format_duration(config.scrape_timeout_ms));
+        add(METRICS_PATH, &config.metrics_path);
+        add(SCHEME, &config.scheme);
         for (name, value) in Histograms::of_job(&config.rules).labels() {
-            default(name, value);
+            add(name, value);
         }
         for (name, values) in &config.params {
             if let Some(first) = values.first() {
-                default(&format!("{PARAM_PREFIX}{name}"), first);
+                add(&format!("{PARAM_PREFIX}{name}"), first);
             }
         }
-        labels
+        Self(labels)
     }
 }

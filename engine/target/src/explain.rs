@@ -1,6 +1,8 @@
 //! Traces what each relabelling rule does to a discovered target.
 
-use crate::{Discovered, Outcome, TargetGroup, populate, populate_large, size};
+use crate::outcome::Outcome;
+use crate::relabeller::{Form, Relabeller};
+use crate::{Discovered, TargetGroup, size};
 use ringscrape_cluster::TargetKey;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
@@ -45,11 +47,9 @@ impl Discovered {
     /// # Errors
     /// The relabelled target is invalid.
     pub fn key(&self, config: &Arc<ScrapeConfig>) -> Result<Option<TargetKey>, String> {
-        match populate_large(config, self) {
-            Outcome::Target(target) => Ok(Some(target.common_key)),
-            Outcome::Replicas(replicas) => Ok(Some(replicas[0].common_key)),
-            Outcome::Dropped | Outcome::Large(..) => Ok(None),
-            Outcome::Failed(reason) => Err(reason.to_string()),
+        match Relabeller::new(config, Form::default()).large_target(self) {
+            Outcome::Failed(failure) => Err(failure.reason.clone()),
+            outcome => Ok(outcome.targets().next().map(|target| target.common_key)),
         }
     }
 
@@ -57,8 +57,8 @@ impl Discovered {
     /// no room for more of these. `None` if it is not large.
     #[doc(hidden)]
     pub fn lack_of_room(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
-        match populate(config, self) {
-            Outcome::Large(_, added_bytes) => Some(size::JobRoom::new(config).refusal(added_bytes)),
+        match Relabeller::new(config, Form::default()).target(self) {
+            Outcome::Large(large) => Some(size::JobRoom::new(config).refusal(large.added_bytes)),
             _ => None,
         }
     }
@@ -71,8 +71,8 @@ impl TargetGroup {
             .targets
             .iter()
             .map(|own| Discovered::of_group(own, &self.labels));
-        let objects = self.objects.iter().flat_map(|list| &list.entries);
-        listed.chain(objects.flat_map(|(_, object)| {
+        let objects = self.objects.iter().flat_map(|list| list.iter());
+        listed.chain(objects.flat_map(|object| {
             (0..object.target_count()).map(|index| Discovered::of_object(object, index))
         }))
     }

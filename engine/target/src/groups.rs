@@ -7,8 +7,8 @@ use crate::objects::ObjectList;
 use ahash::AHashSet;
 use ringscrape_config::yaml::{self, At, Entry, Node, Value};
 use ringscrape_config::{GroupLabels, text};
-use ringscrape_model::labels::Labels;
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use ringscrape_model::labels::{Labels, LabelsBuilder, Value as LabelValue};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -45,7 +45,8 @@ pub struct ParsedGroups {
 
 impl ParsedGroups {
     /// Parses `text` with the function `read`, unless the previous result, `before`, came from
-    /// identical text. Label sets that `before` also has are shared with it, to save memory.
+    /// identical text. Groups and label sets that `before` also has are shared with it, so that
+    /// they need no memory and no relabelling.
     ///
     /// # Errors
     /// The error returned by `read`.
@@ -59,9 +60,18 @@ impl ParsedGroups {
             return Ok(same.clone());
         }
         let mut groups = read(text)?;
-        let known = before.iter().flat_map(|before| &before.groups);
-        let known = known.flat_map(|group| group.targets.iter().chain([&group.labels]));
-        let known: AHashSet<&Labels> = known.collect();
+        let before = before.map_or(&[][..], |before| &before.groups);
+        let mut changed = Vec::new();
+        for (index, known) in before.iter().enumerate() {
+            match groups.get_mut(index) {
+                Some(group) if group == known => *group = known.clone(),
+                _ => changed.push(known),
+            }
+        }
+        let mut known = AHashSet::new();
+        for group in changed {
+            known.extend(group.targets.iter().chain([&group.labels]));
+        }
         for group in groups.iter_mut().filter_map(Arc::get_mut) {
             for labels in group.targets.iter_mut().chain([&mut group.labels]) {
                 if let Some(same) = known.get(labels) {
@@ -76,35 +86,92 @@ impl ParsedGroups {
 /// A group as written in the input. A null address or label value means the empty string.
 #[derive(Default)]
 struct Group {
-    targets: Option<Vec<Option<String>>>,
-    labels: Option<BTreeMap<String, Option<String>>>,
+    targets: Vec<Labels>,
+    labels: Labels,
+    has_empty_name: bool,
 }
 
-impl<'de> Deserialize<'de> for Group {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Self::default())
+impl Group {
+    fn set_labels(&mut self, labels: BTreeMap<String, Option<String>>, extra: (&str, &str)) {
+        self.has_empty_name = labels.contains_key("");
+        let mut builder = LabelsBuilder::new();
+        for (name, value) in labels {
+            builder.set(&name, LabelValue::Text(value.unwrap_or_default()));
+        }
+        builder.set_text(extra.0, extra.1);
+        self.labels = builder.to_labels();
     }
 }
 
-impl<'de> Visitor<'de> for Group {
-    type Value = Self;
+/// Reads JSON straight into label sets, because a tree of a million targets would take several
+/// times their memory. Each reader has the label that all groups get.
+#[derive(Clone, Copy)]
+struct ListReader<'a>((&'a str, &'a str));
+
+#[derive(Clone, Copy)]
+struct GroupReader<'a>((&'a str, &'a str));
+
+struct Address(Labels);
+
+impl<'de> Deserialize<'de> for Address {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = Option::<String>::deserialize(deserializer)?;
+        Ok(Self(address(text.as_deref().unwrap_or_default())))
+    }
+}
+
+impl<'de> Visitor<'de> for ListReader<'_> {
+    type Value = Vec<Option<Group>>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self::Value, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| list.next_element_seed(GroupReader(self.0)).transpose()).collect()
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for GroupReader<'_> {
+    type Value = Option<Group>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for GroupReader<'_> {
+    type Value = Option<Group>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("a target group with `targets` and `labels`")
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+    fn visit_unit<E>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let (mut group, mut labels) = (Group::default(), None);
         while let Some(key) = map.next_key::<String>()? {
             // Prometheus matches JSON keys case-insensitively.
             if key.eq_ignore_ascii_case("targets") {
-                self.targets = map.next_value()?;
+                let addresses = map
+                    .next_value::<Option<Vec<Address>>>()?
+                    .unwrap_or_default();
+                group.targets = addresses.into_iter().map(|address| address.0).collect();
             } else if key.eq_ignore_ascii_case("labels") {
-                self.labels = map.next_value()?;
+                labels = map.next_value()?;
             } else {
                 return Err(A::Error::custom(unknown_key(&key)));
             }
         }
-        Ok(self)
+        group.set_labels(labels.unwrap_or_default(), self.0);
+        Ok(Some(group))
     }
 }
 
@@ -122,17 +189,15 @@ pub fn from_json(
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
-    let mut copy = text::decode(body)?.into_bytes();
+    let text = text::decode(body)?;
     // Report an empty text clearly instead of as a JSON syntax error.
-    if copy.iter().all(u8::is_ascii_whitespace) {
+    if text.trim_ascii().is_empty() {
         return Err("not a list of target groups: empty".into());
     }
-    let groups: Option<Vec<Option<Group>>> = match simd_json::serde::from_slice(&mut copy) {
-        Ok(groups) => groups,
-        // simd-json overwrites its input and reports no line numbers.
-        Err(_) => serde_json::from_str(&text::decode(body)?).map_err(|error| json_error(&error))?,
-    };
-    finish(groups.unwrap_or_default(), origin, extra)
+    let mut json = serde_json::Deserializer::from_str(&text);
+    let groups = json.deserialize_any(ListReader(extra));
+    let groups = groups.and_then(|groups| json.end().map(|()| groups));
+    finish(groups.map_err(|error| json_error(&error))?, origin)
 }
 
 fn json_error(error: &serde_json::Error) -> String {
@@ -153,35 +218,36 @@ pub fn from_yaml(
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
-    let groups = yaml_groups(text)
+    let groups = yaml_groups(text, extra)
         .map_err(|(at, cause)| format!("line {}, column {}: {cause}", at.line, at.column))?;
-    finish(groups, origin, extra)
+    finish(groups, origin)
 }
 
 type YamlError = (At, String);
 
-fn yaml_groups(text: &str) -> Result<Vec<Option<Group>>, YamlError> {
+fn yaml_groups(text: &str, extra: (&str, &str)) -> Result<Vec<Option<Group>>, YamlError> {
     let root = yaml::parse(text)?;
     match &root.value {
         Value::Null => Ok(Vec::new()),
-        Value::List(items) => items.iter().map(yaml_group).collect(),
+        Value::List(items) => items.iter().map(|item| yaml_group(item, extra)).collect(),
         _ => Err(wrong_type(&root, "a list of target groups is needed")),
     }
 }
 
-fn yaml_group(item: &Node) -> Result<Option<Group>, YamlError> {
+fn yaml_group(item: &Node, extra: (&str, &str)) -> Result<Option<Group>, YamlError> {
     let entries = match &item.value {
         Value::Null => return Ok(None),
         Value::Map(entries) => entries,
         _ => return Err(wrong_type(item, "a target group is needed")),
     };
-    let (mut targets, mut labels) = (Vec::new(), BTreeMap::new());
+    let (mut group, mut labels) = (Group::default(), BTreeMap::new());
     for Entry { key, node, .. } in entries {
         match (key.as_str(), &node.value) {
             ("targets" | "labels", Value::Null) => {}
             ("targets", Value::List(items)) => {
                 for item in items {
-                    targets.push(yaml_text(item, "an address is needed")?);
+                    let text = yaml_text(item, "an address is needed")?;
+                    group.targets.push(address(&text.unwrap_or_default()));
                 }
             }
             ("labels", Value::Map(entries)) => {
@@ -194,10 +260,8 @@ fn yaml_group(item: &Node) -> Result<Option<Group>, YamlError> {
             _ => return Err((node.at, unknown_key(key))),
         }
     }
-    Ok(Some(Group {
-        targets: Some(targets),
-        labels: Some(labels),
-    }))
+    group.set_labels(labels, extra);
+    Ok(Some(group))
 }
 
 fn yaml_text(node: &Node, expected: &str) -> Result<Option<String>, YamlError> {
@@ -212,43 +276,37 @@ fn wrong_type(node: &Node, expected: &str) -> YamlError {
     (node.at, format!("{expected}, not {}", node.describe()))
 }
 
-fn finish(
-    groups: Vec<Option<Group>>,
-    origin: &str,
-    extra: (&str, &str),
-) -> Result<Vec<Arc<TargetGroup>>, String> {
+fn finish(groups: Vec<Option<Group>>, origin: &str) -> Result<Vec<Arc<TargetGroup>>, String> {
     let mut copies = GroupLabels::default();
-    let groups = groups.into_iter().enumerate().map(|(index, group)| {
-        let group = group.ok_or_else(|| format!("target group {index} is null"))?;
-        let mut labels = group.labels.unwrap_or_default();
-        if labels.contains_key("") {
+    let mut finished = Vec::with_capacity(groups.len());
+    for (index, group) in groups.into_iter().enumerate() {
+        let mut group = group.ok_or_else(|| format!("target group {index} is null"))?;
+        if group.has_empty_name {
             return Err(format!(
                 "target group {index}: \"\" is not a valid label name"
             ));
         }
-        labels.insert(extra.0.to_owned(), Some(extra.1.to_owned()));
-        let targets = group.targets.into_iter().flatten();
-        let targets: Vec<String> = targets.map(Option::unwrap_or_default).collect();
-        let labels = labels.into_iter();
-        let labels =
-            Labels::from_pairs(labels.map(|(name, value)| (name, value.unwrap_or_default())));
         copies
-            .add(GroupLabels::kept_bytes(&labels), targets.len())
+            .add(GroupLabels::kept_bytes(&group.labels), group.targets.len())
             .map_err(|error| format!("target group {index}: {error}"))?;
-        Ok(Arc::new(TargetGroup {
-            source: format!("{origin}:{index}"),
-            targets: addresses(&targets),
-            labels,
+        group.targets.shrink_to_fit();
+        finished.push(Arc::new(TargetGroup {
+            source: [origin, ":", &index.to_string()].concat(),
+            targets: group.targets,
+            labels: group.labels,
             objects: None,
-        }))
-    });
-    groups.collect()
+        }));
+    }
+    Ok(finished)
 }
 
 /// One target per address.
 pub fn addresses(addresses: &[String]) -> Vec<Labels> {
-    let target = |address: &String| Labels::from_pairs([("__address__", address.as_str())]);
-    addresses.iter().map(target).collect()
+    addresses.iter().map(|text| address(text)).collect()
+}
+
+fn address(text: &str) -> Labels {
+    Labels::single(crate::ADDRESS, text)
 }
 
 #[cfg(test)]
@@ -311,6 +369,21 @@ mod tests {
             r#"[{"targets": ["ä\n\"\u0041"]}]"#,
             Ok("o:0 [ä\n\"A] {__meta_x=o}"),
         );
+    }
+
+    #[test]
+    fn what_is_unchanged_is_shared_with_the_previous_list() {
+        let read = |json: &str, before| {
+            let parse = |body: &mut [u8]| from_json(body, "o", EXTRA);
+            ParsedGroups::read(&mut json.as_bytes().to_vec(), before, parse).unwrap()
+        };
+        let before = read(r#"[{"targets": ["a"]}, {"targets": ["b", "c"]}]"#, None);
+        let after = read(r#"[{"targets": ["a"]}, {"targets": ["c"]}]"#, Some(&before));
+        assert!(Arc::ptr_eq(&before.groups[0], &after.groups[0]));
+        let text = |parsed: &ParsedGroups, at: usize| {
+            parsed.groups[1].targets[at].get(crate::ADDRESS).as_ptr()
+        };
+        assert_eq!(text(&before, 1), text(&after, 0));
     }
 
     #[test]

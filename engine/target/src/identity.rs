@@ -1,12 +1,10 @@
 //! Gives a target a key that depends on its labels alone, so that a new URL leaves it on its node
 //! and shard, with its series and its place in the log.
 
-use crate::{Outcome, Target, place};
-use ahash::AHashSet;
+use crate::{Target, place};
 use ringscrape_cluster::{PlacementKey, TargetKey};
 use ringscrape_config::KeyLabels;
-use ringscrape_model::labels::LabelsBuilder;
-use std::sync::Arc;
+use ringscrape_model::labels::{Labels, LabelsBuilder};
 
 /// What a target's key is a hash of, besides its job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,39 +18,44 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// Sets the keys of targets that were just built.
-    pub(crate) fn apply(self, mut outcome: Outcome) -> Outcome {
-        let targets = match &mut outcome {
-            _ if self == Self::UrlAndLabels => &mut [],
-            Outcome::Target(target) => std::slice::from_mut(target),
-            Outcome::Replicas(replicas) => &mut Arc::make_mut(replicas)[..],
-            Outcome::Dropped | Outcome::Failed(_) | Outcome::Large(..) => &mut [],
-        };
-        for target in targets.iter_mut().filter(|one| !is_placed_by_url(one)) {
-            // Hash the URL that the `instance` label implies. Most targets have that URL, and so
-            // have the same key as in release 0.1.0.
-            let url = ["http://", target.labels.get("instance"), "/metrics"].concat();
-            if url != target.scrape_url {
-                set_keys(Arc::make_mut(target), &url);
-            }
+    /// Sets the keys of a target that was just built.
+    pub(crate) fn apply(self, mut target: Target) -> Target {
+        if self == Self::Labels && !is_placed_by_url(&target) && !has_implied_url(&target) {
+            let url = implied_url(&target.labels);
+            set_keys(&mut target, &url);
         }
-        outcome
+        target
     }
+}
 
-    /// Makes the keys of a job's targets unique: targets with the same labels get the keys of
-    /// their URLs. The result does not depend on their order, so it is the same on all nodes.
-    pub(crate) fn tell_apart(self, targets: &mut [Arc<Target>]) {
-        if self == Self::UrlAndLabels || targets.iter().all(|one| one.key == one.common_key) {
-            return;
-        }
-        let mut seen = AHashSet::with_capacity(targets.len());
-        let keys = targets.iter().map(|target| target.key);
-        let shared = AHashSet::from_iter(keys.filter(|key| !seen.insert(*key)));
-        for target in targets.iter_mut().filter(|one| shared.contains(&one.key)) {
-            let url = target.scrape_url.clone();
-            set_keys(Arc::make_mut(target), &url);
-        }
-    }
+/// The URL that the `instance` label implies. Most targets have that URL, and so have the same key
+/// as in release 0.1.0.
+fn implied_url(labels: &Labels) -> String {
+    ["http://", labels.get("instance"), "/metrics"].concat()
+}
+
+fn has_implied_url(target: &Target) -> bool {
+    let rest = target.scrape_url.strip_prefix("http://");
+    rest.and_then(|rest| rest.strip_suffix("/metrics")) == Some(target.labels.get("instance"))
+}
+
+/// The key that depends on these labels alone.
+pub(crate) fn key_of_labels(job_name: &str, labels: &Labels) -> u64 {
+    TargetKey::new(job_name, &implied_url(labels), labels.iter()).0
+}
+
+/// The key of the target's labels, unless that is its own key.
+pub(crate) fn other_key_of_labels(target: &Target) -> Option<u64> {
+    let key = || key_of_labels(&target.scrape_config.job_name, &target.labels);
+    let key = (!has_implied_url(target)).then(key);
+    key.filter(|key| *key != target.key.0)
+}
+
+/// The target with the key of its URL, which tells it from others that have the same labels.
+pub(crate) fn told_apart(target: &Target) -> Target {
+    let mut copy = target.clone();
+    set_keys(&mut copy, &target.scrape_url);
+    copy
 }
 
 /// Whether the job leaves `instance` out when it chooses a target's node. Only the URL then spreads
@@ -83,7 +86,7 @@ fn set_keys(target: &mut Target, url: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::TargetCache;
+    use crate::TargetSet;
     use crate::tests::{group, job};
 
     const JOBS: [&str; 4] = [
@@ -96,15 +99,16 @@ mod tests {
     /// The keys and ring positions of the targets at `addresses`, which all have one `instance`.
     fn keys(identity: Identity, text: &str, addresses: &[&str]) -> Vec<(TargetKey, PlacementKey)> {
         let groups = [group(&[("instance", "h:1")], addresses)];
-        let keys_of = |cache: &mut TargetCache| {
-            let built = cache.targets(&job(text), &groups);
+        let keys_of = |set: &mut TargetSet, identity| {
+            set.update(&job(text), identity, &groups, 1);
+            let built = set.in_order(0);
             Vec::from_iter(built.targets.iter().map(|one| (one.key, one.spot)))
         };
-        let keys = keys_of(&mut TargetCache::new(identity));
+        let keys = keys_of(&mut TargetSet::default(), identity);
         for other in [Identity::UrlAndLabels, Identity::Labels] {
-            let mut cache = TargetCache::new(other);
-            keys_of(&mut cache);
-            assert_eq!(keys_of(&mut cache.with_identity(identity)), keys);
+            let mut set = TargetSet::default();
+            keys_of(&mut set, other);
+            assert_eq!(keys_of(&mut set, identity), keys);
         }
         keys
     }

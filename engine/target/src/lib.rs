@@ -12,8 +12,15 @@ pub mod explain;
 pub mod groups;
 mod histograms;
 mod identity;
+mod index;
+mod listing;
 mod objects;
+mod outcome;
+mod parallel;
+mod prefilter;
+mod relabeller;
 mod sample;
+mod set;
 mod size;
 #[cfg(test)]
 mod tests;
@@ -25,17 +32,20 @@ pub use groups::TargetGroup;
 pub use histograms::Histograms;
 #[doc(hidden)]
 pub use identity::Identity;
+#[doc(hidden)]
+pub use index::{IndexChanges, TargetIndex};
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};
 #[doc(hidden)]
 pub use sample::sample;
+#[doc(hidden)]
+pub use set::{Prepared, TargetSet};
 pub use url::TargetUrl;
 
-use ringscrape_cluster::member::{JobId, ZoneId};
+use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{PlacementKey, Replica, Slots, TargetKey};
-use ringscrape_config::{KeyLabels, ScrapeConfig, ScrapeRules, format_duration, parse_duration_ms};
+use ringscrape_config::{KeyLabels, ScrapeConfig, ScrapeRules};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
-use ringscrape_model::relabel::{Limit, Verdict};
-use ringscrape_model::shown::shortened;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// A scrape target. It is immutable: changing its labels or settings creates a new target.
@@ -55,13 +65,15 @@ pub struct Target {
     pub spot: PlacementKey,
     /// The name of the target's zone; empty if it has none.
     pub zone_name: Box<str>,
-    /// The job's settings, without the sources of its targets.
+    /// The job's settings, without the sources of its targets. Their `relabel_configs` may be
+    /// earlier ones that gave the same target.
     pub scrape_config: Arc<ScrapeConfig>,
     /// The labels that samples get. Only the replica label may begin with `__`.
     pub labels: Labels,
     /// The target as discovery gave it.
     pub discovered: Discovered,
-    /// The URL to scrape, in parts.
+    /// The URL to scrape, in parts. A running engine leaves them empty if `scrape_url` implies
+    /// them, and reads them with `url_parts`.
     pub url: TargetUrl,
     /// The URL as Prometheus shows it.
     pub scrape_url: String,
@@ -96,6 +108,57 @@ impl Target {
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
         Slots::of_replica(self.common_key, self.interval_ms, self.spot.replica)
+    }
+
+    /// The URL to scrape, in parts.
+    #[doc(hidden)]
+    pub fn url_parts(&self) -> Cow<'_, TargetUrl> {
+        let implied = self
+            .url
+            .is_blank()
+            .then(|| TargetUrl::implied_by(&self.scrape_url));
+        implied
+            .flatten()
+            .map_or(Cow::Borrowed(&self.url), Cow::Owned)
+    }
+
+    /// Whether the target is scraped over TLS.
+    #[doc(hidden)]
+    pub fn is_https(&self) -> bool {
+        self.scrape_url.starts_with("https://")
+    }
+
+    /// Whether the target's host is a different one on each node.
+    #[doc(hidden)]
+    pub fn is_loopback(&self) -> bool {
+        let host = match self.url.is_blank() {
+            true => url::split_plain(&self.scrape_url).map_or("", |plain| plain.host),
+            false => &self.url.host,
+        };
+        match host.parse::<core::net::IpAddr>() {
+            Ok(address) => address.is_loopback(),
+            Err(_) => host == "localhost" || host.ends_with(".localhost"),
+        }
+    }
+
+    /// Whether two targets with the same key are also equal in all that the key does not cover.
+    #[doc(hidden)]
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+            || self.common_key == other.common_key
+                && self.is_scraped_like(other)
+                && self.discovered == other.discovered
+                && (Arc::ptr_eq(&self.scrape_config, &other.scrape_config)
+                    || self.scrape_config == other.scrape_config)
+    }
+
+    /// Whether two targets with the same URL and labels also got the same settings from their
+    /// labels.
+    fn is_scraped_like(&self, other: &Self) -> bool {
+        (self.interval_ms, self.timeout_ms) == (other.interval_ms, other.timeout_ms)
+            && (self.spot, self.histograms) == (other.spot, other.histograms)
+            && (&self.blocked, &self.zone_name) == (&other.blocked, &other.zone_name)
+            && self.url == other.url
     }
 
     /// Another replica of the same target.
@@ -151,9 +214,6 @@ pub struct FailedTarget {
 /// Maximum number of invalid targets per job that are kept for display.
 pub const FAILED_KEPT_MAX: usize = 1000;
 
-/// The longest reason for which a target is invalid. It may quote a label, and each target has one.
-const REASON_BYTES_MAX: usize = 400;
-
 const ADDRESS: &str = "__address__";
 const INTERVAL: &str = "__scrape_interval__";
 const TIMEOUT: &str = "__scrape_timeout__";
@@ -171,145 +231,6 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
     TargetCache::default().build(config, groups, usize::MAX)
 }
 
-/// The result of relabelling one target. There can be millions of these, so it has only the size
-/// of two pointers.
-#[derive(Debug, Clone)]
-enum Outcome {
-    /// A target without replicas.
-    Target(Arc<Target>),
-    /// All replicas of a target; at least one.
-    Replicas(Arc<Vec<Arc<Target>>>),
-    /// `relabel_configs` dropped the target.
-    Dropped,
-    /// The relabelled target is invalid, for this reason.
-    Failed(Arc<String>),
-    /// The target with this common key is kept only if its job has room for this many bytes.
-    Large(TargetKey, u32),
-}
-
-impl Outcome {
-    fn failed(reason: &str) -> Self {
-        Self::Failed(Arc::new(shortened(reason, REASON_BYTES_MAX).into_owned()))
-    }
-}
-
-/// Relabels a target, but does not keep a large one.
-fn populate(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
-    relabel(config, discovered, false)
-}
-
-/// Relabels a target. The outcome is never `Large`.
-fn populate_large(config: &Arc<ScrapeConfig>, discovered: &Discovered) -> Outcome {
-    relabel(config, discovered, true)
-}
-
-fn relabel(config: &Arc<ScrapeConfig>, discovered: &Discovered, keeps_large: bool) -> Outcome {
-    let mut labels = discovered.builder(config);
-    let discovered_bytes = size::discovered_bytes(discovered, &labels);
-    let limit = Limit::of_target(&labels);
-    match config.relabel_configs.apply_within(&mut labels, limit) {
-        Ok(Verdict::Keep) => {}
-        Ok(Verdict::Drop) => return Outcome::Dropped,
-        Err(excess) => return Outcome::failed(&format!("`relabel_configs`: {excess}")),
-    }
-    let mut target = match build(config, labels, discovered) {
-        Ok(target) => target,
-        Err(reason) => return Outcome::failed(&reason),
-    };
-    if let Some(reason) = &mut target.blocked {
-        *reason = shortened(reason, REASON_BYTES_MAX).into_owned();
-    }
-    match size::added_bytes(&target, discovered_bytes) {
-        Ok(added @ 1..) if !keeps_large => return Outcome::Large(target.common_key, added),
-        Ok(_) => {}
-        Err(reason) => return Outcome::failed(&reason),
-    }
-    if config.replica_label.is_empty() {
-        return Outcome::Target(Arc::new(target));
-    }
-    let replicas = Replica::of(config.replication_factor);
-    let replicas = replicas.map(|replica| Arc::new(target.with_replica(replica)));
-    Outcome::Replicas(Arc::new(replicas.collect()))
-}
-
-/// Validates a relabelled target and builds its URL and final labels.
-fn build(
-    config: &Arc<ScrapeConfig>,
-    mut labels: LabelsBuilder,
-    discovered: &Discovered,
-) -> Result<Target, String> {
-    let address = labels.text(ADDRESS).to_owned();
-    if address.is_empty() {
-        return Err("no address: `__address__` is empty after relabel_configs".into());
-    }
-    if address.contains('/') {
-        return Err(format!(
-            "address {address:?} is not a `host:port`: it holds a \"/\""
-        ));
-    }
-    let interval_ms = duration(&labels, INTERVAL)?;
-    if interval_ms < config.interval_min_ms {
-        return Err(format!(
-            "scrape interval {} is shorter than the job's minimum of {}",
-            labels.text(INTERVAL),
-            format_duration(config.interval_min_ms)
-        ));
-    }
-    let timeout_ms = duration(&labels, TIMEOUT)?;
-    if timeout_ms > interval_ms {
-        let (timeout, interval) = (labels.text(TIMEOUT), labels.text(INTERVAL));
-        return Err(format!(
-            "scrape timeout {timeout} is longer than the scrape interval {interval}"
-        ));
-    }
-    let histograms = Histograms::of_job(&config.rules).overridden_by(&labels)?;
-    labels.retain(|name| !name.starts_with(META_PREFIX));
-    if labels.get("instance").is_none() {
-        labels.set_text("instance", &address);
-    }
-    let query = url::encode_query(&query(config, &labels));
-    let scheme = labels.text(SCHEME).to_owned();
-    let (mut url, mut blocked) =
-        TargetUrl::new(&scheme, &address, labels.text(METRICS_PATH), &query);
-    if labels.get(UNIX_SOCKET).is_some() {
-        match config.rules.is_stored() {
-            true => blocked = Some("stored configurations may not use `__unix_socket__`".into()),
-            false => url.unix_socket = Some(std::path::Path::new(labels.text(UNIX_SOCKET)).into()),
-        }
-    }
-    let scrape_url = url::display(&scheme, &address, labels.text(METRICS_PATH), &query);
-    let zone_name = Box::<str>::from(labels.text(ZONE));
-    labels.retain(|name| !name.starts_with(RESERVED_PREFIX));
-    // Remove any replica label; `with_replica` sets it for each replica.
-    labels.retain(|name| name != config.replica_label);
-    let labels = labels.to_labels();
-    let key = TargetKey::new(&config.job_name, &scrape_url, labels.iter());
-    Ok(Target {
-        key,
-        common_key: key,
-        job: JobId::new(&config.job_name),
-        spot: PlacementKey::new(
-            place(config, &scrape_url, &labels, key),
-            match config.unit {
-                // One node scrapes all targets of this configuration, so their zones are ignored.
-                Some(_) => ZoneId::NONE,
-                None => ZoneId::new(&zone_name),
-            },
-            Replica::ONLY,
-        ),
-        zone_name,
-        scrape_config: config.clone(),
-        labels,
-        discovered: discovered.clone(),
-        url,
-        scrape_url,
-        histograms,
-        interval_ms,
-        timeout_ms,
-        blocked,
-    })
-}
-
 /// The key that decides which node of a cluster scrapes the target.
 fn place(config: &ScrapeConfig, url: &str, labels: &Labels, key: TargetKey) -> TargetKey {
     let some = |names: &[String], are_meant: bool| {
@@ -325,36 +246,4 @@ fn place(config: &ScrapeConfig, url: &str, labels: &Labels, key: TargetKey) -> T
         KeyLabels::Only(names) => TargetKey::new(&config.job_name, "", some(names, true)),
         KeyLabels::Without(names) => TargetKey::new(&config.job_name, url, some(names, false)),
     }
-}
-
-fn duration(labels: &LabelsBuilder, name: &str) -> Result<u64, String> {
-    let text = labels.text(name);
-    match parse_duration_ms(text) {
-        None => Err(format!(
-            "label `{name}`: {text:?} is not a duration such as 15s or 1m30s"
-        )),
-        Some(0) => Err(format!("label `{name}` must not be 0")),
-        Some(ms) => Ok(ms),
-    }
-}
-
-/// The URL parameters: the job's `params`, where a label `__param_NAME` replaces the first value of
-/// the parameter NAME.
-fn query(config: &ScrapeConfig, labels: &LabelsBuilder) -> Vec<(String, Vec<String>)> {
-    let mut params = config.params.clone();
-    for (label, _) in labels.iter() {
-        let Some(name) = label.strip_prefix(PARAM_PREFIX) else {
-            continue;
-        };
-        let value = labels.text(label).to_owned();
-        match params.iter_mut().find(|(have, _)| have == name) {
-            Some((_, values)) => match values.first_mut() {
-                Some(first) => *first = value,
-                None => values.push(value),
-            },
-            None => params.push((name.to_owned(), vec![value])),
-        }
-    }
-    params.sort_by(|a, b| a.0.cmp(&b.0));
-    params
 }

@@ -52,18 +52,26 @@ impl<'a> LabelWriter<'a> {
     }
 }
 
+/// The most objects in a chunk. An edit copies its chunk, and a clone of the list counts a
+/// reference to each.
+const CHUNK_OBJECTS_MAX: usize = 64;
+
+/// Consecutive objects of a list.
+pub(crate) type Chunk = Arc<Vec<Arc<dyn Object>>>;
+
 /// The objects (such as pods) found by one discovery source. The source edits its list and
 /// publishes clones of it.
 ///
-/// Objects get serial numbers as they are added, so a job can find the new ones without remembering
-/// the ones it has dropped.
+/// Clones share the chunks that were not edited, so a job finds what has changed without looking
+/// at each object.
 #[derive(Clone)]
 pub struct ObjectList {
     /// The list's id, unique in the process and shared by its clones.
-    pub(crate) id: u64,
-    /// The objects with their serial numbers, in ascending order.
-    pub(crate) entries: Vec<(u64, Arc<dyn Object>)>,
-    pub(crate) next_serial: u64,
+    id: u64,
+    /// None is empty.
+    pub(crate) chunks: Vec<Chunk>,
+    pushed: u64,
+    len: usize,
     target_count: usize,
 }
 
@@ -72,8 +80,9 @@ impl Default for ObjectList {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Self {
             id: NEXT_ID.fetch_add(1, Relaxed),
-            entries: Vec::new(),
-            next_serial: 0,
+            chunks: Vec::new(),
+            pushed: 0,
+            len: 0,
             target_count: 0,
         }
     }
@@ -83,19 +92,37 @@ impl ObjectList {
     /// Appends an object.
     pub fn push(&mut self, object: Arc<dyn Object>) {
         self.target_count += object.target_count();
-        self.entries.push((self.next_serial, object));
-        self.next_serial += 1;
+        self.pushed += 1;
+        self.len += 1;
+        match self.chunks.last_mut() {
+            Some(last) if last.len() < CHUNK_OBJECTS_MAX => Arc::make_mut(last).push(object),
+            _ => self.chunks.push(Arc::new(vec![object])),
+        }
     }
 
     /// Keeps only the objects for which `keep` returns true, visiting them in order.
     pub fn retain(&mut self, keep: &mut dyn FnMut(&dyn Object) -> bool) {
-        self.entries.retain(|(_, object)| {
-            let is_kept = keep(&**object);
-            if !is_kept {
-                self.target_count -= object.target_count();
+        let mut chunks = Vec::<Chunk>::with_capacity(self.chunks.len());
+        for mut chunk in self.chunks.drain(..) {
+            let mut position = 0;
+            while let Some(object) = chunk.get(position) {
+                if keep(&**object) {
+                    position += 1;
+                } else {
+                    self.target_count -= object.target_count();
+                    self.len -= 1;
+                    Arc::make_mut(&mut chunk).remove(position);
+                }
             }
-            is_kept
-        });
+            match chunks.last_mut() {
+                _ if chunk.is_empty() => {}
+                Some(last) if last.len() + chunk.len() <= CHUNK_OBJECTS_MAX => {
+                    Arc::make_mut(last).extend(chunk.iter().cloned());
+                }
+                _ => chunks.push(chunk),
+            }
+        }
+        self.chunks = chunks;
     }
 
     /// How many targets the objects have together.
@@ -105,7 +132,11 @@ impl ObjectList {
 
     /// A value that changes with each edit of the list.
     pub fn revision(&self) -> (u64, usize) {
-        (self.next_serial, self.entries.len())
+        (self.pushed, self.len)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<dyn Object>> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 }
 
@@ -119,7 +150,7 @@ impl Eq for ObjectList {}
 
 impl fmt::Debug for ObjectList {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} objects", self.entries.len())
+        write!(formatter, "{} objects", self.len)
     }
 }
 

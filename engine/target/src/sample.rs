@@ -19,7 +19,7 @@ pub fn sample(groups: &[Arc<TargetGroup>], count: usize) -> Vec<Arc<TargetGroup>
         let targets: Vec<_> = targets.cloned().collect();
         let objects = group.objects.as_ref().map(|list| {
             let mut some = ObjectList::default();
-            for (_, object) in list.entries.iter().filter(|_| is_picked()) {
+            for object in list.iter().filter(|_| is_picked()) {
                 some.push(object.clone());
             }
             Arc::new(some)

@@ -33,6 +33,44 @@ impl TargetUrl {
         self.scheme == "https"
     }
 
+    /// Stands for the parts that a target's whole URL implies.
+    pub(super) const BLANK: Self = Self {
+        scheme: String::new(),
+        host: String::new(),
+        port: 0,
+        authority: String::new(),
+        path_and_query: String::new(),
+        unix_socket: None,
+    };
+
+    pub(super) fn is_blank(&self) -> bool {
+        self.path_and_query.is_empty()
+    }
+
+    /// The parts of a whole URL, if it is simple enough to be split.
+    pub(super) fn implied_by(whole: &str) -> Option<Self> {
+        split_plain(whole).map(|plain| Self {
+            scheme: plain.scheme.to_owned(),
+            host: plain.host.to_owned(),
+            port: plain.port,
+            authority: plain.authority.to_owned(),
+            path_and_query: plain.path_and_query.to_owned(),
+            unix_socket: None,
+        })
+    }
+
+    /// Whether [`TargetUrl::implied_by`] gives these parts.
+    pub(super) fn is_implied_by(&self, whole: &str) -> bool {
+        let own = Plain {
+            scheme: &self.scheme,
+            host: &self.host,
+            port: self.port,
+            authority: &self.authority,
+            path_and_query: &self.path_and_query,
+        };
+        self.unix_socket.is_none() && split_plain(whole) == Some(own)
+    }
+
     /// Builds the URL, and also returns the reason if it cannot be scraped. `query` must be
     /// encoded, without the `?`.
     pub(super) fn new(
@@ -99,6 +137,36 @@ impl TargetUrl {
     }
 }
 
+/// The parts of a URL that needs no decoding.
+#[derive(PartialEq, Eq)]
+pub(super) struct Plain<'a> {
+    scheme: &'a str,
+    pub(super) host: &'a str,
+    port: u16,
+    authority: &'a str,
+    path_and_query: &'a str,
+}
+
+/// Splits a URL without validating or decoding it.
+pub(super) fn split_plain(whole: &str) -> Option<Plain<'_>> {
+    let (scheme, rest, default_port) = match whole.strip_prefix("http://") {
+        Some(rest) => ("http", rest, HTTP_PORT),
+        None => ("https", whole.strip_prefix("https://")?, HTTPS_PORT),
+    };
+    let (authority, path_and_query) = rest.split_at(rest.find('/')?);
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
+        _ => (authority, default_port),
+    };
+    Some(Plain {
+        scheme,
+        host: host.trim_matches(['[', ']']),
+        port,
+        authority,
+        path_and_query,
+    })
+}
+
 /// Host and port of an address.
 fn split(address: &str, default_port: u16) -> Result<(String, u16), &'static str> {
     let (host, port) = match address.strip_prefix('[') {
@@ -157,10 +225,17 @@ pub(super) fn display(scheme: &str, address: &str, path: &str, query: &str) -> S
     let colon = if scheme.is_empty() { "" } else { ":" };
     let question = if query.is_empty() { "" } else { "?" };
     let host = percent_encode(address, |b| b"-._~!$&'()*+,;=:[]<>\"".contains(&b));
-    format!(
-        "{scheme}{colon}//{host}{}{question}{query}",
-        encode_path(path)
-    )
+    // Unlike `format!`, this allocates no more than is needed.
+    [
+        scheme,
+        colon,
+        "//",
+        &host,
+        &encode_path(path),
+        question,
+        query,
+    ]
+    .concat()
 }
 
 /// Percent-encodes a path and makes it absolute. An empty path stays empty.

@@ -1,13 +1,14 @@
-//! An immutable, sorted label set packed into one buffer.
+//! An immutable, sorted label set packed into one allocation.
 //!
 //! Each of up to a million targets has two label sets. Allocating every name and value separately
 //! would dominate their memory use.
 
+use once_cell::race::OnceBox;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, OnceLock};
+use triomphe::ThinArc;
 
 /// Terminates each name and value. This byte never occurs in UTF-8.
 const END: u8 = 0xff;
@@ -16,15 +17,16 @@ type Pair = (Box<str>, Box<str>);
 
 /// An immutable label set, sorted by name, with unique names and no empty values. Clones share
 /// memory.
-#[derive(Clone, Default)]
-pub struct Labels(Arc<Packed>);
+#[derive(Clone)]
+pub struct Labels(ThinArc<Pairs, u8>);
 
-#[derive(Default)]
-struct Packed {
-    bytes: Box<[u8]>,
-    /// The labels as separately allocated name-value pairs, created on the first call of
-    /// `as_slice`.
-    pairs: OnceLock<Box<[Pair]>>,
+/// The labels as separately allocated name-value pairs, created on the first call of `as_slice`.
+type Pairs = OnceBox<Box<[Pair]>>;
+
+impl Default for Labels {
+    fn default() -> Self {
+        Self::of_bytes(&[])
+    }
 }
 
 impl Labels {
@@ -54,10 +56,17 @@ impl Labels {
             bytes.extend_from_slice(text.as_bytes());
             bytes.push(END);
         }
-        Self(Arc::new(Packed {
-            bytes: bytes.into(),
-            pairs: OnceLock::new(),
-        }))
+        Self::of_bytes(&bytes)
+    }
+
+    /// A set of one label, or of none if `value` is empty.
+    #[doc(hidden)]
+    pub fn single(name: &str, value: &str) -> Self {
+        Self::from_sorted((!value.is_empty()).then_some((name, value)).into_iter())
+    }
+
+    fn of_bytes(bytes: &[u8]) -> Self {
+        Self(ThinArc::from_header_and_slice(Pairs::new(), bytes))
     }
 
     /// The value of `name`, or `""` if it is absent: in Prometheus' model the two are the same.
@@ -69,7 +78,7 @@ impl Labels {
 
     /// Name and value pairs, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
-        let mut texts = self.0.bytes.split(|byte| *byte == END);
+        let mut texts = self.0.slice.split(|byte| *byte == END);
         // SAFETY: `from_sorted` has put a whole `str` before each `END`, and nothing else.
         let mut text = move || unsafe { str::from_utf8_unchecked(texts.next().unwrap_or(&[])) };
         (0..self.len()).map(move |_| (text(), text()))
@@ -85,29 +94,30 @@ impl Labels {
     /// The pairs, sorted by name. This caches a copy for the life of the set, so prefer
     /// [`Labels::iter`].
     pub fn as_slice(&self) -> &[Pair] {
-        self.0.pairs.get_or_init(|| self.to_pairs())
+        let pairs = &self.0.header.header;
+        pairs.get_or_init(|| Box::new(self.to_pairs()))
     }
 
     /// How many labels there are.
     pub fn len(&self) -> usize {
-        self.0.bytes.iter().filter(|byte| **byte == END).count() / 2
+        self.0.slice.iter().filter(|byte| **byte == END).count() / 2
     }
 
     /// The bytes of all names and values, and two more for each label.
     #[doc(hidden)]
     pub fn byte_len(&self) -> usize {
-        self.0.bytes.len()
+        self.0.slice.len()
     }
 
     /// Whether there is no label.
     pub fn is_empty(&self) -> bool {
-        self.0.bytes.is_empty()
+        self.0.slice.is_empty()
     }
 }
 
 impl PartialEq for Labels {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0.bytes == other.0.bytes
+        self.0.as_ptr() == other.0.as_ptr() || self.0.slice == other.0.slice
     }
 }
 
@@ -115,7 +125,7 @@ impl Eq for Labels {}
 
 impl Hash for Labels {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.bytes.hash(state);
+        self.0.slice.hash(state);
     }
 }
 
@@ -125,10 +135,10 @@ impl Ord for Labels {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = |byte: &u8| byte.wrapping_sub(END);
         self.0
-            .bytes
+            .slice
             .iter()
             .map(rank)
-            .cmp(other.0.bytes.iter().map(rank))
+            .cmp(other.0.slice.iter().map(rank))
     }
 }
 

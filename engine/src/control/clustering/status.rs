@@ -4,7 +4,7 @@ use super::Clustering;
 use crate::api::Readiness;
 use crate::api::cluster::{Fleet, status};
 use crate::control::cluster_figures::ClusterFigures;
-use crate::control::jobs::Jobs;
+use crate::control::jobs::{Jobs, LazyFleet};
 use ringscrape_runtime::clock;
 
 impl Clustering {
@@ -19,15 +19,15 @@ impl Clustering {
     }
 
     /// A snapshot of all targets and their owners.
-    pub(in crate::control) fn fleet(&self, jobs: &Jobs) -> Fleet {
-        Fleet {
+    pub(in crate::control) fn fleet(&self, jobs: &Jobs) -> LazyFleet {
+        jobs.complete(Fleet {
             me: self.timeline.me().clone(),
             now_ms: clock::now_ms(),
-            targets: jobs.targets(),
+            targets: Vec::new(),
             timeline: Some(self.timeline.clone()),
             local_jobs: jobs.local_names(),
             peers: Some(self.gossip.peers()),
-        }
+        })
     }
 
     /// Fetches the members, without target counts, and the gossip counters. Returns `None` if the

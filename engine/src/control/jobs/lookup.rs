@@ -42,7 +42,7 @@ fn found(job: &Job) -> Option<Found> {
         hash: newest.hash,
         has_answered: job.has_answered,
         discovered: discovered(&job.groups),
-        digest: newest.digest,
+        digest: newest.found.digest(),
         poll_ms: poll_ms(&newest.config),
     })
 }
@@ -84,7 +84,7 @@ impl Jobs {
     pub(in crate::control) fn has_target(&self, key: u64, likely: &str) -> bool {
         let jobs = self.by_name(likely).into_iter().chain(&self.jobs);
         let mut newest = jobs.filter(|job| !job.is_removed);
-        newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains_key(&key)))
+        newest.any(|job| (job.versions.last()).is_some_and(|one| one.found.contains(key)))
     }
 
     /// For each target, given by its key and `job` label, the job that has it, or else the job of
@@ -96,12 +96,12 @@ impl Jobs {
         for job in self.jobs.iter().filter(|_| !unnamed.is_empty()) {
             for found in job.versions.iter().map(|version| &version.found) {
                 let mut take = |key: &u64| {
-                    if let Some(index) = unnamed.get(key).filter(|_| found.contains_key(key)) {
+                    if let Some(index) = unnamed.get(key).filter(|_| found.contains(*key)) {
                         jobs[*index] = Some(job);
                     }
                 };
                 match found.len() < unnamed.len() {
-                    true => found.keys().for_each(&mut take),
+                    true => found.keys().for_each(|key| take(&key)),
                     false => unnamed.keys().for_each(&mut take),
                 }
             }
@@ -124,7 +124,7 @@ impl Jobs {
             let Some(version) = agreed.filter(|_| job.has_answered) else {
                 return Owner::Undecided;
             };
-            let found = version.found.get(key);
+            let found = version.found.get(*key);
             let owner = found.and_then(|target| view.owner_of(job.id, &target.spot));
             owner.map_or(Owner::NotFound, |name| Owner::Node(name.to_owned()))
         };
@@ -143,10 +143,10 @@ impl Jobs {
         last_ms: impl Iterator<Item = i64>,
     ) -> u64 {
         let count = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
-            let slots = job?.versions.last()?.found.get(key)?.slots();
+            let slots = job?.versions.last()?.found.get(*key)?.slots();
             let from_ms = job?
                 .sent
-                .get(key)
+                .get(*key)
                 .map_or_else(clock::now_ms, |sent| sent.from_ms);
             let last = slots.number_at(last_ms);
             u64::try_from(slots.number_from(from_ms).saturating_sub(last + 1)).ok()
@@ -164,7 +164,7 @@ impl Jobs {
         timeline: &'a ringscrape_cluster::Timeline,
     ) -> Vec<Option<&'a str>> {
         let owner = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
-            let target = job?.versions.last()?.found.get(key)?;
+            let target = job?.versions.last()?.found.get(*key)?;
             let slots = target.slots();
             let next_ms = slots.time_ms(slots.number_at(last_ms).saturating_add(1));
             timeline.view_at(next_ms).owner_of(job?.id, &target.spot)
@@ -177,13 +177,12 @@ impl Jobs {
     /// still in use.
     pub(in crate::control) fn is_in_use(&self, key: u64) -> bool {
         let mut versions = self.jobs.iter().flat_map(|job| &job.versions);
-        versions.any(|version| version.found.contains_key(&key))
+        versions.any(|version| version.found.contains(key))
     }
 
     /// A configured target of a clustered job with these labels.
     pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
-        // Building a job's index of targets by labels is slow, so search only the job named by the
-        // `job` label, if there is one.
+        // There may be thousands of jobs, so search only the one that the `job` label names, if any.
         let named = self.by_name(labels.get("job"));
         let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
         let mut shared = jobs.filter(|job| job.shared_version().is_some());
@@ -199,13 +198,13 @@ impl Jobs {
 
     /// The keys of the targets that this node scrapes, or is going to.
     pub(in crate::control) fn assigned_keys(&self) -> impl Iterator<Item = u64> {
-        self.jobs.iter().flat_map(|job| job.sent.keys().copied())
+        self.jobs.iter().flat_map(|job| job.sent.keys())
     }
 
     /// The number of scrapes that were due for this node's targets from `from_ms` until before
     /// `to_ms`.
     pub(in crate::control) fn slots_between(&self, from_ms: i64, to_ms: i64) -> u64 {
-        let assigned = self.jobs.iter().flat_map(|job| job.sent.values());
+        let assigned = self.jobs.iter().flat_map(|job| job.sent.iter());
         // No scrape was due here for a target that has yet to move to this node.
         let slots = assigned
             .filter(|one| one.from_ms <= to_ms)

@@ -9,10 +9,10 @@ use ringscrape_model::relabel::{Action, Limit, RuleConfig, Rules, Verdict};
 /// The `keep` and `drop` rules that read only `__meta_*` labels, before any rule can have changed
 /// those. Each is stored with its source labels.
 #[derive(Debug, Clone)]
-pub(super) struct Prefilter(Vec<(Vec<String>, Rules)>);
+pub(crate) struct Prefilter(Vec<(Vec<String>, Rules)>);
 
 impl Prefilter {
-    pub(super) fn new(rules: &Rules) -> Self {
+    pub(crate) fn new(rules: &Rules) -> Self {
         let leading = rules
             .configs()
             .zip(rules.each())
@@ -29,7 +29,7 @@ impl Prefilter {
     }
 
     /// The indexes of the object's targets that pass the prefilter's `keep` and `drop` rules.
-    pub(super) fn candidates(&self, object: &dyn Object) -> Vec<usize> {
+    pub(crate) fn candidates(&self, object: &dyn Object) -> Vec<usize> {
         let mut targets: Vec<usize> = (0..object.target_count()).collect();
         for (sources, rule) in &self.0 {
             let is_kept = |target: &usize| {

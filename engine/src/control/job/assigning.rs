@@ -1,0 +1,294 @@
+//! Computes the assignments and removals that bring the shards in line with a job's targets and the
+//! cluster's ownership.
+//!
+//! Only the targets that may have changed are checked. If they are many, that takes several turns of
+//! the control loop, which all use the time of the first.
+
+use super::{Change, Job};
+use crate::control::version::Version;
+use crate::target::Target;
+use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
+use ringscrape_cluster::Timeline;
+use ringscrape_cluster::timeline::JobTimeline;
+use ringscrape_shard::mailbox::{Assignment, Ending, OwnSlots, Removal};
+use ringscrape_target::TargetSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The keys of the targets whose assignments may be out of date.
+#[derive(Default)]
+pub(super) struct Unchecked {
+    /// Whether all are, and have yet to be listed.
+    is_all: bool,
+    keys: VecDeque<u64>,
+    /// These are checked last, and only if the shards do not have them. So a target is removed
+    /// before the one that continues its series is added.
+    unless_sent: Vec<u64>,
+    /// The time for which they are checked.
+    now_ms: i64,
+}
+
+impl Unchecked {
+    pub(super) fn add(&mut self, keys: Vec<u64>) {
+        match self.keys.is_empty() {
+            true => self.keys = keys.into(),
+            false => self.keys.extend(keys),
+        }
+    }
+
+    pub(super) fn add_all(&mut self) {
+        self.is_all = true;
+    }
+
+    fn len(&self) -> usize {
+        self.keys.len() + self.unless_sent.len()
+    }
+}
+
+/// The assignment that a target should have.
+struct DesiredAssignment<'a> {
+    version: &'a Version,
+    target: &'a Arc<Target>,
+    slots: OwnSlots,
+}
+
+impl Job {
+    /// Appends to `change` what the shards must add and remove to match `ownership`, for at most
+    /// `count` targets. [`Job::resume`] checks the others.
+    pub(in crate::control) fn reconcile(
+        &mut self,
+        ownership: Ownership<'_>,
+        count: usize,
+        change: &mut Change,
+    ) {
+        let id = self.id;
+        let timeline = ownership.timeline.map(|timeline| timeline.of_job(id));
+        let before = ownership.before.map(|before| before.of_job(id));
+        let of_job = [timeline.as_ref(), before.as_ref()];
+        self.drop_versions(ownership, of_job);
+        if let Some(newest) = self.versions.last() {
+            self.loopback.warn_once(newest, ownership);
+            if ownership.timeline.is_none() || !newest.config.is_clustered {
+                self.sent
+                    .reserve(newest.found.len_without_replicas() as usize);
+            }
+        }
+        if std::mem::take(&mut self.unchecked.is_all) {
+            let found = self
+                .versions
+                .iter()
+                .flat_map(|version| version.found.keys());
+            self.unchecked.unless_sent = found.collect();
+            self.unchecked.keys = self.sent.keys().collect();
+        }
+        self.unchecked.now_ms = ownership.now_ms;
+        self.check_some(ownership, of_job, count, change);
+    }
+
+    /// Whether `reconcile` has left targets unchecked.
+    pub(in crate::control) fn is_unfinished(&self) -> bool {
+        self.unchecked.len() > 0
+    }
+
+    /// Continues `reconcile`, which must have had the same `timeline`.
+    pub(in crate::control) fn resume(
+        &mut self,
+        timeline: Option<&Timeline>,
+        count: usize,
+        change: &mut Change,
+    ) {
+        let ownership = Ownership {
+            timeline,
+            before: None,
+            now_ms: self.unchecked.now_ms,
+        };
+        let of_job = timeline.map(|timeline| timeline.of_job(self.id));
+        self.check_some(ownership, [of_job.as_ref(), None], count, change);
+    }
+
+    fn check_some(
+        &mut self,
+        ownership: Ownership<'_>,
+        of_job: [Option<&JobTimeline<'_>>; 2],
+        count: usize,
+        change: &mut Change,
+    ) {
+        for _ in 0..count.min(self.unchecked.len()) {
+            let key = self.unchecked.keys.pop_front().or_else(|| {
+                let key = self.unchecked.unless_sent.pop();
+                key.filter(|key| self.sent.get(*key).is_none())
+            });
+            if let Some(key) = key {
+                let shard = shard_of(key, change.len());
+                self.check(key, ownership, of_job, &mut change[shard]);
+            }
+        }
+        if !self.is_unfinished() && !self.unchecked.is_all {
+            self.unchecked = Unchecked::default();
+            self.sent.shrink_if_sparse();
+            self.has_answered = self.is_complete;
+            self.resends_all = false;
+            for version in &mut self.versions {
+                version.changes_all = false;
+            }
+        }
+    }
+
+    /// Appends a target's removal, or its current and next assignment, as far as they differ from
+    /// what its shard has.
+    fn check(
+        &mut self,
+        key: u64,
+        ownership: Ownership<'_>,
+        of_job: [Option<&JobTimeline<'_>>; 2],
+        (removed, added): &mut (Vec<Removal>, Vec<Assignment>),
+    ) {
+        self.sent.settle(key, ownership.now_ms);
+        let known = self.sent.get(key);
+        let from_ms = known.map(|known| known.from_ms);
+        let (first, second) = ownership.own_slots(self.versions(of_job), key, from_ms);
+        let wanted = |own| self.wanted(key, own, ownership);
+        let Some(first) = first.and_then(wanted) else {
+            if let Some(target) = known.is_some().then(|| self.sent.remove(key)).flatten() {
+                let series = self.ending(&target, ownership);
+                removed.push(Removal { key, series });
+            }
+            return;
+        };
+        let second = second.and_then(wanted);
+        let unchanged = |want: &DesiredAssignment<'_>, target: &Target, slots: &OwnSlots| {
+            let same = !self.resends_all && !want.version.changes_all && want.slots == *slots;
+            same && target.is_same_as(want.target)
+        };
+        let plan = known.map(|known| (known, self.sent.plan(known)));
+        let known_next = plan.as_ref().and_then(|(_, (_, next))| *next);
+        // When the shard gets a new current assignment, it drops the queued next one. So the
+        // current one is also sent to cancel the next, and a next one that is still wanted must be
+        // sent again.
+        let sends_first = plan.as_ref().is_none_or(|(known, (slots, _))| {
+            !unchanged(&first, &known.target, slots) || (second.is_none() && known_next.is_some())
+        });
+        let sends_second = second.as_ref().is_some_and(|second| {
+            sends_first
+                || known_next.is_none_or(|(target, slots)| !unchanged(second, target, slots))
+        });
+        if sends_first {
+            added.push(self.assignment(&first));
+        }
+        if let Some(second) = second.as_ref().filter(|_| sends_second) {
+            added.push(self.assignment(second));
+        }
+        // An equal copy of the target is not sent, but recorded: the next check is then quick.
+        let is_copy = known.is_some_and(|known| !Arc::ptr_eq(&known.target, first.target));
+        if sends_first || sends_second || is_copy {
+            let next = second.map(|second| (second.target.clone(), second.slots));
+            let (target, slots) = (first.target.clone(), first.slots);
+            self.sent.insert(target, slots, next);
+        }
+    }
+
+    /// Decides what happens to the series of a target that is no longer assigned to this node.
+    fn ending(&self, target: &Target, ownership: Ownership<'_>) -> Ending {
+        let newest = self.versions.last().filter(|_| !self.is_removed);
+        let view = ownership.timeline.map(|one| one.view_at(ownership.now_ms));
+        let ring = view.and_then(|view| view.job(self.id));
+        let stays_elsewhere = self.is_removed && ring.is_some();
+        let placement = &target.spot;
+        let has_no_owner =
+            ring.is_some_and(|one| one.is_refused(placement) || one.is_spare(placement));
+        let mut versions = self.versions.iter();
+        let is_found = versions.any(|version| version.found.contains(target.key.0));
+        match newest {
+            _ if has_no_owner => Ending::Stale,
+            _ if stays_elsewhere || (is_found && view.is_some()) => Ending::ContinuedElsewhere,
+            Some(newest) if newest.with_labels(&target.labels).is_some() => {
+                self.replacement(target, ownership, ownership.now_ms)
+            }
+            _ => Ending::Stale,
+        }
+    }
+
+    /// Bundles the versions of the job's settings with `of_job`: the job's current and previous
+    /// schedule of target ownership.
+    fn versions<'a>(
+        &'a self,
+        of_job: [Option<&'a JobTimeline<'a>>; 2],
+    ) -> JobVersions<'a, Version> {
+        let [timeline, before] = of_job;
+        JobVersions {
+            id: self.id,
+            versions: &self.versions,
+            is_removed: self.is_removed,
+            timeline,
+            before,
+        }
+    }
+
+    fn wanted(
+        &self,
+        key: u64,
+        mut own: VersionSlots,
+        ownership: Ownership<'_>,
+    ) -> Option<DesiredAssignment<'_>> {
+        let version = &self.versions[own.version];
+        let target = version.found.get(key)?;
+        if let Some(until) = &mut own.slots.until
+            && until.series == Ending::Replaced
+        {
+            until.series = self.replacement(target, ownership, until.at_ms);
+        }
+        Some(DesiredAssignment {
+            version,
+            target,
+            slots: own.slots,
+        })
+    }
+
+    /// Decides what happens to the series of a target that is replaced by one with the same labels.
+    /// In a cluster they are handed over to the new target's owner.
+    fn replacement(&self, target: &Target, ownership: Ownership<'_>, at_ms: i64) -> Ending {
+        let owner = ownership.timeline.and_then(|timeline| {
+            let view = timeline.view_at(at_ms);
+            let hash = view.job(self.id)?.config_hash;
+            let version = self.versions.iter().find(|one| one.hash == hash)?;
+            view.owner_of(self.id, &version.with_labels(&target.labels)?.spot)
+        });
+        owner.map_or(Ending::Replaced, |node| Ending::HandOverTo(node.into()))
+    }
+
+    fn assignment(&self, wanted: &DesiredAssignment<'_>) -> Assignment {
+        let forced = wanted.version.forced_error(wanted.target);
+        Assignment {
+            target: wanted.target.clone(),
+            route: self.route.clone(),
+            forced_error: forced.or_else(|| self.limit_error.clone()),
+            slots: wanted.slots.clone(),
+        }
+    }
+
+    fn drop_versions(&mut self, ownership: Ownership<'_>, of_job: [Option<&JobTimeline<'_>>; 2]) {
+        if self.versions.len() == 1 && !self.is_removed {
+            return;
+        }
+        let job = self.versions(of_job);
+        let each = job.versions.iter();
+        let needed: Vec<bool> = each
+            .map(|version| ownership.is_needed(job, version))
+            .collect();
+        let newest = needed.len() - 1;
+        let mut index = 0;
+        self.versions.retain(|_| {
+            index += 1;
+            needed[index - 1] || index - 1 == newest
+        });
+        if self.versions.len() < needed.len() {
+            self.check_all();
+        }
+        if self.is_removed && !needed[newest] && self.versions.len() == 1 {
+            // The job is removed and no longer scraped.
+            self.groups.clear();
+            self.versions[0].replace_found(TargetSet::default());
+            self.check_all();
+        }
+    }
+}

@@ -1,0 +1,449 @@
+//! Keeps the outcome of relabelling each discovered target of a job, in the order of discovery, and
+//! finds out what an update changes.
+//!
+//! Discovery reports all groups again whenever one changes, but unchanged groups and chunks of
+//! objects are the same `Arc`s. So the outcomes are kept in parts, one for each of these. An update
+//! looks only into the parts that are new, and relabels only those of their targets that were in no
+//! part that has gone.
+
+use crate::objects::Chunk;
+use crate::outcome::{Large, Outcome};
+use crate::relabeller::{Form, Relabeller};
+use crate::size::JobRoom;
+use crate::{Discovered, Target, TargetGroup, parallel};
+use ahash::{AHashMap, AHashSet};
+use ringscrape_config::ScrapeConfig;
+use ringscrape_model::labels::Labels;
+use std::sync::Arc;
+
+/// A larger group is split into parts, so that several threads can relabel it.
+const PART_TARGETS_MAX: usize = 256;
+/// The least work for which a further thread is started.
+const ITEMS_PER_THREAD_MIN: usize = 2_000;
+
+/// All that a target's outcome depends on, besides its discovered labels.
+#[derive(Debug, Clone)]
+struct Settings {
+    /// The job's settings as given, and without the discovery sources. Targets share the latter.
+    given: Arc<ScrapeConfig>,
+    config: Arc<ScrapeConfig>,
+    form: Form,
+}
+
+/// How a job's settings differ from those of the previous listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Difference {
+    None,
+    /// Only in what makes targets of discovered labels, so that some targets may stay the same.
+    Rules,
+    Other,
+}
+
+/// The outcomes of all discovered targets of a job. It is immutable.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// `None` before the first update.
+    settings: Option<Settings>,
+    groups: Vec<Arc<TargetGroup>>,
+    parts: Vec<Part>,
+    /// The large targets for which the job has room.
+    large: AHashMap<Discovered, Outcome>,
+    pub(crate) dropped_count: u64,
+    pub(crate) failed_count: u64,
+}
+
+/// Some consecutive targets or objects, with one outcome for each.
+#[derive(Debug, Clone)]
+pub(crate) struct Part {
+    pub(crate) input: Input,
+    pub(crate) outcomes: Arc<[Outcome]>,
+    pub(crate) dropped: u32,
+    pub(crate) failed: u32,
+    pub(crate) has_large: bool,
+}
+
+#[derive(Clone)]
+pub(crate) enum Input {
+    /// The targets of a group from this position on.
+    Listed(Arc<TargetGroup>, u32),
+    Objects(Chunk),
+}
+
+/// Identifies a target or an object, whichever part it is in.
+#[derive(PartialEq, Eq, Hash)]
+enum Item<'a> {
+    /// The target's own labels and those of its group.
+    Listed(&'a Labels, &'a Labels),
+    /// The object's address. Objects are immutable.
+    Object(usize),
+}
+
+/// The targets that an update removes and adds. They may have equal keys.
+#[derive(Debug, Default)]
+pub(crate) struct Delta {
+    pub(crate) removed: Vec<Arc<Target>>,
+    pub(crate) added: Vec<Arc<Target>>,
+    /// The number of targets and objects that were relabelled.
+    pub(crate) relabelled: usize,
+}
+
+/// A part whose outcomes have to be found.
+struct Pending<'a> {
+    /// Its position among all parts.
+    position: usize,
+    input: Input,
+    /// Each item's outcome in the previous listing. May be empty if none has one.
+    before: Vec<Option<&'a Outcome>>,
+}
+
+impl Input {
+    fn all_of(group: &Arc<TargetGroup>) -> impl Iterator<Item = Self> {
+        let starts = (0..group.targets.len() as u32).step_by(PART_TARGETS_MAX);
+        let chunks = group.objects.iter().flat_map(|list| &list.chunks);
+        let listed = starts.map(|start| Self::Listed(group.clone(), start));
+        listed.chain(chunks.cloned().map(Self::Objects))
+    }
+
+    fn id(&self) -> (usize, u32) {
+        match self {
+            Self::Listed(group, start) => (Arc::as_ptr(group).addr(), *start),
+            Self::Objects(chunk) => (Arc::as_ptr(chunk).addr(), 0),
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Listed(group, start) => {
+                PART_TARGETS_MAX.min(group.targets.len() - *start as usize)
+            }
+            Self::Objects(chunk) => chunk.len(),
+        }
+    }
+
+    fn item(&self, index: usize) -> Item<'_> {
+        match self {
+            Self::Listed(group, start) => {
+                Item::Listed(&group.targets[*start as usize + index], &group.labels)
+            }
+            Self::Objects(chunk) => Item::Object(Arc::as_ptr(&chunk[index]).addr()),
+        }
+    }
+
+    /// The number of targets that an item has before relabelling.
+    pub(crate) fn target_count(&self, index: usize) -> usize {
+        match self {
+            Self::Listed(..) => 1,
+            Self::Objects(chunk) => chunk[index].target_count(),
+        }
+    }
+
+    /// The `nth` target of an item.
+    pub(crate) fn discovered(&self, index: usize, nth: usize) -> Discovered {
+        match self {
+            Self::Listed(group, start) => {
+                Discovered::of_group(&group.targets[*start as usize + index], &group.labels)
+            }
+            Self::Objects(chunk) => Discovered::of_object(&chunk[index], nth),
+        }
+    }
+
+    fn relabel(&self, index: usize, relabeller: &mut Relabeller<'_>) -> Outcome {
+        match self {
+            Self::Listed(..) => relabeller.target(&self.discovered(index, 0)),
+            Self::Objects(chunk) => relabeller.object(&chunk[index]),
+        }
+    }
+}
+
+impl std::fmt::Debug for Input {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{} items", self.len())
+    }
+}
+
+impl<'a> Pending<'a> {
+    fn before(&self, index: usize) -> Option<&'a Outcome> {
+        self.before.get(index).copied().flatten()
+    }
+
+    fn finish(&self, difference: Difference, relabeller: &mut Relabeller<'_>) -> Part {
+        let outcome = |index| match self.before(index) {
+            None => self.input.relabel(index, relabeller),
+            Some(before) if difference == Difference::None => before.clone(),
+            Some(before) => match self.input.relabel(index, relabeller) {
+                fresh if difference == Difference::Rules && fresh.is_like(before) => before.clone(),
+                mut fresh => {
+                    fresh.share_labels_of(before);
+                    fresh
+                }
+            },
+        };
+        let outcomes: Arc<[Outcome]> = (0..self.input.len()).map(outcome).collect();
+        let (mut dropped, mut failed, mut has_large) = (0, 0, false);
+        for (index, outcome) in outcomes.iter().enumerate() {
+            dropped += (self.input.target_count(index) - outcome.kept().count()) as u32;
+            for one in outcome.each() {
+                failed += u32::from(matches!(one, Outcome::Failed(_)));
+                has_large |= matches!(one, Outcome::Large(_));
+            }
+        }
+        Part {
+            input: self.input.clone(),
+            outcomes,
+            dropped,
+            failed,
+            has_large,
+        }
+    }
+}
+
+impl Delta {
+    fn remove(&mut self, outcome: &Outcome) {
+        self.removed.extend(outcome.targets().cloned());
+    }
+
+    fn add(&mut self, outcome: &Outcome) {
+        self.added.extend(outcome.targets().cloned());
+    }
+}
+
+/// A copy of `config` without its discovery sources, which have no effect on relabelling.
+fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
+    ScrapeConfig {
+        static_configs: Vec::new(),
+        file_sd_configs: Vec::new(),
+        http_sd_configs: Vec::new(),
+        sd_configs: Vec::new(),
+        ..config.clone()
+    }
+}
+
+impl Listing {
+    /// The job's settings without its discovery sources.
+    pub(crate) fn config(&self) -> Option<&Arc<ScrapeConfig>> {
+        self.settings.as_ref().map(|settings| &settings.config)
+    }
+
+    /// Whether the outcomes are valid for these settings.
+    pub(crate) fn holds_for(&self, given: &Arc<ScrapeConfig>) -> bool {
+        self.settings.as_ref().is_some_and(|own| {
+            Arc::ptr_eq(&own.given, given) || *own.config == without_sources(given)
+        })
+    }
+
+    /// Whether it lists these very groups, in this form.
+    pub(crate) fn has(&self, form: Form, groups: &[Arc<TargetGroup>]) -> bool {
+        self.settings.as_ref().is_some_and(|own| own.form == form)
+            && (self.groups.iter().map(Arc::as_ptr)).eq(groups.iter().map(Arc::as_ptr))
+    }
+
+    fn compare(&self, given: &Arc<ScrapeConfig>, form: Form) -> (Settings, Difference) {
+        let own = self.settings.as_ref();
+        let (config, difference) = match own {
+            Some(own) if self.holds_for(given) => match own.form == form {
+                true => (own.config.clone(), Difference::None),
+                false => (own.config.clone(), Difference::Rules),
+            },
+            _ => {
+                let config = without_sources(given);
+                let with_own_rules = |own: &Settings| ScrapeConfig {
+                    relabel_configs: own.config.relabel_configs.clone(),
+                    ..config.clone()
+                };
+                match own.is_some_and(|own| *own.config == with_own_rules(own)) {
+                    true => (Arc::new(config), Difference::Rules),
+                    false => (Arc::new(config), Difference::Other),
+                }
+            }
+        };
+        let given = given.clone();
+        (
+            Settings {
+                given,
+                config,
+                form,
+            },
+            difference,
+        )
+    }
+
+    /// The listing of `groups` under these settings, and how its targets differ from this one's.
+    pub(crate) fn updated(
+        &self,
+        (given, form): (&Arc<ScrapeConfig>, Form),
+        groups: &[Arc<TargetGroup>],
+        threads: usize,
+    ) -> (Self, Delta) {
+        let (settings, difference) = self.compare(given, form);
+        let mut delta = Delta::default();
+        let (mut parts, pending) = self.match_parts(groups, difference, &mut delta);
+        for one in &pending {
+            let known = one.before.iter().flatten();
+            let known = known.filter(|_| difference == Difference::None).count();
+            delta.relabelled += one.input.len() - known;
+        }
+        let finished = parallel::map(
+            &pending,
+            threads.min(delta.relabelled / ITEMS_PER_THREAD_MIN),
+            || Relabeller::new(&settings.config, form),
+            |relabeller, one| one.finish(difference, relabeller),
+        );
+        for (one, part) in pending.into_iter().zip(finished) {
+            for (index, outcome) in part.outcomes.iter().enumerate() {
+                let before = one.before(index).unwrap_or(&Outcome::Dropped);
+                if !outcome.is_clone_of(before) {
+                    delta.remove(before);
+                    delta.add(outcome);
+                }
+            }
+            parts[one.position] = Some(part);
+        }
+        // Unlike `flatten`, this reuses the vector's memory.
+        let parts: Vec<Part> = parts.into_iter().map_while(|part| part).collect();
+        let mut listing = Self {
+            dropped_count: parts.iter().map(|part| u64::from(part.dropped)).sum(),
+            failed_count: parts.iter().map(|part| u64::from(part.failed)).sum(),
+            settings: None,
+            groups: groups.to_vec(),
+            parts,
+            large: AHashMap::new(),
+        };
+        let known = (difference == Difference::None).then_some(&self.large);
+        listing.admit_large(&settings, known, &mut delta);
+        for (discovered, outcome) in &self.large {
+            let stays = listing.large.get(discovered);
+            if !stays.is_some_and(|stays| stays.is_clone_of(outcome)) {
+                delta.remove(outcome);
+            }
+        }
+        listing.settings = Some(settings);
+        (listing, delta)
+    }
+
+    /// Splits `groups` into parts, and pairs their items with this listing's. Returns all parts,
+    /// with `None` in place of the pending ones. Adds the targets that have gone to `delta`.
+    fn match_parts(
+        &self,
+        groups: &[Arc<TargetGroup>],
+        difference: Difference,
+        delta: &mut Delta,
+    ) -> (Vec<Option<Part>>, Vec<Pending<'_>>) {
+        let positions = self.parts.iter().enumerate();
+        let mut by_id = AHashMap::from_iter(positions.map(|(at, part)| (part.input.id(), at)));
+        let mut has_gone = vec![true; self.parts.len()];
+        let (mut parts, mut pending) = (Vec::new(), Vec::new());
+        for input in groups.iter().flat_map(Input::all_of) {
+            let known = by_id.remove(&input.id()).map(|at| {
+                has_gone[at] = false;
+                &self.parts[at]
+            });
+            let stays = known.filter(|_| difference == Difference::None);
+            if stays.is_none() {
+                let before = known.iter().flat_map(|part| part.outcomes.iter().map(Some));
+                pending.push(Pending {
+                    position: parts.len(),
+                    input,
+                    before: before.collect(),
+                });
+            }
+            parts.push(stays.cloned());
+        }
+        drop(by_id);
+        let gone = self.parts.iter().zip(has_gone);
+        let gone = Vec::from_iter(gone.filter_map(|(part, has_gone)| has_gone.then_some(part)));
+        match_items(&gone, &mut pending, delta);
+        parts.shrink_to_fit();
+        (parts, pending)
+    }
+
+    /// Builds the large targets for which the job has room. Those that are listed first get it.
+    fn admit_large(
+        &mut self,
+        settings: &Settings,
+        known: Option<&AHashMap<Discovered, Outcome>>,
+        delta: &mut Delta,
+    ) {
+        let (mut room, mut keys) = (JobRoom::new(&settings.config), AHashSet::new());
+        let parts = self.parts.iter().filter(|part| part.has_large);
+        for one in parts.flat_map(Part::each) {
+            let Outcome::Large(large) = one else { continue };
+            if keys.contains(&large.common_key) {
+                continue;
+            } else if room.take(large.added_bytes).is_err() {
+                self.failed_count += 1;
+                continue;
+            }
+            keys.insert(large.common_key);
+            let known = known.and_then(|known| known.get(&large.discovered));
+            let outcome = known.cloned().unwrap_or_else(|| {
+                let mut relabeller = Relabeller::new(&settings.config, settings.form);
+                let outcome = relabeller.large_target(&large.discovered);
+                delta.add(&outcome);
+                outcome
+            });
+            self.large.insert(large.discovered.clone(), outcome);
+        }
+    }
+
+    /// The outcome of a large target, if the job has room for it.
+    pub(crate) fn admitted(&self, large: &Large) -> Option<&Outcome> {
+        self.large.get(&large.discovered)
+    }
+
+    /// All valid targets in order, duplicates included.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
+        let each = self.parts.iter().flat_map(Part::each);
+        let each = each.filter_map(|one| match one {
+            Outcome::Large(large) => self.admitted(large),
+            other => Some(other),
+        });
+        each.flat_map(Outcome::targets)
+    }
+
+    /// Each group, with the parts of its listed targets and those of its objects.
+    pub(crate) fn by_group(&self) -> impl Iterator<Item = (&TargetGroup, &[Part], &[Part])> {
+        let mut rest = &self.parts[..];
+        self.groups.iter().map(move |group| {
+            let (listed, objects);
+            (listed, rest) = rest.split_at(group.targets.len().div_ceil(PART_TARGETS_MAX));
+            let chunks = group.objects.as_ref().map_or(0, |list| list.chunks.len());
+            (objects, rest) = rest.split_at(chunks);
+            (&**group, listed, objects)
+        })
+    }
+}
+
+impl Part {
+    /// One outcome for each replica of a target that was not dropped.
+    pub(crate) fn each(&self) -> impl Iterator<Item = &Outcome> {
+        self.outcomes.iter().flat_map(Outcome::each)
+    }
+}
+
+/// Gives the items of new parts the outcomes that they had in the parts that have `gone`. Adds the
+/// targets of the remaining outcomes to `delta`.
+fn match_items<'a>(gone: &[&'a Part], pending: &mut [Pending<'a>], delta: &mut Delta) {
+    let count = gone.iter().map(|part| part.outcomes.len()).sum();
+    if count == 0 {
+        return;
+    }
+    let items = || {
+        gone.iter().flat_map(|part| {
+            let outcomes = part.outcomes.iter().enumerate();
+            outcomes.map(|(index, outcome)| (part.input.item(index), outcome))
+        })
+    };
+    let mut by_item = AHashMap::with_capacity(count);
+    for (item, outcome) in items() {
+        // The same target may be listed twice.
+        if let Some(twin) = by_item.insert(item, outcome) {
+            delta.remove(twin);
+        }
+    }
+    for Pending { input, before, .. } in pending.iter_mut().filter(|one| one.before.is_empty()) {
+        before.extend((0..input.len()).map(|index| by_item.remove(&input.item(index))));
+    }
+    by_item
+        .into_values()
+        .for_each(|outcome| delta.remove(outcome));
+}

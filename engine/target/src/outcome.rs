@@ -1,0 +1,111 @@
+//! The result of relabelling one listed target, or all targets of one discovered object.
+
+use crate::{Discovered, Target};
+use ringscrape_cluster::TargetKey;
+use std::sync::Arc;
+
+/// There can be millions of these, so each has only the size of two pointers.
+#[derive(Debug, Clone)]
+pub(crate) enum Outcome {
+    /// `relabel_configs` dropped all.
+    Dropped,
+    Target(Arc<Target>),
+    Failed(Arc<Failure>),
+    Large(Arc<Large>),
+    /// Replicas, or the targets of an object, in order. None of them is `Dropped` or `Several`.
+    Several(Arc<Vec<Outcome>>),
+}
+
+/// A relabelled target that is invalid.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) discovered: Discovered,
+    pub(crate) reason: String,
+}
+
+/// A target that is kept only if its job has room for `added_bytes`.
+#[derive(Debug)]
+pub(crate) struct Large {
+    pub(crate) discovered: Discovered,
+    pub(crate) common_key: TargetKey,
+    pub(crate) added_bytes: u32,
+}
+
+impl Outcome {
+    pub(crate) fn failed(discovered: &Discovered, reason: &str) -> Self {
+        Self::Failed(Arc::new(Failure {
+            discovered: discovered.clone(),
+            reason: reason.to_owned(),
+        }))
+    }
+
+    pub(crate) fn of_all(outcomes: impl Iterator<Item = Self>) -> Self {
+        let mut all = Vec::new();
+        outcomes.for_each(|outcome| all.extend_from_slice(outcome.each()));
+        if all.len() < 2 {
+            return all.pop().unwrap_or(Self::Dropped);
+        }
+        all.shrink_to_fit();
+        Self::Several(Arc::new(all))
+    }
+
+    /// One outcome for each replica of a target that was not dropped.
+    pub(crate) fn each(&self) -> &[Self] {
+        match self {
+            Self::Dropped => &[],
+            Self::Several(all) => all,
+            one => std::slice::from_ref(one),
+        }
+    }
+
+    /// The valid targets, except the large ones.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
+        self.each().iter().filter_map(|one| match one {
+            Self::Target(target) => Some(target),
+            _ => None,
+        })
+    }
+
+    /// The discovered targets that were not dropped.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &Discovered> {
+        self.each().iter().filter_map(|one| match one {
+            Self::Target(target) => (target.spot.replica.index == 0).then_some(&target.discovered),
+            Self::Failed(failure) => Some(&failure.discovered),
+            Self::Large(large) => Some(&large.discovered),
+            Self::Dropped | Self::Several(_) => None,
+        })
+    }
+
+    /// Whether this is a clone of `other` that has targets.
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Target(a), Self::Target(b)) => Arc::ptr_eq(a, b),
+            (Self::Several(a), Self::Several(b)) => Arc::ptr_eq(a, b),
+            _ => false,
+        }
+    }
+
+    /// Whether other `relabel_configs` have made the same targets of the same input.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let is_like = |pair: (&Self, &Self)| match pair {
+            (Self::Target(a), Self::Target(b)) => {
+                (a.key, a.common_key) == (b.key, b.common_key)
+                    && a.is_scraped_like(b)
+                    && a.discovered == b.discovered
+            }
+            _ => false,
+        };
+        let (own, others) = (self.each(), other.each());
+        own.len() == others.len() && own.iter().zip(others).all(is_like)
+    }
+
+    /// Makes a new target use the memory of the labels that it had under earlier settings.
+    pub(crate) fn share_labels_of(&mut self, before: &Self) {
+        if let (Self::Target(target), Self::Target(before)) = (self, before)
+            && target.labels == before.labels
+            && let Some(target) = Arc::get_mut(target)
+        {
+            target.labels = before.labels.clone();
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Relabels one discovered target, and builds its URL and final labels.
+
+use crate::discovered::Defaults;
+use crate::outcome::{Large, Outcome};
+use crate::prefilter::Prefilter;
+use crate::{
+    ADDRESS, Discovered, Histograms, INTERVAL, Identity, META_PREFIX, METRICS_PATH, Object,
+    PARAM_PREFIX, RESERVED_PREFIX, SCHEME, TIMEOUT, Target, TargetUrl, UNIX_SOCKET, ZONE, place,
+    size, url,
+};
+use ringscrape_cluster::member::{JobId, ZoneId};
+use ringscrape_cluster::{PlacementKey, Replica, TargetKey};
+use ringscrape_config::{ScrapeConfig, format_duration, parse_duration_ms};
+use ringscrape_model::labels::LabelsBuilder;
+use ringscrape_model::relabel::{Limit, Verdict};
+use ringscrape_model::shown::shortened;
+use std::sync::Arc;
+
+/// The longest reason for which a target is invalid. It may quote a label, and each target has one.
+const REASON_BYTES_MAX: usize = 400;
+
+/// How targets are built, apart from their job's settings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Form {
+    pub(crate) identity: Identity,
+    /// Whether `Target::url` is left empty where `scrape_url` implies it.
+    pub(crate) is_compact: bool,
+}
+
+/// Relabels the targets of one job on one thread.
+pub(crate) struct Relabeller<'a> {
+    config: &'a Arc<ScrapeConfig>,
+    form: Form,
+    defaults: Defaults,
+    prefilter: Option<Prefilter>,
+    /// Reused, so that most labels need no allocation.
+    labels: LabelsBuilder,
+}
+
+impl<'a> Relabeller<'a> {
+    pub(crate) fn new(config: &'a Arc<ScrapeConfig>, form: Form) -> Self {
+        Self {
+            config,
+            form,
+            defaults: Defaults::of(config),
+            prefilter: None,
+            labels: LabelsBuilder::new(),
+        }
+    }
+
+    /// Relabels a target, but does not keep a large one.
+    pub(crate) fn target(&mut self, discovered: &Discovered) -> Outcome {
+        self.relabel(discovered, false)
+    }
+
+    /// Relabels a target. The outcome is never `Large`.
+    pub(crate) fn large_target(&mut self, discovered: &Discovered) -> Outcome {
+        self.relabel(discovered, true)
+    }
+
+    /// Relabels all targets of an object.
+    pub(crate) fn object(&mut self, object: &Arc<dyn Object>) -> Outcome {
+        let rules = &self.config.relabel_configs;
+        let prefilter = self.prefilter.get_or_insert_with(|| Prefilter::new(rules));
+        let candidates = prefilter.candidates(&**object).into_iter();
+        let outcomes = candidates.map(|index| self.target(&Discovered::of_object(object, index)));
+        Outcome::of_all(outcomes)
+    }
+
+    fn relabel(&mut self, discovered: &Discovered, keeps_large: bool) -> Outcome {
+        let (config, labels) = (self.config, &mut self.labels);
+        let failed =
+            |reason: &str| Outcome::failed(discovered, &shortened(reason, REASON_BYTES_MAX));
+        discovered.write_labels(&self.defaults, labels);
+        let discovered_bytes = size::discovered_bytes(discovered, labels);
+        let limit = Limit::of_target(labels);
+        match config.relabel_configs.apply_within(labels, limit) {
+            Ok(Verdict::Keep) => {}
+            Ok(Verdict::Drop) => return Outcome::Dropped,
+            Err(excess) => return failed(&format!("`relabel_configs`: {excess}")),
+        }
+        let mut target = match build(config, labels, discovered) {
+            Ok(target) => target,
+            Err(reason) => return failed(&reason),
+        };
+        if let Some(reason) = &mut target.blocked {
+            *reason = shortened(reason, REASON_BYTES_MAX).into_owned();
+        }
+        match size::added_bytes(&target, discovered_bytes) {
+            Ok(added_bytes @ 1..) if !keeps_large => {
+                return Outcome::Large(Arc::new(Large {
+                    discovered: target.discovered,
+                    common_key: target.common_key,
+                    added_bytes,
+                }));
+            }
+            Ok(_) => {}
+            Err(reason) => return failed(&reason),
+        }
+        if self.form.is_compact && target.url.is_implied_by(&target.scrape_url) {
+            target.url = TargetUrl::BLANK;
+        }
+        let keyed = |target| Outcome::Target(Arc::new(self.form.identity.apply(target)));
+        if config.replica_label.is_empty() {
+            return keyed(target);
+        }
+        let replicas = Replica::of(config.replication_factor);
+        Outcome::of_all(replicas.map(|replica| keyed(target.with_replica(replica))))
+    }
+}
+
+/// Validates a relabelled target and builds its URL and final labels.
+fn build(
+    config: &Arc<ScrapeConfig>,
+    labels: &mut LabelsBuilder,
+    discovered: &Discovered,
+) -> Result<Target, String> {
+    let address = labels.text(ADDRESS).to_owned();
+    if address.is_empty() {
+        return Err("no address: `__address__` is empty after relabel_configs".into());
+    }
+    if address.contains('/') {
+        return Err(format!(
+            "address {address:?} is not a `host:port`: it holds a \"/\""
+        ));
+    }
+    let interval_ms = duration(labels, INTERVAL)?;
+    if interval_ms < config.interval_min_ms {
+        return Err(format!(
+            "scrape interval {} is shorter than the job's minimum of {}",
+            labels.text(INTERVAL),
+            format_duration(config.interval_min_ms)
+        ));
+    }
+    let timeout_ms = duration(labels, TIMEOUT)?;
+    if timeout_ms > interval_ms {
+        let (timeout, interval) = (labels.text(TIMEOUT), labels.text(INTERVAL));
+        return Err(format!(
+            "scrape timeout {timeout} is longer than the scrape interval {interval}"
+        ));
+    }
+    let histograms = Histograms::of_job(&config.rules).overridden_by(labels)?;
+    labels.retain(|name| !name.starts_with(META_PREFIX));
+    if labels.get("instance").is_none() {
+        labels.set_text("instance", &address);
+    }
+    let query = url::encode_query(&query(config, labels));
+    let scheme = labels.text(SCHEME).to_owned();
+    let (mut url, mut blocked) =
+        TargetUrl::new(&scheme, &address, labels.text(METRICS_PATH), &query);
+    if labels.get(UNIX_SOCKET).is_some() {
+        match config.rules.is_stored() {
+            true => blocked = Some("stored configurations may not use `__unix_socket__`".into()),
+            false => url.unix_socket = Some(std::path::Path::new(labels.text(UNIX_SOCKET)).into()),
+        }
+    }
+    let scrape_url = url::display(&scheme, &address, labels.text(METRICS_PATH), &query);
+    let zone_name = Box::<str>::from(labels.text(ZONE));
+    labels.retain(|name| !name.starts_with(RESERVED_PREFIX));
+    // Remove any replica label; `with_replica` sets it for each replica.
+    labels.retain(|name| name != config.replica_label);
+    let labels = labels.to_labels();
+    let key = TargetKey::new(&config.job_name, &scrape_url, labels.iter());
+    Ok(Target {
+        key,
+        common_key: key,
+        job: JobId::new(&config.job_name),
+        spot: PlacementKey::new(
+            place(config, &scrape_url, &labels, key),
+            match config.unit {
+                // One node scrapes all targets of this configuration, so their zones are ignored.
+                Some(_) => ZoneId::NONE,
+                None => ZoneId::new(&zone_name),
+            },
+            Replica::ONLY,
+        ),
+        zone_name,
+        scrape_config: config.clone(),
+        labels,
+        discovered: discovered.clone(),
+        url,
+        scrape_url,
+        histograms,
+        interval_ms,
+        timeout_ms,
+        blocked,
+    })
+}
+
+fn duration(labels: &LabelsBuilder, name: &str) -> Result<u64, String> {
+    let text = labels.text(name);
+    match parse_duration_ms(text) {
+        None => Err(format!(
+            "label `{name}`: {text:?} is not a duration such as 15s or 1m30s"
+        )),
+        Some(0) => Err(format!("label `{name}` must not be 0")),
+        Some(ms) => Ok(ms),
+    }
+}
+
+/// The URL parameters: the job's `params`, where a label `__param_NAME` replaces the first value of
+/// the parameter NAME.
+fn query(config: &ScrapeConfig, labels: &LabelsBuilder) -> Vec<(String, Vec<String>)> {
+    let mut params = config.params.clone();
+    for (label, _) in labels.iter() {
+        let Some(name) = label.strip_prefix(PARAM_PREFIX) else {
+            continue;
+        };
+        let value = labels.text(label).to_owned();
+        match params.iter_mut().find(|(have, _)| have == name) {
+            Some((_, values)) => match values.first_mut() {
+                Some(first) => *first = value,
+                None => values.push(value),
+            },
+            None => params.push((name.to_owned(), vec![value])),
+        }
+    }
+    params.sort_by(|a, b| a.0.cmp(&b.0));
+    params
+}

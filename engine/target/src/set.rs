@@ -1,0 +1,315 @@
+//! The targets of one job, which follow its settings and its discovered groups at the cost of what
+//! has changed.
+//!
+//! An update has two steps. [`TargetSet::prepare`] does the slow work on a clone of the set, on any
+//! thread. [`TargetSet::commit`] is quick however much has changed.
+
+use crate::listing::{Delta, Listing, Part};
+use crate::outcome::Outcome;
+use crate::relabeller::Form;
+use crate::size::JobRoom;
+use crate::{
+    Discovered, FAILED_KEPT_MAX, FailedTarget, Identity, IndexChanges, JobTargets, TargetGroup,
+    TargetIndex,
+};
+use ahash::AHashSet;
+use ringscrape_config::ScrapeConfig;
+use std::sync::Arc;
+
+/// How many dropped targets of an [`crate::ObjectList`] (a source's discovered objects, such as
+/// pods) are shown, unless `keep_dropped_targets` is set. Showing all for a large cluster would
+/// make gigabytes of JSON.
+pub(crate) const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
+
+/// Invalid targets are shown until their discovered labels have this many bytes.
+const FAILED_BYTES_MAX: usize = 4 << 20;
+
+/// Up to this many targets are removed and added by `commit`. For more, `prepare` edits a copy of
+/// the index.
+const IN_PLACE_MAX: usize = 5_000;
+
+/// A job's targets. Clones share their memory.
+#[derive(Debug, Clone, Default)]
+pub struct TargetSet {
+    listing: Arc<Listing>,
+    index: Arc<TargetIndex>,
+}
+
+/// An update that is ready to be committed.
+#[derive(Debug)]
+pub struct Prepared {
+    /// The listing that the update starts from, and the one that it leads to.
+    from: Arc<Listing>,
+    to: Arc<Listing>,
+    index: IndexUpdate,
+}
+
+#[derive(Debug)]
+enum IndexUpdate {
+    InPlace(Delta),
+    Replaced(Arc<TargetIndex>, IndexChanges),
+}
+
+impl Prepared {
+    /// Whether the update was made with these settings, apart from the discovery sources.
+    pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
+        self.to.holds_for(config)
+    }
+}
+
+impl std::ops::Deref for TargetSet {
+    type Target = TargetIndex;
+
+    fn deref(&self) -> &TargetIndex {
+        &self.index
+    }
+}
+
+fn compact(identity: Identity) -> Form {
+    Form {
+        identity,
+        is_compact: true,
+    }
+}
+
+impl TargetSet {
+    /// Relabels what is new in `groups`, or all if the settings have changed, on up to `threads`
+    /// threads.
+    pub fn prepare(
+        &self,
+        config: &Arc<ScrapeConfig>,
+        identity: Identity,
+        groups: &[Arc<TargetGroup>],
+        threads: usize,
+    ) -> Prepared {
+        self.prepare_in(config, compact(identity), groups, threads)
+    }
+
+    fn prepare_in(
+        &self,
+        config: &Arc<ScrapeConfig>,
+        form: Form,
+        groups: &[Arc<TargetGroup>],
+        threads: usize,
+    ) -> Prepared {
+        let (listing, delta) = self.listing.updated((config, form), groups, threads);
+        let index = if delta.removed.len() + delta.added.len() > IN_PLACE_MAX {
+            let mut index = TargetIndex::clone(&self.index);
+            let changes = index.apply(delta, &listing);
+            IndexUpdate::Replaced(Arc::new(index), changes)
+        } else {
+            IndexUpdate::InPlace(delta)
+        };
+        Prepared {
+            from: self.listing.clone(),
+            to: Arc::new(listing),
+            index,
+        }
+    }
+
+    /// Whether the set has not changed since `prepared` was made from it.
+    pub fn accepts(&self, prepared: &Prepared) -> bool {
+        Arc::ptr_eq(&self.listing, &prepared.from)
+    }
+
+    /// Holds on to what committing `prepared` would free, so that the caller can drop it elsewhere.
+    pub fn made_obsolete_by(&self, prepared: &Prepared) -> impl Send + use<> {
+        let is_replaced = matches!(prepared.index, IndexUpdate::Replaced(..));
+        (
+            self.listing.clone(),
+            is_replaced.then(|| self.index.clone()),
+        )
+    }
+
+    /// Whether an update with these arguments would change nothing.
+    pub fn is_built_from(
+        &self,
+        config: &Arc<ScrapeConfig>,
+        identity: Identity,
+        groups: &[Arc<TargetGroup>],
+    ) -> bool {
+        self.holds_for(config) && self.listing.has(compact(identity), groups)
+    }
+
+    /// Applies an update. A small one copies the index if a clone of the set still exists.
+    ///
+    /// # Panics
+    /// BUG: the set does not [accept](TargetSet::accepts) the update.
+    pub fn commit(&mut self, prepared: Prepared) -> IndexChanges {
+        assert!(self.accepts(&prepared), "BUG: the update is outdated");
+        self.listing = prepared.to;
+        match prepared.index {
+            IndexUpdate::Replaced(index, changes) => {
+                self.index = index;
+                changes
+            }
+            IndexUpdate::InPlace(delta) if self.index.is_unaffected_by(&delta) => IndexChanges {
+                relabelled: delta.relabelled,
+                ..IndexChanges::default()
+            },
+            IndexUpdate::InPlace(delta) => {
+                Arc::make_mut(&mut self.index).apply(delta, &self.listing)
+            }
+        }
+    }
+
+    /// Prepares and commits an update.
+    pub fn update(
+        &mut self,
+        config: &Arc<ScrapeConfig>,
+        identity: Identity,
+        groups: &[Arc<TargetGroup>],
+        threads: usize,
+    ) -> IndexChanges {
+        self.update_in(config, compact(identity), groups, threads)
+    }
+
+    pub(crate) fn update_in(
+        &mut self,
+        config: &Arc<ScrapeConfig>,
+        form: Form,
+        groups: &[Arc<TargetGroup>],
+        threads: usize,
+    ) -> IndexChanges {
+        self.commit(self.prepare_in(config, form, groups, threads))
+    }
+
+    /// Whether the targets were built with these settings, apart from the discovery sources.
+    pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
+        self.listing.holds_for(config)
+    }
+
+    /// How many targets `relabel_configs` dropped.
+    pub fn dropped_count(&self) -> u64 {
+        self.listing.dropped_count
+    }
+
+    /// How many targets are invalid.
+    pub fn failed_count(&self) -> u64 {
+        self.listing.failed_count
+    }
+
+    /// The number of targets, counting the replicas of one as one.
+    pub fn len_without_replicas(&self) -> u64 {
+        let firsts = self.zones().iter().filter(|((_, index), _)| *index == 0);
+        firsts.map(|(_, count)| count).sum()
+    }
+
+    /// Whether there are more targets than `target_limit` allows.
+    pub fn exceeds_limit(&self) -> bool {
+        let limit = self
+            .listing
+            .config()
+            .map_or(0, |config| config.target_limit);
+        limit > 0 && self.len_without_replicas() > limit
+    }
+
+    /// The dropped targets that are shown.
+    pub fn dropped(&self) -> Vec<Discovered> {
+        self.dropped_up_to(DROPPED_OF_OBJECTS_DEFAULT)
+    }
+
+    fn dropped_up_to(&self, of_objects_default: usize) -> Vec<Discovered> {
+        let limit = self
+            .listing
+            .config()
+            .map_or(0, |config| config.keep_dropped_targets);
+        let most = |default| match limit {
+            0 => default,
+            limit => usize::try_from(limit).unwrap_or(usize::MAX),
+        };
+        let mut dropped = Vec::new();
+        for (_, listed, objects) in self.listing.by_group() {
+            let room = most(usize::MAX).saturating_sub(dropped.len());
+            dropped.extend(listed.iter().flat_map(dropped_of).take(room));
+            let room = most(of_objects_default).saturating_sub(dropped.len());
+            let newest_first = objects.iter().flat_map(dropped_of).rev();
+            dropped.extend(newest_first.take(room));
+        }
+        dropped
+    }
+
+    /// The invalid targets, in order.
+    pub fn failed(&self) -> impl Iterator<Item = FailedTarget> {
+        let parts = self
+            .listing
+            .by_group()
+            .flat_map(|(group, listed, objects)| {
+                let parts = listed.iter().chain(objects);
+                let parts = parts.filter(|part| part.failed > 0 || part.has_large);
+                parts.flat_map(Part::each).map(move |one| (group, one))
+            });
+        let mut admitted = AHashSet::new();
+        parts.filter_map(move |(group, one)| {
+            let config = self.listing.config()?;
+            let (discovered, reason) = match one {
+                Outcome::Failed(failure) => (&failure.discovered, failure.reason.clone()),
+                Outcome::Large(large) if self.listing.admitted(large).is_some() => {
+                    admitted.insert(large.common_key);
+                    return None;
+                }
+                Outcome::Large(large) if !admitted.contains(&large.common_key) => (
+                    &large.discovered,
+                    JobRoom::new(config).refusal(large.added_bytes),
+                ),
+                _ => return None,
+            };
+            Some(FailedTarget {
+                source: group.source.clone(),
+                discovered: discovered.labels(config),
+                reason,
+            })
+        })
+    }
+
+    /// All targets in the order of their groups.
+    pub(crate) fn in_order(&self, dropped_of_objects_default: usize) -> JobTargets {
+        let mut seen = AHashSet::with_capacity(self.len());
+        let listed = self.listing.targets();
+        let listed = listed.filter(|one| seen.insert((one.common_key, one.spot.replica.index)));
+        let mut failed_bytes = 0;
+        let failed = self.failed().take(FAILED_KEPT_MAX).take_while(|one| {
+            let fits = failed_bytes < FAILED_BYTES_MAX;
+            failed_bytes += one.discovered.byte_len();
+            fits
+        });
+        let discovered = self
+            .listing
+            .by_group()
+            .map(|(group, ..)| group.target_count() as u64);
+        let others = self.len_without_replicas() + self.dropped_count() + self.failed_count();
+        JobTargets {
+            targets: listed
+                .filter_map(|one| self.counterpart(one).cloned())
+                .collect(),
+            dropped: self.dropped_up_to(dropped_of_objects_default),
+            dropped_count: self.dropped_count(),
+            failed: failed.collect(),
+            failed_count: self.failed_count(),
+            duplicate_count: discovered.sum::<u64>() - others,
+            target_limit_exceeded: self.exceeds_limit(),
+        }
+    }
+}
+
+/// The targets of a part that were dropped.
+fn dropped_of(part: &Part) -> impl DoubleEndedIterator<Item = Discovered> {
+    let outcomes = if part.dropped > 0 {
+        &part.outcomes[..]
+    } else {
+        &[]
+    };
+    outcomes
+        .iter()
+        .enumerate()
+        .flat_map(move |(index, outcome)| {
+            let nth = |kept: &Discovered| kept.object.as_ref().map_or(0, |target| target.index);
+            let kept = Vec::from_iter(outcome.kept().map(nth));
+            let all = 0..part.input.target_count(index);
+            let dropped = all.filter(move |nth| kept.binary_search(nth).is_err());
+            dropped.map(move |nth| part.input.discovered(index, nth))
+        })
+}
+
+#[cfg(test)]
+mod tests;

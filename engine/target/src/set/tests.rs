@@ -1,0 +1,184 @@
+//! Tests that updates give what a fresh start gives, and cost what has changed.
+
+use super::*;
+use crate::tests::{group, job};
+use crate::{LabelWriter, Object, ObjectList, Target};
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+
+const JOBS: [&str; 8] = [
+    "",
+    "  relabel_configs: [{source_labels: [__address__], regex: 'h:1', action: drop}]\n",
+    "  relabel_configs: [{source_labels: [l], regex: a, target_label: instance, replacement: i}]\n",
+    "  relabel_configs: [{source_labels: [l], regex: b, target_label: __scrape_timeout__}]\n",
+    "  sample_limit: 1\n",
+    "  clustering: {key_labels: [l]}\n",
+    "  clustering: {exclude_labels: [instance]}\n",
+    "  clustering: {replication_factor: 2, replica_label: replica}\n",
+];
+
+/// Groups whose targets may be duplicates, with equal or other settings, or differ only in the URL.
+fn any_group() -> impl Strategy<Value = Arc<TargetGroup>> {
+    let address = prop::sample::select(vec!["h:1", "h:2", "localhost:1", "[::1]:2", ""]);
+    let label = prop::sample::select(vec![
+        ("l", "a"),
+        ("l", "b"),
+        ("instance", "h:1"),
+        ("__zone__", "z"),
+        ("__scrape_interval__", "2m"),
+        ("__metrics_path__", "/m"),
+        ("__meta_x", "1"),
+    ]);
+    let parts = (
+        prop::collection::vec(label, 0..3),
+        prop::collection::vec(address, 0..4),
+    );
+    parts.prop_map(|(labels, addresses)| group(&labels, &addresses))
+}
+
+/// All that decides where, when and how each target is scraped.
+fn by_key(set: &TargetSet) -> BTreeMap<u64, String> {
+    let shown = |one: &Target| {
+        let (url, limit) = (one.url_parts(), one.scrape_config.rules.sample_limit);
+        format!("{:?}", (&one.labels, url, one.spot, one.interval_ms, limit))
+    };
+    set.iter().map(|one| (one.key.0, shown(one))).collect()
+}
+
+fn totals(set: &TargetSet) -> String {
+    let counts = (set.dropped_count(), set.failed_count(), set.merged());
+    format!(
+        "{:?}",
+        (counts, set.digest(), set.zones(), set.loopback().is_some())
+    )
+}
+
+proptest! {
+    #[test]
+    fn updates_give_what_a_fresh_start_gives(
+        pool in prop::collection::vec(any_group(), 6),
+        steps in prop::collection::vec(
+            (0..3 * JOBS.len(), 0..8, prop::collection::vec((0..6_usize, any::<bool>()), 0..6)),
+            1..10,
+        ),
+    ) {
+        let (mut set, mut config) = (TargetSet::default(), job(""));
+        for (text, identity, picks) in steps {
+            config = JOBS.get(text).map_or(config, |text| job(text));
+            let identity = if identity == 0 { Identity::UrlAndLabels } else { Identity::Labels };
+            let pick = |(at, is_copy): (usize, bool)| match is_copy {
+                true => Arc::new(TargetGroup::clone(&pool[at])),
+                false => pool[at].clone(),
+            };
+            let groups = Vec::from_iter(picks.into_iter().map(pick));
+            let before = set.clone();
+            let changes = set.update(&config, identity, &groups, 1);
+            let mut fresh = TargetSet::default();
+            fresh.update(&config, identity, &groups, 1);
+            prop_assert_eq!(by_key(&set), by_key(&fresh));
+            prop_assert_eq!(totals(&set), totals(&fresh));
+            for key in before.keys().chain(set.keys()) {
+                let [was, is] = [&before, &set].map(|set| set.get(key).map(Arc::as_ptr));
+                prop_assert!(was == is || changes.keys.contains(&key));
+            }
+            for target in before.iter().chain(set.iter()) {
+                let found = set.with_labels("j", &target.labels).map(|one| &one.labels);
+                let mut labels = set.iter().map(|one| &one.labels);
+                prop_assert_eq!(found, labels.find(|labels| **labels == target.labels));
+                let place = target.spot.key;
+                prop_assert_eq!(set.has_place(place.0), set.iter().any(|one| one.spot.key == place));
+            }
+        }
+    }
+}
+
+#[test]
+fn of_duplicates_with_different_settings_the_first_counts() {
+    let [slow, fast] = ["2m", "1m"].map(|time| group(&[("__scrape_interval__", time)], &["h:1"]));
+    let (mut set, config) = (TargetSet::default(), job(""));
+    let mut intervals = |groups: &[&Arc<TargetGroup>]| {
+        let groups = Vec::from_iter(groups.iter().copied().cloned());
+        set.update(&config, Identity::Labels, &groups, 1);
+        Vec::from_iter(set.iter().map(|target| target.interval_ms))
+    };
+    assert_eq!(intervals(&[&slow]), [120_000]);
+    assert_eq!(intervals(&[&fast, &slow]), [60_000]);
+    assert_eq!(intervals(&[&slow, &fast]), [120_000]);
+    assert_eq!(intervals(&[&fast]), [60_000]);
+}
+
+#[test]
+fn the_parts_of_a_url_are_the_same_whether_stored_or_implied() {
+    let addresses = [
+        "h",
+        "h:1",
+        ":1",
+        "h:",
+        "[::1]",
+        "[::1]:2",
+        "[fe80::1%e]:2",
+        "ä.de:1",
+        "a b",
+    ];
+    for labels in [
+        ("l", "a"),
+        ("__scheme__", "https"),
+        ("__scheme__", "ftp"),
+        ("__param_p", "a /b"),
+        ("__unix_socket__", "/s"),
+    ] {
+        let (config, groups) = (job(""), [group(&[labels], &addresses)]);
+        let mut set = TargetSet::default();
+        set.update(&config, Identity::UrlAndLabels, &groups, 1);
+        for whole in crate::targets(&config, &groups).targets {
+            let compact = set.get(whole.key.0).unwrap();
+            assert_eq!(*compact.url_parts(), whole.url);
+            assert_eq!(compact.is_https(), whole.url.is_https());
+            assert_eq!(compact.is_loopback(), whole.is_loopback());
+        }
+        let is_simple = !matches!(labels.1, "ftp" | "/s");
+        assert_eq!(set.iter().any(|one| one.url.is_blank()), is_simple);
+    }
+}
+
+struct Pod(usize);
+
+impl Object for Pod {
+    fn target_count(&self) -> usize {
+        1
+    }
+
+    fn write_labels(&self, _: usize, out: &mut LabelWriter<'_>) {
+        out.set(&[b"__address__"], &|| format!("h{}:1", self.0));
+    }
+
+    fn is_common(&self, _: &str) -> bool {
+        true
+    }
+}
+
+#[test]
+fn only_what_has_changed_is_relabelled_and_reported() {
+    const COUNT: usize = IN_PLACE_MAX + 1;
+    let (mut set, mut list) = (TargetSet::default(), ObjectList::default());
+    let addresses = Vec::from_iter((0..COUNT).map(|n| format!("l{n}:1")));
+    let addresses = Vec::from_iter(addresses.iter().map(String::as_str));
+    let mut update = |text, list: &ObjectList, addresses: &[&str]| {
+        let pods = TargetGroup {
+            objects: Some(Arc::new(list.clone())),
+            ..TargetGroup::default()
+        };
+        let groups = [group(&[], addresses), Arc::new(pods)];
+        let changes = set.update(&job(text), Identity::Labels, &groups, 3);
+        (changes.relabelled, changes.keys.len(), set.len())
+    };
+    (0..COUNT).for_each(|n| list.push(Arc::new(Pod(n))));
+    let all = 2 * COUNT;
+    assert_eq!(update("", &list, &addresses), (all, all, all));
+    let mut positions = 1..;
+    list.retain(&mut |_| positions.next().is_some_and(|at| at % 1_000 != 0));
+    list.push(Arc::new(Pod(COUNT)));
+    assert_eq!(update("", &list, &addresses[1..]), (1, 7, all - 5));
+    let rule = "  relabel_configs: [{source_labels: [__address__], regex: 'h1:1', action: drop}]";
+    assert_eq!(update(rule, &list, &addresses[1..]), (all - 5, 1, all - 6));
+}
