@@ -32,6 +32,8 @@ pub mod compare;
 pub mod demo;
 #[doc(hidden)]
 pub mod faults;
+#[doc(hidden)]
+pub mod listed;
 pub mod portrait;
 #[doc(hidden)]
 pub mod record;
