@@ -15,6 +15,8 @@ use tokio::sync::Notify;
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A burst of events has ended after this long without one.
+const QUIET: Duration = Duration::from_millis(5);
 
 /// The discovery state for one configured namespace, or for all namespaces.
 struct Part {
@@ -86,6 +88,14 @@ pub(crate) async fn run(source: Source) {
         };
         tokio::time::sleep((PAUSE_PER_OBJECT * counted).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         changed.notified().await;
+        // Wait for the end of a burst of events, or its rest would have to wait for the pause.
+        let burst = async {
+            while tokio::time::timeout(QUIET, changed.notified())
+                .await
+                .is_ok()
+            {}
+        };
+        let _ = tokio::time::timeout(PAUSE_MIN, burst).await;
     }
 }
 

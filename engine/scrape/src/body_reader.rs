@@ -240,7 +240,7 @@ impl BodyReader {
             && layout.stamped.is_empty()
             && layout.derivation.id == derivation.id
             && state.is_plain()
-            && state.oversized.is_empty()
+            && state.rare.oversized.is_empty()
             && (limit == 0 || u64::from(layout.counted()) <= limit);
         steady.then(|| layout.clone())
     }
@@ -265,7 +265,7 @@ impl BodyReader {
             && *scratch.segments == [whole]
             && scratch.stamps.is_empty()
             && limits::has_no_fault(&scratch.histograms)
-            && state.oversized.is_empty();
+            && state.rare.oversized.is_empty();
         if !follows {
             return None;
         }

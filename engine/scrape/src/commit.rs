@@ -30,7 +30,7 @@ pub(super) fn commit(
     let before = change.old.map(|old| Tracking {
         layout: old,
         to: state.tracked_to,
-        except: &state.untracked,
+        except: &state.rare.untracked,
         stamped: state.tracked_stamped,
     });
     let now = Tracking {
@@ -42,9 +42,9 @@ pub(super) fn commit(
     let stale = staleness::ended_series(
         change,
         before.as_ref(),
-        &state.restored,
+        &state.rare.restored,
         &now,
-        &state.times,
+        &state.rare.times,
         report.timestamp_ms,
     );
     stats.series_added = added.count;
@@ -64,7 +64,7 @@ pub(super) fn commit(
             *last_ms = report.timestamp_ms.max(*last_ms);
         }
     }
-    state.exemplars = change.carry(&state.exemplars);
+    state.rare.exemplars = change.carry(&state.rare.exemplars);
     let sides = sides(layout, scratch, state, tables, &judged, report, &mut stats);
 
     if state.layout.is_none() && len > 0 {
@@ -73,14 +73,14 @@ pub(super) fn commit(
     state.layout = Some(layout.clone());
     state.tracked_to = len;
     state.tracked_stamped = track_stamped;
-    state.untracked = judged.rejected;
-    state.counts_as_added = added.counts_as_added;
+    state.rare.untracked = judged.rejected;
+    state.rare.counts_as_added = added.counts_as_added;
     state.patched = false;
-    state.restored.clear();
-    state.taken_over.clear();
-    state.times = times;
+    state.rare.restored.clear();
+    state.rare.taken_over.clear();
+    state.rare.times = times;
     state.written_ms = report.timestamp_ms;
-    state.written_each_ms = None;
+    state.rare.written_each_ms = None;
     state.successful_len = len;
     let mut outcome = success(tables, state, layout, scratch, sides, report, stats);
     outcome.stale = stale.runs.into();

@@ -36,12 +36,12 @@ impl TargetState {
     /// Builds the handover for the next owner. Returns `None` if this node has neither scraped the
     /// target nor inherited its series.
     pub fn hand_over(&mut self, tables: &mut Tables, timestamp_ms: i64) -> Option<Scrape> {
-        if !self.reported && self.restored.is_empty() && self.taken_over.is_empty() {
+        if !self.reported && self.rare.restored.is_empty() && self.rare.taken_over.is_empty() {
             return None;
         }
         let automatic = self.derivation(tables).automatic.clone();
         let steady = self.layout.as_ref().filter(|layout| {
-            self.is_plain() && self.taken_over.is_empty() && layout.stamped.is_empty()
+            self.is_plain() && self.rare.taken_over.is_empty() && layout.stamped.is_empty()
         });
         let (layout, untracked) = match steady {
             Some(layout) => (layout.logged().layout.clone(), Vec::new()),
@@ -73,7 +73,7 @@ impl TargetState {
             return false;
         }
         let known = scrape.layout.runs.split_last();
-        self.taken_over = known.map_or(Vec::new(), |(_, known)| known.to_vec());
+        self.rare.taken_over = known.map_or(Vec::new(), |(_, known)| known.to_vec());
         true
     }
 
@@ -85,15 +85,15 @@ impl TargetState {
             self.push_layout(layout, &mut series);
         }
         let tracked = |run: &wal::Run, kept: u32| {
-            self.restored.iter().any(|have| {
+            self.rare.restored.iter().any(|have| {
                 Arc::ptr_eq(&have.block, &run.block) && (have.from..have.to).contains(&kept)
             })
         };
         // After a handover from another node, `taken_over` holds all series that it knew, including
         // the tracked ones in `restored`. After a restart, only `restored` is set.
-        let known = match self.taken_over.is_empty() {
-            true => &self.restored,
-            false => &self.taken_over,
+        let known = match self.rare.taken_over.is_empty() {
+            true => &self.rare.restored,
+            false => &self.rare.taken_over,
         };
         for run in known {
             for kept in run.from..run.to {
@@ -118,10 +118,10 @@ impl TargetState {
         let tracking = Tracking {
             layout,
             to: self.tracked_to,
-            except: &self.untracked,
+            except: &self.rare.untracked,
             stamped: self.tracked_stamped,
         };
-        let mut counts_as_added = self.counts_as_added.iter().peekable();
+        let mut counts_as_added = self.rare.counts_as_added.iter().peekable();
         let mut known = Vec::new();
         for raw in 0..layout.len() {
             while counts_as_added.next_if(|(_, to)| *to <= raw).is_some() {}

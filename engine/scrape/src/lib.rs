@@ -39,6 +39,7 @@ pub mod model;
 mod need;
 mod outcome;
 mod protobuf;
+mod rare_state;
 mod report;
 mod rollback;
 mod series_added;

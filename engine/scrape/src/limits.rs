@@ -12,7 +12,7 @@ pub(super) fn first_failing(runs: &[TextRun], state: &TargetState) -> Option<(u3
         let first = rejects.partition_point(|(entry, _)| *entry < run.from);
         let reject = rejects.get(first).filter(|(entry, _)| *entry < run.to);
         let to = reject.map_or(run.to, |(entry, _)| *entry);
-        if !state.oversized.is_empty()
+        if !state.rare.oversized.is_empty()
             && let Some((entry, error)) = first_oversized(run, to, state)
         {
             return Some((raw + (entry - run.from), error));
@@ -79,7 +79,7 @@ fn first_oversized(run: &TextRun, to: u32, state: &TargetState) -> Option<(u32, 
         let (_, holes) = labels.entry(index);
         let hole = holes
             .iter()
-            .find(|hole| state.oversized.contains(&hole.target_label));
+            .find(|hole| state.rare.oversized.contains(&hole.target_label));
         if let Some(hole) = hole {
             let (name, value) = &state.target.labels[hole.target_label as usize];
             let error = ScrapeError::LabelLimit(format!(

@@ -130,37 +130,37 @@ fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) 
     let before = layout.as_deref().map(|layout| Tracking {
         layout,
         to: state.tracked_to,
-        except: &state.untracked,
+        except: &state.rare.untracked,
         stamped: state.tracked_stamped,
     });
     let stale = staleness::end_all_series(
         before.as_ref(),
-        &state.restored,
+        &state.rare.restored,
         &derivation.automatic,
         &state.target,
-        &state.times,
+        &state.rare.times,
         timestamp_ms,
     );
     if let Some(before) = &before {
-        if stale.raw.len() == before.layout.kept as usize && state.written_each_ms.is_none() {
+        if stale.raw.len() == before.layout.kept as usize && state.rare.written_each_ms.is_none() {
             state.written_ms = timestamp_ms;
         } else {
-            let mut each: Box<[i64]> = match state.written_each_ms.take() {
+            let mut each: Box<[i64]> = match state.rare.written_each_ms.take() {
                 Some(each) => each,
                 None => vec![state.written_ms; before.layout.len() as usize].into(),
             };
             for &raw in &stale.raw {
                 each[before.layout.canonical(raw) as usize] = timestamp_ms;
             }
-            state.written_each_ms = Some(each);
+            state.rare.written_each_ms = Some(each);
         }
     }
     if let Some(layout) = &layout {
         state.note_markers(layout, &stale.raw, timestamp_ms);
     }
     state.tracked_to = 0;
-    state.untracked.clear();
-    state.restored.clear();
+    state.rare.untracked.clear();
+    state.rare.restored.clear();
     stale
 }
 
@@ -173,7 +173,7 @@ pub fn end_of_run(
     state: &mut TargetState,
     timestamp_ms: i64,
 ) -> Option<Outcome> {
-    if !state.reported && state.restored.is_empty() {
+    if !state.reported && state.rare.restored.is_empty() {
         return None;
     }
     let derivation: Rc<Derivation> = state.derivation(tables);

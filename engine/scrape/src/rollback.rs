@@ -74,7 +74,7 @@ pub(super) fn roll_back(
     let before = change.old.map(|old| Tracking {
         layout: old,
         to: state.tracked_to,
-        except: &state.untracked,
+        except: &state.rare.untracked,
         stamped: state.tracked_stamped,
     });
     let now = Tracking {
@@ -86,9 +86,9 @@ pub(super) fn roll_back(
     let stale = staleness::ended_series(
         &change,
         before.as_ref(),
-        &state.restored,
+        &state.rare.restored,
         &now,
-        &state.times,
+        &state.rare.times,
         report.timestamp_ms,
     );
     let automatic_values = AutomaticValues {
@@ -113,15 +113,15 @@ pub(super) fn roll_back(
     if let Some(old) = change.old {
         state.note_markers(old, &stale.raw, report.timestamp_ms);
     }
-    state.times = change.carry(&state.times);
-    state.exemplars = change.carry(&state.exemplars);
+    state.rare.times = change.carry(&state.rare.times);
+    state.rare.exemplars = change.carry(&state.rare.exemplars);
     state.tracked_to = to;
     state.tracked_stamped = track_stamped;
-    state.untracked = judged.rejected;
-    state.counts_as_added = added.counts_as_added;
+    state.rare.untracked = judged.rejected;
+    state.rare.counts_as_added = added.counts_as_added;
     state.patched = true;
-    state.restored.clear();
-    state.written_each_ms = Some(written_each_ms);
+    state.rare.restored.clear();
+    state.rare.written_each_ms = Some(written_each_ms);
     let error = Some(partial.error);
     let outcome = without_samples(
         tables,
@@ -192,7 +192,7 @@ fn written(
             return timestamp_ms;
         }
         let stamped = change.old.is_some_and(|old| old.is_stamped(old_raw));
-        if stamped && state.written_each_ms.is_none() {
+        if stamped && state.rare.written_each_ms.is_none() {
             return NEVER_MS;
         }
         state.written_ms(old_raw).unwrap_or(NEVER_MS)

@@ -88,7 +88,7 @@ pub(super) fn count(
 /// a series counts as known even if its text has changed.
 fn taken_over(state: &TargetState) -> HashSet<Vec<u8>> {
     let mut series = HashSet::new();
-    for run in &state.taken_over {
+    for run in &state.rare.taken_over {
         series.extend((run.from..run.to).map(|kept| identity(state, &run.block, kept)));
     }
     series
@@ -108,7 +108,7 @@ fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
             ranges.push((segment.at, segment.at + segment.len));
             continue;
         };
-        for &(low, high) in &state.counts_as_added {
+        for &(low, high) in &state.rare.counts_as_added {
             let (low, high) = (low.max(from), high.min(from + segment.len));
             if low < high {
                 ranges.push((segment.at + low - from, segment.at + high - from));
@@ -158,8 +158,12 @@ impl KnownLines {
             return known;
         };
         let is_known = |raw: u32| {
-            let next = state.counts_as_added.partition_point(|&(_, to)| to <= raw);
+            let next = state
+                .rare
+                .counts_as_added
+                .partition_point(|&(_, to)| to <= raw);
             let counts_as_added = state
+                .rare
                 .counts_as_added
                 .get(next)
                 .is_some_and(|&(from, _)| from <= raw);

@@ -110,7 +110,7 @@ fn exemplar_sides(
     let taken = exemplars::take(
         layout,
         scratch,
-        &mut state.exemplars,
+        &mut state.rare.exemplars,
         tables.hasher(),
         &judged.rejected,
         timestamp_ms,

@@ -3,11 +3,10 @@
 
 use crate::matcher::{Derivation, Layout, SeriesRules, Tables, push_run};
 use crate::outcome::{NEVER_MS, Outcome};
-use crate::zero_samples::LastWritten;
+use crate::rare_state::RareOnDemand;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition as wal;
 use ringscrape_wal::scrape::{Scrape, Sides};
-use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -30,69 +29,50 @@ pub struct TargetState {
     pub(super) tracked_to: u32,
     /// Whether lines with an explicit timestamp are tracked for staleness too.
     pub(super) tracked_stamped: bool,
-    /// The indices of further sample lines, before `tracked_to`, that are not tracked for
-    /// staleness. In ascending order.
-    pub(super) untracked: Vec<u32>,
-    /// The ascending ranges of lines whose series will count towards `scrape_series_added` when
-    /// their sample is next appended.
-    pub(super) counts_as_added: Vec<(u32, u32)>,
     /// Whether the layout comes from a scrape whose body was invalid or over a limit.
     pub(super) patched: bool,
-    /// The tracked series restored from the log after a restart, or from the previous owner's
-    /// handover.
-    pub(super) restored: Vec<wal::Run>,
-    /// The series that the target's previous owner knew, which do not count towards
-    /// `scrape_series_added`. Cleared after the first successful scrape, because `layout` then
-    /// holds the known series.
-    pub(super) taken_over: Vec<wal::Run>,
-    /// The last timestamp of each series that has explicit ones, keyed by the index of its first
-    /// sample line.
-    pub(super) times: HashMap<u32, i64>,
-    /// The hash or timestamp of each series' last exemplar, keyed by the index of its first sample
-    /// line.
-    pub(super) exemplars: HashMap<u32, u64>,
     /// When a sample or staleness marker was last written for the lines without an explicit
     /// timestamp.
     pub(super) written_ms: i64,
-    /// The time of the last write for each sample line. Set only if the lines were last written at
-    /// different times, and then used instead of `written_ms`.
-    pub(super) written_each_ms: Option<Box<[i64]>>,
-    /// The last write time of each series. Only kept if the job writes a sample of 0 at each start
-    /// timestamp.
-    pub(super) last_written: Option<Box<LastWritten>>,
-    /// The indices of target labels whose values exceed `label_value_length_limit`.
-    pub(super) oversized: Vec<u16>,
     /// The number of sample lines in the last successful scrape that had a body.
     pub(super) successful_len: u32,
     /// Whether any scrape has been recorded, so that the automatic series (`up`, `scrape_*`) exist.
     pub(super) reported: bool,
+    pub(super) rare: RareOnDemand,
 }
 
 impl TargetState {
     /// Creates the state of a target that has not been scraped yet.
     pub fn new(target: Arc<wal::Target>, rules: Arc<ScrapeRules>) -> Self {
-        let oversized = oversized(&target, &rules);
-        Self {
+        let mut state = Self {
             target,
             rules,
             derivation: None,
             layout: None,
             tracked_to: 0,
             tracked_stamped: false,
-            untracked: Vec::new(),
-            counts_as_added: Vec::new(),
             patched: false,
-            restored: Vec::new(),
-            taken_over: Vec::new(),
-            times: HashMap::new(),
-            exemplars: HashMap::new(),
             written_ms: NEVER_MS,
-            written_each_ms: None,
-            last_written: None,
-            oversized,
             successful_len: 0,
             reported: false,
-        }
+            rare: RareOnDemand::default(),
+        };
+        state.rare.oversized = oversized(&state.target, &state.rules);
+        state.free_unused();
+        state
+    }
+
+    /// Frees the state that only unusual scrapes need, if it is empty. Call it after a scrape.
+    #[doc(hidden)]
+    pub fn free_unused(&mut self) {
+        self.rare.free_if_empty();
+    }
+
+    /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put equal
+    /// ones back, with the same id.
+    #[doc(hidden)]
+    pub fn replace_target(&mut self, target: Arc<wal::Target>) -> Arc<wal::Target> {
+        std::mem::replace(&mut self.target, target)
     }
 
     /// The target's labels and key.
@@ -124,13 +104,13 @@ impl TargetState {
             // As in Prometheus, which starts a new scrape cache here, all series count towards
             // `scrape_series_added` once more.
             let len = self.layout.as_ref().map_or(0, |layout| layout.len());
-            self.counts_as_added = if len > 0 { vec![(0, len)] } else { Vec::new() };
-            self.times.clear();
-            self.exemplars.clear();
+            self.rare.counts_as_added = if len > 0 { vec![(0, len)] } else { Vec::new() };
+            self.rare.times.clear();
+            self.rare.exemplars.clear();
             self.written_ms = NEVER_MS;
-            self.written_each_ms = None;
+            self.rare.written_each_ms = None;
         }
-        self.oversized = oversized(&self.target, &rules);
+        self.rare.oversized = oversized(&self.target, &rules);
         self.rules = rules;
         self.derivation = None;
     }
@@ -139,9 +119,9 @@ impl TargetState {
     /// samples and staleness markers are then not dropped as out of order.
     #[doc(hidden)]
     pub fn forget_times(&mut self) {
-        self.times.clear();
+        self.rare.times.clear();
         self.written_ms = NEVER_MS;
-        self.written_each_ms = None;
+        self.rare.written_each_ms = None;
     }
 
     /// Frees the lines of the last body. Call it only after `fail`, which has ended their series.
@@ -159,9 +139,12 @@ impl TargetState {
         if self.reported || scrape.target.labels != self.target.labels {
             return false;
         }
-        self.taken_over.clear();
+        self.rare.taken_over.clear();
         if self.rules.start_timestamps.as_zero_samples {
-            self.last_written.get_or_insert_default().restore(scrape);
+            self.rare
+                .last_written
+                .get_or_insert_default()
+                .restore(scrape);
         }
         let mut hidden: Vec<u32> = Vec::new();
         if let Some(sides) = &scrape.sides {
@@ -171,7 +154,7 @@ impl TargetState {
             }
             hidden.sort_unstable();
         }
-        self.restored.clear();
+        self.rare.restored.clear();
         // Leave out the last run of series, which holds the automatic ones (`up`, `scrape_*`).
         let exposed = scrape
             .layout
@@ -182,7 +165,7 @@ impl TargetState {
         for run in exposed {
             for index in run.from..run.to {
                 if hidden.binary_search(&position).is_err() {
-                    push_run(&mut self.restored, &run.block, index, index + 1);
+                    push_run(&mut self.rare.restored, &run.block, index, index + 1);
                 }
                 position += 1;
             }
@@ -200,6 +183,7 @@ impl TargetState {
             return None;
         }
         let zeros = self
+            .rare
             .last_written
             .get_or_insert_default()
             .zeros(&self.target, outcome);
@@ -226,30 +210,30 @@ impl TargetState {
         let len = self.layout.as_ref().map_or(0, |layout| layout.len());
         self.tracked_to == len
             && !self.patched
-            && self.untracked.is_empty()
-            && self.counts_as_added.is_empty()
-            && self.restored.is_empty()
-            && self.times.is_empty()
-            && self.written_each_ms.is_none()
+            && self.rare.untracked.is_empty()
+            && self.rare.counts_as_added.is_empty()
+            && self.rare.restored.is_empty()
+            && self.rare.times.is_empty()
+            && self.rare.written_each_ms.is_none()
     }
 
     /// For each stale series that has explicit timestamps, records the time of its staleness marker
     /// as its last timestamp. `stale` holds indices of sample lines.
     pub(super) fn note_markers(&mut self, layout: &Layout, stale: &[u32], timestamp_ms: i64) {
-        if layout.stamped.is_empty() && self.times.is_empty() {
+        if layout.stamped.is_empty() && self.rare.times.is_empty() {
             return;
         }
         for &raw in stale {
             let series = layout.canonical(raw);
-            if layout.is_stamped(raw) || self.times.contains_key(&series) {
-                self.times.insert(series, timestamp_ms);
+            if layout.is_stamped(raw) || self.rare.times.contains_key(&series) {
+                self.rare.times.insert(series, timestamp_ms);
             }
         }
     }
 
     /// When the series of sample line `raw`, which has no explicit timestamp, was last written.
     pub(super) fn written_ms(&self, raw: u32) -> Option<i64> {
-        let written = match &self.written_each_ms {
+        let written = match &self.rare.written_each_ms {
             Some(each) => each[raw as usize],
             None => self.written_ms,
         };

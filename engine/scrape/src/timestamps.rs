@@ -41,12 +41,12 @@ pub(super) fn judge(
     report: &Report,
 ) -> Judged {
     let mut judged = Judged::default();
-    if stamps.is_empty() && state.times.is_empty() {
+    if stamps.is_empty() && state.rare.times.is_empty() {
         return judged;
     }
     let new = change.new;
     let window_ms = state.rules.out_of_order_window_ms;
-    let carried = change.carry(&state.times);
+    let carried = change.carry(&state.rare.times);
     let mut last_ms = carried.clone();
     let mut stamped_series = BTreeSet::new();
     for raw in affected(change, stamps, &carried, to) {
@@ -112,9 +112,9 @@ fn affected(
 fn written_ms(change: &Change<'_>, state: &TargetState, series: u32) -> Option<i64> {
     let raw = change.old_series(series)?;
     // For a series with explicit timestamps, the target's write time does not apply: its last
-    // accepted timestamp is in `state.times`. The exception is after a failed scrape, when a write
+    // accepted timestamp is in `state.rare.times`. The exception is after a failed scrape, when a write
     // time is kept for each line.
     let stamped = change.old.is_some_and(|old| old.is_stamped(raw));
-    let unknown = stamped && state.written_each_ms.is_none();
+    let unknown = stamped && state.rare.written_each_ms.is_none();
     if unknown { None } else { state.written_ms(raw) }
 }

@@ -55,13 +55,16 @@ fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
         return;
     }
     let corrected = |ms: i64| ms.saturating_sub(step.latest_ms - now_ms);
-    entry.forget_times();
-    entry.last_scrape_ms = entry.last_scrape_ms.map(corrected);
-    entry.owner_crashed_ms = entry.owner_crashed_ms.map(corrected);
     if let Lifecycle::Removed { stale_at_ms } = &mut entry.lifecycle {
         *stale_at_ms = stale_at_ms.map(corrected);
     }
     entry.progress = SlotProgress::starting_at(&entry.slots, now_ms + 1);
+    if !entry.is_active() {
+        return;
+    }
+    entry.forget_times();
+    entry.last_scrape_ms = entry.last_scrape_ms.map(corrected);
+    entry.owner_crashed_ms = entry.owner_crashed_ms.map(corrected);
     if let Some(running) = &mut entry.running {
         running.timestamp_ms = corrected(running.timestamp_ms).min(now_ms);
     }

@@ -33,10 +33,11 @@ impl Scrapes {
             Ok(request) => request,
             Err(error) => return self.fetch_failed(index, error),
         };
-        match entry.host.get_or_insert_with(|| {
+        let host = entry.host.take().unwrap_or_else(|| {
             let url = entry.target.url_parts();
             Host::new(&url.host, url.port)
-        }) {
+        });
+        match entry.host.insert(host) {
             Host::Address(addresses) => {
                 let addresses = addresses.clone();
                 fetcher.start(index as u32, request, addresses, self.now, self);

@@ -51,7 +51,7 @@ pub(crate) async fn fetch(target: Arc<Target>) -> Fetched {
     let credentials = Credentials::for_scrapes(job.http_client.clone(), None);
     let mut response = Response::default();
     // As in a scrape, certificates are loaded for `http` only if a redirect or proxy needs them.
-    for needs_tls in [target.url.is_https(), true] {
+    for needs_tls in [target.is_https(), true] {
         let key = ClientKey {
             config: job.http_client.clone(),
             networks: None,
@@ -108,8 +108,9 @@ impl Response {
         deadline: Instant,
     ) -> Result<(), FetchError> {
         let request = request(target, access)?;
+        let url = target.url_parts();
         let (host, port) = match request.is_direct() {
-            true => (target.url.host.as_str(), target.url.port),
+            true => (url.host.as_str(), url.port),
             false => request.peer(),
         };
         let addresses = resolve(host, port, deadline).map_err(|reason| FetchError::Resolve {
@@ -154,7 +155,7 @@ fn request(target: &Target, access: Arc<Access>) -> Result<FetchRequest, FetchEr
     let mut rules = ScrapeRules::clone(&target.scrape_config.rules);
     (rules.scrape_protocols).retain(|one| *one != ScrapeProtocol::PrometheusProto);
     let settings = Arc::new(RequestSettings::new(&rules, target.timeout_ms));
-    let url = &target.url;
+    let url = target.url_parts();
     let request = FetchRequest::new(&url.authority, &url.path_and_query, settings);
     request.map_err(failure)?.via(Transport {
         is_https: url.is_https(),

@@ -127,7 +127,7 @@ impl Shards {
                         Err(error) => return Some(Err(error)),
                         Ok(None) => return Some(Ok(Vec::new())),
                         Ok(Some(one)) => {
-                            left = Some((one.state.target().clone(), one.runs(stage).into_iter()));
+                            left = Some((one.logged_target(), one.runs(stage).into_iter()));
                         }
                     }
                     return None;

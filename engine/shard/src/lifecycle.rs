@@ -3,7 +3,7 @@
 
 use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal};
 use crate::scrapes::Scrapes;
-use crate::targets::{Lifecycle, TargetEntry};
+use crate::targets::{Departure, Lifecycle, TargetEntry};
 use crate::{Fetcher, clock};
 use ringscrape_wal::definition::{Layout, Run, next_id};
 use ringscrape_wal::scrape::Scrape;
@@ -19,15 +19,17 @@ impl Scrapes {
     /// next assignment, marked stale, or handed to the next owner.
     pub(super) fn end_assignment(&mut self, index: usize) {
         let entry = &mut self.targets.slab[index];
-        let Lifecycle::Ending { until, replacement } = &mut entry.lifecycle else {
+        let Lifecycle::Ending(end) = &mut entry.lifecycle else {
             return;
         };
-        let (until, replacement) = (until.clone(), replacement.take());
+        let (until, replacement) = (end.until.clone(), end.replacement.take());
         let missed = entry.progress.close(&entry.slots, until.at_ms);
         self.count_missed(index, missed);
         let entry = &mut self.targets.slab[index];
         entry.was_paused = false;
-        entry.owner_crashed_ms = None;
+        if entry.is_active() {
+            entry.owner_crashed_ms = None;
+        }
         if let Some(replacement) = replacement {
             self.targets.replace(index, *replacement, until.at_ms);
             return self.schedule(index);
@@ -42,11 +44,11 @@ impl Scrapes {
             }
         };
         self.handovers.needs_flush = true;
-        entry.lifecycle = Lifecycle::Leaving {
+        entry.lifecycle = Lifecycle::Leaving(Box::new(Departure {
             until_ms: until.at_ms,
             next_owner,
             is_handed_over: false,
-        };
+        }));
         self.set_timer(index, until.at_ms);
     }
 
@@ -55,13 +57,18 @@ impl Scrapes {
         let Some(index) = self.targets.find(removal.key) else {
             return;
         };
-        let running = &mut self.targets.slab[index].running;
+        let entry = &mut self.targets.slab[index];
         // A fetch may go on until the staleness markers are due. Where another target continues the
         // series, its result could come out of order.
-        let is_fetching = running.as_ref().is_some_and(|one| one.waits_for.is_none());
+        let is_fetching = entry
+            .running
+            .as_ref()
+            .is_some_and(|one| one.waits_for.is_none());
         if !is_fetching || removal.series != Ending::Stale {
             fetcher.forget(index as u32);
-            *running = None;
+            if entry.is_active() {
+                entry.running = None;
+            }
         }
         match &removal.series {
             Ending::Stale => return self.mark_removed(index, false),
@@ -138,10 +145,8 @@ impl Scrapes {
     }
 
     fn hand_over_if_leaving(&mut self, index: usize) {
-        if let Lifecycle::Leaving {
-            next_owner: Some(to),
-            ..
-        } = &self.targets.slab[index].lifecycle
+        if let Lifecycle::Leaving(departure) = &self.targets.slab[index].lifecycle
+            && let Some(to) = &departure.next_owner
         {
             self.hand_over(index, &to.clone());
         }
@@ -149,8 +154,8 @@ impl Scrapes {
 
     fn hand_over(&mut self, index: usize, to: &Arc<str>) {
         let entry = &mut self.targets.slab[index];
-        if let Lifecycle::Leaving { is_handed_over, .. } = &mut entry.lifecycle
-            && std::mem::replace(is_handed_over, true)
+        if let Lifecycle::Leaving(departure) = &mut entry.lifecycle
+            && std::mem::replace(&mut departure.is_handed_over, true)
         {
             return;
         }

@@ -87,7 +87,10 @@ impl Shard {
             ..Condition::default()
         };
         for (_, entry) in &self.scrapes.targets.slab {
-            if entry.target.scrape_config.is_clustered && !entry.lifecycle.is_removed() {
+            if entry.is_active()
+                && entry.target.scrape_config.is_clustered
+                && !entry.lifecycle.is_removed()
+            {
                 condition.targets_up += u64::from(entry.health == Health::Up);
                 condition.targets_down += u64::from(entry.health == Health::Down);
             }

@@ -48,6 +48,17 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
+    /// Before the first scrape.
+    pub(crate) const NONE: Self = Self {
+        layout: None,
+        samples: 0,
+        bytes: 0,
+        failures: 0,
+        count: 0,
+        is_taken_over: false,
+        earlier: [[0; 4]; EARLIER],
+    };
+
     /// Adds a scrape, and returns the series of the one before, which took `before_s`.
     pub(crate) fn push(
         &mut self,

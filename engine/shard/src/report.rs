@@ -26,7 +26,8 @@ impl Shard {
     /// targets' last scrapes.
     fn add_inflow(&self, figures: &mut ShardFigures) {
         let mut by_route = AHashMap::new();
-        for (_, entry) in &self.scrapes.targets.slab {
+        let entries = self.scrapes.targets.slab.iter();
+        for (_, entry) in entries.filter(|(_, entry)| entry.is_active()) {
             figures.active_series += u64::from(entry.series);
             let route = by_route.entry(entry.route.id);
             let (_, inflow) = route.or_insert((&entry.route, Inflow::default()));

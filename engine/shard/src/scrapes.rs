@@ -153,7 +153,8 @@ impl Scrapes {
     /// Cancels the running scrapes at shutdown, without logging them as failed.
     pub(super) fn cancel_running(&mut self, fetcher: &mut Fetcher) {
         for (index, entry) in &mut self.targets.slab {
-            if entry.running.take().is_some() {
+            if entry.running.is_some() {
+                entry.running = None;
                 fetcher.forget(index as u32);
             }
         }
@@ -331,6 +332,7 @@ impl Scrapes {
             return;
         }
         let entry = &mut self.targets.slab[index];
+        entry.rest();
         let until_ms = entry.lifecycle.until_ms();
         let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);
         self.figures.slots_missed_overrun += finished.overrun;

@@ -92,7 +92,7 @@ impl Shard {
 
     fn replacement(&self) -> Option<&Assignment> {
         match &self.entry().lifecycle {
-            Lifecycle::Ending { replacement, .. } => replacement.as_deref(),
+            Lifecycle::Ending(end) => end.replacement.as_deref(),
             _ => None,
         }
     }

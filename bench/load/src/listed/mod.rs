@@ -67,7 +67,9 @@ impl Addresses {
 /// The addresses leave the loopback network, or ringscrape fails or does not finish a step.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
     let (first_ip, most) = (arguments.first_ip, arguments.targets.iter().max());
-    let last_ip = first_ip.to_bits().saturating_add((most.unwrap_or(&0) + NEW) / 16);
+    let last_ip = first_ip
+        .to_bits()
+        .saturating_add((most.unwrap_or(&0) + NEW) / 16);
     if !first_ip.is_loopback() || !Ipv4Addr::from_bits(last_ip).is_loopback() {
         let text = format!("--first-ip {first_ip}: all targets must lie within 127.0.0.0/8");
         return Err(Error::Invalid(text));
@@ -76,7 +78,10 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
     let (mut held, mut ports) = (Vec::new(), [0; 16]);
     for port in &mut ports {
         let listener = TcpListener::bind((first_ip, 0)).map_err(Error::io("reserve a port"))?;
-        *port = listener.local_addr().map_err(Error::io("reserve a port"))?.port();
+        *port = listener
+            .local_addr()
+            .map_err(Error::io("reserve a port"))?
+            .port();
         held.push(listener);
     }
     let program = arguments.program.map_or_else(std::env::current_exe, Ok);
@@ -240,6 +245,8 @@ fn target_count(metrics: &str) -> u32 {
 /// The most resident memory that the process has had since its start.
 fn peak_bytes(process: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+    let mut words = status
+        .split_whitespace()
+        .skip_while(|word| *word != "VmHWM:");
     words.nth(1).and_then(|word| word.parse().ok()).unwrap_or(0) * 1024
 }

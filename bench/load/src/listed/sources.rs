@@ -145,12 +145,22 @@ fn serve(addresses: Addresses, count: u32) -> io::Result<Place> {
         }
         out.write_all(br#"{"kind":"PodList","metadata":{"resourceVersion":"1"},"items":["#)?;
         for n in 0..count {
-            write!(out, "{}{}", if n > 0 { "," } else { "" }, pod(&addresses, n))?;
+            write!(
+                out,
+                "{}{}",
+                if n > 0 { "," } else { "" },
+                pod(&addresses, n)
+            )?;
         }
         out.write_all(b"]}")?;
         out.flush()
     };
     // ringscrape asks again if an answer fails.
-    std::thread::spawn(move || listener.incoming().flatten().for_each(|one| drop(answer(one))));
+    std::thread::spawn(move || {
+        listener
+            .incoming()
+            .flatten()
+            .for_each(|one| drop(answer(one)))
+    });
     Ok(Place::Server(address, watches))
 }

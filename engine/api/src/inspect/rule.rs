@@ -76,7 +76,7 @@ pub(super) fn dropping(question: &Question, row: &Row, target: Option<&Target>) 
 fn selecting(target: &Target, is_for_series: bool) -> Vec<(&str, String)> {
     let labels = target.labels.iter().filter(|(name, _)| *name != "job");
     let mut conditions = Vec::from_iter(labels.map(|(name, value)| (name, literal(value))));
-    let is_default = target.labels.get("instance") == target.url.authority;
+    let is_default = target.labels.get("instance") == target.url_parts().authority;
     if !is_for_series {
         // The replica's label, and an `instance` that is the address, are set after the rules.
         conditions.retain(|(name, _)| *name != target.scrape_config.replica_label);

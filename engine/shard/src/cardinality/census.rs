@@ -35,6 +35,15 @@ pub(crate) struct Scraped<'a> {
 type LayoutKey = (Option<Id>, Option<Id>, u32);
 
 impl Scraped<'_> {
+    /// The target as the log has it. A small target does not keep that between its scrapes.
+    pub(crate) fn logged_target(&self) -> Arc<ringscrape_wal::definition::Target> {
+        let (kept, key) = (self.state.target(), self.target.key.0);
+        match kept.key == key {
+            true => kept.clone(),
+            false => ringscrape_wal::definition::Target::new(key, self.target.labels.to_pairs()),
+        }
+    }
+
     /// Whether the body has to be read for `stage`, because the record may differ from it.
     fn needs_text(&self, stage: Stage) -> bool {
         let automatic = self.recent.layout.as_ref().and_then(|one| one.runs.last());
@@ -150,7 +159,7 @@ impl Census {
             });
             self.groups.len() - 1
         });
-        let member = (scraped.target.clone(), scraped.state.target().clone());
+        let member = (scraped.target.clone(), scraped.logged_target());
         self.groups[place].members.push(member);
         self.batch_targets += 1;
     }

@@ -1,0 +1,328 @@
+//! What a shard keeps of one target: its schedule, its lifecycle and the state of its scrapes.
+
+use crate::budget::Claim;
+use crate::clients::Client;
+use crate::mailbox::{Addresses, Assignment, ForcedError, HostPort, Until};
+use crate::recent::{BodyStart, Recent};
+use crate::schedule::{SlotProgress, Timer};
+use crate::status::{Health, TargetStatus};
+use ringscrape_cluster::slot::Slots;
+use ringscrape_fetch::{FetchRequest, Phase};
+use ringscrape_scrape::TargetState;
+use ringscrape_target::Target;
+use ringscrape_wal::definition::{self as wal, Route};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, LazyLock};
+
+/// A target with fewer series and a longer interval than these keeps nothing between its scrapes
+/// that can be built again from its labels and URL. That would be a third of its memory.
+const SMALL_SERIES: u32 = 100;
+const FREQUENT_MS: u64 = 10_000;
+
+/// One target of the shard. It dereferences to its [`Activity`], which is allocated when it is first
+/// written. So adding many targets delays no scrape.
+pub(crate) struct TargetEntry {
+    pub(crate) target: Arc<Target>,
+    pub(crate) route: Arc<Route>,
+    pub(crate) slots: Slots,
+    pub(crate) progress: SlotProgress,
+    /// This shard runs the target's scrapes that are scheduled from this time on.
+    pub(crate) from_ms: i64,
+    pub(crate) lifecycle: Lifecycle,
+    /// Whether a scrape came due while scraping was paused.
+    pub(crate) was_paused: bool,
+    /// The target's timer: the timeout of its running scrape, or else the time of its next scrape,
+    /// handover or removal. `None` while scraping is paused.
+    pub(crate) timer: Option<Timer>,
+    activity: Option<Box<Activity>>,
+}
+
+/// What most targets need only from their first scrape on.
+pub(crate) struct Activity {
+    pub(crate) forced_error: Option<Box<ForcedError>>,
+    /// The state kept between scrapes. Like `request` and `host`, it is created on first use.
+    state: Option<TargetState>,
+    /// The target's id in the log, while `state` lacks the target's labels.
+    resting_id: Option<wal::Id>,
+    /// When a crashed previous owner was last known to be alive. Cleared at the first scrape.
+    pub(crate) owner_crashed_ms: Option<i64>,
+    pub(crate) request: Option<Arc<FetchRequest>>,
+    pub(crate) host: Option<Host>,
+    /// The HTTP client (credentials, TLS, proxy); `None` for plain HTTP without such settings.
+    pub(crate) client: Option<Client>,
+    pub(crate) running: Option<Box<RunningScrape>>,
+    pub(crate) health: Health,
+    pub(crate) last_error: String,
+    pub(crate) last_scrape_ms: Option<i64>,
+    pub(crate) last_duration_s: f64,
+    /// Start of the last scrape on the monotonic clock; 0 before the first.
+    pub(crate) last_start_us: u64,
+    /// The number of series in the last scrape, including automatic ones such as `up`.
+    pub(crate) series: u32,
+    /// The size of the last body and its series, by which the memory budget ranks targets.
+    pub(crate) held_bytes: u64,
+    /// A scrape that needs no more memory than this is the last to fail for lack of it.
+    pub(crate) usual_bytes: u64,
+    pub(crate) recent: Recent,
+}
+
+const NO_ACTIVITY: Activity = Activity {
+    forced_error: None,
+    state: None,
+    resting_id: None,
+    owner_crashed_ms: None,
+    request: None,
+    host: None,
+    client: None,
+    running: None,
+    health: Health::Unknown,
+    last_error: String::new(),
+    last_scrape_ms: None,
+    last_duration_s: 0.0,
+    last_start_us: 0,
+    series: 0,
+    held_bytes: 0,
+    usual_bytes: 0,
+    recent: Recent::NONE,
+};
+
+impl Deref for TargetEntry {
+    type Target = Activity;
+
+    fn deref(&self) -> &Activity {
+        self.activity.as_deref().unwrap_or(const { &NO_ACTIVITY })
+    }
+}
+
+impl DerefMut for TargetEntry {
+    fn deref_mut(&mut self) -> &mut Activity {
+        self.activity.get_or_insert_with(|| Box::new(NO_ACTIVITY))
+    }
+}
+
+/// A target's lifecycle state on this shard.
+///
+/// ```text
+///            last slot over, target moves          `until_ms` passes
+/// Ending ---------------------------------> Leaving ----------------> dropped
+///   |  last slot over, target is gone               1.1 slots later
+///   +-------------------------------------> Removed ----------------> markers, dropped
+/// ```
+///
+/// A new assignment leads from every state to `Assigned` or `Ending`. A removal leads from every
+/// state to `Removed`, or drops the target at once if it moves. `lifecycle.rs` has the transitions.
+#[derive(Debug)]
+pub(crate) enum Lifecycle {
+    /// Scraped at every scheduled time, with no end planned.
+    Assigned,
+    Ending(Box<PlannedEnd>),
+    Leaving(Box<Departure>),
+    /// No longer scraped. Unless it comes back, its series get staleness markers with the timestamp
+    /// `stale_at_ms`. That is `None` if another target continues them.
+    Removed {
+        stale_at_ms: Option<i64>,
+    },
+}
+
+/// The target is scraped at the scheduled times before `until`. After the last of these scrapes,
+/// `replacement`, if set, becomes its assignment.
+#[derive(Debug)]
+pub(crate) struct PlannedEnd {
+    pub(crate) until: Until,
+    pub(crate) replacement: Option<Box<Assignment>>,
+}
+
+/// The target's last scrape on this node is over. Another node owns it from `until_ms` on.
+#[derive(Debug)]
+pub(crate) struct Departure {
+    pub(crate) until_ms: i64,
+    pub(crate) next_owner: Option<Arc<str>>,
+    pub(crate) is_handed_over: bool,
+}
+
+impl Lifecycle {
+    fn assigned_until(until: Option<Until>) -> Self {
+        let replacement = None;
+        let end = until.map(|until| Box::new(PlannedEnd { until, replacement }));
+        end.map_or(Self::Assigned, Self::Ending)
+    }
+
+    /// The planned end of the assignment. This shard does not run scrapes that are scheduled from
+    /// this time on.
+    pub(crate) fn until_ms(&self) -> Option<i64> {
+        match self {
+            Self::Ending(end) => Some(end.until.at_ms),
+            Self::Leaving(departure) => Some(departure.until_ms),
+            Self::Assigned | Self::Removed { .. } => None,
+        }
+    }
+
+    pub(crate) fn is_past_last_slot(&self) -> bool {
+        matches!(self, Self::Leaving { .. })
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        matches!(self, Self::Removed { .. })
+    }
+}
+
+/// The host that a scrape connects to.
+pub(crate) enum Host {
+    /// The target's URL contains an IP address.
+    Address(Addresses),
+    /// The URL has a host name, which must be resolved.
+    Name(HostPort),
+}
+
+/// A scrape that has started and is not yet logged.
+pub(crate) struct RunningScrape {
+    /// The timestamp of the scrape's samples.
+    pub(crate) timestamp_ms: i64,
+    /// When the scrape started, on the monotonic clock.
+    pub(crate) started_us: u64,
+    /// Reads the body. Set when the response head arrives.
+    pub(crate) reader: Option<ringscrape_scrape::BodyReader>,
+    /// The memory that `reader` may use.
+    pub(crate) claim: Claim,
+    /// Set while the fetch cannot start for lack of credentials.
+    pub(crate) waits_for: Option<Phase>,
+    pub(crate) name: NameState,
+    pub(crate) body_start: BodyStart,
+}
+
+/// What a running scrape needs if it connects to a host name.
+#[derive(Default)]
+pub(crate) struct NameState {
+    /// The name that the fetch began with. The target's may change while it runs.
+    pub(crate) own: Option<HostPort>,
+    /// The name whose lookup the fetch waits for.
+    pub(crate) awaited: Option<HostPort>,
+    /// Why the fetch uses addresses whose TTL has passed, if DNS is the cause.
+    pub(crate) dns_failure: Option<Arc<str>>,
+    /// Whether the target's timer is set to check the fetch's progress, and not to its timeout.
+    pub(crate) is_check_due: bool,
+    /// How many addresses the name has, and how often one was given up because it did not answer.
+    pub(crate) addresses: usize,
+    pub(crate) given_up: usize,
+}
+
+impl TargetEntry {
+    pub(crate) fn new(assignment: Assignment, client: Option<Client>) -> Self {
+        let slots = assignment.target.slots();
+        let mut entry = Self {
+            target: assignment.target.clone(),
+            route: assignment.route.clone(),
+            slots,
+            progress: SlotProgress::starting_at(&slots, assignment.slots.from_ms),
+            from_ms: assignment.slots.from_ms,
+            lifecycle: Lifecycle::Assigned,
+            was_paused: false,
+            timer: None,
+            activity: None,
+        };
+        entry.assign(assignment, client);
+        entry
+    }
+
+    /// Applies all of an assignment but the target's scrape times.
+    pub(crate) fn assign(&mut self, assignment: Assignment, client: Option<Client>) {
+        let (own, forced_error) = (assignment.slots, assignment.forced_error);
+        if self.state.is_some() {
+            self.state().set_rules(assignment.target.rules());
+        }
+        if self.is_active() || client.is_some() || forced_error.is_some() {
+            (self.request, self.host) = (None, None);
+            self.client = client;
+            self.forced_error = forced_error.map(Box::new);
+        }
+        if own.after_crash {
+            self.owner_crashed_ms = Some(own.from_ms);
+        }
+        (self.target, self.route) = (assignment.target, assignment.route);
+        self.from_ms = own.from_ms;
+        self.lifecycle = Lifecycle::assigned_until(own.until);
+    }
+
+    /// Whether the target's `Activity` has been written.
+    pub(crate) fn is_active(&self) -> bool {
+        self.activity.is_some()
+    }
+
+    /// Whether this node, and no other, scrapes the target now. This is false for an assignment
+    /// that has not begun: the target may have moved away from this node and be about to move back.
+    pub(crate) fn is_scraped_here(&self, now_ms: i64) -> bool {
+        self.from_ms <= now_ms && !self.lifecycle.is_past_last_slot()
+    }
+
+    pub(crate) fn state(&mut self) -> &mut TargetState {
+        let activity = self.activity.get_or_insert_with(|| Box::new(NO_ACTIVITY));
+        let (key, labels) = (self.target.key.0, &self.target.labels);
+        let fresh = || {
+            TargetState::new(
+                wal::Target::new(key, labels.to_pairs()),
+                self.target.rules(),
+            )
+        };
+        let state = activity.state.get_or_insert_with(fresh);
+        if let Some(id) = activity.resting_id.take() {
+            let labels = labels.to_pairs();
+            state.replace_target(Arc::new(wal::Target { id, key, labels }));
+        }
+        state
+    }
+
+    /// Frees what the target does not need until its next scrape.
+    pub(crate) fn rest(&mut self) {
+        static NOBODY: LazyLock<Arc<wal::Target>> =
+            LazyLock::new(|| wal::Target::new(0, Box::default()));
+        let is_small = self.series < SMALL_SERIES && self.slots.interval_ms() > FREQUENT_MS;
+        let activity = &mut **self;
+        let Some(state) = &mut activity.state else {
+            return;
+        };
+        state.free_unused();
+        if is_small && activity.resting_id.is_none() {
+            activity.resting_id = Some(state.replace_target(NOBODY.clone()).id);
+            if activity.client.is_none() {
+                (activity.request, activity.host) = (None, None);
+            }
+        }
+    }
+
+    /// The state kept between scrapes, if there has been one. It may lack the target's labels.
+    pub(crate) fn known_state(&self) -> Option<&TargetState> {
+        self.state.as_ref()
+    }
+
+    /// Forgets when the target's series were last written.
+    pub(crate) fn forget_times(&mut self) {
+        if self.state.is_some() {
+            self.state().forget_times();
+        }
+    }
+
+    /// The target's status for the API, or `None` if it has been removed.
+    pub(crate) fn status(&self) -> Option<TargetStatus> {
+        (!self.lifecycle.is_removed()).then(|| TargetStatus {
+            target: self.target.clone(),
+            health: self.health,
+            last_error: self.last_error.clone(),
+            last_scrape_ms: self.last_scrape_ms,
+            last_duration_s: self.last_duration_s,
+        })
+    }
+}
+
+impl Host {
+    /// Parses `host` as an IP address, which needs no lookup, or else keeps it as a name.
+    pub(crate) fn new(host: &str, port: u16) -> Host {
+        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) => Host::Address([SocketAddr::new(ip, port)].into()),
+            Err(_) => Host::Name(HostPort {
+                host: host.into(),
+                port,
+            }),
+        }
+    }
+}
