@@ -141,21 +141,19 @@ fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) 
         &state.rare.times,
         timestamp_ms,
     );
-    if let Some(before) = &before {
-        if stale.raw.len() == before.layout.kept as usize && state.rare.written_each_ms.is_none() {
+    if let Some(layout) = &layout {
+        if stale.raw.len() == layout.kept as usize && state.rare.written_each_ms.is_none() {
             state.written_ms = timestamp_ms;
         } else {
             let mut each: Box<[i64]> = match state.rare.written_each_ms.take() {
                 Some(each) => each,
-                None => vec![state.written_ms; before.layout.len() as usize].into(),
+                None => vec![state.written_ms; layout.len() as usize].into(),
             };
             for &raw in &stale.raw {
-                each[before.layout.canonical(raw) as usize] = timestamp_ms;
+                each[layout.canonical(raw) as usize] = timestamp_ms;
             }
             state.rare.written_each_ms = Some(each);
         }
-    }
-    if let Some(layout) = &layout {
         state.note_markers(layout, &stale.raw, timestamp_ms);
     }
     state.tracked_to = 0;

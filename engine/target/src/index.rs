@@ -191,6 +191,14 @@ impl TargetIndex {
                 self.remove(target.key.0, &mut changes);
             }
         }
+        // Settle these first: a target that was told apart may hold the key of one that is added.
+        for key in touched.drain() {
+            if let Some(claims) = self.claims.get_mut(&key) {
+                (claims.targets).retain(|one| !withdrawn.contains(&Arc::as_ptr(one)));
+            }
+            self.note_order(key);
+            self.settle(key, &mut changes);
+        }
         self.by_key.reserve(delta.added.len());
         for target in delta.added {
             let key = target.key.0;
@@ -205,18 +213,7 @@ impl TargetIndex {
             }
             touched.insert(key);
         }
-        for key in &touched {
-            let Some(claims) = self.claims.get_mut(key) else {
-                continue;
-            };
-            claims
-                .targets
-                .retain(|one| !withdrawn.contains(&Arc::as_ptr(one)));
-            match claims.distinct() {
-                (_, true) => self.ordered.insert(*key),
-                (_, false) => self.ordered.remove(key),
-            };
-        }
+        touched.iter().for_each(|key| self.note_order(*key));
         self.sort_claims(listing);
         touched.extend(&self.ordered);
         for key in touched {
@@ -228,6 +225,18 @@ impl TargetIndex {
             self.claims.shrink_to_fit();
         }
         changes
+    }
+
+    /// Records whether the order of the claims to `key` matters.
+    fn note_order(&mut self, key: u64) {
+        match self
+            .claims
+            .get(&key)
+            .is_some_and(|claims| claims.distinct().1)
+        {
+            true => self.ordered.insert(key),
+            false => self.ordered.remove(&key),
+        };
     }
 
     /// Puts the claims whose order matters into the order of the listing. They are rare, so this

@@ -250,7 +250,7 @@ impl Listing {
                     relabel_configs: own.config.relabel_configs.clone(),
                     ..config.clone()
                 };
-                match own.is_some_and(|own| *own.config == with_own_rules(own)) {
+                match own.is_some_and(|own| form.is_compact && *own.config == with_own_rules(own)) {
                     true => (Arc::new(config), Difference::Rules),
                     false => (Arc::new(config), Difference::Other),
                 }

@@ -23,7 +23,8 @@ const REASON_BYTES_MAX: usize = 400;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Form {
     pub(crate) identity: Identity,
-    /// Whether `Target::url` is left empty where `scrape_url` implies it.
+    /// Whether `Target::url` is left empty where `scrape_url` implies it, and a target is kept when
+    /// other rules give the same one.
     pub(crate) is_compact: bool,
 }
 
