@@ -19,7 +19,8 @@ impl Scrapes {
         let entry = &mut self.targets.slab[index];
         let (is_up, was_up) = (outcome.error.is_none(), entry.recent.is_up());
         let figures = (outcome.stats.samples_scraped, body_bytes, is_up);
-        let before = (entry.recent).push(&outcome.layout, figures, entry.last_duration_s);
+        let before_s = entry.last_duration_s;
+        let before = entry.recent.push(&outcome.layout, figures, before_s);
         let target = &entry.target;
         let is_quoted = !is_up && !target.scrape_config.rules.is_stored();
         let start = is_quoted.then_some(body_start);

@@ -120,13 +120,21 @@ impl TargetIndex {
     }
 
     /// All targets, in no order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Target>> {
+    fn unordered(&self) -> impl Iterator<Item = &Arc<Target>> {
         self.by_key.iter().map(|entry| &entry.0)
     }
 
-    /// The keys of all targets, in no order.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.iter().map(|target| target.key.0)
+    /// All targets. Most are in the order of `listing`, in which they also lie in memory, so that
+    /// visiting them is several times faster.
+    pub(crate) fn along<'a>(
+        &'a self,
+        listing: &'a Listing,
+    ) -> impl Iterator<Item = &'a Arc<Target>> {
+        let listed = listing
+            .targets()
+            .filter(|one| !self.claims.contains_key(&one.key.0));
+        let claimed = self.claims.values().flat_map(|claims| &claims.keys);
+        listed.chain(claimed.filter_map(|key| self.get(*key)))
     }
 
     /// A target with these labels. `job_name` is the name of the targets' job.
@@ -160,7 +168,7 @@ impl TargetIndex {
 
     /// A target with a loopback address.
     pub fn loopback(&self) -> Option<&Arc<Target>> {
-        let mut all = self.iter().take_while(|_| self.loopbacks > 0);
+        let mut all = self.unordered().take_while(|_| self.loopbacks > 0);
         all.find(|target| target.is_loopback())
     }
 
@@ -246,12 +254,10 @@ impl TargetIndex {
             return;
         }
         let mut sorted = AHashMap::<u64, Vec<Arc<Target>>>::new();
-        // A large target that is listed twice is built, and later removed, only once.
-        let mut seen = AHashSet::new();
-        let claiming = listing
+        for target in listing
             .targets()
-            .filter(|one| self.ordered.contains(&one.key.0));
-        for target in claiming.filter(|one| seen.insert(Arc::as_ptr(one))) {
+            .filter(|one| self.ordered.contains(&one.key.0))
+        {
             sorted.entry(target.key.0).or_default().push(target.clone());
         }
         for (key, targets) in sorted {

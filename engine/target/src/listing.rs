@@ -393,8 +393,12 @@ impl Listing {
     /// All valid targets in order, duplicates included.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
         let each = self.parts.iter().flat_map(Part::each);
-        let each = each.filter_map(|one| match one {
-            Outcome::Large(large) => self.admitted(large),
+        let mut seen = AHashSet::new();
+        let each = each.filter_map(move |one| match one {
+            // A large target that is listed twice is built only once.
+            Outcome::Large(large) => self
+                .admitted(large)
+                .filter(|_| seen.insert(large.common_key)),
             other => Some(other),
         });
         each.flat_map(Outcome::targets)

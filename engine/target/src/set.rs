@@ -9,8 +9,8 @@ use crate::outcome::Outcome;
 use crate::relabeller::Form;
 use crate::size::JobRoom;
 use crate::{
-    Discovered, FAILED_KEPT_MAX, FailedTarget, Identity, IndexChanges, JobTargets, TargetGroup,
-    TargetIndex,
+    Discovered, FAILED_KEPT_MAX, FailedTarget, Identity, IndexChanges, JobTargets, Target,
+    TargetGroup, TargetIndex,
 };
 use ahash::AHashSet;
 use ringscrape_config::ScrapeConfig;
@@ -177,6 +177,16 @@ impl TargetSet {
     /// Whether the targets were built with these settings, apart from the discovery sources.
     pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
         self.listing.holds_for(config)
+    }
+
+    /// All targets, in no certain order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Target>> {
+        self.index.along(&self.listing)
+    }
+
+    /// The keys of all targets, in no certain order.
+    pub fn keys(&self) -> impl Iterator<Item = u64> {
+        self.iter().map(|target| target.key.0)
     }
 
     /// How many targets `relabel_configs` dropped.

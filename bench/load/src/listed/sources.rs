@@ -99,7 +99,9 @@ impl Source {
                     format!("{{\"type\":\"{kind}\",\"object\":{pod}}}\n")
                 }));
                 let send = move || (&watch).write_all(events.as_bytes());
-                Ok(Box::new(|| send().map_err(Error::io("send the events"))))
+                Ok(Box::new(move || {
+                    send().map_err(Error::io("send the events"))
+                }))
             }
         }
     }

@@ -5,6 +5,7 @@ use super::peers::Peers;
 use super::view::NextOwner;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_target::Target;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -39,12 +40,7 @@ pub(super) struct Tenure {
 impl Fleet {
     /// Sorts the targets by job and URL: the order in which they are shown.
     pub(crate) fn sort(&mut self) {
-        self.targets.sort_by(|a, b| {
-            (a.scrape_config.job_name.cmp(&b.scrape_config.job_name))
-                .then_with(|| a.scrape_url.cmp(&b.scrape_url))
-                .then_with(|| a.common_key.cmp(&b.common_key))
-                .then_with(|| a.spot.replica.cmp(&b.spot.replica))
-        });
+        (self.targets).sort_by(|a, b| by_job(a, b).then_with(|| by_url(a, b)));
     }
 
     /// Whether this node scrapes the target regardless of cluster membership.
@@ -120,6 +116,20 @@ impl Fleet {
             next,
         }
     }
+}
+
+/// The order in which jobs are shown.
+pub(super) fn by_job(a: &Target, b: &Target) -> Ordering {
+    match a.job == b.job {
+        true => Ordering::Equal,
+        false => a.scrape_config.job_name.cmp(&b.scrape_config.job_name),
+    }
+}
+
+/// The order in which the targets of one job are shown.
+pub(super) fn by_url(a: &Target, b: &Target) -> Ordering {
+    let rest = |target: &Target| (target.common_key, target.spot.replica);
+    (a.scrape_url.cmp(&b.scrape_url)).then_with(|| rest(a).cmp(&rest(b)))
 }
 
 /// The target's owner in `view`.

@@ -1,7 +1,7 @@
 //! Filters, sorts and paginates the cluster's targets.
 
 use super::find::target_contains;
-use super::fleet::{Fleet, why_unowned};
+use super::fleet::{Fleet, by_job, by_url, why_unowned};
 use super::ownership::{key_text, label_map, why_unclustered};
 use super::view::{HealthView, JobTargets, TargetView, TargetsView};
 use crate::parameters::{number, parameter};
@@ -183,13 +183,35 @@ fn is_up(owner: Option<&str>, health: Option<&HealthView>) -> Option<bool> {
     }
 }
 
+/// A target, with its value in the column that is sorted by.
+type Row<'a> = (Option<(i64, &'a str)>, &'a Target);
+
+/// Keeps those of a job's rows that the page may need, and sorts them. Sorting a million takes
+/// seconds.
+fn keep_first(rows: &mut Vec<Row<'_>>, query: &PageQuery) {
+    let order = |a: &Row<'_>, b: &Row<'_>| {
+        let ascending = a.0.cmp(&b.0).then_with(|| by_url(a.1, b.1));
+        match query.is_descending {
+            true => ascending.reverse(),
+            false => ascending,
+        }
+    };
+    // One more row shows whether there is a next page.
+    let needed = query.offset.saturating_add(query.limit + 1);
+    if rows.len() > needed {
+        rows.select_nth_unstable_by(needed, order);
+        rows.truncate(needed);
+    }
+    rows.sort_unstable_by(order);
+}
+
 /// Selects and sorts the targets of a page. `health` is keyed by target key and may be incomplete.
 pub(crate) fn page(
     fleet: &mut Fleet,
     query: &PageQuery,
     health: &HashMap<u64, HealthView>,
 ) -> TargetsView {
-    fleet.sort();
+    fleet.targets.sort_by(|a, b| by_job(a, b));
     let fleet = &*fleet;
     let (mut jobs, mut failing, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for of_job in fleet.targets.chunk_by(|a, b| a.job == b.job) {
@@ -205,14 +227,11 @@ pub(crate) fn page(
             job.down += u64::from(is_up(owner, last) == Some(false));
             if query.fits(fleet, target, health) {
                 let key = |column| sort_key((column, query), target, owner, last);
-                rows.push((query.column.map(key), target));
+                rows.push((query.column.map(key), &**target));
             }
         }
-        rows.sort_by_key(|(key, _)| *key);
-        if query.is_descending {
-            rows.reverse();
-        }
         job.matched = rows.len() as u64;
+        keep_first(&mut rows, query);
         match query.is_sorted() && job.down > 0 {
             true => failing.push(rows),
             false => others.push(rows),

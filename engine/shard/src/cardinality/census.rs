@@ -36,11 +36,11 @@ type LayoutKey = (Option<Id>, Option<Id>, u32);
 
 impl Scraped<'_> {
     /// The target as the log has it. A small target does not keep that between its scrapes.
-    pub(crate) fn logged_target(&self) -> Arc<ringscrape_wal::definition::Target> {
+    pub(crate) fn logged_target(&self) -> Arc<wal::Target> {
         let (kept, key) = (self.state.target(), self.target.key.0);
         match kept.key == key {
             true => kept.clone(),
-            false => ringscrape_wal::definition::Target::new(key, self.target.labels.to_pairs()),
+            false => wal::Target::new(key, self.target.labels.to_pairs()),
         }
     }
 

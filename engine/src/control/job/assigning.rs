@@ -74,11 +74,11 @@ impl Job {
             }
         }
         if std::mem::take(&mut self.unchecked.is_all) {
-            let found = self
-                .versions
-                .iter()
-                .flat_map(|version| version.found.keys());
-            self.unchecked.unless_sent = found.collect();
+            self.unchecked.unless_sent.clear();
+            for found in self.versions.iter().map(|version| &version.found) {
+                self.unchecked.unless_sent.reserve(found.len());
+                self.unchecked.unless_sent.extend(found.keys());
+            }
             self.unchecked.keys = self.sent.keys().collect();
         }
         self.unchecked.now_ms = ownership.now_ms;

@@ -126,3 +126,66 @@ fn too_many_targets_fail_all_jobs_of_their_configuration_and_only_those() {
         "a lower limit for all"
     );
 }
+
+/// A job that has been given a few more targets than one turn sends, at the time 7.
+fn begin_large_list(job: &Configured) -> (Jobs, usize) {
+    let (mut jobs, count) = (Jobs::new(2), CHECKED_PER_TURN_MAX + 5);
+    jobs.apply(std::slice::from_ref(job), 0, 0);
+    let touched = jobs.find_targets(found("j", count), Relabelled::default());
+    assert_eq!(sent(jobs.reconcile(&touched, 7)).0.len(), count - 5);
+    (jobs, count)
+}
+
+#[test]
+fn a_large_change_is_sent_in_turns_that_all_have_the_time_of_the_first() {
+    let (mut jobs, count) = begin_large_list(&configured("j", None));
+    assert!(!jobs.have_answered(true));
+    let rest = jobs.finish(Vec::new()).into_iter().flatten();
+    let starts = rest
+        .flat_map(|(_, added)| added)
+        .map(|one| one.slots.from_ms);
+    assert_eq!(Vec::from_iter(starts), [7; 5]);
+    assert!(jobs.have_answered(true));
+    let changes = jobs.apply(&[], 0, 8);
+    assert_eq!(jobs.count(), 1);
+    assert_eq!(sent(jobs.finish(changes)).1, vec![Ending::Stale; count]);
+    assert_eq!(jobs.count(), 0);
+}
+
+#[test]
+fn an_unfinished_change_is_overtaken_by_the_next() {
+    let job = configured("j", None);
+    let (mut jobs, count) = begin_large_list(&job);
+    assert_eq!(sent(jobs.set_timeline(None, 8)).0.len(), 5);
+    assert!(!jobs.is_unfinished());
+
+    let (mut jobs, _) = begin_large_list(&job);
+    let (added, removed) = sent(jobs.update(found("j", count - 7), 8));
+    assert_eq!((added.len(), removed.len()), (0, 2));
+
+    let (mut jobs, _) = begin_large_list(&job);
+    let route = new_route();
+    let changes = jobs.apply(&[Configured { route, ..job }], 0, 8);
+    assert_eq!(sent(jobs.finish(changes)).0.len(), count);
+}
+
+#[test]
+fn a_reload_sends_only_the_targets_that_its_rules_change() {
+    let (mut jobs, mut job) = (Jobs::new(2), configured("j", None));
+    jobs.apply(std::slice::from_ref(&job), 0, 0);
+    jobs.update(found("j", 10), 0);
+    let mut reload = |more: &str| {
+        let text = format!("scrape_configs: [{{job_name: j, {more}}}]");
+        let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
+        job.config = config.scrape_configs[0].clone();
+        let (added, removed) = sent(jobs.apply(std::slice::from_ref(&job), 0, 1));
+        (added.len(), removed.len())
+    };
+    let rule = |action| {
+        format!("relabel_configs: [{{source_labels: [__address__], regex: 'h1:1', {action}}}]")
+    };
+    assert_eq!(reload(""), (0, 0));
+    assert_eq!(reload(&rule("action: drop")), (0, 1));
+    assert_eq!(reload(&rule("target_label: l, replacement: x")), (1, 0));
+    assert_eq!(reload("sample_limit: 1"), (10, 1));
+}

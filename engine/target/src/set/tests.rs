@@ -76,6 +76,8 @@ proptest! {
             let mut fresh = TargetSet::default();
             fresh.update(&config, identity, &groups, 1);
             prop_assert_eq!(by_key(&set), by_key(&fresh));
+            let is_indexed = |one: &&Arc<Target>| Arc::ptr_eq(one, set.get(one.key.0).unwrap());
+            prop_assert_eq!(set.iter().filter(is_indexed).count(), set.len());
             prop_assert_eq!(totals(&set), totals(&fresh));
             for key in before.keys().chain(set.keys()) {
                 let [was, is] = [&before, &set].map(|set| set.get(key).map(Arc::as_ptr));
