@@ -15,6 +15,7 @@ mod histograms;
 mod io;
 mod kubernetes;
 mod lifecycle;
+mod listed;
 mod memory;
 mod monitoring;
 mod names;

@@ -2,6 +2,7 @@
 //!
 //! Every scrape fails at once through `forced_error`, so no network is needed.
 
+mod footprint;
 mod starts;
 
 use super::scrapes::{self, Scrapes};
