@@ -1,6 +1,14 @@
 //! Makes glibc's allocator return freed memory to the operating system, and reads its usage.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// From this many anonymous pages on, the heap is measured on another thread, and the result is
+/// awaited for at most `HEAP_WAIT`.
+const LARGE_HEAP_PAGES: u64 = 1 << 15;
+const HEAP_WAIT: Duration = Duration::from_millis(10);
+/// The pause after such a measurement, as a multiple of its duration. It locks the allocator.
+const HEAP_PAUSE_FACTOR: u32 = 50;
 
 /// Returning free memory to the system is worthwhile once the heap has grown by `GROWTH_PAGES_MIN`
 /// pages and by 1/`GROWTH_SHARE` of its size.
@@ -53,6 +61,34 @@ pub fn heap_bytes() -> Option<usize> {
         }
     }
     None
+}
+
+/// Like [`heap_bytes`], but a large process may get the result of an earlier call. glibc visits
+/// every free chunk, which takes seconds after a million targets have been replaced.
+#[doc(hidden)]
+pub fn recent_heap_bytes() -> Option<usize> {
+    static LAST_BYTES: AtomicUsize = AtomicUsize::new(0);
+    static IS_READING: AtomicBool = AtomicBool::new(false);
+    let read = || LAST_BYTES.store(heap_bytes().unwrap_or(0), Relaxed);
+    if anonymous_pages().is_none_or(|pages| pages < LARGE_HEAP_PAGES) {
+        read();
+    } else if !IS_READING.swap(true, Relaxed) {
+        let (done, wait) = std::sync::mpsc::channel();
+        let reading = std::thread::Builder::new()
+            .name("heap".into())
+            .spawn(move || {
+                let began = Instant::now();
+                read();
+                let _ = done.send(());
+                std::thread::sleep(began.elapsed() * HEAP_PAUSE_FACTOR);
+                IS_READING.store(false, Relaxed);
+            });
+        match reading {
+            Ok(_) => drop(wait.recv_timeout(HEAP_WAIT)),
+            Err(_) => IS_READING.store(false, Relaxed),
+        }
+    }
+    Some(LAST_BYTES.load(Relaxed)).filter(|bytes| *bytes > 0)
 }
 
 /// Whether resident memory has grown significantly since free memory was last returned to the

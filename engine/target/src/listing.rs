@@ -7,7 +7,7 @@
 //! part that has gone.
 
 use crate::objects::Chunk;
-use crate::outcome::{Large, Outcome};
+use crate::outcome::{Large, Outcome, Outcomes};
 use crate::relabeller::{Form, Relabeller};
 use crate::size::JobRoom;
 use crate::{Discovered, Target, TargetGroup, parallel};
@@ -56,7 +56,7 @@ pub(crate) struct Listing {
 #[derive(Debug, Clone)]
 pub(crate) struct Part {
     pub(crate) input: Input,
-    pub(crate) outcomes: Arc<[Outcome]>,
+    pub(crate) outcomes: Outcomes,
     pub(crate) dropped: u32,
     pub(crate) failed: u32,
     pub(crate) has_large: bool,
@@ -172,13 +172,10 @@ impl<'a> Pending<'a> {
             Some(before) if difference == Difference::None => before.clone(),
             Some(before) => match self.input.relabel(index, relabeller) {
                 fresh if difference == Difference::Rules && fresh.is_like(before) => before.clone(),
-                mut fresh => {
-                    fresh.share_labels_of(before);
-                    fresh
-                }
+                fresh => fresh,
             },
         };
-        let outcomes: Arc<[Outcome]> = (0..self.input.len()).map(outcome).collect();
+        let outcomes = Outcomes::from_fn(self.input.len(), outcome);
         let (mut dropped, mut failed, mut has_large) = (0, 0, false);
         for (index, outcome) in outcomes.iter().enumerate() {
             dropped += (self.input.target_count(index) - outcome.kept().count()) as u32;

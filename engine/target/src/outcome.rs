@@ -98,14 +98,31 @@ impl Outcome {
         let (own, others) = (self.each(), other.each());
         own.len() == others.len() && own.iter().zip(others).all(is_like)
     }
+}
 
-    /// Makes a new target use the memory of the labels that it had under earlier settings.
-    pub(crate) fn share_labels_of(&mut self, before: &Self) {
-        if let (Self::Target(target), Self::Target(before)) = (self, before)
-            && target.labels == before.labels
-            && let Some(target) = Arc::get_mut(target)
-        {
-            target.labels = before.labels.clone();
+/// Consecutive outcomes. Many lists have one target in each group, which then needs no allocation.
+#[derive(Debug, Clone)]
+pub(crate) enum Outcomes {
+    One(Outcome),
+    Many(Arc<[Outcome]>),
+}
+
+impl Outcomes {
+    pub(crate) fn from_fn(count: usize, mut outcome: impl FnMut(usize) -> Outcome) -> Self {
+        match count {
+            1 => Self::One(outcome(0)),
+            _ => Self::Many((0..count).map(outcome).collect()),
+        }
+    }
+}
+
+impl std::ops::Deref for Outcomes {
+    type Target = [Outcome];
+
+    fn deref(&self) -> &[Outcome] {
+        match self {
+            Self::One(outcome) => std::slice::from_ref(outcome),
+            Self::Many(outcomes) => outcomes,
         }
     }
 }

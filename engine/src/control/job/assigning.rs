@@ -15,24 +15,27 @@ use ringscrape_target::TargetSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The keys of the targets whose assignments may be out of date.
+/// The keys of the targets whose assignments may be out of date. They are checked in the order of
+/// the fields, so a target is removed before the one that continues its series is added.
 #[derive(Default)]
 pub(super) struct Unchecked {
     /// Whether all are, and have yet to be listed.
     is_all: bool,
-    keys: VecDeque<u64>,
-    /// These are checked last, and only if the shards do not have them. So a target is removed
-    /// before the one that continues its series is added.
-    unless_sent: Vec<u64>,
+    /// Those that the shards had, of which only the ones that have gone need a check.
+    sent: Vec<u64>,
+    changed: VecDeque<u64>,
+    /// Those of each version of the job's settings. They are in the order in which the targets lie
+    /// in memory, so that replacing them leaves no scattered gaps.
+    found: Vec<std::vec::IntoIter<u64>>,
     /// The time for which they are checked.
     now_ms: i64,
 }
 
 impl Unchecked {
     pub(super) fn add(&mut self, keys: Vec<u64>) {
-        match self.keys.is_empty() {
-            true => self.keys = keys.into(),
-            false => self.keys.extend(keys),
+        match self.changed.is_empty() {
+            true => self.changed = keys.into(),
+            false => self.changed.extend(keys),
         }
     }
 
@@ -41,7 +44,21 @@ impl Unchecked {
     }
 
     fn len(&self) -> usize {
-        self.keys.len() + self.unless_sent.len()
+        let found = self.found.iter().map(ExactSizeIterator::len);
+        self.sent.len() + self.changed.len() + found.sum::<usize>()
+    }
+
+    /// Takes the next key. Returns `None` if it needs no check, because it comes again.
+    fn next(&mut self, versions: &[Version]) -> Option<u64> {
+        let is_in = |some: &[Version], key| some.iter().any(|one| one.found.contains(key));
+        if let Some(key) = self.sent.pop() {
+            return (!is_in(versions, key)).then_some(key);
+        }
+        self.changed.pop_front().or_else(|| {
+            let mut found = self.found.iter_mut().enumerate();
+            let (index, key) = found.find_map(|(index, keys)| Some((index, keys.next()?)))?;
+            (!is_in(versions.get(..index).unwrap_or_default(), key)).then_some(key)
+        })
     }
 }
 
@@ -74,12 +91,16 @@ impl Job {
             }
         }
         if std::mem::take(&mut self.unchecked.is_all) {
-            self.unchecked.unless_sent.clear();
-            for found in self.versions.iter().map(|version| &version.found) {
-                self.unchecked.unless_sent.reserve(found.len());
-                self.unchecked.unless_sent.extend(found.keys());
-            }
-            self.unchecked.keys = self.sent.keys().collect();
+            let keys_of = |version: &Version| {
+                let mut keys = Vec::with_capacity(version.found.len());
+                keys.extend(version.found.keys());
+                keys.into_iter()
+            };
+            self.unchecked = Unchecked {
+                sent: self.sent.keys().collect(),
+                found: self.versions.iter().map(keys_of).collect(),
+                ..Unchecked::default()
+            };
         }
         self.unchecked.now_ms = ownership.now_ms;
         self.check_some(ownership, of_job, count, change);
@@ -114,11 +135,7 @@ impl Job {
         change: &mut Change,
     ) {
         for _ in 0..count.min(self.unchecked.len()) {
-            let key = self.unchecked.keys.pop_front().or_else(|| {
-                let key = self.unchecked.unless_sent.pop();
-                key.filter(|key| self.sent.get(*key).is_none())
-            });
-            if let Some(key) = key {
+            if let Some(key) = self.unchecked.next(&self.versions) {
                 let shard = shard_of(key, change.len());
                 self.check(key, ownership, of_job, &mut change[shard]);
             }
