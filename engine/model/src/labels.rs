@@ -23,8 +23,9 @@ impl Value {
     }
 }
 
-/// How many strings a builder keeps for reuse.
+/// How many strings a builder keeps for reuse, and the size of the largest value among them.
 const SPARE_MAX: usize = 64;
+const SPARE_BYTES_MAX: usize = 1 << 10;
 
 /// Labels under construction: sorted by name, names unique; never holds an empty value.
 #[derive(Debug, Default)]
@@ -115,7 +116,9 @@ impl LabelsBuilder {
     /// Keeps only the labels for whose name `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&str) -> bool) {
         for (name, value) in self.entries.extract_if(.., |(name, _)| !keep(name)) {
-            if let (Value::Text(text), ..SPARE_MAX) = (value, self.spare.len()) {
+            if let (Value::Text(text), ..SPARE_MAX) = (value, self.spare.len())
+                && text.capacity() <= SPARE_BYTES_MAX
+            {
                 self.spare.extend([text, name]);
             }
         }
@@ -142,7 +145,9 @@ impl LabelsBuilder {
     pub fn clear(&mut self) {
         for (name, value) in self.entries.drain(..) {
             self.spare.push(name);
-            if let Value::Text(text) = value {
+            if let Value::Text(text) = value
+                && text.capacity() <= SPARE_BYTES_MAX
+            {
                 self.spare.push(text);
             }
         }
