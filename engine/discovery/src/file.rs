@@ -118,17 +118,21 @@ fn read_all(patterns: &[PathBuf], mut known: Files, cell: &SourceCell) -> Files 
 pub(super) fn read(path: &Path, before: Option<&ParsedGroups>) -> Result<ParsedGroups, String> {
     let bytes = text::read_bytes(path, text::DOCUMENT_BYTES_MAX);
     let mut bytes = bytes.map_err(|cause| cause.to_string())?;
-    ParsedGroups::read(&mut bytes, before, |bytes| parse(path, bytes))
+    ParsedGroups::read(&mut bytes, before, |bytes| parse(path, bytes, before))
 }
 
-fn parse(path: &Path, bytes: &mut [u8]) -> Result<Vec<Arc<TargetGroup>>, String> {
+fn parse(
+    path: &Path,
+    bytes: &[u8],
+    before: Option<&ParsedGroups>,
+) -> Result<Vec<Arc<TargetGroup>>, String> {
     let shown = path.display().to_string();
     let extra = ("__meta_filepath", shown.as_str());
     let is_json = path
         .extension()
         .is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
     if is_json {
-        return groups::from_json(bytes, &shown, extra);
+        return groups::from_json_after(before, bytes, &shown, extra);
     }
     groups::from_yaml(&text::decode(bytes)?, &shown, extra)
 }

@@ -109,7 +109,8 @@ async fn ask(
     let is_small = body.len() <= SMALL_BODY_BYTES;
     let mut reading = move || {
         ParsedGroups::read(&mut body, before.as_deref(), |body| {
-            let groups = groups::from_json(body, &origin, ("__meta_url", &origin))?;
+            let extra = ("__meta_url", origin.as_str());
+            let groups = groups::from_json_after(before.as_deref(), body, &origin, extra)?;
             let targets = count_targets(&groups);
             match targets_max {
                 Some(most) if targets as u64 > most => Err(format!(

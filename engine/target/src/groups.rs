@@ -104,9 +104,9 @@ impl Group {
 }
 
 /// Reads JSON straight into label sets, because a tree of a million targets would take several
-/// times their memory. Each reader has the label that all groups get.
+/// times their memory. Each reader has the label that all groups get, and this one the previous list.
 #[derive(Clone, Copy)]
-struct ListReader<'a>((&'a str, &'a str));
+struct ListReader<'a>((&'a str, &'a str), Option<&'a ParsedGroups>);
 
 #[derive(Clone, Copy)]
 struct GroupReader<'a>((&'a str, &'a str));
@@ -132,7 +132,19 @@ impl<'de> Visitor<'de> for ListReader<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-        std::iter::from_fn(|| list.next_element_seed(GroupReader(self.0)).transpose()).collect()
+        let mut groups = Vec::new();
+        while let Some(mut group) = list.next_element_seed(GroupReader(self.0))? {
+            // Free the copies at once. Later they would leave gaps between the new targets.
+            if let Some(known) = self.1.and_then(|before| before.groups.get(groups.len()))
+                && let Some(group) = &mut group
+                && (&group.targets, &group.labels) == (&known.targets, &known.labels)
+            {
+                group.targets.clone_from(&known.targets);
+                group.labels = known.labels.clone();
+            }
+            groups.push(group);
+        }
+        Ok(groups)
     }
 }
 
@@ -189,13 +201,24 @@ pub fn from_json(
     origin: &str,
     extra: (&str, &str),
 ) -> Result<Vec<Arc<TargetGroup>>, String> {
+    from_json_after(None, body, origin, extra)
+}
+
+/// Like [`from_json`], but needs no memory for the groups that `before` has at the same position.
+#[doc(hidden)]
+pub fn from_json_after(
+    before: Option<&ParsedGroups>,
+    body: &[u8],
+    origin: &str,
+    extra: (&str, &str),
+) -> Result<Vec<Arc<TargetGroup>>, String> {
     let text = text::decode(body)?;
     // Report an empty text clearly instead of as a JSON syntax error.
     if text.trim_ascii().is_empty() {
         return Err("not a list of target groups: empty".into());
     }
     let mut json = serde_json::Deserializer::from_str(&text);
-    let groups = json.deserialize_any(ListReader(extra));
+    let groups = json.deserialize_any(ListReader(extra, before));
     let groups = groups.and_then(|groups| json.end().map(|()| groups));
     finish(groups.map_err(|error| json_error(&error))?, origin)
 }
@@ -374,7 +397,7 @@ mod tests {
     #[test]
     fn what_is_unchanged_is_shared_with_the_previous_list() {
         let read = |json: &str, before| {
-            let parse = |body: &mut [u8]| from_json(body, "o", EXTRA);
+            let parse = |body: &mut [u8]| from_json_after(before, body, "o", EXTRA);
             ParsedGroups::read(&mut json.as_bytes().to_vec(), before, parse).unwrap()
         };
         let before = read(r#"[{"targets": ["a"]}, {"targets": ["b", "c"]}]"#, None);
