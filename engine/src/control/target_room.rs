@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{error, info};
 
-/// The least that a target takes on every node, besides the text of its labels.
+/// About what a target takes on every node, besides the text of its labels.
 const KNOWN_BYTES: u64 = 600;
-/// The least that it takes in addition on the node that scrapes it, without its series.
+/// About what it takes in addition on the node that scrapes it, without its series.
 const SCRAPED_BYTES: u64 = 2_000;
 /// At most this many targets of an update are relabelled to estimate its memory.
 const SAMPLED_MAX: usize = 256;
