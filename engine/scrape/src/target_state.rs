@@ -68,8 +68,8 @@ impl TargetState {
         self.rare.free_if_empty();
     }
 
-    /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put equal
-    /// ones back, with the same id.
+    /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put
+    /// equal ones back, with the same id.
     #[doc(hidden)]
     pub fn replace_target(&mut self, target: Arc<wal::Target>) -> Arc<wal::Target> {
         std::mem::replace(&mut self.target, target)

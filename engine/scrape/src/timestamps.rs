@@ -112,7 +112,7 @@ fn affected(
 fn written_ms(change: &Change<'_>, state: &TargetState, series: u32) -> Option<i64> {
     let raw = change.old_series(series)?;
     // For a series with explicit timestamps, the target's write time does not apply: its last
-    // accepted timestamp is in `state.rare.times`. The exception is after a failed scrape, when a write
+    // accepted timestamp is in `Rare::times`. The exception is after a failed scrape, when a write
     // time is kept for each line.
     let stamped = change.old.is_some_and(|old| old.is_stamped(raw));
     let unknown = stamped && state.rare.written_each_ms.is_none();

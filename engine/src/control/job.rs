@@ -180,8 +180,8 @@ impl Job {
         (!is_known && !self.groups.is_empty()).then(|| Basis::new(found, config.clone(), identity))
     }
 
-    /// Makes `fresh` the newest version of the job's settings. It starts from the `upcoming` targets
-    /// if they were relabelled for it, and else from those of an earlier version.
+    /// Makes `fresh` the newest version of the job's settings. It starts from the `upcoming`
+    /// targets if they were relabelled for it, and else from those of an earlier version.
     pub(super) fn take(&mut self, mut fresh: Version, upcoming: Option<TargetSet>) {
         let upcoming = upcoming.filter(|found| found.holds_for(&fresh.config));
         let same = |version: &Version| version.hash == fresh.hash;

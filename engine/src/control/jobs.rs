@@ -410,8 +410,8 @@ impl Jobs {
         jobs
     }
 
-    /// The changes that the shards need for these jobs. Of a large job's, [`Jobs::resume`] gives the
-    /// rest.
+    /// The changes that the shards need for these jobs. Of a large job's, [`Jobs::resume`] gives
+    /// the rest.
     pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
         self.reconcile_after(None, touched, now_ms, CHECKED_PER_TURN_MAX)
     }

@@ -104,7 +104,7 @@ impl Group {
 }
 
 /// Reads JSON straight into label sets, because a tree of a million targets would take several
-/// times their memory. Each reader has the label that all groups get, and this one the previous list.
+/// times their memory. It has the label that all groups get, and the previous list.
 #[derive(Clone, Copy)]
 struct ListReader<'a>((&'a str, &'a str), Option<&'a ParsedGroups>);
 

@@ -182,9 +182,6 @@ pub(crate) enum LoadCommand {
     /// With --faults, a cluster of five nodes goes through random, overlapping faults instead.
     Drill(ringscrape_load::faults::Arguments),
     /// Measure the time and memory that ringscrape needs for a long list of targets.
-    ///
-    /// The steps are the first list, a change of 1,000 targets, three reloads and a page of targets.
-    /// The last two columns are the longest waits for an answer during a step.
     Listed(ringscrape_load::listed::Arguments),
     /// Profile an agent and show its CPU time per sample for each stage. Requires `perf`.
     Breakdown(ringscrape_load::BreakdownArgs),

@@ -20,8 +20,8 @@ use std::sync::{Arc, LazyLock};
 const SMALL_SERIES: u32 = 100;
 const FREQUENT_MS: u64 = 10_000;
 
-/// One target of the shard. It dereferences to its [`Activity`], which is allocated when it is first
-/// written. So adding many targets delays no scrape.
+/// One target of the shard. It dereferences to its [`Activity`], which is allocated when it is
+/// first written. So adding many targets delays no scrape.
 pub(crate) struct TargetEntry {
     pub(crate) target: Arc<Target>,
     pub(crate) route: Arc<Route>,

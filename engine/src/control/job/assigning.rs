@@ -1,8 +1,8 @@
 //! Computes the assignments and removals that bring the shards in line with a job's targets and the
 //! cluster's ownership.
 //!
-//! Only the targets that may have changed are checked. If they are many, that takes several turns of
-//! the control loop, which all use the time of the first.
+//! Only the targets that may have changed are checked. If they are many, that takes several turns
+//! of the control loop, which all use the time of the first.
 
 use super::{Change, Job};
 use crate::control::version::Version;

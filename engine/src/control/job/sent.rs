@@ -96,7 +96,7 @@ impl Sent {
         self.current.take(&key).map(|current| current.target)
     }
 
-    /// Switches to the queued assignment once the current one has ended, or else forgets the target.
+    /// Once the current assignment has ended, switches to the queued one or forgets the target.
     pub(super) fn settle(&mut self, key: u64, now_ms: i64) {
         while let Some(end) = self.ends.get_mut(&key)
             && end.until.at_ms <= now_ms

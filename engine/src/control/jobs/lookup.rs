@@ -182,7 +182,7 @@ impl Jobs {
 
     /// A configured target of a clustered job with these labels.
     pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
-        // There may be thousands of jobs, so search only the one that the `job` label names, if any.
+        // Jobs may be many, so search only the one that the `job` label names, if any.
         let named = self.by_name(labels.get("job"));
         let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();
         let mut shared = jobs.filter(|job| job.shared_version().is_some());
