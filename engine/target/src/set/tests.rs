@@ -88,7 +88,8 @@ proptest! {
                 let mut labels = set.iter().map(|one| &one.labels);
                 prop_assert_eq!(found, labels.find(|labels| **labels == target.labels));
                 let place = target.spot.key;
-                prop_assert_eq!(set.has_place(place.0), set.iter().any(|one| one.spot.key == place));
+                let is_taken = set.iter().any(|one| one.spot.key == place);
+                prop_assert_eq!(set.has_place(place.0), is_taken);
             }
         }
     }
