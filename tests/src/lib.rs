@@ -20,6 +20,7 @@ pub mod exposition;
 pub mod families;
 pub mod files;
 pub mod http;
+pub mod isolation;
 pub mod kubernetes;
 pub mod lan;
 pub mod load;

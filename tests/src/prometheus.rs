@@ -39,9 +39,13 @@ impl Prometheus {
     /// Starts Prometheus with the configuration file `config`, and waits until it is ready. Returns
     /// `None` if it is not installed.
     pub fn with_config(config: &Path, flags: &[&str]) -> Option<Self> {
+        Self::start_on(net::free_address(), config, flags)
+    }
+
+    /// Like [`Self::with_config`], but listens on `address`.
+    pub fn start_on(address: SocketAddr, config: &Path, flags: &[&str]) -> Option<Self> {
         let mut command = Command::new(debian::program("prometheus", "prometheus")?);
         let dir = temp_dir();
-        let address = net::free_address();
         command
             .arg("--web.enable-remote-write-receiver")
             .arg(format!("--config.file={}", config.display()))

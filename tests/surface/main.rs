@@ -8,6 +8,7 @@ mod commands;
 mod configuration;
 mod conformance;
 mod convert;
+mod deploy;
 mod discovery;
 mod faults;
 mod forms;

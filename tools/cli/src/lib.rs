@@ -15,6 +15,7 @@ mod convert;
 mod explain;
 #[cfg(test)]
 mod flag_page;
+mod flag_parsers;
 mod flag_values;
 mod flags;
 mod generate;

@@ -1,16 +1,34 @@
-# Required: an image built from ../container/Containerfile, in a registry that your nodes reach.
+# values.schema.json refuses values that are not listed here.
+
+# Required: the image that `cargo xtask image` builds, in a registry that your nodes reach.
 image: ""
+imagePullPolicy: ""
 imagePullSecrets: []
 
 # StatefulSet: `replicas` nodes form a cluster and share all targets. Each has a volume for its log.
 # DaemonSet: one agent on each host scrapes that host's pods. Its log lasts as long as its pod.
 kind: StatefulSet
 replicas: 3
+# Chooses the number of replicas by CPU use, relative to `resources.requests.cpu`. It needs the
+# metrics server. A pod that is removed hands over its targets and its unsent samples.
+autoscaling:
+  enabled: false
+  minReplicas: 3
+  maxReplicas: 10
+  targetCPUUtilizationPercentage: 70
+  # More metrics for the HorizontalPodAutoscaler.
+  metrics: []
+  behavior:
+    scaleDown:
+      stabilizationWindowSeconds: 600
+      policies: [{type: Pods, value: 1, periodSeconds: 120}]
+
 storage:
   size: 10Gi
   className: ""
-  # Beyond this the oldest unsent samples are deleted. Keep it below `size`.
-  retention: 8GB
+  # Beyond this size, such as 8Gi, the oldest unsent samples are deleted. The default is four
+  # fifths of `size`; 0 means no bound.
+  retention: ""
 
 # The configuration file. Running pods take up a change by themselves.
 config:
@@ -25,16 +43,38 @@ config:
 jobs:
   # Pods with the annotation prometheus.io/scrape: "true", which include the agents.
   pods: true
-  # Each kubelet and its cAdvisor.
+  # Each kubelet, its cAdvisor and its probes.
   kubelets: true
   # Set this where kubelets sign their own certificates, as they do with kubeadm's defaults.
   kubeletsSkipVerify: false
-  # The Prometheus Operator's ServiceMonitor, PodMonitor, Probe and ScrapeConfig objects.
+  # The API servers. A DaemonSet does not scrape them, because each of its pods would.
+  apiServer: true
+  # kube-prometheus: the labels that its rules and dashboards select. All of a kubelet's series have
+  #   job="kubelet", `metrics_path` and `node`, and `instance` is its address.
+  # plain: job="kubelet" or job="cadvisor", `instance` is the node's name, and probes are left out.
+  kubeletLabels: kube-prometheus
+  # Keys that replace those of the jobs pods, kubelet, cadvisor, probes and apiserver. For example:
+  # {cadvisor: {scrape_interval: 10s, metric_relabel_configs: [...]}}
+  settings: {}
+  # The Prometheus Operator's ServiceMonitor, PodMonitor, Probe and ScrapeConfig objects. The jobs
+  # above then leave out the targets that these have. `config.kubernetes_monitors` has more keys.
   monitors: false
+  # Objects in the release's namespace and in these may use the service account's token, as the
+  # usual monitors of the control plane do. Whoever writes such an object can obtain the token.
+  monitorTokenNamespaces: []
+
+serviceAccount:
+  create: true
+  # The default is the release's name.
+  name: ""
+  # For a cloud identity.
+  annotations: {}
 
 rbac:
   create: true
-  # Lets the agent read Secrets and ConfigMaps in all namespaces, for monitors that refer to them.
+  # Lets the agent read Secrets and ConfigMaps in these namespaces, for monitors that refer to them.
+  secretNamespaces: []
+  # The same for all namespaces.
   readSecrets: false
 
 cluster:
@@ -44,10 +84,40 @@ cluster:
   domain: cluster.local
   # "[::]" where pods have IPv6 addresses.
   listenHost: 0.0.0.0
+  # A new pod scrapes nothing until it has met another one, or this time has passed. Alone it would
+  # scrape every target.
+  waitTimeout: 5m
+
+# The API and the pages.
+service:
+  annotations: {}
+# The pages have no password unless `extraArgs` gives a --web.config.file.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  hosts: []
+  tls: []
+
+# For the Prometheus Operator: the agents' own metrics, and the alerts on them.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  # More fields of the endpoint, such as `interval` or `tlsConfig`.
+  endpoint: {}
+prometheusRule:
+  enabled: false
+  labels: {}
 
 # Secrets that are mounted at /etc/ringscrape-secrets/NAME, for passwords and certificates.
 secrets: []
 extraArgs: []
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+initContainers: []
+extraContainers: []
 # HTTPS if `extraArgs` gives a --web.config.file with TLS.
 probeScheme: HTTP
 
@@ -57,7 +127,27 @@ shards: 2
 resources:
   requests: {cpu: 200m, memory: 256Mi}
   limits: {memory: 2Gi}
+
+podLabels: {}
+podAnnotations: {}
+# Set the three ids to null where the platform chooses them, as OpenShift does.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65534
+  runAsGroup: 65534
+  fsGroup: 65534
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 # The default profile forbids io_uring, so the agent uses epoll.
 seccompProfile: {type: RuntimeDefault}
+# Leaves time to hand over targets and to send what is logged.
+terminationGracePeriodSeconds: 90
+
+priorityClassName: ""
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: []
+affinity: {}
+# The default spreads a StatefulSet over hosts.
+topologySpreadConstraints: []

@@ -8,6 +8,7 @@ mod counts;
 mod deb;
 mod deny;
 mod fuzz;
+mod image;
 mod instructions;
 mod licences;
 mod packages;
@@ -46,6 +47,7 @@ Commands:
   packages         install the Debian packages that the tests use
   licences FILE    write the licence texts of the program's dependencies to a file
   deb              build a Debian package of the program, under target/debian
+  image [PROGRAM]  build a container image of the program (or of this build), under target/image
 ";
 
 fn main() -> ExitCode {
@@ -71,6 +73,8 @@ fn main() -> ExitCode {
         ["instructions", "--update"] => instructions::run(&root, Purpose::Update, &mut report),
         ["cost"] => cost::write(&root, &mut report),
         ["deb"] => deb::run(&root, &mut report),
+        ["image"] => image::run(&root, &mut report),
+        ["image", program] => image::run_with(&root, Path::new(program), &mut report),
         ["packages"] => packages::run(&mut report),
         ["fuzz"] => fuzz::run(&root, fuzz::SECONDS, &mut report),
         ["fuzz", seconds] => match seconds.parse() {

@@ -24,6 +24,8 @@ const NEEDED: &[(&str, &str)] = &[
     ("tinyproxy", "tinyproxy"),
     // OpenSSL generates the certificates for tests.
     ("openssl", "openssl"),
+    // Makes the network namespaces for tests with network faults.
+    ("ip", "iproute2"),
     // An HTTP client.
     ("curl", "curl"),
     // A SOCKS5 proxy.
@@ -39,15 +41,19 @@ const NEEDED_DEEP: &[(&str, &str)] = &[
     ("dockerd", "docker.io"),
     // busybox is the only file in the image that the Docker test builds.
     ("/usr/share/doc/busybox-static/copyright", "busybox-static"),
+    // The kubelet's container runtime, and the network of its pods.
+    ("containerd", "containerd"),
+    ("/usr/lib/cni/bridge", "containernetworking-plugins"),
     ("java", "default-jre-headless"),
     ("/usr/share/java/zookeeper.jar", "libzookeeper-java"),
 ];
 
 /// The conda-forge packages of the servers that the `--deep` tests need and Debian does not have.
-const CONDA_PACKAGES: [&str; 8] = [
+const CONDA_PACKAGES: [&str; 9] = [
     "kubernetes-server=1.34",
     "kubernetes-client=1.34",
     "kubernetes-helm",
+    "coredns",
     // Debian's Prometheus is built without Kubernetes discovery.
     "prometheus=2.34",
     "consul",
@@ -61,7 +67,10 @@ const MOTO: [&str; 3] = ["moto==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"];
 /// Installs the servers that `--deep` needs. Any that Debian does not package go into `folder`.
 pub(crate) fn install_servers(folder: &Path, report: &mut Report) {
     install(NEEDED_DEEP, report);
-    if folder.join("bin/moto_server").exists() {
+    if ["bin/moto_server", "bin/coredns"]
+        .iter()
+        .all(|last| folder.join(last).exists())
+    {
         return;
     }
     let mut conda = Command::new("micromamba");

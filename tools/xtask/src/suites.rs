@@ -17,7 +17,12 @@ use crate::report::Report;
 use crate::run::{self, say};
 
 /// The tests of `surface` that load all cores. `--deep` runs them when all others have ended.
-pub(crate) const HEAVY: [&str; 2] = ["memory::a_thousand_targets", "memory::a_million_targets"];
+pub(crate) const HEAVY: [&str; 4] = [
+    "memory::a_thousand_targets",
+    "memory::a_million_targets",
+    "deploy::image::",
+    "deploy::installed::",
+];
 
 /// The package of end-to-end tests, which start real processes and spend most of their time
 /// waiting.

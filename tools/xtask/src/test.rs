@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::instructions::{self, Purpose};
 use crate::report::Report;
 use crate::suites::{self, Built, Environment, Suite};
-use crate::{deny, fuzz, packages, public_items, released, run, simulations, tidy};
+use crate::{deny, fuzz, image, packages, public_items, released, run, simulations, tidy};
 
 /// The cargo profile of all builds and tests. Using only one means that nothing is built twice.
 const PROFILE: &str = "checked";
@@ -152,7 +152,12 @@ fn heavy(root: &Path, report: &mut Report) {
     let mut command = cargo(root, &["test", "--workspace"]);
     command.args(["--test=surface", "--", "--ignored", "--test-threads=1"]);
     command.args(suites::HEAVY);
-    command.env("RINGSCRAPE_BIN", programs(root).join(PROGRAM));
+    command.envs(environment(root, Extent::Deep).variables);
+    let folder = programs(root).join("image");
+    match image::pack(root, &programs(root).join(PROGRAM), &folder) {
+        Ok(image) => _ = command.env("RINGSCRAPE_TEST_IMAGE", image.archive),
+        Err(error) => report.step("image", &[error]),
+    }
     suites::run("heavy tests", &mut command, DEEP_TIME_LIMIT, report);
 }
 

@@ -1,40 +1,59 @@
+{{/* Names and figures that several templates use. */}}
+
 {{- define "ringscrape.labels" -}}
 {app.kubernetes.io/name: ringscrape, app.kubernetes.io/instance: {{ quote .Release.Name }}}
 {{- end }}
 
-{{/* The jobs that `jobs` in the values switches on. */}}
-{{- define "ringscrape.jobs" -}}
-{{- $ownNode := eq .Values.kind "DaemonSet" }}
-jobs:
-{{- if .Values.jobs.pods }}
-- job_name: pods
-  kubernetes_sd_configs: [{role: pod, own_node: {{ $ownNode }}}]
-  relabel_configs:
-  - {source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scrape], regex: 'true', action: keep}
-  - {source_labels: [__meta_kubernetes_pod_phase], regex: Pending|Succeeded|Failed, action: drop}
-  - {source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scheme], regex: '(https?)', target_label: __scheme__}
-  - {source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_path], regex: (.+), target_label: __metrics_path__}
-  - source_labels: [__meta_kubernetes_pod_ip, __meta_kubernetes_pod_annotation_prometheus_io_port]
-    regex: '([^:]+);(\d+)'
-    replacement: $1:$2
-    target_label: __address__
-  - source_labels: [__meta_kubernetes_pod_ip, __meta_kubernetes_pod_annotation_prometheus_io_port]
-    regex: '(.*:.*);(\d+)'
-    replacement: '[$1]:$2'
-    target_label: __address__
-  - {source_labels: [__meta_kubernetes_namespace], target_label: namespace}
-  - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
+{{/* The first part of an object's metadata. */}}
+{{- define "ringscrape.name" -}}
+name: {{ quote .Release.Name }}
+  namespace: {{ quote .Release.Namespace }}
 {{- end }}
-{{- if .Values.jobs.kubelets }}
-{{- range $job, $path := dict "kubelet" "/metrics" "cadvisor" "/metrics/cadvisor" }}
-- job_name: {{ $job }}
-  kubernetes_sd_configs: [{role: node, own_node: {{ $ownNode }}}]
-  scheme: https
-  metrics_path: {{ $path }}
-  authorization: {credentials_file: /var/run/secrets/kubernetes.io/serviceaccount/token}
-  tls_config:
-    ca_file: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt
-    insecure_skip_verify: {{ $.Values.jobs.kubeletsSkipVerify }}
+
+{{- define "ringscrape.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default .Release.Name | quote }}
 {{- end }}
+
+{{- define "ringscrape.accountFolder" -}}
+/var/run/secrets/kubernetes.io/serviceaccount
+{{- end }}
+
+{{/* Not empty if the Prometheus Operator's objects become jobs. */}}
+{{- define "ringscrape.hasMonitors" -}}
+{{- $given := .Values.config.kubernetes_monitors | default dict }}
+{{- if dig "enabled" (or .Values.jobs.monitors (not (empty $given))) $given }}true{{ end }}
+{{- end }}
+
+{{/*
+The bytes of (list NAME VALUE). The value is a number, a quantity of Kubernetes, or a size of
+Prometheus, whose KB is 1,024 bytes.
+*/}}
+{{- define "ringscrape.bytes" -}}
+{{- $text := toString (last .) }}
+{{- $number := regexFind "^[0-9]+(\\.[0-9]+)?([eE]\\+?[0-9]+)?" $text }}
+{{- $units := dict "" 1 "B" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 }}
+{{- $factor := 1 }}
+{{- range list "K" "M" "G" "T" "P" }}
+{{- $factor = mul $factor 1024 }}
+{{- $units = merge $units (dict (print . "i") $factor (print . "B") $factor (print . "iB") $factor) }}
+{{- end }}
+{{- $unit := trimPrefix $number $text }}
+{{- if not (and $number (hasKey $units $unit)) }}
+{{- fail (printf "%s is %q: give a size such as 8Gi" (first .) $text) }}
+{{- end }}
+{{- mulf $number (get $units $unit) | int64 }}
+{{- end }}
+
+{{- define "ringscrape.retentionBytes" -}}
+{{- $storage := .Values.storage }}
+{{- $size := include "ringscrape.bytes" (list "storage.size" $storage.size) | int64 }}
+{{- if has (toString $storage.retention) (list "" "<nil>") }}
+{{- div (mul $size 4) 5 }}
+{{- else }}
+{{- $bytes := include "ringscrape.bytes" (list "storage.retention" $storage.retention) | int64 }}
+{{- if ge $bytes $size }}
+{{- fail (printf "storage.retention (%v) must be below storage.size (%v)" $storage.retention $storage.size) }}
+{{- end }}
+{{- $bytes }}
 {{- end }}
 {{- end }}

@@ -1,22 +1,11 @@
 {{- if eq .Values.kind "StatefulSet" }}
 {{- $labels := include "ringscrape.labels" . }}
-# The API and the pages. Any node answers for the whole cluster.
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{ $labels }}
-spec:
-  selector: {{ $labels }}
-  ports: [{name: http, port: 9095, targetPort: http}]
----
 # Nodes find each other by this name, before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-cluster
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{ $labels }}
 spec:
   clusterIP: None
@@ -29,8 +18,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
+  {{ include "ringscrape.name" . }}
   labels: {{ $labels }}
 spec:
   maxUnavailable: 1
@@ -40,8 +28,7 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
+  {{ include "ringscrape.name" . }}
   labels: {{ $labels }}
 spec:
   podSelector: {matchLabels: {{ $labels }}}
@@ -50,6 +37,32 @@ spec:
     - from: [{podSelector: {matchLabels: {{ $labels }}}}]
       ports: [{port: 7946, protocol: UDP}, {port: 7946, protocol: TCP}]
     - ports: [{port: 9095, protocol: TCP}]
+{{- with .Values.autoscaling }}
+{{- if .enabled }}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata:
+  {{ include "ringscrape.name" $ }}
+  labels: {{ $labels }}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ quote $.Release.Name }}}
+  minReplicas: {{ .minReplicas }}
+  maxReplicas: {{ .maxReplicas }}
+  behavior: {{ toJson .behavior }}
+  metrics:
+    {{- with .targetCPUUtilizationPercentage }}
+    - type: ContainerResource
+      containerResource:
+        name: cpu
+        container: ringscrape
+        target: {type: Utilization, averageUtilization: {{ . }}}
+    {{- end }}
+    {{- range .metrics }}
+    - {{ toJson . }}
+    {{- end }}
+{{- end }}
+{{- end }}
 {{- if not .Values.cluster.keySecret }}
 {{- $name := printf "%s-key" .Release.Name }}
 ---
@@ -58,7 +71,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ quote .Release.Namespace }}
   labels: {{ $labels }}
 data:
   key: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "key" (randBytes 32 | b64enc) }}

@@ -2,17 +2,45 @@
 {{- if not (or $config.remote_write $config.scraping_service) }}
 {{- fail "say where samples go: --set 'config.remote_write[0].url=URL'" }}
 {{- end }}
-{{- $jobs := (include "ringscrape.jobs" . | fromYaml).jobs | default list }}
-{{- $_ := set $config "scrape_configs" (concat $jobs ($config.scrape_configs | default list)) }}
-{{- if .Values.jobs.monitors }}
-{{- $monitors := dict "enabled" true "own_node" (eq .Values.kind "DaemonSet") }}
-{{- $_ := merge $config (dict "kubernetes_monitors" $monitors) }}
+{{- $hasMonitors := include "ringscrape.hasMonitors" . }}
+{{- $own := $config.scrape_configs | default list }}
+{{- $ownNames := list }}
+{{- range $own }}
+{{- $ownNames = append $ownNames .job_name }}
+{{- end }}
+{{- $jobs := list }}
+{{- range $job := (include "ringscrape.jobs" . | fromYaml).jobs }}
+{{- if $hasMonitors }}
+{{- $_ := set $job "skip_targets_of_other_jobs" true }}
+{{- end }}
+{{- range $key, $value := get ($.Values.jobs.settings | default dict) $job.job_name | default dict }}
+{{- $_ := set $job $key $value }}
+{{- end }}
+{{- /* A job of `config` replaces the chart's job of the same name. */}}
+{{- if not (has $job.job_name $ownNames) }}
+{{- $jobs = append $jobs $job }}
+{{- end }}
+{{- end }}
+{{- $_ := set $config "scrape_configs" (concat $jobs $own) }}
+{{- if $hasMonitors }}
+{{- $monitors := $config.kubernetes_monitors | default dict }}
+{{- if and .Values.jobs.monitors (not (hasKey $monitors "own_node")) }}
+{{- $_ := set $monitors "own_node" (eq .Values.kind "DaemonSet") }}
+{{- end }}
+{{- $namespaces := prepend (.Values.jobs.monitorTokenNamespaces | default list) .Release.Namespace | uniq }}
+{{- $files := $monitors.allowed_files | default list }}
+{{- range list "token" "ca.crt" }}
+{{- $path := printf "%s/%s" (include "ringscrape.accountFolder" $) . }}
+{{- $files = append $files (dict "path" $path "namespaces" $namespaces) }}
+{{- end }}
+{{- $_ := set $monitors "allowed_files" $files }}
+{{- $_ := set $monitors "enabled" true }}
+{{- $_ := set $config "kubernetes_monitors" $monitors }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
+  {{ include "ringscrape.name" . }}
   labels: {{ include "ringscrape.labels" . }}
 data:
   ringscrape.yml: |

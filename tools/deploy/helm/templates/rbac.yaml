@@ -1,17 +1,23 @@
+{{- $labels := include "ringscrape.labels" . }}
+{{- $account := include "ringscrape.serviceAccount" . }}
+{{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{ include "ringscrape.labels" . }}
+  name: {{ $account }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ $labels }}
+  annotations: {{ toJson .Values.serviceAccount.annotations }}
+{{- end }}
 {{- if .Values.rbac.create }}
 {{- $role := printf "%s-%s" .Release.Namespace .Release.Name }}
+{{- $secrets := `{apiGroups: [""], resources: [secrets, configmaps], verbs: [get, list, watch]}` }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $role }}
-  labels: {{ include "ringscrape.labels" . }}
+  labels: {{ $labels }}
 rules:
   - {apiGroups: [""], resources: [nodes, pods, services, endpoints, namespaces], verbs: [list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
@@ -19,22 +25,43 @@ rules:
   - {apiGroups: [apps], resources: [replicasets], verbs: [list, watch]}
   - {apiGroups: [batch], resources: [jobs], verbs: [list, watch]}
   - {apiGroups: [""], resources: [nodes/metrics], verbs: [get]}
-  - {nonResourceURLs: [/metrics], verbs: [get]}
-  {{- if or .Values.jobs.monitors .Values.config.kubernetes_monitors }}
+  - {nonResourceURLs: [/metrics, /metrics/slis], verbs: [get]}
+  {{- if include "ringscrape.hasMonitors" . }}
   - apiGroups: [monitoring.coreos.com]
     resources: [servicemonitors, podmonitors, probes, scrapeconfigs]
     verbs: [list, watch]
   {{- end }}
   {{- if .Values.rbac.readSecrets }}
-  - {apiGroups: [""], resources: [secrets, configmaps], verbs: [get]}
+  - {{ $secrets }}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: {{ $role }}
-  labels: {{ include "ringscrape.labels" . }}
+  labels: {{ $labels }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $role }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote .Release.Namespace }}}
+{{- range .Values.rbac.secretNamespaces | default list | uniq }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $role }}-secrets
+  namespace: {{ quote . }}
+  labels: {{ $labels }}
+rules:
+  - {{ $secrets }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $role }}-secrets
+  namespace: {{ quote . }}
+  labels: {{ $labels }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $role }}-secrets}
+subjects:
+  - {kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote $.Release.Namespace }}}
+{{- end }}
 {{- end }}

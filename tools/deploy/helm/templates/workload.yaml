@@ -1,66 +1,81 @@
-{{- if not (has .Values.kind (list "StatefulSet" "DaemonSet")) }}
-{{- fail "kind must be StatefulSet or DaemonSet" }}
-{{- end }}
 {{- $isCluster := eq .Values.kind "StatefulSet" }}
+{{- $scales := .Values.autoscaling.enabled }}
+{{- if and $scales (not $isCluster) }}
+{{- fail "autoscaling.enabled needs kind=StatefulSet" }}
+{{- end }}
 {{- $labels := include "ringscrape.labels" . }}
 apiVersion: apps/v1
 kind: {{ .Values.kind }}
 metadata:
-  name: {{ .Release.Name }}
-  namespace: {{ .Release.Namespace }}
+  {{ include "ringscrape.name" . }}
   labels: {{ $labels }}
 spec:
   selector: {matchLabels: {{ $labels }}}
   {{- if $isCluster }}
   serviceName: {{ .Release.Name }}-cluster
+  {{- if not $scales }}
   replicas: {{ .Values.replicas }}
+  {{- else }}
+  {{- /* An upgrade that removed the field would scale the running pods down to one. */}}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+  replicas: {{ .spec.replicas }}
+  {{- end }}
+  {{- end }}
   # Pods start together. Updates still replace one at a time.
   podManagementPolicy: Parallel
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: {{ .Values.storage.size }}}}
+        resources: {requests: {storage: {{ toJson .Values.storage.size }}}}
         {{- with .Values.storage.className }}
         storageClassName: {{ quote . }}
         {{- end }}
   {{- end }}
   template:
     metadata:
-      labels: {{ $labels }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9095"
-        prometheus.io/scheme: {{ lower .Values.probeScheme }}
+      labels: {{ merge (fromYaml $labels) (.Values.podLabels | default dict) | toJson }}
+      {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9095" }}
+      {{- $_ := set $scrape "prometheus.io/scheme" (lower .Values.probeScheme) }}
+      annotations: {{ merge (dict) (.Values.podAnnotations | default dict) $scrape | toJson }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
-      # Leaves time to hand over targets and to send what is logged.
-      terminationGracePeriodSeconds: 90
+      serviceAccountName: {{ include "ringscrape.serviceAccount" . }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
-        fsGroup: 65534
-        seccompProfile: {{ toJson .Values.seccompProfile }}
-      {{- if $isCluster }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      {{- $seccomp := dict "seccompProfile" .Values.seccompProfile }}
+      securityContext: {{ merge (dict) (.Values.podSecurityContext | default dict) $seccomp | toJson }}
+      {{- if .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
+      {{- else if $isCluster }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {{ $labels }}}
       {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{ toJson . }}
+      {{- end }}
       containers:
         - name: ringscrape
           image: {{ required "name your image: --set image=REGISTRY/ringscrape:TAG" .Values.image | quote }}
+          {{- with .Values.imagePullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
           args:
             - run
             - --config.file=/etc/ringscrape/ringscrape.yml
             - --config.auto-reload
             - --storage.path=/data
-            - --storage.retention-bytes={{ .Values.storage.retention }}
+            - --storage.retention-bytes={{ include "ringscrape.retentionBytes" . }}
             - --shards={{ .Values.shards }}
             - --web.listen-address=:9095
             {{- if $isCluster }}
@@ -72,6 +87,12 @@ spec:
             - --cluster.join-addresses=dns+{{ .Release.Name }}-cluster.{{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}:7946
             - --cluster.rejoin-interval=10s
             - --cluster.key-file=/etc/ringscrape-key/key
+            {{- $least := ternary .Values.autoscaling.minReplicas .Values.replicas (not (not $scales)) }}
+            {{- /* A flag may be given only once. */}}
+            {{- if and (gt (int $least) 1) (not (contains "--cluster.wait-" (toJson .Values.extraArgs))) }}
+            - --cluster.wait-for-size=2
+            - --cluster.wait-timeout={{ .Values.cluster.waitTimeout }}
+            {{- end }}
             {{- else }}
             - --remote.flush-deadline=1m
             {{- end }}
@@ -82,6 +103,12 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports: [{name: http, containerPort: 9095}]
           startupProbe:
             httpGet: {path: /-/healthy, port: http, scheme: {{ .Values.probeScheme }}}
@@ -95,10 +122,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: {{ toJson .Values.securityContext }}
           volumeMounts:
             - {name: config, mountPath: /etc/ringscrape, readOnly: true}
             - {name: data, mountPath: /data}
@@ -108,6 +132,12 @@ spec:
             {{- range $index, $name := .Values.secrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/ringscrape-secrets/{{ $name }}, readOnly: true}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ .Release.Name }}}}
         {{- if $isCluster }}
@@ -116,8 +146,11 @@ spec:
             secretName: {{ .Values.cluster.keySecret | default (printf "%s-key" .Release.Name) }}
             defaultMode: 0440
         {{- else }}
-        - {name: data, emptyDir: {sizeLimit: {{ .Values.storage.size }}}}
+        - {name: data, emptyDir: {sizeLimit: {{ toJson .Values.storage.size }}}}
         {{- end }}
         {{- range $index, $name := .Values.secrets }}
         - {name: secret-{{ $index }}, secret: {secretName: {{ quote $name }}, defaultMode: 0440}}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}

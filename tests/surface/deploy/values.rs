@@ -1,0 +1,138 @@
+//! Renders the chart with Helm, and checks that each value takes effect or is refused by name.
+
+use std::process::Command;
+
+use ringscrape_tests::command::{Output, assert_contains, cli, run};
+use ringscrape_tests::debian;
+use ringscrape_tests::files::{temp_dir, write_file};
+
+use super::CHART;
+
+/// Renders the chart with `values`; `None` if Helm is missing.
+fn render(values: &str, flags: &[&str]) -> Option<Output> {
+    let folder = temp_dir();
+    let file = folder.path().join("values.yml");
+    write_file(&file, values);
+    let mut helm = Command::new(debian::program("helm", "kubernetes-helm")?);
+    helm.args(["template", "agent", CHART, "--namespace=monitoring"]);
+    helm.arg("--set=image=ringscrape,config.remote_write[0].url=http://receiver.example/write");
+    Some(run(helm.args(flags).arg("--values").arg(file)))
+}
+
+/// The configuration file for `values`, after the program has checked it.
+fn configuration(values: &str) -> Option<String> {
+    let map = render(values, &["--show-only=templates/config.yaml"])?.expect(0);
+    let (_, text) = map
+        .stdout
+        .split_once("ringscrape.yml: |\n")
+        .expect("a file");
+    let folder = temp_dir();
+    write_file(folder.path().join("chart.yml"), text);
+    let mut check = cli(&["check", "config", "--syntax-only", "chart.yml"]);
+    run(check.current_dir(&folder).env("NODE_NAME", "a")).expect(0);
+    Some(text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+#[ignore = "runs with --deep"]
+fn each_value_takes_effect() {
+    #[rustfmt::skip]
+    let cases = [
+        ("{}", "--storage.retention-bytes=8589934592\n"),
+        ("storage: {size: 5Gi}", "--storage.retention-bytes=4294967296\n"),
+        ("storage: {retention: 1.5Gi}", "--storage.retention-bytes=1610612736\n"),
+        ("storage: {retention: 2GB}", "--storage.retention-bytes=2147483648\n"),
+        ("storage: {retention: 2G}", "--storage.retention-bytes=2000000000\n"),
+        ("storage: {retention: 8000000000}", "--storage.retention-bytes=8000000000\n"),
+        ("storage: {retention: 0}", "--storage.retention-bytes=0\n"),
+        ("{}", "--cluster.wait-for-size=2\n"),
+        ("serviceAccount: {annotations: {role: writer}}", r#"{"role":"writer"}"#),
+        ("serviceAccount: {create: false, name: own}", r#"serviceAccountName: "own""#),
+        ("podLabels: {team: a}", r#""team":"a""#),
+        ("podAnnotations: {prometheus.io/scrape: 'false'}", r#""prometheus.io/scrape":"false""#),
+        ("priorityClassName: high", r#"priorityClassName: "high""#),
+        ("affinity: {podAffinity: {}}", r#"affinity: {"podAffinity":{}}"#),
+        ("podSecurityContext: {runAsUser: 7}", r#""runAsUser":7"#),
+        ("securityContext: {procMount: Default}", r#""procMount":"Default""#),
+        ("extraEnv: [{name: A, value: b}]", r#"- {"name":"A","value":"b"}"#),
+        ("extraEnvFrom: [{secretRef: {name: a}}]", r#"envFrom: [{"secretRef""#),
+        ("extraVolumes: [{name: a}]", r#"- {"name":"a"}"#),
+        ("extraVolumeMounts: [{mountPath: /a}]", r#"- {"mountPath":"/a"}"#),
+        ("initContainers: [{name: a}]", r#"initContainers: [{"name":"a"}]"#),
+        ("extraContainers: [{name: a}]", r#"- {"name":"a"}"#),
+        ("ingress: {enabled: true, hosts: [a.example]}", r#"host: "a.example""#),
+        ("serviceMonitor: {enabled: true, labels: {release: a}}", r#""release":"a""#),
+        ("prometheusRule: {enabled: true}", "alert: RingscrapeDown"),
+        ("autoscaling: {enabled: true, maxReplicas: 7}", "maxReplicas: 7"),
+        ("rbac: {secretNamespaces: [shop]}", r#"namespace: "shop""#),
+    ];
+    for (values, expected) in cases {
+        let Some(rendered) = render(values, &[]) else {
+            return;
+        };
+        assert_contains(&rendered.expect(0).stdout, expected);
+    }
+    for (values, absent) in [
+        ("replicas: 1", "--cluster.wait-for-size"),
+        ("extraArgs: [--cluster.wait-for-size=3]", "wait-for-size=2"),
+        ("autoscaling: {enabled: true}", " replicas:"),
+        ("podSecurityContext: {runAsUser: null}", "runAsUser"),
+        ("podLabels: {app.kubernetes.io/name: changed}", "changed"),
+    ] {
+        let rendered = render(values, &[]).unwrap().expect(0).stdout;
+        assert!(!rendered.contains(absent), "{values}: {rendered}");
+    }
+}
+
+#[test]
+#[ignore = "runs with --deep"]
+fn wrong_values_are_refused_by_name() {
+    for (values, named) in [
+        ("replicaz: 5", "replicaz"),
+        ("jobs: {kubelet: false}", "kubelet"),
+        ("jobs: {settings: {node: {}}}", "node"),
+        ("kind: Deployment", "kind"),
+        ("storage: {retention: much}", "storage.retention"),
+        ("storage: {size: 5Gi, retention: 8GB}", "below storage.size"),
+        ("ingress: {enabled: true}", "ingress.hosts"),
+        ("{kind: DaemonSet, autoscaling: {enabled: true}}", "kind="),
+    ] {
+        let Some(rendered) = render(values, &[]) else {
+            return;
+        };
+        rendered.expect_message(1, named);
+    }
+}
+
+#[test]
+#[ignore = "runs with --deep"]
+fn the_jobs_follow_the_values() {
+    let Some(usual) = configuration("{}") else {
+        return;
+    };
+    for part in ["job_name: probes", "job_name: apiserver", "label: node"] {
+        assert_contains(&usual, part);
+    }
+    assert!(!usual.contains("allowed_files"), "{usual}");
+
+    let plain = configuration("jobs: {kubeletLabels: plain, apiServer: false}").unwrap();
+    assert_contains(&plain, "job_name: cadvisor");
+    for part in ["probes", "apiserver", "honor_labels", "label: job"] {
+        assert!(!plain.contains(part), "{plain}");
+    }
+
+    let on_each_host = configuration("{kind: DaemonSet, jobs: {monitors: true}}").unwrap();
+    assert!(!on_each_host.contains("own_node: false"), "{on_each_host}");
+    assert!(!on_each_host.contains("apiserver"), "{on_each_host}");
+
+    let own = configuration("config: {scrape_configs: [{job_name: probes}]}").unwrap();
+    assert!(!own.contains("/metrics/probes"), "{own}");
+
+    let monitors = configuration(
+        "{jobs: {monitors: true, monitorTokenNamespaces: [kube-system]},
+          config: {kubernetes_monitors: {allowed_files: [/etc/own.crt]}}}",
+    );
+    let files = "allowed_files: - /etc/own.crt - namespaces: - monitoring - kube-system path: \
+                 /var/run/secrets/kubernetes.io/serviceaccount/token";
+    assert_contains(&monitors.unwrap(), files);
+}
