@@ -248,6 +248,17 @@ impl Job {
         self.syncs.failed += self.versions[newest].found.failed_count();
     }
 
+    /// Leaves the targets with these keys out of each version, and takes those back that were left
+    /// out before. Returns whether that changes any.
+    pub(super) fn leave_out(&mut self, keys: &[Vec<u64>]) -> bool {
+        let versions = self.versions.iter_mut().zip(keys);
+        let changed = versions.flat_map(|(version, keys)| version.found.leave_out(keys));
+        let changed = Vec::from_iter(changed);
+        let has_changed = !changed.is_empty();
+        self.unchecked.add(changed);
+        has_changed
+    }
+
     /// Makes the next `reconcile` check every target.
     pub(super) fn check_all(&mut self) {
         self.unchecked.add_all();

@@ -3,6 +3,7 @@
 
 mod lookup;
 mod views;
+mod yielding;
 
 pub(super) use super::job::{Change, Configured};
 use super::job::{Job, Relabelled};
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use tracing::warn;
 pub(super) use views::{JobFigures, LazyFleet};
+pub(super) use yielding::Yielding;
 
 /// The most targets of one job that are checked in one turn of the control loop, unless the
 /// cluster's ownership has changed. They take a few milliseconds.
@@ -43,6 +45,9 @@ pub(super) struct Jobs {
     versions: Arc<[JobVersion]>,
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     pub(super) awaits_monitors: bool,
+    yielding: Yielding,
+    /// The jobs that yield or did, and whose targets have not been compared since `set_yielding`.
+    undecided: BTreeSet<String>,
     identity: Identity,
     /// The names of the jobs that have targets left to check. They take turns.
     unfinished: VecDeque<String>,
@@ -61,6 +66,8 @@ impl Jobs {
             timeline: None,
             versions: Arc::from([]),
             awaits_monitors: false,
+            yielding: Yielding::default(),
+            undecided: BTreeSet::new(),
             identity: Identity::Labels,
             unfinished: VecDeque::new(),
             upcoming: HashMap::new(),
@@ -413,7 +420,8 @@ impl Jobs {
     /// The changes that the shards need for these jobs. Of a large job's, [`Jobs::resume`] gives
     /// the rest.
     pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
-        self.reconcile_after(None, touched, now_ms, CHECKED_PER_TURN_MAX)
+        let touched = [touched, &self.yield_targets(touched)].concat();
+        self.reconcile_after(None, &touched, now_ms, CHECKED_PER_TURN_MAX)
     }
 
     /// Computes the changes that the shards need for up to `count` targets of each `touched` job.

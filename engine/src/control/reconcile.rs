@@ -155,8 +155,8 @@ impl Control {
         let draining = self.routes.passwords.settle(stored, now_ms);
         let mut desired = Desired::of(&self.config, catalog, &mut self.routes);
         desired.endpoints.extend(draining);
-        self.jobs.awaits_monitors =
-            super::monitors::add_jobs(&mut desired, &self.config, &self.discovery.shared());
+        let monitors = self.discovery.shared();
+        super::monitors::add_jobs(&mut desired, &self.config, &monitors, &mut self.jobs);
         let links = self.endpoints.apply(
             &self.config.remote_write,
             &desired.endpoints,

@@ -172,6 +172,13 @@ impl TargetIndex {
         all.find(|target| target.is_loopback())
     }
 
+    /// A copy for lookups that lacks the targets with these keys.
+    pub(crate) fn without(&self, keys: &AHashSet<u64>) -> Self {
+        let (mut rest, mut ignored) = (self.clone(), IndexChanges::default());
+        keys.iter().for_each(|key| rest.remove(*key, &mut ignored));
+        rest
+    }
+
     /// The target that stands for a listed one.
     pub(crate) fn counterpart(&self, listed: &Target) -> Option<&Arc<Target>> {
         let same = self.get(listed.key.0);

@@ -33,6 +33,15 @@ const IN_PLACE_MAX: usize = 5_000;
 pub struct TargetSet {
     listing: Arc<Listing>,
     index: Arc<TargetIndex>,
+    left_out: Option<Arc<LeftOut>>,
+}
+
+/// The targets that are left to other jobs.
+#[derive(Debug)]
+struct LeftOut {
+    keys: AHashSet<u64>,
+    /// The index without them.
+    rest: TargetIndex,
 }
 
 /// An update that is ready to be committed.
@@ -61,7 +70,9 @@ impl std::ops::Deref for TargetSet {
     type Target = TargetIndex;
 
     fn deref(&self) -> &TargetIndex {
-        &self.index
+        self.left_out
+            .as_ref()
+            .map_or(&self.index, |left| &left.rest)
     }
 }
 
@@ -138,7 +149,7 @@ impl TargetSet {
     pub fn commit(&mut self, prepared: Prepared) -> IndexChanges {
         assert!(self.accepts(&prepared), "BUG: the update is outdated");
         self.listing = prepared.to;
-        match prepared.index {
+        let changes = match prepared.index {
             IndexUpdate::Replaced(index, changes) => {
                 self.index = index;
                 changes
@@ -150,7 +161,11 @@ impl TargetSet {
             IndexUpdate::InPlace(delta) => {
                 Arc::make_mut(&mut self.index).apply(delta, &self.listing)
             }
+        };
+        if let Some(before) = self.left_out.take() {
+            self.leave_out(&Vec::from_iter(before.keys.iter().copied()));
         }
+        changes
     }
 
     /// Prepares and commits an update.
@@ -179,8 +194,30 @@ impl TargetSet {
         self.listing.holds_for(config)
     }
 
-    /// All targets, in no certain order.
+    /// Hides the targets with these keys, instead of those that were hidden before. Returns the keys
+    /// for which that differs.
+    pub fn leave_out(&mut self, keys: &[u64]) -> Vec<u64> {
+        let keys = AHashSet::from_iter(keys.iter().copied());
+        let changed = match &self.left_out {
+            Some(before) => before.keys.symmetric_difference(&keys).copied().collect(),
+            None => keys.iter().copied().collect(),
+        };
+        self.left_out = (!keys.is_empty()).then(|| {
+            let rest = self.index.without(&keys);
+            Arc::new(LeftOut { keys, rest })
+        });
+        changed
+    }
+
+    /// All targets that are not [left out](TargetSet::leave_out), in no certain order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Target>> {
+        let hidden = self.left_out.as_ref().map(|left| &left.keys);
+        let all = self.with_left_out();
+        all.filter(move |target| hidden.is_none_or(|keys| !keys.contains(&target.key.0)))
+    }
+
+    /// All targets, in no certain order.
+    pub fn with_left_out(&self) -> impl Iterator<Item = &Arc<Target>> {
         self.index.along(&self.listing)
     }
 

@@ -61,7 +61,9 @@ pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
             format!("dropped by rule {number} ({action})")
         }
         TargetState::Invalid(reason) => format!("invalid: {reason}"),
-        TargetState::Duplicate => "a duplicate of a target with the same URL and labels".to_owned(),
+        TargetState::Duplicate => "a duplicate of a target with the same URL and labels, or of a \
+             monitor's target that its job yields to"
+            .to_owned(),
     }
 }
 

@@ -29,6 +29,13 @@ const OWN: &[Key] = &[
     ),
     key("scrape_classes", Type::List(classes::KEYS), "")
         .doc("Settings that an object takes by naming them in `scrapeClass`."),
+    key("yielding_jobs", Type::List(YIELDING), "")
+        .doc("Jobs that leave out a target while an object's job has the same one."),
+];
+
+const YIELDING: &[Key] = &[
+    key("job", Type::Text, REQUIRED).doc("The name of the job."),
+    key("namespaces", Type::Texts, "").doc("It yields only to the objects of these namespaces."),
 ];
 
 pub(crate) const SCHEMA: Schema = Schema {

@@ -189,3 +189,35 @@ fn a_reload_sends_only_the_targets_that_its_rules_change() {
     assert_eq!(reload(&rule("target_label: l, replacement: x")), (1, 0));
     assert_eq!(reload("sample_limit: 1"), (10, 1));
 }
+
+#[test]
+fn a_job_yields_the_targets_that_a_monitor_has_and_takes_them_back() {
+    const TRUSTED: &str = "podMonitor/trusted/m/0";
+    const OTHER: &str = "podMonitor/other/m/0";
+    let all = ["pods", TRUSTED, OTHER].map(|name| configured(name, None));
+    let mut jobs = Jobs::new(2);
+    let yielding = |monitors: &[&'static str]| {
+        let jobs = [("pods".to_owned(), vec!["trusted".to_owned()])];
+        Yielding::of(jobs.into(), monitors.iter().copied())
+    };
+    let count = |changes| {
+        let (added, removed) = sent(changes);
+        assert!(removed.iter().all(|ending| *ending == Ending::Stale));
+        let of_pods = added.iter().filter(|(job, _)| job == "pods").count();
+        (of_pods, removed.len())
+    };
+    jobs.set_yielding(yielding(&[TRUSTED, OTHER]));
+    jobs.apply(&all, 0, 0);
+    assert_eq!(count(jobs.update(found("pods", 5), 1)), (5, 0));
+    assert_eq!(count(jobs.update(found(OTHER, 5), 2)), (0, 0));
+    assert_eq!(count(jobs.update(found(TRUSTED, 7), 3)), (0, 5));
+    assert_eq!(count(jobs.update(found("pods", 9), 4)), (2, 0));
+    assert_eq!(jobs.targets().len(), 2 + 7 + 5);
+    assert_eq!(count(jobs.update(found(TRUSTED, 6), 5)), (1, 1));
+    jobs.set_yielding(Yielding::default());
+    assert_eq!(count(jobs.apply(&all, 0, 6)), (6, 0));
+    jobs.set_yielding(yielding(&[TRUSTED, OTHER]));
+    assert_eq!(count(jobs.apply(&all, 0, 7)), (0, 6));
+    jobs.set_yielding(yielding(&[]));
+    assert_eq!(count(jobs.apply(&all[..1], 0, 8)), (6, 6 + 5));
+}

@@ -10,9 +10,6 @@
 {{- end }}
 {{- $jobs := list }}
 {{- range $job := (include "ringscrape.jobs" . | fromYaml).jobs }}
-{{- if $hasMonitors }}
-{{- $_ := set $job "skip_targets_of_other_jobs" true }}
-{{- end }}
 {{- range $key, $value := get ($.Values.jobs.settings | default dict) $job.job_name | default dict }}
 {{- $_ := set $job $key $value }}
 {{- end }}
@@ -34,6 +31,13 @@
 {{- $files = append $files (dict "path" $path "namespaces" $namespaces) }}
 {{- end }}
 {{- $_ := set $monitors "allowed_files" $files }}
+{{- $yielding := list }}
+{{- range $jobs }}
+{{- /* A monitor that cannot use the token must not take over a target that needs it. */}}
+{{- $trusted := ternary (dict "namespaces" $namespaces) dict (hasKey . "authorization") }}
+{{- $yielding = append $yielding (merge (dict "job" .job_name) $trusted) }}
+{{- end }}
+{{- $_ := set $monitors "yielding_jobs" (concat $yielding ($monitors.yielding_jobs | default list)) }}
 {{- $_ := set $monitors "enabled" true }}
 {{- $_ := set $config "kubernetes_monitors" $monitors }}
 {{- end }}
