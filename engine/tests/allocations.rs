@@ -8,6 +8,7 @@ use ringscrape_engine::config::model::ScrapeRules;
 use ringscrape_engine::matcher::Tables;
 use ringscrape_engine::parse::Dialect;
 use ringscrape_engine::scrape::{BodyReader, Report, TargetState};
+use ringscrape_remote_write::construct::Template;
 use ringscrape_remote_write::derive::Deriver;
 use ringscrape_remote_write::encode::{Options, positions};
 use ringscrape_remote_write::request::{Compression, Compressor, Form, OpenRequest};
@@ -258,9 +259,12 @@ fn memory_stays_flat_through_a_week_of_churn() {
         let TailRead::Entry(entry) = shard.log.tail_after(shard.read_to) else {
             panic!("no record in minute {minute}");
         };
-        let (scrape, uses) = (&entry.scrape, request.uses());
+        let scrape = &entry.scrape;
         let (target, all) = (deriver.target(&scrape.target), 0..positions(scrape));
-        let template = |block: &_| deriver.template(block, &target, uses, scrape.timestamp_ms);
+        let template = |block: &_| Template {
+            block: deriver.block(block, &target),
+            ..Template::default()
+        };
         let counts = request.encode(scrape, &target.labels, all, Options::default(), template);
         assert!(
             minute == 0 || counts.samples > 105,

@@ -12,7 +12,7 @@ use ringscrape_engine::remote_write::encode::{Options, TargetLabels, encode, pos
 use ringscrape_engine::remote_write::metadata::Metadata;
 use ringscrape_engine::remote_write::references::References;
 use ringscrape_engine::remote_write::request::{Compression, Compressor, Form, OpenRequest};
-use ringscrape_micro::{KeptEdits, Logged, START_MS, kube_like, node_like};
+use ringscrape_micro::{Logged, START_MS, kube_like, node_like};
 use ringscrape_wal::definition::{Block, Id};
 use ringscrape_wal::scrape::Scrape;
 
@@ -23,18 +23,17 @@ const SCRAPES: u32 = 10;
 /// The scrapes of one request, all from targets with the same series.
 struct Batch {
     scrapes: Vec<(Arc<Scrape>, TargetLabels)>,
-    edits: KeptEdits,
     references: Vec<(Id, Arc<References>)>,
     samples: u32,
 }
 
 impl Batch {
-    fn new(body: &str) -> Self {
+    fn new(body: &str, of_target: fn(&Logged, &Scrape, u32) -> Arc<Scrape>) -> Self {
         let logged = Logged::new(body);
         let first = logged.scrape(body, START_MS);
         let scrapes: Vec<_> = (0..SCRAPES)
             .map(|number| {
-                let scrape = logged.of_another(&first, number);
+                let scrape = of_target(&logged, &first, number);
                 let labels = TargetLabels::new(&scrape.target);
                 (scrape, labels)
             })
@@ -49,7 +48,6 @@ impl Batch {
         });
         Self {
             references: references.collect(),
-            edits: KeptEdits::new(&first),
             samples: SCRAPES * positions(&first),
             scrapes,
         }
@@ -79,13 +77,6 @@ impl Batch {
                 references: found.map(|(_, references)| references.clone()),
                 ..Template::default()
             }
-        });
-    }
-
-    fn construct(&self, request: &mut OpenRequest, kept: bool) {
-        self.encode(request, |block| match kept {
-            true => self.edits.template(block),
-            false => Template::default(),
         });
     }
 }
@@ -125,11 +116,12 @@ fn v2_benches(
 fn encode_benches(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("encode");
     let mut compressor = Compressor::new();
-    for (name, body) in [
-        ("node", node_like(SAMPLES, 1)),
-        ("kube", kube_like(SAMPLES, 1)),
+    let (node, kube) = (node_like(SAMPLES, 1), kube_like(SAMPLES, 1));
+    for (name, batch) in [
+        ("node replicas", Batch::new(&node, Logged::of_another)),
+        ("node pods", Batch::new(&node, Logged::of_a_pod)),
+        ("kube pods", Batch::new(&kube, Logged::of_a_pod)),
     ] {
-        let batch = Batch::new(&body);
         group.throughput(Throughput::Elements(u64::from(batch.samples)));
         let mut plain = Vec::new();
         group.bench_function(format!("{name}/write"), |bench| {
@@ -144,35 +136,26 @@ fn encode_benches(criterion: &mut Criterion) {
         for compression in [Compression::Snappy, Compression::Zstd] {
             let form = compression.name();
             let mut request = OpenRequest::new(Form::v1(compression));
-            group.bench_function(format!("{name}/construct only {form}"), |bench| {
-                bench.iter(|| {
-                    batch.construct(&mut request, true);
-                    request.clear();
-                });
-            });
-            for (kept, label) in [(true, "construct"), (false, "construct unkept")] {
-                let label = format!("{label} {form}");
-                group.bench_function(format!("{name}/{label}"), |bench| {
-                    bench.iter(|| {
-                        batch.construct(&mut request, kept);
-                        request.finish(&mut compressor)
-                    });
-                });
-                batch.construct(&mut request, kept);
-                size(&label, request.finish(&mut compressor).len());
-            }
+            let mut write = || {
+                batch.encode(&mut request, |_| Template::default());
+                request.finish(&mut compressor)
+            };
+            // The first request fills the dictionary.
+            write();
+            group.bench_function(format!("{name}/{form}"), |bench| bench.iter(&mut write));
+            size(form, write().len());
         }
         for compression in [Compression::Snappy, Compression::Zstd] {
             v2_benches(&mut group, name, &batch, compression, &mut compressor);
         }
-        group.bench_function(format!("{name}/search snappy"), |bench| {
+        group.bench_function(format!("{name}/library snappy"), |bench| {
             bench.iter(|| compressor.compress(black_box(&plain), Compression::Snappy));
         });
         let len = compressor.compress(&plain, Compression::Snappy).len();
-        size("search snappy", len);
+        size("library snappy", len);
         for level in [-1, 1] {
             let mut context = zstd::bulk::Compressor::new(level).expect("BUG: invalid zstd level");
-            let label = format!("search zstd {level}");
+            let label = format!("library zstd {level}");
             group.bench_function(format!("{name}/{label}"), |bench| {
                 bench.iter(|| context.compress(black_box(&plain)));
             });

@@ -11,11 +11,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use ringscrape_engine::fetch::inflate::Gunzip;
+use ringscrape_engine::remote_write::construct::Template;
 use ringscrape_engine::remote_write::encode::{Options, TargetLabels, positions};
 use ringscrape_engine::remote_write::request::{Compression, Compressor, Form, OpenRequest};
 use ringscrape_micro::{
-    KeptEdits, Logged, START_MS, Scraper, churned, kube_like, log_without_files, node_like,
-    write_pending,
+    Logged, START_MS, Scraper, churned, kube_like, log_without_files, node_like, write_pending,
 };
 use ringscrape_wal::scrape::Scrape;
 
@@ -102,24 +102,25 @@ fn log_append(runs: u32) -> u32 {
     first.values.len() as u32
 }
 
+/// Writes zstd requests with the scrapes of four targets, whose series come from the dictionary.
 fn encode_and_compress(runs: u32) -> u32 {
-    let (logged, scrape) = logged();
-    let target = TargetLabels::new(logged.target());
-    let range = 0..positions(&scrape);
+    let (logged, first) = logged();
+    let scrapes = [0, 1, 2, 3].map(|number| logged.of_a_pod(&first, number));
+    let targets = scrapes
+        .each_ref()
+        .map(|scrape| TargetLabels::new(&scrape.target));
     let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
     let mut compressor = Compressor::new();
-    let edits = KeptEdits::new(&scrape);
     for _ in 0..runs {
-        request.encode(
-            black_box(&scrape),
-            &target,
-            range.clone(),
-            Options::default(),
-            |block| edits.template(block),
-        );
+        for (scrape, target) in scrapes.iter().zip(&targets) {
+            let (range, options) = (0..positions(scrape), Options::default());
+            request.encode(black_box(scrape), target, range, options, |_| {
+                Template::default()
+            });
+        }
         black_box(request.finish(&mut compressor));
     }
-    range.end
+    scrapes.iter().map(|scrape| positions(scrape)).sum()
 }
 
 fn inflate(runs: u32) -> u32 {

@@ -108,9 +108,23 @@ impl Logged {
 
     /// A copy of `scrape` for another target with the same series.
     pub fn of_another(&self, scrape: &Scrape, number: u32) -> Arc<Scrape> {
+        self.of_instance(scrape, number, format!("node-{number:04}.example:9100"))
+    }
+
+    /// Like `of_another`, but the targets' labels differ throughout and in length, as those of pods
+    /// do.
+    pub fn of_a_pod(&self, scrape: &Scrape, number: u32) -> Arc<Scrape> {
+        let hash = u64::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.of_instance(
+            scrape,
+            number,
+            format!("node-{:x}", hash >> (number % 5 * 4)),
+        )
+    }
+
+    fn of_instance(&self, scrape: &Scrape, number: u32, instance: String) -> Arc<Scrape> {
         let mut other = Scrape::clone(&self.later(scrape, number + 1));
         other.timestamp_ms = scrape.timestamp_ms + i64::from(number * 37);
-        let instance = format!("node-{number:04}.example:9100");
         let mut labels = target_labels();
         labels[0].1 = instance.into();
         other.target = Arc::new(Target {

@@ -1,4 +1,7 @@
-//! The public paths of the modules inside the five folders.
+//! The public paths of the modules inside the five folders, and released items that the crate no
+//! longer uses.
+
+#![allow(deprecated)]
 
 /// Reads an endpoint's records from one shard's log, from memory if possible and otherwise from the
 /// segment files.
@@ -20,32 +23,87 @@ pub mod metadata {
 /// Applies an endpoint's external labels and write relabelling to blocks of series, and caches the
 /// results.
 pub mod derive {
-    pub use crate::compress::derive::*;
+    pub use crate::encode::derive::*;
+
+    use crate::compress::template::{Template, Uses};
+    use ringscrape_wal::definition::Block;
+    use std::sync::Arc;
+
+    impl Deriver {
+        /// Returns a template with the relabelled version of `block`.
+        #[deprecated(note = "put the result of `Deriver::block` into a `Template`")]
+        pub fn template(
+            &mut self,
+            block: &Arc<Block>,
+            target: &KnownTarget,
+            _uses: Uses,
+            _timestamp_ms: i64,
+        ) -> Template {
+            Template {
+                block: self.block(block, target),
+                ..Template::default()
+            }
+        }
+    }
 }
 
-/// Encodes a scrape for remote write 1.0 directly in compressed form ("construction").
+/// What the compressor is told about a block of series.
 pub mod construct {
-    pub use crate::compress::construct::*;
+    pub use crate::compress::template::Template;
+
+    /// Does nothing: `OpenRequest` holds the compressor's state.
+    #[deprecated(note = "use `request::OpenRequest`")]
+    #[derive(Debug, Default)]
+    pub struct Constructor(());
 }
 
-/// Precomputes, for each series of a block, the edits that turn the previous series' labels into
-/// its own.
+/// Types for giving the compressor a block's matches, which it finds and keeps by itself.
 pub mod edits {
-    pub use crate::compress::edits::*;
+    use ringscrape_wal::definition::Block;
+
+    /// The error of `Edits::new`, which never fails.
+    #[deprecated(note = "`request::OpenRequest` keeps the matches of blocks by itself")]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Unfit;
+
+    /// Has no effect on a request.
+    #[deprecated(note = "`request::OpenRequest` keeps the matches of blocks by itself")]
+    #[derive(Debug)]
+    pub struct Edits(());
+
+    /// The argument of `Edits::new`.
+    #[deprecated(note = "`request::OpenRequest` keeps the matches of blocks by itself")]
+    #[derive(Debug, Default)]
+    pub struct EditsBuilder(());
+
+    impl Edits {
+        /// A value for `Template::edits`.
+        ///
+        /// # Errors
+        /// None.
+        pub fn new(_block: &Block, _builder: &mut EditsBuilder) -> Result<Self, Unfit> {
+            Ok(Self(()))
+        }
+
+        /// Bytes of memory.
+        pub fn cost(&self) -> usize {
+            size_of::<Self>()
+        }
+    }
 }
 
 /// A *pack* is a block of series compressed with zstd in advance, so that only each scrape's
 /// values, timestamp and target labels need filling in.
 pub mod pack {
-    pub use crate::compress::pack::*;
+    pub use crate::compress::precoded::pack::*;
 }
 
 /// Interns the strings of a block and lists each series' references to them, for remote write 2.0.
 pub mod references {
-    pub use crate::compress::references::*;
+    pub use crate::encode::references::*;
 }
 
-/// Builds a compressed request body from scrapes, and chooses how to compress it.
+/// Builds a compressed request body from scrapes.
 pub mod request {
     pub use crate::compress::request::*;
 }

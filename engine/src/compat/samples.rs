@@ -155,6 +155,7 @@ pub mod remote_write {
 
     /// The released items of `ringscrape_remote_write::construct`.
     pub mod construct {
+        #[allow(deprecated)]
         pub use ringscrape_remote_write::construct::{Constructor, Template};
     }
 
@@ -165,6 +166,7 @@ pub mod remote_write {
 
     /// The released items of `ringscrape_remote_write::edits`.
     pub mod edits {
+        #[allow(deprecated)]
         pub use ringscrape_remote_write::edits::{Edits, EditsBuilder, Unfit};
     }
 

@@ -26,6 +26,7 @@ const TARGETS: &[&str] = &[
     "exchange_frames",
     "tls_records",
     "zstd_encoder",
+    "compressor",
     "certificates",
 ];
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";

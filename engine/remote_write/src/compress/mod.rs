@@ -1,27 +1,19 @@
-//! Writes the compressed body of a request.
+//! Writes the compressed body of a request. `engine/docs/compressor.md` explains the design.
+//!
+//! `request` is the interface. For remote write 1.0, `writer` turns a scrape into literals and
+//! matches: with `precoded` blocks if it can, else from the `dictionary`, else by a `search`. A
+//! `sink` codes them as `snappy` or `zstd`. Remote write 2.0 is in `v2`. `library` compresses whole
+//! bodies for which none of this pays.
 
-mod comparison;
-pub(crate) mod construct;
-pub(crate) mod derive;
-pub(crate) mod diff;
-pub(crate) mod edits;
+mod dictionary;
+pub mod fuzz;
 pub(crate) mod library;
-mod match_finder;
-mod opening;
-pub(crate) mod pack;
-mod part;
-mod patch_offsets;
-mod pattern;
-mod places;
-mod ready;
-mod record;
-pub(crate) mod references;
+pub(crate) mod precoded;
 pub(crate) mod request;
-mod rows;
-pub(crate) mod sink;
-pub(crate) mod snappy;
+mod search;
+mod sink;
+mod snappy;
 pub(crate) mod template;
 pub(crate) mod v2;
-pub(crate) mod zstd;
-
-pub mod fuzz;
+mod writer;
+mod zstd;

@@ -1,31 +1,49 @@
 //! The `Sink` trait, which accepts literals and matches, and a byte buffer for its implementations.
 
+use bytes::Bytes;
 use std::ops::Range;
+
+/// The shortest match that a sink takes.
+pub(super) const COPY_LEN_MIN: usize = 3;
+/// Literals of up to this many bytes are copied with one store, if their source is as long.
+pub(super) const PART_LEN: usize = 32;
 
 /// A compressed stream that is written as a series of literals and matches.
 ///
 /// Every match must be at least `COPY_LEN_MIN` bytes long. Adjacent `copy` calls with the same
 /// `distance` merge into one match, so a single call may be shorter.
-pub(crate) trait Sink {
+pub(super) trait Sink {
+    /// The estimated bits of a match against another scrape of the request.
+    const FAR_BITS: u32;
+
     /// The number of uncompressed bytes written so far.
     fn len(&self) -> usize;
 
-    /// Writes `bytes` as literals.
-    fn literal(&mut self, bytes: &[u8]);
+    /// Writes `bytes[..len]` as literals.
+    fn literal_part(&mut self, bytes: &[u8], len: usize);
 
-    /// Writes the low `len` (at most 8) bytes of `word`, the lowest first.
+    /// Writes `bytes` as literals.
+    #[inline]
+    fn literal(&mut self, bytes: &[u8]) {
+        self.literal_part(bytes, bytes.len());
+    }
+
+    /// Writes the low `len` (1 to 8) bytes of `word`, the lowest first.
     fn literal_word(&mut self, word: u64, len: usize);
 
     /// Writes a match of `len` bytes starting `distance` bytes back. It may overlap its own output.
     fn copy(&mut self, len: usize, distance: usize);
 
-    /// The offset of the match at the end of the stream, or 0 if the stream ends with a literal.
-    fn match_distance(&self) -> usize;
+    /// Discards all that has been written.
+    fn clear(&mut self);
+
+    /// Returns the finished body and resets the stream.
+    fn finish(&mut self) -> Bytes;
 }
 
 /// A byte buffer with slack after its end, so that short appends need only one fixed-size store.
 #[derive(Debug, Default)]
-pub(crate) struct Buffer {
+pub(super) struct Buffer {
     bytes: Vec<u8>,
     len: usize,
 }
@@ -35,39 +53,39 @@ const ROOM: usize = 64;
 
 impl Buffer {
     #[inline]
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn as_slice(&self) -> &[u8] {
+    pub(super) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 
     /// Returns the contents, followed by at least `ROOM` unused bytes with arbitrary values.
-    pub(crate) fn with_room(&mut self) -> &[u8] {
+    pub(super) fn with_room(&mut self) -> &[u8] {
         self.reserve(0);
         &self.bytes
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.len = 0;
     }
 
     /// Forgets all but the last `len` bytes.
-    pub(crate) fn keep_last(&mut self, len: usize) {
+    pub(super) fn keep_last(&mut self, len: usize) {
         self.bytes.copy_within(self.len - len..self.len, 0);
         self.len = len;
     }
 
     /// Overwrites the byte at `at`.
     #[inline]
-    pub(crate) fn set(&mut self, at: usize, byte: u8) {
+    pub(super) fn set(&mut self, at: usize, byte: u8) {
         self.bytes[at] = byte;
     }
 
     /// Makes room for `more` bytes, plus `ROOM` bytes of slack.
     #[inline]
-    pub(crate) fn reserve(&mut self, more: usize) {
+    pub(super) fn reserve(&mut self, more: usize) {
         if self.bytes.len() < self.len + more + ROOM {
             self.grow(more);
         }
@@ -81,7 +99,7 @@ impl Buffer {
 
     /// Appends the low `len` (at most 8) bytes of `word`; there must be room.
     #[inline]
-    pub(crate) fn put_word(&mut self, word: u64, len: usize) {
+    pub(super) fn put_word(&mut self, word: u64, len: usize) {
         self.bytes[self.len..self.len + 8].copy_from_slice(&word.to_le_bytes());
         self.len += len;
     }
@@ -89,20 +107,20 @@ impl Buffer {
     /// Appends `bytes[range]`, with a single store in the usual case of at most 8 bytes. The space
     /// must already be reserved.
     #[inline]
-    pub(crate) fn put_short(&mut self, bytes: &[u8], range: Range<usize>) {
+    pub(super) fn put_short(&mut self, bytes: &[u8], range: Range<usize>) {
         match bytes.get(range.start..).and_then(|rest| rest.first_chunk()) {
             Some(wide) if range.len() <= 8 => self.put_word(u64::from_le_bytes(*wide), range.len()),
             _ => self.put(&bytes[range]),
         }
     }
 
-    /// Appends `bytes[..len]`, with one fixed-size copy if `len <= 32` and `bytes` is long enough.
+    /// Appends `bytes[..len]`, with one fixed-size copy if possible (see `PART_LEN`).
     #[inline]
-    pub(crate) fn put_part(&mut self, bytes: &[u8], len: usize) {
-        match bytes.first_chunk::<32>() {
-            Some(wide) if len <= 32 => {
-                self.reserve(32);
-                self.bytes[self.len..self.len + 32].copy_from_slice(wide);
+    pub(super) fn put_part(&mut self, bytes: &[u8], len: usize) {
+        match bytes.first_chunk::<PART_LEN>() {
+            Some(wide) if len <= PART_LEN => {
+                self.reserve(PART_LEN);
+                self.bytes[self.len..self.len + PART_LEN].copy_from_slice(wide);
                 self.len += len;
             }
             _ => self.put(&bytes[..len]),
@@ -110,7 +128,7 @@ impl Buffer {
     }
 
     #[inline]
-    pub(crate) fn put(&mut self, bytes: &[u8]) {
+    pub(super) fn put(&mut self, bytes: &[u8]) {
         self.reserve(bytes.len());
         // Most inputs are a few digits, for which fixed-size stores are faster than `memcpy`.
         if let Some(wide) = bytes.first_chunk::<8>().filter(|_| bytes.len() <= 16) {
@@ -131,7 +149,7 @@ impl Buffer {
     }
 
     /// Makes a gap of `gap` bytes at `at`.
-    pub(crate) fn insert(&mut self, at: usize, gap: usize) {
+    pub(super) fn insert(&mut self, at: usize, gap: usize) {
         self.reserve(gap);
         self.bytes.copy_within(at..self.len, at + gap);
         self.len += gap;

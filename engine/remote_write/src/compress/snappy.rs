@@ -5,13 +5,14 @@
 use super::sink::{Buffer, Sink};
 use crate::encode::wire::{put_varint, varint_len};
 use bytes::Bytes;
+use std::hint::select_unpredictable as select;
 
 /// The longest match that one snappy copy element can encode.
 const COPY_LEN_MAX: usize = 64;
 
 /// A request in snappy's block format, without the length prefix that `finish` adds.
 #[derive(Debug, Default)]
-pub(crate) struct SnappyStream {
+pub(super) struct SnappyStream {
     elements: Buffer,
     /// One more than the offset of the tag byte of the literal being written, or 0 if no literal is
     /// being written.
@@ -22,25 +23,15 @@ pub(crate) struct SnappyStream {
 }
 
 impl SnappyStream {
-    pub(crate) fn clear(&mut self) {
-        self.elements.clear();
-        (self.literal, self.match_len, self.match_distance, self.len) = (0, 0, 0, 0);
-    }
-
-    /// Returns the finished body and resets the stream.
-    pub(crate) fn finish(&mut self) -> Bytes {
-        self.end_match();
-        self.end_literal();
-        let mut body = Vec::with_capacity(self.elements.len() + 5);
-        put_varint(&mut body, self.len as u64);
-        body.extend_from_slice(self.elements.as_slice());
-        self.clear();
-        body.into()
+    /// The offset of the match at the end of the stream, or 0 if the stream ends with a literal.
+    #[inline]
+    pub(super) fn match_distance(&self) -> usize {
+        self.match_distance
     }
 
     /// Appends the elements of `compressed`, a self-contained snappy block of `len` uncompressed
     /// bytes, without its length prefix.
-    pub(crate) fn append(&mut self, compressed: &[u8], len: usize) {
+    pub(super) fn append(&mut self, compressed: &[u8], len: usize) {
         self.end_match();
         self.end_literal();
         let (_, elements) = compressed.split_at(varint_len(len as u64).min(compressed.len()));
@@ -89,53 +80,55 @@ impl SnappyStream {
         }
     }
 
-    #[inline]
+    /// Writes the pending match, as elements of the greatest length and a last one. It avoids
+    /// branches, because lengths and offsets cannot be predicted.
+    #[inline(always)]
     fn end_match(&mut self) {
-        let distance = self.match_distance;
-        let mut len = self.match_len;
+        let (distance, mut len) = (self.match_distance as u64, self.match_len);
         (self.match_len, self.match_distance) = (0, 0);
-        while len > 0 {
-            self.elements.reserve(5);
-            let mut part = len.min(COPY_LEN_MAX);
-            // When a long match is split, leave at least 4 bytes for the last copy element:
-            // snappy's two-byte copy encoding cannot express a shorter one.
-            if len > COPY_LEN_MAX && len < COPY_LEN_MAX + 4 {
-                part = COPY_LEN_MAX - 4;
-            }
-            len -= part;
-            let long_len = (part as u64 - 1) << 2;
-            if (4..12).contains(&part) && distance < 1 << 11 {
-                let tag = 1 | (part as u64 - 4) << 2 | (distance as u64 >> 8) << 5;
-                self.elements
-                    .put_word(tag | (distance as u64 & 0xff) << 8, 2);
-            } else if distance < 1 << 16 {
-                self.elements
-                    .put_word(2 | long_len | (distance as u64) << 8, 3);
-            } else {
-                self.elements
-                    .put_word(3 | long_len | (distance as u64) << 8, 5);
-            }
+        if len == 0 {
+            return;
         }
+        let (kind, size) = select(distance < 1 << 16, (2, 3), (3, 5));
+        let element = |len: usize| kind | (len as u64 - 1) << 2 | distance << 8;
+        while len > 4 * COPY_LEN_MAX {
+            self.elements.reserve(size);
+            self.elements.put_word(element(COPY_LEN_MAX), size);
+            len -= COPY_LEN_MAX;
+        }
+        self.elements.reserve(4 * size);
+        for _ in 0..3 {
+            let is_needed = len > COPY_LEN_MAX;
+            (self.elements).put_word(element(COPY_LEN_MAX), select(is_needed, size, 0));
+            len -= select(is_needed, COPY_LEN_MAX, 0);
+        }
+        let is_short = (4..12).contains(&len) & (distance < 1 << 11);
+        let tag = 1 | (len as u64).wrapping_sub(4) << 2 | (distance >> 8) << 5;
+        let short = (tag | (distance & 0xff) << 8, 2);
+        let (word, size) = select(is_short, short, (element(len), size));
+        self.elements.put_word(word, size);
     }
 }
 
 impl Sink for SnappyStream {
+    const FAR_BITS: u32 = 36;
+
     #[inline]
     fn len(&self) -> usize {
         self.len
     }
 
-    #[inline]
-    fn literal(&mut self, bytes: &[u8]) {
-        if bytes.is_empty() {
+    #[inline(always)]
+    fn literal_part(&mut self, bytes: &[u8], len: usize) {
+        if len == 0 {
             return;
         }
         self.begin_literal();
-        self.elements.put(bytes);
-        self.len += bytes.len();
+        self.elements.put_part(bytes, len);
+        self.len += len;
     }
 
-    #[inline]
+    #[inline(always)]
     fn literal_word(&mut self, word: u64, len: usize) {
         self.begin_literal();
         self.elements.reserve(8);
@@ -155,9 +148,19 @@ impl Sink for SnappyStream {
         self.len += len;
     }
 
-    #[inline]
-    fn match_distance(&self) -> usize {
-        self.match_distance
+    fn clear(&mut self) {
+        self.elements.clear();
+        (self.literal, self.match_len, self.match_distance, self.len) = (0, 0, 0, 0);
+    }
+
+    fn finish(&mut self) -> Bytes {
+        self.end_match();
+        self.end_literal();
+        let mut body = Vec::with_capacity(self.elements.len() + 5);
+        put_varint(&mut body, self.len as u64);
+        body.extend_from_slice(self.elements.as_slice());
+        self.clear();
+        body.into()
     }
 }
 

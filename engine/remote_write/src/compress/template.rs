@@ -1,22 +1,35 @@
-//! The relabelled labels and cached encodings of a block of series, from which the encoders write
-//! requests.
+//! What the caller tells the compressor about a block of series.
 
-use super::edits::Edits;
-use super::pack::Pack;
-use super::references::References;
+#![allow(deprecated)]
+
+use super::precoded::pack::Pack;
+use crate::compat::edits::Edits;
+use crate::encode::references::References;
 use ringscrape_wal::definition::Block;
 use std::sync::Arc;
 
-/// A block's relabelled labels and its cached encodings.
+/// A block's labels as they are to be sent.
 #[derive(Debug, Clone, Default)]
 pub struct Template {
     /// The relabelled block to take labels from, or `None` to use the original block.
     pub block: Option<Arc<Block>>,
-    /// The cached differences between the labels of consecutive series. If `None`, they are
-    /// computed on the fly.
+    /// Not read, because the compressor has a cache of its own.
     pub edits: Option<Arc<Edits>>,
-    /// The series compressed with zstd in advance, used if the whole block is written.
+    /// Not read, because the compressor has a cache of its own.
     pub pack: Option<Arc<Pack>>,
     /// The block's interned strings and references, for remote write 2.0.
     pub references: Option<Arc<References>>,
+}
+
+/// Which optional fields of a `Template` a request reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Uses {
+    /// Always false.
+    pub edits: bool,
+    /// Always false.
+    pub packs: bool,
+    /// Always false.
+    pub large_packs: bool,
+    /// Whether it reads `Template::references`, as remote write 2.0 does.
+    pub references: bool,
 }

@@ -125,3 +125,20 @@ pub(crate) fn put_labels(
     }
     out.extend_from_slice(&block.bytes[at..bytes.end]);
 }
+
+/// Splits a series' label bytes at its holes. Yields each part with the target label after it.
+pub(crate) fn segments(
+    bytes: Range<usize>,
+    holes: &[Hole],
+) -> impl Iterator<Item = (Range<usize>, Option<u16>)> {
+    let mut at = bytes.start;
+    let end = bytes.end;
+    let cut = holes.iter().map(|hole| Some(*hole)).chain([None]);
+    cut.map(move |hole| {
+        // In a damaged log the offsets may be out of order.
+        let to = hole.map_or(end, |hole| (hole.offset as usize).clamp(at, end));
+        let segment = at..to;
+        at = to;
+        (segment, hole.map(|hole| hole.target_label))
+    })
+}

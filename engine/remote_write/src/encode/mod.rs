@@ -7,11 +7,14 @@
 //!
 //! Each sample costs a few short copies. The only allocation is the growth of `out`.
 
-pub(crate) mod generations;
+pub(crate) mod derive;
+mod generations;
 pub(crate) mod histograms;
 pub(crate) mod labels;
+pub(crate) mod merged;
 pub(crate) mod metadata;
 pub(crate) mod oversized;
+pub(crate) mod references;
 pub(crate) mod stamp;
 pub(crate) mod wire;
 
@@ -40,6 +43,14 @@ pub struct Options {
 }
 
 impl Options {
+    /// The length at which `bytes_max` stops an output that is `len` bytes long at first.
+    pub(crate) fn len_end(self, len: usize) -> usize {
+        match self.bytes_max {
+            0 => usize::MAX,
+            bytes_max => len.saturating_add(bytes_max),
+        }
+    }
+
     /// Whether a 1.0 request omits this histogram. Counts it if it has custom buckets, which 1.0
     /// cannot carry.
     pub(crate) fn omits(self, histogram: &[u8], counts: &mut Counts) -> bool {
@@ -75,16 +86,12 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Adds the counts of another call. Leaves `end` unchanged.
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.samples += other.samples;
-        self.histograms += other.histograms;
-        self.exemplars += other.exemplars;
-        self.relabel_dropped += other.relabel_dropped;
-        self.too_old += other.too_old;
-        self.custom_buckets += other.custom_buckets;
-        self.malformed += other.malformed;
-        self.timestamp_ms_newest = self.timestamp_ms_newest.max(other.timestamp_ms_newest);
+    fn add_plain(&mut self, written: u32, dropped: u32, timestamp_ms: i64) {
+        self.relabel_dropped += dropped;
+        self.samples += written;
+        if written > 0 {
+            self.timestamp_ms_newest = self.timestamp_ms_newest.max(timestamp_ms);
+        }
     }
 }
 
@@ -124,52 +131,128 @@ fn encode_runs(
     options: Options,
     template: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
 ) -> Counts {
-    let mut counts = Counts {
-        timestamp_ms_newest: i64::MIN,
-        ..Counts::default()
-    };
-    let out_end = match options.bytes_max {
-        0 => usize::MAX,
-        bytes_max => out.len().saturating_add(bytes_max),
-    };
-    let mut writer = Writer {
-        out,
-        target,
-        options,
-        counts: &mut counts,
-        stamp: Stamp::new(scrape.timestamp_ms),
-    };
-    let stale_from = scrape.layout.len;
+    let mut encoder = Encoder::new(scrape, target, options);
+    let len_end = options.len_end(out.len());
     let mut at = 0_u32;
-    let runs = scrape.layout.runs.iter().chain(&scrape.stale);
-    for run in runs {
-        let Some((first, mut position, position_end)) = clip(run, &mut at, &range) else {
+    for run in scrape.layout.runs.iter().chain(&scrape.stale) {
+        let Some((first, from, to)) = clip(run, &mut at, &range) else {
             continue;
         };
         let own = template(&run.block);
-        let labels = &own.as_deref().unwrap_or(&run.block).labels;
+        let block = own.as_deref().unwrap_or(&run.block);
+        let room = len_end.saturating_sub(out.len());
+        let end = encoder.run(out, block, first, from..to, room);
+        if end < to {
+            return encoder.finish(end);
+        }
+    }
+    encoder.finish(range.end)
+}
+
+/// Encodes one scrape run by run, and counts its samples.
+pub(crate) struct Encoder<'a> {
+    pub(crate) scrape: &'a Scrape,
+    pub(crate) target: &'a TargetLabels,
+    pub(crate) stamp: Stamp,
+    options: Options,
+    counts: Counts,
+}
+
+impl<'a> Encoder<'a> {
+    pub(crate) fn new(scrape: &'a Scrape, target: &'a TargetLabels, options: Options) -> Self {
+        Self {
+            scrape,
+            target,
+            stamp: Stamp::new(scrape.timestamp_ms),
+            options,
+            counts: Counts {
+                timestamp_ms_newest: i64::MIN,
+                ..Counts::default()
+            },
+        }
+    }
+
+    /// Appends the samples at `positions`, whose series are those of `block` from index `first` on.
+    /// Stops soon after `room` bytes, and returns the position after the last sample processed.
+    pub(crate) fn run(
+        &mut self,
+        out: &mut Vec<u8>,
+        block: &Block,
+        first: u32,
+        positions: Range<u32>,
+        room: usize,
+    ) -> u32 {
+        let (scrape, labels) = (self.scrape, &block.labels);
+        let out_end = out.len().saturating_add(room);
+        let mut writer = Writer {
+            out,
+            target: self.target,
+            options: self.options,
+            counts: &mut self.counts,
+            stamp: &mut self.stamp,
+        };
         let mut decompressed = None;
-        let mut entry = first;
-        while position < position_end {
-            if writer.out.len() >= out_end {
-                counts.end = position;
-                return counts;
-            }
-            let len = (position_end - position).min(ENTRIES_PER_CHECK);
-            let entries = entry..entry + len;
+        let (mut entry, mut position) = (first, positions.start);
+        while position < positions.end && writer.out.len() < out_end {
+            let left = positions.end - position;
+            let len = left.min(ENTRIES_PER_CHECK);
             if let Some(table) = labels.table() {
-                writer.part(scrape, table, entries, position, stale_from);
+                writer.part(scrape, table, entry..entry + len, position);
             } else {
-                let block =
-                    decompressed.get_or_insert_with(|| labels.get_for(position_end - position));
-                writer.part(scrape, &**block, entries, position, stale_from);
+                let plain = decompressed.get_or_insert_with(|| labels.get_for(left));
+                writer.part(scrape, &**plain, entry..entry + len, position);
             }
             entry += len;
             position += len;
         }
+        position
     }
-    counts.end = range.end;
-    counts
+
+    /// The values at `positions`, if each is sent as one float sample with the scrape's timestamp
+    /// and nothing else.
+    pub(crate) fn plain_values(&self, positions: Range<u32>) -> Option<&'a [f64]> {
+        let Range { start, end } = positions;
+        let is_plain = |sides: &OptionalColumns| {
+            let next = [
+                next_index(&sides.skipped, start, |index| *index),
+                next_index(&sides.timestamps, start, |side| side.index),
+                next_index(&sides.histograms, start, |side| side.index),
+                next_index(&sides.exemplars, start, |side| side.index)
+                    .filter(|_| self.options.exemplars),
+            ];
+            next.into_iter().flatten().all(|index| index >= end)
+        };
+        let scrape = self.scrape;
+        let is_plain = end <= scrape.layout.len
+            && Some(scrape.timestamp_ms) >= self.options.timestamp_ms_min
+            && scrape.sides.as_deref().is_none_or(is_plain);
+        (scrape.values.get(start as usize..end as usize)).filter(|_| is_plain)
+    }
+
+    /// Whether `range` is the whole scrape, and `plain_values` has all of it.
+    pub(crate) fn is_all_plain(&self, range: &Range<u32>) -> bool {
+        let layout = &self.scrape.layout;
+        *range == (0..layout.len)
+            && self.scrape.values.len() == range.len()
+            && self.scrape.stale.is_empty()
+            && layout.runs.iter().all(|run| run.from < run.to)
+            && self.plain_values(range.clone()).is_some()
+    }
+
+    /// Counts samples from `plain_values` that the caller has written, or relabelling has dropped.
+    pub(crate) fn count_plain(&mut self, written: u32, dropped: u32) {
+        self.counts
+            .add_plain(written, dropped, self.scrape.timestamp_ms);
+    }
+
+    /// Returns the counts. `end` is the position after the last sample processed.
+    pub(crate) fn finish(self, end: u32) -> Counts {
+        Counts { end, ..self.counts }
+    }
+}
+
+fn next_index<T>(column: &[T], from: u32, index: impl Fn(&T) -> u32) -> Option<u32> {
+    tail_from(column, from, &index).first().map(index)
 }
 
 /// Finds which series of `run` are inside `range`. `run` is a range of a block's series, the first
@@ -188,7 +271,7 @@ struct Writer<'a> {
     target: &'a TargetLabels,
     options: Options,
     counts: &'a mut Counts,
-    stamp: Stamp,
+    stamp: &'a mut Stamp,
 }
 
 impl Writer<'_> {
@@ -199,13 +282,12 @@ impl Writer<'_> {
         block: &impl SeriesLabels,
         entries: Range<u32>,
         position: u32,
-        stale_from: u32,
     ) {
         let len = entries.len();
         // Whether the scrape's timestamp is older than the age limit. Samples that have their own
         // timestamp may still be recent enough.
         let too_old = Some(scrape.timestamp_ms) < self.options.timestamp_ms_min;
-        let stale = position >= stale_from;
+        let stale = position >= scrape.layout.len;
         if entries.end > block.count() {
             self.counts.malformed += len as u32;
         } else if stale && too_old {
@@ -241,12 +323,7 @@ impl Writer<'_> {
             put_series(self.out, block, entry, self.target, tail);
             written += 1;
         }
-        self.counts.relabel_dropped += dropped;
-        self.counts.samples += written;
-        if written > 0 {
-            let newest = &mut self.counts.timestamp_ms_newest;
-            *newest = (*newest).max(self.stamp.timestamp_ms);
-        }
+        (self.counts).add_plain(written, dropped, self.stamp.timestamp_ms);
     }
 
     /// Writes samples that may have their own timestamps, histograms or exemplars. `values[0]`

@@ -12,6 +12,9 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
+    /// Where the value is.
+    pub(crate) const VALUE: std::ops::Range<usize> = 3..11;
+
     pub(crate) fn new(timestamp_ms: i64) -> Self {
         let mut timestamp = Vec::with_capacity(10);
         put_varint(&mut timestamp, timestamp_ms as u64);

@@ -34,7 +34,8 @@ struct Outcome {
 }
 
 impl Outcome {
-    fn of(result: &SendResult, samples: u32) -> Self {
+    fn of(result: &SendResult, payload: &Payload) -> Self {
+        let samples = payload.series;
         let (code, text, headers) = match result {
             SendResult::Status {
                 code,
@@ -53,6 +54,8 @@ impl Outcome {
             // At least one sample was refused, even if the headers count all as written.
             None => (DropCause::Refused, (1, headers.is_some())),
         };
+        // An error text counts series, and those of merged records have several samples.
+        let is_exact = is_exact && !(known.is_some() && payload.is_merged);
         let refused = refused.max(unwritten).min(samples);
         Self {
             written: if is_exact { samples - refused } else { 0 },
@@ -201,7 +204,7 @@ impl ShardQueue {
             // been stored. The receiver accepted it, so that attempt had not been stored.
             rest.may_have_arrived = false;
         }
-        let outcome = Outcome::of(result, payload.series);
+        let outcome = Outcome::of(result, &payload);
         self.stats.samples_sent += u64::from(outcome.written);
         let highest = &mut self.stats.timestamp_ms_highest_sent;
         *highest = (*highest).max(newest);

@@ -7,6 +7,7 @@
 use super::cut::Cut;
 use crate::compress::request::{Compressor, Form, Message, OpenRequest, uncompress};
 use crate::compress::v2::rewrite::as_first_version;
+use crate::encode::merged::unmerge;
 use ahash::{AHashMap, AHashSet};
 use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
@@ -59,9 +60,13 @@ pub(crate) struct Payload {
     pub(crate) body: Bytes,
     pub(crate) form: Form,
     pub(crate) series: u32,
-    /// The parts of log records that the payload contains, in log order. Their series counts add up
-    /// to `series`.
+    /// The parts of log records that the payload contains, those of each target in log order. Their
+    /// series counts add up to `series`.
     pub(crate) slices: Vec<RecordSlice>,
+    /// The position of the oldest of these records.
+    pub(crate) first: Option<Position>,
+    /// Whether the body has several records' samples under one copy of a series' labels.
+    pub(crate) is_merged: bool,
     /// Whether an attempt to send the payload ended without a clear response, so the receiver may
     /// already have the samples.
     pub(crate) may_have_arrived: bool,
@@ -77,6 +82,8 @@ impl Payload {
             body,
             form,
             series: slices.iter().map(|slice| slice.series).sum(),
+            first: slices.iter().map(|slice| slice.position).min(),
+            is_merged: false,
             slices,
             may_have_arrived: false,
             is_filtered: false,
@@ -84,9 +91,13 @@ impl Payload {
         }
     }
 
-    /// The uncompressed request.
+    /// The uncompressed request, with one sample in each series and in the order of `slices`.
     pub(crate) fn raw(&self) -> Vec<u8> {
-        uncompress(&self.body, self.form.compression)
+        let raw = uncompress(&self.body, self.form.compression);
+        match self.is_merged {
+            true => unmerge(&raw, self.slices.iter().map(|slice| slice.series)),
+            false => raw,
+        }
     }
 
     /// Converts the payload to the protocol version and compression in `form`, except that a 1.0
@@ -97,7 +108,7 @@ impl Payload {
         }
         let mut raw = self.raw();
         let message = self.form.message;
-        self.form.compression = form.compression;
+        (self.form.compression, self.is_merged) = (form.compression, false);
         if message != form.message && message == Message::V2 {
             raw = as_first_version(&raw);
             self.form.message = Message::V1;
@@ -259,6 +270,10 @@ pub(crate) struct OpenBatch {
     pub(crate) full: bool,
     /// Whether the batch continues a log record whose first samples are in an earlier batch.
     pub(crate) has_rest: bool,
+    /// Whether it has records that were read ahead, so that later ones may already have been sent.
+    pub(crate) is_out_of_log_order: bool,
+    /// At most how many uncompressed bytes the merging of records has saved; 0 if none are merged.
+    pub(crate) merged_bytes: usize,
     /// When the first sample was added, in monotonic milliseconds.
     pub(crate) opened_ms: u64,
     /// The position of the oldest record.
@@ -331,7 +346,11 @@ impl OpenBatch {
         self.samples = 0;
         self.full = false;
         self.has_rest = false;
-        Payload::new(body, form, slices)
+        self.is_out_of_log_order = false;
+        Payload {
+            is_merged: std::mem::take(&mut self.merged_bytes) > 0,
+            ..Payload::new(body, form, slices)
+        }
     }
 }
 

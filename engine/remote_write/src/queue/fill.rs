@@ -3,13 +3,14 @@
 use super::positions::ReadPoint;
 use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
-use crate::compress::construct::Template;
-use crate::compress::derive::KnownTarget;
 use crate::compress::request::OpenRequest;
+use crate::compress::template::Template;
+use crate::encode::derive::KnownTarget;
 use crate::encode::{Options, positions};
 use crate::queue::batch::{Added, OpenBatch, Payload, RecordSlice};
 use crate::queue::retry::Backoff;
 use crate::queue::stats::DropCause;
+use crate::read::ahead::ReadAhead;
 use crate::read::source::{LogSource, Next};
 use ringscrape_model::settings::ProtobufMessage;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -58,7 +59,15 @@ impl ShardQueue {
             if samples_left == 0 {
                 return Filled::More;
             }
-            match source.next(self.read.position()) {
+            let is_due = !self.ahead.is_empty() && (self.ahead.is_due() || !self.may_read_ahead());
+            let next = match is_due {
+                true => Next::Pending,
+                false => source.next(self.read.position()),
+            };
+            match next {
+                Next::End | Next::Pending if !self.ahead.is_empty() => {
+                    samples_left = samples_left.saturating_sub(self.add_ahead(now).max(10));
+                }
                 Next::End => return Filled::AtEnd,
                 Next::Pending => return Filled::Pending,
                 Next::Skip { next } => {
@@ -69,6 +78,11 @@ impl ShardQueue {
                     if self.is_live && self.held.skips(&entry.scrape, entry.position) =>
                 {
                     self.read = ReadPoint::at(entry.end);
+                }
+                Next::Record(entry) if self.is_backlog(&entry, now) => {
+                    // Reading a sample takes a fraction of the time of encoding it.
+                    samples_left = samples_left.saturating_sub(entry.scrape.layout.len / 8);
+                    self.read_ahead(entry);
                 }
                 Next::Record(entry) => {
                     let samples = self.add(entry.position, entry.end, &entry.scrape, now);
@@ -131,7 +145,7 @@ impl ShardQueue {
             false => self.start_probe(position, scrape, &target, from..to, now),
         };
         let deriver = &mut self.deriver;
-        let uses = self.open.request.uses().for_layout(&scrape.layout);
+        let uses = self.open.request.uses();
         let known = self.endpoint.send_metadata.then_some(&self.metadata);
         let mut refused = self.refusals.of(key).filter(|_| !is_aside);
         let leaves_out = refused.is_some();
@@ -143,7 +157,8 @@ impl ShardQueue {
                 let references = uses.references.then(references).flatten();
                 let own = Template {
                     references,
-                    ..deriver.template(block, &target, uses, scrape.timestamp_ms)
+                    block: deriver.block(block, &target),
+                    ..Template::default()
                 };
                 match &mut refused {
                     None => own,
@@ -170,9 +185,7 @@ impl ShardQueue {
                 timestamp_ms_newest: counts.timestamp_ms_newest,
                 now_ms: now.monotonic_ms,
             });
-            let bytes_max = self.size.raw_bytes().unwrap_or(BATCH_BYTES_MAX);
-            self.open.full = self.open.samples >= samples_max
-                || self.open.request.raw_len() >= bytes_max.min(BATCH_BYTES_MAX);
+            self.open.full = self.is_open_full();
         }
         let mut relabelled = counts.relabel_dropped - left_out;
         relabelled -= self.drop_oversized(scrape, &target, from..counts.end, relabelled, now);
@@ -193,9 +206,19 @@ impl ShardQueue {
         to - from
     }
 
+    pub(super) fn is_open_full(&self) -> bool {
+        let raw_len = self.open.request.raw_len();
+        self.open.samples >= self.size.samples()
+            || self
+                .size
+                .raw_bytes()
+                .is_some_and(|bytes_max| raw_len >= bytes_max)
+            || raw_len + self.open.merged_bytes >= BATCH_BYTES_MAX
+    }
+
     /// Counts and reports those of the `relabelled` samples that no rule dropped, but that the
     /// rules made too large. Returns their number.
-    fn drop_oversized(
+    pub(super) fn drop_oversized(
         &mut self,
         scrape: &Scrape,
         target: &KnownTarget,
@@ -304,10 +327,12 @@ impl ShardQueue {
             }
         }
         self.held.lose(until);
-        if !self.open.is_empty() && self.open.first < until {
+        (self.ahead).lose(until, self.size.samples(), self.endpoint.send_exemplars);
+        if !self.open.is_empty() && self.open.first < until && !self.open.is_out_of_log_order {
             // Discard the batch being filled. Its samples before `until` are already counted in
             // `samples`, and the later ones are read from the log again.
             self.open = OpenBatch::default();
+            self.ahead = ReadAhead::default();
             self.unfiltered.clear();
             self.read = ReadPoint::at(until);
         } else if self.read.position() < until {
@@ -317,17 +342,18 @@ impl ShardQueue {
 
     /// Frees the cached labels and encodings that were needed only while sending a backlog.
     pub fn forget_derived(&mut self) {
-        self.deriver.sweep();
+        self.sweep_derived();
     }
 
     /// Frees the cache entries of blocks and targets that no longer exist. Call it regularly.
     pub fn sweep_derived(&mut self) {
         self.deriver.sweep();
+        self.open.request.sweep();
     }
 
     /// The memory used by the label caches and the open request, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.deriver.memory_bytes() + self.open.request.buffer_bytes()
+        self.deriver.memory_bytes() + self.open.request.memory_bytes() + self.ahead.memory_bytes()
     }
 
     /// Tells the queue the monotonic time of the next expected record.

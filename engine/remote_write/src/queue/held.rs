@@ -231,7 +231,8 @@ impl ShardQueue {
     /// the last poll read the log to its end.
     pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
         let open = (!self.open.is_empty()).then_some(self.open.first);
-        let under_way = self.window.oldest().into_iter().chain(open).min();
+        let under_way = self.window.oldest().into_iter().chain(open);
+        let under_way = under_way.chain(self.ahead.since()).min();
         let has_plain = match under_way {
             Some(first) => first >= end,
             None => at_end || self.read.position() >= end,

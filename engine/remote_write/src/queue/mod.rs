@@ -14,6 +14,7 @@
 //! restart gives the same slices, so each has arrived either whole or not at all.
 
 mod answer;
+mod backlog;
 pub(crate) mod batch;
 mod budget;
 pub(crate) mod cut;
@@ -41,9 +42,10 @@ pub use notice::Notice;
 pub use refusals::RefusedSeries;
 pub use window::RequestId;
 
-use crate::compress::derive::Deriver;
 use crate::compress::request::{Compressor, Form};
+use crate::encode::derive::Deriver;
 use crate::encode::metadata::Metadata;
+use crate::read::ahead::ReadAhead;
 use crate::read::source::LogSource;
 use batch::{OpenBatch, Repeat};
 use budget::SearchBudget;
@@ -129,6 +131,9 @@ pub struct ShardQueue {
 
     // Reading the log.
     read: ReadPoint,
+    /// Records of a backlog before `read` that are in no batch yet, and how far the first is taken.
+    ahead: ReadAhead,
+    read_behind: ReadPoint,
     sent: Sent,
     /// Targets whose records are held back until their previous owner has finished sending.
     held: HeldTargets,
@@ -173,6 +178,8 @@ impl ShardQueue {
         metadata_requests.configure(&endpoint, now.monotonic_ms);
         Self {
             read: ReadPoint::at(options.low_water),
+            ahead: ReadAhead::default(),
+            read_behind: ReadPoint::at(options.low_water),
             sent: Sent::new(options.highest_sent, options.run_start),
             held: HeldTargets::default(),
             is_live: true,
@@ -274,7 +281,7 @@ impl ShardQueue {
     pub fn cursor(&self) -> (Position, Position) {
         let open = (!self.open.is_empty()).then_some(self.open.first);
         let held = self.held.first().filter(|_| self.is_live);
-        let others = [self.window.oldest(), open, held];
+        let others = [self.window.oldest(), open, held, self.ahead.since()];
         let low_water = others
             .into_iter()
             .flatten()
@@ -309,7 +316,7 @@ impl ShardQueue {
                 true => !self.held.is_idle(),
                 false => !self.held.is_empty(),
             };
-        self.open.is_empty() && self.window.active().is_empty() && !is_held
+        self.open.is_empty() && self.ahead.is_empty() && self.window.active().is_empty() && !is_held
     }
 
     /// Sets whether the log being read is the current one, rather than one left by an earlier
@@ -368,6 +375,7 @@ impl ShardQueue {
             .map(|batch| batch.timestamp_ms_oldest)
             .chain(open)
             .chain(self.held.oldest_ms())
+            .chain(self.ahead.oldest_ms())
             .min();
         stats
     }

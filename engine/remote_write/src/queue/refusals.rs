@@ -6,10 +6,10 @@
 //! and counted. Series that may be innocent are only `suspects`.
 
 use super::suspects::Suspects;
-use crate::compress::construct::Template;
-use crate::compress::references::References;
+use crate::compress::template::Template;
 use crate::encode::labels::{TargetLabels, put_labels};
 use crate::encode::metadata::Metadata;
+use crate::encode::references::References;
 use crate::encode::wire::labels_text;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, next_id};

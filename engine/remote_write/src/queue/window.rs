@@ -112,11 +112,11 @@ impl Batch {
 
     /// The log position of the batch's oldest record.
     pub(super) fn first(&self) -> Position {
-        let firsts = self
+        let first = self
             .payloads
             .iter()
-            .filter_map(|payload| payload.slices.first());
-        let first = firsts.map(|slice| slice.position).min();
+            .filter_map(|payload| payload.first)
+            .min();
         first.unwrap_or(Position::new(u64::MAX, 0))
     }
 

@@ -285,8 +285,26 @@ pub(super) fn decode_any(raw: &[u8]) -> WriteRequest {
     }
 }
 
-/// Decodes a snappy or zstd request body, recognising zstd by its magic number.
+/// Like `decode_as_sent`, but a series with several samples becomes one series for each.
 pub(super) fn decode_body(body: &[u8]) -> WriteRequest {
+    let mut request = decode_as_sent(body);
+    for one in std::mem::take(&mut request.series) {
+        if one.samples.len() < 2 {
+            request.series.push(one);
+            continue;
+        }
+        request
+            .series
+            .extend(one.samples.iter().map(|sample| TimeSeries {
+                samples: vec![*sample],
+                ..one.clone()
+            }));
+    }
+    request
+}
+
+/// Decodes a snappy or zstd request body, recognising zstd by its magic number.
+pub(super) fn decode_as_sent(body: &[u8]) -> WriteRequest {
     if body.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]) {
         return decode_any(&zstd::stream::decode_all(body).unwrap());
     }

@@ -5,7 +5,7 @@ use super::decode::{TimeSeries, decode};
 use super::model::{
     LabelMap, Plain, block, endpoint, label_map, layout, map, plain, scrape, target, whole,
 };
-use crate::compress::derive::Deriver;
+use crate::encode::derive::Deriver;
 use crate::encode::{Counts, Options, encode, positions};
 use proptest::prelude::*;
 use ringscrape_model::labels::{Labels, LabelsBuilder};

@@ -2,8 +2,10 @@
 //! responses.
 
 mod anything;
+mod backlog;
 mod bench;
-mod construct;
+mod compress;
+mod compress_choice;
 mod decode;
 mod derive;
 mod encode;
@@ -19,7 +21,6 @@ mod partial;
 mod post;
 mod queue;
 mod refusals;
-mod request;
 mod rules;
 mod simulation;
 mod suspects;

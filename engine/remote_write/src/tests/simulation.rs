@@ -114,6 +114,8 @@ struct World {
     logged: Stored,
     restarts: u64,
     fell_back: u64,
+    /// How many of these fallbacks were before the latest restart, which forgets them.
+    fell_back_before: u64,
 }
 
 const REQUESTS_MAX: u32 = 6;
@@ -167,6 +169,7 @@ impl World {
             logged: Stored::new(),
             restarts: 0,
             fell_back: 0,
+            fell_back_before: 0,
             rng,
         }
     }
@@ -310,6 +313,7 @@ impl World {
 
     fn restart(&mut self) {
         self.restarts += 1;
+        self.fell_back_before = self.fell_back;
         // Each request in flight may or may not arrive, and its response is never seen.
         for flight in std::mem::take(&mut self.flights) {
             if flight.arrives_ms.is_some() && self.rng.chance(50) {
@@ -401,7 +405,8 @@ fn simulate(seed: u64) -> Result<(), TestCaseError> {
     // If random faults happen to hit only 2.0 requests, it looks as if 2.0 is unsupported.
     let looks_refused = refused || (second && has_faults && world.fell_back > 0);
     if stats.samples_sent > 0 {
-        let message = match second && !looks_refused {
+        let is_fallen_back = refused || world.fell_back > world.fell_back_before;
+        let message = match second && !is_fallen_back {
             true => Message::V2,
             false => Message::V1,
         };
@@ -457,4 +462,9 @@ fn a_backlog_behind_a_search_is_not_given_up() {
 #[test]
 fn a_block_filtered_for_1_0_can_be_sent_as_2_0() {
     simulate(11_704_336_717_303_552_457).expect("everything arrives");
+}
+
+#[test]
+fn a_restart_after_a_needless_fallback_uses_2_0_again() {
+    simulate(3_939_841_512_682_667_485).expect("everything arrives");
 }

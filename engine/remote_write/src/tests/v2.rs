@@ -5,10 +5,10 @@ use super::decode::{Metadata as Decoded, TimeSeries, WriteRequest, decode, decod
 use super::model::{
     self, LabelMap, Plain, block, contradictory, endpoint, layout, map, plain, target, whole,
 };
-use crate::compress::construct::Template;
-use crate::compress::derive::Deriver;
 use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
+use crate::compress::template::Template;
 use crate::compress::v2::rewrite::as_first_version;
+use crate::encode::derive::Deriver;
 use crate::encode::metadata::Metadata;
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
 use proptest::prelude::*;

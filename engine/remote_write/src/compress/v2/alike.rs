@@ -10,9 +10,11 @@
 //! made of series is still encoded correctly, but compresses worse.
 
 use super::TAG_SERIES;
-use crate::compress::diff::COPY_LEN_MIN;
 use crate::compress::sink::{Buffer, Sink};
+use crate::compress::snappy::SnappyStream;
 
+/// The shortest match that is worth writing.
+const COPY_LEN_MIN: usize = 4;
 /// Bytes compared at once.
 const WINDOW: usize = 64;
 /// The maximum size of the varint that holds a series' length.
@@ -28,16 +30,16 @@ const UNLIKE_COST: u32 = 24;
 
 /// The location of one scrape's series in the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(super) struct Row {
     /// The offset of the scrape's first series.
-    pub(crate) start: usize,
+    pub(super) start: usize,
     /// The distance back to a scrape with the same layout and size, or 0 if there is none.
-    pub(crate) distance: usize,
+    pub(super) distance: usize,
 }
 
 /// Compresses the encoded `series` into `sink`. `rows` lists where each scrape starts in `series`,
 /// in order.
-pub(crate) fn write<S: Sink>(sink: &mut S, series: &mut Buffer, rows: &[Row]) {
+pub(super) fn write(sink: &mut SnappyStream, series: &mut Buffer, rows: &[Row]) {
     let end = series.len();
     // Use the padded buffer, because a comparison of `WINDOW` bytes may reach beyond the last
     // series.
@@ -77,8 +79,8 @@ pub(crate) fn write<S: Sink>(sink: &mut S, series: &mut Buffer, rows: &[Row]) {
 
 /// Writes a series as a diff against the previous one. Each is given as (offset, length).
 #[inline]
-fn like_before<S: Sink>(
-    sink: &mut S,
+fn like_before(
+    sink: &mut SnappyStream,
     bytes: &[u8],
     (before, before_len): (usize, usize),
     (at, len): (usize, usize),
@@ -171,8 +173,8 @@ fn equal(bytes: &[u8], (old, new): (usize, usize), len: usize) -> usize {
 /// Writes the `len` bytes at offset `new` as literals and matches, by comparing them with the bytes
 /// at offset `old`, which is `distance` bytes earlier.
 #[inline]
-fn compare<S: Sink>(
-    sink: &mut S,
+fn compare(
+    sink: &mut SnappyStream,
     bytes: &[u8],
     (old, new): (usize, usize),
     len: usize,
@@ -242,7 +244,6 @@ const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compress::snappy::SnappyStream;
     use crate::encode::wire::put_bytes;
     use proptest::prelude::*;
 

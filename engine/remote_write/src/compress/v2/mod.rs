@@ -9,7 +9,7 @@
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>, and prometheus/prometheus
 //! prompb/io/prometheus/write/v2/types.proto.
 
-pub(crate) mod alike;
+mod alike;
 pub(crate) mod request;
 mod resolved;
 pub(crate) mod rewrite;

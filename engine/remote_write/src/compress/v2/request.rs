@@ -7,7 +7,7 @@ use super::alike::{self, Row};
 use super::rewrite::{sections, without_unused};
 use super::series::Series;
 use crate::compress::library::{Compression, Compressor};
-use crate::compress::sink::Buffer;
+use crate::compress::sink::{Buffer, Sink};
 use crate::compress::snappy::SnappyStream;
 use crate::compress::template::Template;
 use crate::encode::{Counts, Options};

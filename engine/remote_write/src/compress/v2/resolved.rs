@@ -3,7 +3,7 @@
 
 use super::symbols::Symbols;
 use super::{TAG_HELP, TAG_METADATA, TAG_TYPE, TAG_UNIT};
-use crate::compress::references::{Reference, References};
+use crate::encode::references::{Reference, References};
 use crate::encode::wire::{put_bytes, put_varint};
 use ringscrape_wal::definition::Hole;
 use std::ops::Range;

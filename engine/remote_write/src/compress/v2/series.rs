@@ -8,9 +8,9 @@
 use super::resolved::{ROOM, Resolved};
 use super::symbols::Symbols;
 use super::{TAG_EXEMPLAR, TAG_HISTOGRAM, TAG_REFERENCES, TAG_SERIES};
-use crate::compress::references::References;
 use crate::compress::sink::Buffer;
 use crate::compress::template::Template;
+use crate::encode::references::References;
 use crate::encode::stamp::Stamp;
 use crate::encode::wire::{TAG_SAMPLES, put_bytes, put_varint, varint_len};
 use crate::encode::{Counts, ENTRIES_PER_CHECK, Options, clip, tail_from, take};

@@ -2,9 +2,9 @@
 //!
 //! Source: RFC 8878, section 3.1.1.
 
-use super::literals::{HEAD_LEN_MAX, Kind, KnownCode, LiteralsCoder};
+use super::literals::{HEAD_LEN_MAX, Kind, LiteralsCoder, TableCache};
 use super::search::decompress;
-use super::sequences::{Fixed, Sequence, SequencesCoder};
+use super::sequences::{Precoded, Sequence, SequencesCoder};
 
 /// The maximum uncompressed size of a zstd block.
 pub(crate) const BLOCK_LEN_MAX: usize = 128 << 10;
@@ -19,7 +19,7 @@ const BLOCK_CODED: usize = 2;
 enum Code<'a> {
     /// The adaptive table for this kind of literals.
     Kind(Kind),
-    Known(&'a KnownCode),
+    Known(&'a TableCache),
 }
 
 /// Writes successive zstd frames, keeping the entropy tables from one frame to the next.
@@ -123,17 +123,19 @@ impl FrameCoder {
         }
     }
 
-    /// Writes a block from `literals` and block number `block` of `fixed`, which holds sequences
+    /// Writes a block from `literals` and block number `block` of `precoded`, which holds sequences
     /// that were encoded in advance. The caller guarantees that the result is smaller than the
     /// uncompressed block.
-    pub(super) fn fixed_block(&mut self, fixed: &Fixed, block: usize, literals: &[u8]) {
-        let start = self.begin(2 * literals.len() + fixed.len(block) + HEAD_LEN_MAX);
-        let code = match fixed.literals() {
+    pub(super) fn precoded_block(&mut self, precoded: &Precoded, block: usize, literals: &[u8]) {
+        let start = self.begin(2 * literals.len() + precoded.len(block) + HEAD_LEN_MAX);
+        let code = match precoded.literals() {
             Some(code) => Code::Known(code),
             None => Code::Kind(Kind::Values),
         };
         let end = self.sections(code, None, literals, start);
-        let end = self.sequences.write_fixed(fixed, block, &mut self.out, end);
+        let end = self
+            .sequences
+            .write_precoded(precoded, block, &mut self.out, end);
         self.end(BLOCK_CODED, end);
     }
 

@@ -9,6 +9,8 @@ use super::cost;
 pub(super) const SYMBOLS_MAX: usize = 64;
 /// How often each symbol occurs.
 pub(super) type Counts = [u32; SYMBOLS_MAX];
+/// The number of states at the largest accuracy log.
+const STATES_MAX: usize = 1 << 9;
 /// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
 
@@ -29,7 +31,7 @@ pub(super) struct Fse {
     changes: [Change; SYMBOLS_MAX],
     /// The next states, grouped by symbol. Each symbol has as many states as its normalised count
     /// in `shares`.
-    states: Vec<u16>,
+    states: [u16; STATES_MAX],
     /// Each symbol's normalised count, which is its number of states. 0 means it cannot be encoded.
     shares: [u16; SYMBOLS_MAX],
     description: Vec<u8>,
@@ -78,10 +80,10 @@ impl Fse {
             first += usize::from(share);
             for _ in 0..share {
                 symbols[at] = symbol as u8;
-                at = (at + size / 2 + size / 8 + 3) % size;
+                at = (at + size / 2 + size / 8 + 3) & (size - 1);
             }
         }
-        let mut states = vec![0; size];
+        let mut states = [0; STATES_MAX];
         for (state, symbol) in symbols.into_iter().enumerate() {
             let place = &mut places[usize::from(symbol)];
             states[*place] = (size + state) as u16;
@@ -129,7 +131,7 @@ impl Fse {
     pub(super) fn first(&self, symbol: u8) -> u32 {
         let symbol = usize::from(symbol) % SYMBOLS_MAX;
         let place = self.changes[symbol].place + i32::from(self.shares[symbol]);
-        u32::from(self.states[place as usize])
+        u32::from(self.states[place as usize % STATES_MAX])
     }
 
     /// Encodes `symbol`: writes the low bits of `state` and returns the new state.
@@ -139,7 +141,7 @@ impl Fse {
         let len = state.wrapping_add(change.bits) >> 16;
         bits.put(u64::from(state & ((1 << len) - 1)), len);
         let place = (state >> len) as i32 + change.place;
-        u32::from(self.states[place as usize])
+        u32::from(self.states[place as usize % STATES_MAX])
     }
 
     /// Writes the final state, which the decoder reads first.

@@ -83,8 +83,9 @@ impl Huffman {
         // Five Huffman codes take at most 55 bits, so they can be written between two flushes of
         // the bit writer.
         let (first, parts) = bytes.as_rchunks::<5>();
-        for part in parts.iter().rev() {
-            let [e, d, c, b, a] = part.map(|byte| self.entries[usize::from(byte)]);
+        let entry = |byte: &u8| self.entries[usize::from(*byte)];
+        for [e, d, c, b, a] in parts.iter().rev() {
+            let [e, d, c, b, a] = [entry(e), entry(d), entry(c), entry(b), entry(a)];
             least = least.min(a).min(b).min(c).min(d).min(e);
             // Concatenate the codes in pairs, so that the CPU can work on the pairs in parallel.
             let (pair, pair_len) = join(a, b);
@@ -94,7 +95,7 @@ impl Huffman {
             bits.flush();
         }
         for byte in first.iter().rev() {
-            let entry = self.entries[usize::from(*byte)];
+            let entry = entry(byte);
             least = least.min(entry);
             bits.put(u64::from(entry & 0xffff), entry >> LEN_SHIFT);
         }

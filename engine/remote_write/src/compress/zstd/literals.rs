@@ -42,7 +42,7 @@ pub(super) enum Kind {
 /// A cached Huffman table for a set of literals that is written many times with hardly any change.
 /// Built on first use.
 #[derive(Debug, Default)]
-pub(super) struct KnownCode(Mutex<Option<Arc<CachedTable>>>);
+pub(super) struct TableCache(Mutex<Option<Arc<CachedTable>>>);
 
 #[derive(Debug)]
 struct CachedTable {
@@ -58,7 +58,7 @@ struct CachedTable {
 /// percentage of the ratio when the table was built.
 const WORSE_PERCENT: usize = 106;
 
-impl KnownCode {
+impl TableCache {
     fn get(&self, literals: &[u8]) -> Arc<CachedTable> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known
@@ -231,7 +231,10 @@ impl LiteralsCoder {
         }
         let current = &mut self.codes[kind as usize];
         match kind {
-            Kind::Mixed => current.huffman = Huffman::new(&counts([literals])),
+            // Give every byte a code, so that the table can serve the next blocks too.
+            Kind::Mixed => {
+                current.huffman = Huffman::new(&counts([literals]).map(|count| count.max(1)));
+            }
             Kind::Values => current.renew(&looked, step),
         }
         self.described = self.described.filter(|_| self.described != own);
@@ -246,7 +249,7 @@ impl LiteralsCoder {
     #[inline(always)]
     pub(super) fn write_known(
         &mut self,
-        code: &KnownCode,
+        code: &TableCache,
         literals: &[u8],
         out: &mut [u8],
         at: usize,

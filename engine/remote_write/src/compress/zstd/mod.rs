@@ -2,8 +2,7 @@
 //!
 //! libzstd's sequence API produces the same size but takes four to seven times the CPU (see
 //! `bench/records/README.md`), because it codes each block from scratch. This encoder reuses
-//! entropy tables while they stay good. Scrapes with the same series have the same zstd sequences,
-//! and these are encoded only once.
+//! entropy tables while they stay good. `Precoded` sequences are coded only once.
 //!
 //! The modules, in reading order: `stream` accepts literals and matches, `frame` writes the frame
 //! and its blocks, and `literals` and `sequences` write a block's two sections. `huffman` and `fse`
@@ -20,7 +19,7 @@ mod search;
 mod sequences;
 mod stream;
 
-pub(crate) use frame::BLOCK_LEN_MAX;
-pub(crate) use search::{ZstdSearch, decompress};
-pub(crate) use sequences::{Fixed, Sequence};
-pub(crate) use stream::{Part, ZstdStream};
+pub(super) use frame::BLOCK_LEN_MAX;
+pub(super) use search::{ZstdSearch, decompress};
+pub(super) use sequences::{Precoded, Sequence};
+pub(super) use stream::{Part, ZstdStream};

@@ -5,7 +5,8 @@
 use super::bits::{Bits, ROOM};
 use super::cost;
 use super::fse::{self, Fse, SYMBOLS_MAX};
-use super::literals::KnownCode;
+use super::literals::TableCache;
+use std::hint::select_unpredictable as select;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Some literals, then a match.
@@ -21,7 +22,7 @@ pub(crate) struct Sequence {
 /// The shortest match that can be written.
 const MATCH_LEN_MIN: u32 = 3;
 /// One in this many sequences is sampled to decide whether new FSE tables would be better.
-const LOOKS: usize = 4;
+const LOOKS: usize = 5;
 
 /// A zstd sequence as its literal length, offset and match length codes, and their extra bits.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,33 +36,32 @@ struct Coded {
 
 /// The three repeat offsets. Source: RFC 8878, section 3.1.1.5.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Latest([u32; 3]);
+pub(super) struct RepeatOffsets([u32; 3]);
 
-impl Default for Latest {
+impl Default for RepeatOffsets {
     fn default() -> Self {
         Self([1, 4, 8])
     }
 }
 
-impl Latest {
+impl RepeatOffsets {
     /// Returns zstd's `Offset_Value` for a match at `distance`, and updates the repeat offsets.
-    #[inline]
+    ///
+    /// It has no branches, because which offset comes next cannot be predicted.
+    #[inline(always)]
     fn offset(&mut self, distance: u32, literal_len: u32) -> u32 {
         let [first, second, third] = self.0;
-        if literal_len > 0 && distance == first {
-            return 1;
-        }
         // With no literals, the values 1 and 2 mean the second and third repeat offset.
         let shift = u32::from(literal_len == 0);
-        if distance == second {
-            self.0 = [second, first, third];
-            return 2 - shift;
-        }
-        self.0 = [distance, first, second];
-        match distance == third {
-            true => 3 - shift,
-            false => distance + 3,
-        }
+        let is_first = (distance == first) & (shift == 0);
+        let is_second = distance == second;
+        self.0 = [
+            distance,
+            select(is_first, second, first),
+            select(is_first | is_second, third, second),
+        ];
+        let value = select(distance == third, 3 - shift, distance + 3);
+        select(is_first, 1, select(is_second, 2 - shift, value))
     }
 }
 
@@ -121,20 +121,16 @@ const fn table<const N: usize>(codes: &[(u32, u32)]) -> [u8; N] {
 const LITERAL_TABLE: [u8; 64] = table(&LITERAL_CODES);
 const MATCH_TABLE: [u8; 128] = table(&MATCH_CODES);
 
-#[inline]
+#[inline(always)]
 fn literal_code(len: u32) -> u8 {
-    match LITERAL_TABLE.get(len as usize) {
-        Some(code) => *code,
-        None => len.ilog2() as u8 + 19,
-    }
+    let short = LITERAL_TABLE[len as usize % 64];
+    select(len < 64, short, (len | 1).ilog2() as u8 + 19)
 }
 
-#[inline]
+#[inline(always)]
 fn match_code(len: u32) -> u8 {
-    match MATCH_TABLE.get(len as usize) {
-        Some(code) => *code,
-        None => len.ilog2() as u8 + 36,
-    }
+    let short = MATCH_TABLE[len as usize % 128];
+    select(len < 128, short, (len | 1).ilog2() as u8 + 36)
 }
 
 /// The current FSE table for one alphabet: literal lengths, offsets or match lengths.
@@ -195,10 +191,10 @@ const LOGS_MAX: [u32; 3] = [9, 8, 9];
 #[derive(Debug, Default)]
 pub(super) struct SequencesCoder {
     slots: [Slot; 3],
-    latest: Latest,
-    /// If the previous sequences section was encoded in advance (`Fixed`), the ID of that `Fixed`,
-    /// whose FSE tables the decoder then still has.
-    fixed: Option<u64>,
+    latest: RepeatOffsets,
+    /// If the previous sequences section was precoded, the ID of its `Precoded`, whose FSE tables
+    /// the decoder then still has.
+    precoded: Option<u64>,
     coded: Vec<Coded>,
     head: Vec<u8>,
 }
@@ -206,22 +202,22 @@ pub(super) struct SequencesCoder {
 impl SequencesCoder {
     /// Begins a frame.
     pub(super) fn start(&mut self) {
-        self.latest = Latest::default();
+        self.latest = RepeatOffsets::default();
         self.forget();
     }
 
-    pub(super) fn latest(&self) -> Latest {
+    pub(super) fn latest(&self) -> RepeatOffsets {
         self.latest
     }
 
     /// Rolls back a discarded block: restores the repeat offsets and marks all tables as unwritten.
-    pub(super) fn undo(&mut self, latest: Latest) {
+    pub(super) fn undo(&mut self, latest: RepeatOffsets) {
         self.latest = latest;
         self.forget();
     }
 
     fn forget(&mut self) {
-        self.fixed = None;
+        self.precoded = None;
         for slot in &mut self.slots {
             slot.is_described = false;
         }
@@ -233,10 +229,10 @@ impl SequencesCoder {
     }
 
     /// Writes the sequences section of `block`, which was encoded in advance, at `at` and returns
-    /// its end. `out` must have room for `Fixed::len` bytes.
-    pub(super) fn write_fixed(
+    /// its end. `out` must have room for `Precoded::len` bytes.
+    pub(super) fn write_precoded(
         &mut self,
-        fixed: &Fixed,
+        precoded: &Precoded,
         block: usize,
         out: &mut [u8],
         at: usize,
@@ -245,14 +241,14 @@ impl SequencesCoder {
             count,
             stream,
             latest,
-        } = &fixed.blocks[block];
+        } = &precoded.blocks[block];
         let as_before = [MODE_AS_BEFORE << 6 | MODE_AS_BEFORE << 4 | MODE_AS_BEFORE << 2];
-        let codes = match self.fixed == Some(fixed.id) {
+        let codes = match self.precoded == Some(precoded.id) {
             true => &as_before[..],
-            false => &fixed.codes,
+            false => &precoded.codes,
         };
         self.forget();
-        self.fixed = Some(fixed.id);
+        self.precoded = Some(precoded.id);
         self.latest = latest.unwrap_or(self.latest);
         let mut end = at;
         for part in [count, codes, stream] {
@@ -268,22 +264,24 @@ impl SequencesCoder {
     pub(super) fn write(&mut self, sequences: &[Sequence], out: &mut [u8], at: usize) -> usize {
         self.head.clear();
         put_count(sequences.len(), &mut self.head);
-        self.fixed = None;
+        self.precoded = None;
         let [mut literals, mut offsets, mut matches] = [[0; SYMBOLS_MAX]; 3];
         let mut present = [0_u64; 3];
-        self.coded.clear();
-        self.coded.reserve(sequences.len());
-        for (index, one) in sequences.iter().enumerate() {
-            let coded = code(one, &mut self.latest);
+        if self.coded.len() < sequences.len() {
+            self.coded.resize(sequences.len(), Coded::default());
+        }
+        let (coded, mut latest) = (&mut self.coded[..sequences.len()], self.latest);
+        for (coded, one) in coded.iter_mut().zip(sequences) {
+            *coded = code(one, &mut latest);
             present[0] |= 1 << coded.literal;
             present[1] |= 1 << coded.offset;
             present[2] |= 1 << coded.matched;
-            if index % LOOKS == 0 {
-                literals[usize::from(coded.literal) % SYMBOLS_MAX] += 1;
-                offsets[usize::from(coded.offset) % SYMBOLS_MAX] += 1;
-                matches[usize::from(coded.matched) % SYMBOLS_MAX] += 1;
-            }
-            self.coded.push(coded);
+        }
+        self.latest = latest;
+        for coded in coded.iter().step_by(LOOKS) {
+            literals[usize::from(coded.literal) % SYMBOLS_MAX] += 1;
+            offsets[usize::from(coded.offset) % SYMBOLS_MAX] += 1;
+            matches[usize::from(coded.matched) % SYMBOLS_MAX] += 1;
         }
         let modes = self.head.len();
         self.head.push(0);
@@ -298,11 +296,7 @@ impl SequencesCoder {
         let [Some(literals), Some(offsets), Some(matches)] = codes else {
             panic!("BUG: an FSE table for the sequences is missing");
         };
-        stream(
-            &self.coded,
-            [literals, offsets, matches],
-            Bits::new(out, start),
-        )
+        stream(coded, [literals, offsets, matches], Bits::new(out, start))
     }
 }
 
@@ -328,11 +322,12 @@ fn stream(coded: &[Coded], [literals, offsets, matches]: [&Fse; 3], mut bits: Bi
     let mut matched = matches.first(last.matched);
     put_open(last, &mut bits);
     for one in others.iter().rev() {
-        // The three states write at most 26 bits, on top of up to 7 left by the last flush.
+        // The three states write at most 26 bits, on top of up to 7 left by the last flush, and
+        // the bit writer holds 63.
         offset = offsets.next(offset, one.offset, &mut bits);
         matched = matches.next(matched, one.matched, &mut bits);
         literal = literals.next(literal, one.literal, &mut bits);
-        if one.open_len > 23 {
+        if one.open_len > 30 {
             bits.flush();
         }
         put_open(one, &mut bits);
@@ -346,7 +341,7 @@ fn stream(coded: &[Coded], [literals, offsets, matches]: [&Fse; 3], mut bits: Bi
 
 /// The sequences of some blocks, coded once and written many times.
 #[derive(Debug)]
-pub(crate) struct Fixed {
+pub(crate) struct Precoded {
     /// Unique in this process.
     id: u64,
     /// The compression modes byte and the descriptions of the three FSE tables.
@@ -354,10 +349,10 @@ pub(crate) struct Fixed {
     blocks: Vec<Section>,
     /// A cached Huffman table for the literals, or `None` if they are mostly sample values, which
     /// use the adaptive table.
-    literals: Option<KnownCode>,
+    literals: Option<TableCache>,
 }
 
-/// One block's precoded sequences section, without the table descriptions in `Fixed::codes`.
+/// One block's precoded sequences section, without the table descriptions in `Precoded::codes`.
 #[derive(Debug)]
 struct Section {
     /// The encoded number of sequences.
@@ -365,10 +360,10 @@ struct Section {
     /// The coded bit stream.
     stream: Vec<u8>,
     /// The repeat offsets after this block, or `None` if the block leaves them unchanged.
-    latest: Option<Latest>,
+    latest: Option<RepeatOffsets>,
 }
 
-impl Fixed {
+impl Precoded {
     /// Precodes independent blocks in which every match repeats the most recent offset. Every block
     /// must have a sequence, and every sequence must have literals.
     pub(crate) fn of_last_distance(blocks: &[&[Sequence]]) -> Self {
@@ -381,18 +376,18 @@ impl Fixed {
     /// Precodes consecutive blocks that are valid anywhere in a frame. No match may reach back
     /// before the first block, and every block must have a sequence.
     pub(crate) fn of_any_place(blocks: &[&[Sequence]]) -> Self {
-        Self::new(blocks, Some(Latest([u32::MAX; 3])))
+        Self::new(blocks, Some(RepeatOffsets([u32::MAX; 3])))
     }
 
     /// Encodes the sequences of `blocks` in advance. `latest` holds the initial repeat offsets. If
     /// it is `None`, every match repeats the most recent offset.
-    fn new(blocks: &[&[Sequence]], latest: Option<Latest>) -> Self {
+    fn new(blocks: &[&[Sequence]], latest: Option<RepeatOffsets>) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
         let mut counts = [[0; SYMBOLS_MAX]; 3];
         let mut after = latest;
         let mut coded = |block: &&[Sequence]| {
             let one = |sequence: &Sequence| {
-                let mut last = Latest([sequence.distance; 3]);
+                let mut last = RepeatOffsets([sequence.distance; 3]);
                 let coded = code(sequence, after.as_mut().unwrap_or(&mut last));
                 let codes = [coded.literal, coded.offset, coded.matched];
                 for (counts, code) in counts.iter_mut().zip(codes) {
@@ -427,7 +422,7 @@ impl Fixed {
             id: IDS.fetch_add(1, Relaxed),
             codes,
             blocks: blocks.into_iter().map(section).collect(),
-            literals: Some(KnownCode::default()),
+            literals: Some(TableCache::default()),
         }
     }
 
@@ -438,7 +433,7 @@ impl Fixed {
     }
 
     /// The cached Huffman table for the literals, if they hardly change between uses.
-    pub(super) fn literals(&self) -> Option<&KnownCode> {
+    pub(super) fn literals(&self) -> Option<&TableCache> {
         self.literals.as_ref()
     }
 }
@@ -457,11 +452,11 @@ fn put_open(one: &Coded, bits: &mut Bits<'_>) {
 }
 
 #[inline(always)]
-fn code(one: &Sequence, latest: &mut Latest) -> Coded {
+fn code(one: &Sequence, latest: &mut RepeatOffsets) -> Coded {
     let match_len = one.match_len - MATCH_LEN_MIN;
     let (literal, matched) = (literal_code(one.literal_len), match_code(match_len));
     let offset = latest.offset(one.distance, one.literal_len);
-    let offset_len = offset.ilog2();
+    let offset_len = (offset | 1).ilog2();
     let (literal_least, literal_len) = LITERAL_CODES[usize::from(literal)];
     let (match_least, match_bits) = MATCH_CODES[usize::from(matched)];
     let open = u64::from(one.literal_len - literal_least)

@@ -3,9 +3,8 @@
 //! The caller supplies the matches, so the uncompressed request is never built.
 
 use super::frame::{BLOCK_LEN_MAX, FrameCoder};
-use super::sequences::{Fixed, Sequence};
-use crate::compress::diff::COPY_LEN_MIN;
-use crate::compress::sink::{Buffer, Sink};
+use super::sequences::{Precoded, Sequence};
+use crate::compress::sink::{Buffer, COPY_LEN_MIN, Sink};
 use bytes::Bytes;
 
 /// A zstd stream that buffers one block's sequences and literals at a time.
@@ -27,8 +26,8 @@ pub(crate) struct ZstdStream {
 /// A zstd block whose sequences were encoded in advance, together with its literals.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Part<'a> {
-    pub(crate) fixed: &'a Fixed,
-    /// The index of this block among the blocks encoded in advance in `fixed`.
+    pub(crate) precoded: &'a Precoded,
+    /// The index of this block among the blocks encoded in advance in `precoded`.
     pub(crate) block: usize,
     pub(crate) literals: &'a [u8],
     /// The uncompressed size.
@@ -36,22 +35,6 @@ pub(crate) struct Part<'a> {
 }
 
 impl ZstdStream {
-    pub(crate) fn clear(&mut self) {
-        self.frame.clear();
-        self.sequences.clear();
-        self.literals.clear();
-        (self.literal_len, self.match_len, self.match_distance) = (0, 0, 0);
-        (self.block_len, self.len) = (0, 0);
-    }
-
-    /// Returns the finished frame and resets the stream.
-    pub(crate) fn finish(&mut self) -> Bytes {
-        self.end_block();
-        let body = Bytes::copy_from_slice(self.frame.finish(self.len));
-        self.clear();
-        body
-    }
-
     /// Whether the stream is between blocks and `distance` is the most recent match offset, so that
     /// a block encoded in advance can use it as a repeat offset.
     pub(crate) fn is_at(&self, distance: usize) -> bool {
@@ -62,7 +45,7 @@ impl ZstdStream {
     /// previous block.
     pub(crate) fn part(&mut self, part: Part<'_>) {
         self.frame
-            .fixed_block(part.fixed, part.block, part.literals);
+            .precoded_block(part.precoded, part.block, part.literals);
         self.match_distance = 0;
         self.len += part.len;
     }
@@ -76,7 +59,7 @@ impl ZstdStream {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn end_match(&mut self) {
         let (literal_len, match_len) = (self.literal_len, self.match_len);
         if match_len == 0 {
@@ -90,7 +73,7 @@ impl ZstdStream {
         (self.literal_len, self.match_len, self.match_distance) = (0, 0, 0);
     }
 
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, literal_len: usize, match_len: usize) {
         debug_assert!(match_len >= 3 && self.match_distance > 0);
         self.block_len += literal_len + match_len;
@@ -148,23 +131,25 @@ impl ZstdStream {
 }
 
 impl Sink for ZstdStream {
-    #[inline]
+    const FAR_BITS: u32 = 30;
+
+    #[inline(always)]
     fn len(&self) -> usize {
         self.len
     }
 
-    #[inline]
-    fn literal(&mut self, bytes: &[u8]) {
-        if bytes.is_empty() {
+    #[inline(always)]
+    fn literal_part(&mut self, bytes: &[u8], len: usize) {
+        if len == 0 {
             return;
         }
         self.end_match();
-        self.literals.put(bytes);
-        self.literal_len += bytes.len();
-        self.len += bytes.len();
+        self.literals.put_part(bytes, len);
+        self.literal_len += len;
+        self.len += len;
     }
 
-    #[inline]
+    #[inline(always)]
     fn literal_word(&mut self, word: u64, len: usize) {
         self.end_match();
         self.literals.reserve(8);
@@ -173,7 +158,7 @@ impl Sink for ZstdStream {
         self.len += len;
     }
 
-    #[inline]
+    #[inline(always)]
     fn copy(&mut self, len: usize, distance: usize) {
         assert!(distance <= self.len, "BUG: a match starts before the frame");
         if self.match_distance != distance {
@@ -184,9 +169,19 @@ impl Sink for ZstdStream {
         self.len += len;
     }
 
-    #[inline]
-    fn match_distance(&self) -> usize {
-        self.match_distance
+    fn clear(&mut self) {
+        self.frame.clear();
+        self.sequences.clear();
+        self.literals.clear();
+        (self.literal_len, self.match_len, self.match_distance) = (0, 0, 0);
+        (self.block_len, self.len) = (0, 0);
+    }
+
+    fn finish(&mut self) -> Bytes {
+        self.end_block();
+        let body = Bytes::copy_from_slice(self.frame.finish(self.len));
+        self.clear();
+        body
     }
 }
 

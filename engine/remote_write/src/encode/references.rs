@@ -4,7 +4,7 @@
 //! numbers to the strings ("texts"). Target labels remain placeholders. Each series also refers to
 //! its family's metadata, if known.
 
-use crate::compress::edits::segments;
+use super::labels::segments;
 use crate::encode::wire::{Malformed, get_label};
 use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, next_id};

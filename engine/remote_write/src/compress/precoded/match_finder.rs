@@ -4,7 +4,7 @@
 //! The search is greedy and uses hash chains. Its result is reused for many requests, so it can
 //! afford to be slower than a compressor that searches every request.
 
-use super::zstd::Sequence;
+use crate::compress::zstd::Sequence;
 use std::ops::Range;
 
 const MATCH_LEN_MIN: usize = 4;

@@ -8,11 +8,10 @@
 //! The positions of the differing bytes are kept for later requests (see the `patch_offsets` and
 //! `pattern` modules).
 
-use super::opening::Opening;
 use super::patch_offsets::{PatchOffsets, RECORD_END};
 use super::pattern::{Differences, Own, Patterns};
-use super::sink::{Buffer, Sink};
-use super::zstd::ZstdStream;
+use crate::compress::sink::Sink;
+use crate::compress::zstd::ZstdStream;
 use crate::encode::stamp::Stamp;
 use crate::encode::{Counts, TargetLabels};
 use ringscrape_wal::definition::{Block, Layout};
@@ -23,9 +22,6 @@ use std::sync::Arc;
 /// How many kinds of scrape are remembered. Scrapes of one kind have the same series and the same
 /// target label lengths.
 const ROWS_MAX: usize = 4;
-/// Once this many requests have begun with a scrape that has the same series and target label
-/// lengths, zstd blocks for such a first scrape are encoded in advance.
-const OPENINGS_MIN: u32 = 4;
 
 /// The latest scrape of one kind (same series and target label lengths), for later ones to match
 /// against.
@@ -40,11 +36,6 @@ struct Row {
     patches: PatchOffsets,
     differences: Differences,
     patterns: Patterns,
-    /// The number of requests that began with a scrape with these series and target label lengths.
-    openings: u32,
-    /// Zstd blocks encoded in advance for starting a request with a scrape that has these series
-    /// and target label lengths. `None` if not yet built or not worthwhile.
-    opening: Option<Opening>,
     /// The scrape's byte range in the uncompressed open request, if it is in that request.
     bytes: Option<Range<usize>>,
 }
@@ -68,31 +59,6 @@ impl Row {
             && self.blocks.iter().zip(blocks).all(same)
     }
 
-    /// Writes a scrape with the same series as the remembered one to an empty request, using zstd
-    /// blocks encoded in advance. Returns `None` if there are none that can be used.
-    fn open(
-        &mut self,
-        sink: &mut ZstdStream,
-        scrape: &Scrape,
-        target: &TargetLabels,
-        stamp: Stamp,
-        len_max: usize,
-        literals: &mut Buffer,
-    ) -> Option<Counts> {
-        self.openings += 1;
-        if self.openings == OPENINGS_MIN {
-            self.opening = Opening::new(scrape, target, &self.blocks);
-        }
-        let opening = self
-            .opening
-            .as_ref()
-            .filter(|opening| opening.len < len_max)?;
-        opening.write(sink, target, &stamp, &scrape.values, literals);
-        let (len, counts) = (opening.len, opening.counts);
-        self.set(scrape, target, stamp, 0..len);
-        Some(all(scrape, counts))
-    }
-
     /// Replaces the remembered scrape with `scrape`, which has the same series and target label
     /// lengths.
     fn set(&mut self, scrape: &Scrape, target: &TargetLabels, stamp: Stamp, bytes: Range<usize>) {
@@ -105,23 +71,31 @@ impl Row {
 
 /// The latest scrape of each recently seen kind (same series and target label lengths).
 #[derive(Debug, Default)]
-pub(super) struct Rows {
+pub(in crate::compress) struct Rows {
     rows: Vec<Row>,
     /// The index of the remembered scrape to evict next.
     oldest: usize,
-    literals: Buffer,
 }
 
 impl Rows {
     /// Notes that none of the remembered scrapes is in the request, because a new request starts.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::compress) fn clear(&mut self) {
         for row in &mut self.rows {
             row.bytes = None;
         }
     }
 
+    /// Forgets the scrapes whose layouts nothing else refers to, so that their blocks can go.
+    pub(in crate::compress) fn sweep(&mut self) {
+        let layouts = Vec::from_iter(self.rows.iter().map(|row| row.layout.id));
+        self.rows.retain(|row| {
+            let here = layouts.iter().filter(|id| **id == row.layout.id).count();
+            Arc::strong_count(&row.layout) > here
+        });
+    }
+
     /// Remembers a complete, float-only scrape that was written at `bytes`, to match against later.
-    pub(super) fn keep(
+    pub(in crate::compress) fn keep(
         &mut self,
         scrape: &Scrape,
         target: &TargetLabels,
@@ -146,8 +120,6 @@ impl Rows {
             patches: PatchOffsets::default(),
             differences: Differences::default(),
             patterns: Patterns::default(),
-            openings: 0,
-            opening: None,
             bytes: Some(bytes),
         };
         if self.rows.len() < ROWS_MAX {
@@ -161,7 +133,7 @@ impl Rows {
     /// Writes a complete, float-only scrape using a remembered one with the same series and target
     /// label lengths. Returns `None` and writes nothing if there is none, or if the scrape takes
     /// `len_max` bytes or more.
-    pub(super) fn write(
+    pub(in crate::compress) fn write(
         &mut self,
         sink: &mut ZstdStream,
         scrape: &Scrape,
@@ -170,15 +142,11 @@ impl Rows {
         len_max: usize,
     ) -> Option<Counts> {
         let stamp = Stamp::new(scrape.timestamp_ms);
-        if sink.len() == 0 {
-            let like = |row: &&mut Row| row.is_like(scrape, target, blocks, &stamp);
-            let row = self.rows.iter_mut().find(like)?;
-            return row.open(sink, scrape, target, stamp, len_max, &mut self.literals);
-        }
         let (row, before) = self.rows.iter_mut().find_map(|row| {
             let bytes = row.bytes.clone()?;
-            row.is_like(scrape, target, blocks, &stamp)
-                .then_some((row, bytes))
+            (row.is_like(scrape, target, blocks, &stamp)
+                && Differences::are_few(&row.target, target))
+            .then_some((row, bytes))
         })?;
         if before.len() >= len_max {
             return None;
@@ -206,22 +174,17 @@ impl Rows {
         {
             return None;
         }
-        let counts = row.patches.counts();
+        let (samples, relabel_dropped) = row.patches.counts();
         row.set(scrape, target, stamp, start..start + before.len());
-        Some(all(scrape, counts))
-    }
-}
-
-/// The `Counts` for a completely written scrape, given its numbers of kept and dropped series.
-fn all(scrape: &Scrape, (samples, relabel_dropped): (u32, u32)) -> Counts {
-    Counts {
-        samples,
-        relabel_dropped,
-        timestamp_ms_newest: match samples {
-            0 => i64::MIN,
-            _ => scrape.timestamp_ms,
-        },
-        end: scrape.layout.len,
-        ..Counts::default()
+        Some(Counts {
+            samples,
+            relabel_dropped,
+            timestamp_ms_newest: match samples {
+                0 => i64::MIN,
+                _ => scrape.timestamp_ms,
+            },
+            end: scrape.layout.len,
+            ..Counts::default()
+        })
     }
 }

@@ -15,16 +15,12 @@
 //! storage/remote/queue_manager.go: external labels are added before the rules run, and never
 //! override a series' own labels.
 
-use super::construct::Template;
-use super::edits::{Edits, EditsBuilder};
-use super::pack::Pack;
+use super::generations::Generations;
+use super::metadata::Metadata;
+use super::oversized::{Oversized, OversizedBlocks};
 use super::references::References;
-use super::request::Uses;
-use crate::encode::generations::Generations;
-use crate::encode::metadata::Metadata;
-use crate::encode::oversized::{Oversized, OversizedBlocks};
-use crate::encode::wire::{Malformed, get_label, put_label};
-use crate::encode::{TargetLabels, clip};
+use super::wire::{Malformed, get_label, put_label};
+use super::{TargetLabels, clip};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
@@ -36,25 +32,11 @@ use std::sync::{Arc, Weak};
 
 /// Approximate size limit of the cache of relabelled blocks. The least recently used are evicted.
 const DERIVED_BYTES_MAX: usize = 256 << 20;
-/// Approximate size limit of the cache of `Edits`, the differences between consecutive series'
-/// labels.
-const EDITS_BYTES_MAX: usize = 64 << 20;
-/// Size limit of the cache of `Pack`s, which are series compressed with zstd in advance. It is
-/// large because rebuilding a pack for every scrape costs more than ordinary compression.
-const PACKS_BYTES_MAX: usize = 512 << 20;
 /// Approximate size limit of the cache that holds, for remote write 2.0, each series' labels as
 /// references to interned strings.
 const REFERENCES_BYTES_MAX: usize = 64 << 20;
-/// The minimum number of series in a block for it to count as large. Large blocks are compressed
-/// with zstd in advance if `Uses::large_packs` is set.
-const LARGE_SERIES_MIN: u32 = 256;
-/// The cache of differences between consecutive series' labels (`Edits`) is emptied if fewer than
-/// one in this many block lookups ask for them.
-const EDITS_SHARE: u64 = 8;
 /// Approximate memory used by one target's encoded labels.
 const TARGET_BYTES: usize = 224;
-/// The number of slots in `Deriver::seen`, the table of recently seen blocks.
-const SEEN_BLOCKS: usize = 1 << 12;
 /// Approximate limit on the number of targets whose encoded labels are cached.
 const TARGETS_MAX: usize = 1 << 17;
 
@@ -85,23 +67,10 @@ pub struct Deriver {
     next_shape: u32,
     targets: Generations<Id, Arc<KnownTarget>>,
     blocks: Generations<(Id, u32), Arc<Block>>,
-    edits: Generations<(Id, u32), Arc<Edits>>,
-    /// Series compressed with zstd in advance, by block ID and the index of the target's `Shape`
-    /// (its label names and the values that relabelling reads). `None` marks a block for which this
-    /// would save nothing.
-    packs: Generations<(Id, u32), Option<Arc<Pack>>>,
     references: Generations<(Id, u32), Arc<References>>,
-    /// Recently used blocks of series, in a table with one slot per hash value. A block's
-    /// precomputed encodings are cached only if it is used again before another block takes its
-    /// slot, so that rarely used blocks do not evict frequently used ones.
-    seen: Box<[Option<(Id, u32)>]>,
     /// The original blocks from which cached values were computed. `sweep` evicts a value once its
     /// original is dropped.
     sources: AHashMap<Id, Weak<Block>>,
-    /// The numbers of block lookups since the caches were last swept: (lookups that asked for the
-    /// differences between consecutive series' labels, all lookups).
-    runs: (u64, u64),
-    edits_builder: EditsBuilder,
     malformed_blocks: u64,
     pub(crate) oversized: OversizedBlocks,
 }
@@ -117,73 +86,10 @@ impl Deriver {
             next_shape: 0,
             targets: Generations::new(TARGETS_MAX),
             blocks: Generations::new(DERIVED_BYTES_MAX),
-            edits: Generations::new(EDITS_BYTES_MAX),
-            packs: Generations::new(PACKS_BYTES_MAX),
             references: Generations::new(REFERENCES_BYTES_MAX),
-            seen: vec![None; SEEN_BLOCKS].into(),
             sources: AHashMap::new(),
-            runs: (0, 0),
-            edits_builder: EditsBuilder::default(),
             malformed_blocks: 0,
             oversized: OversizedBlocks::new(),
-        }
-    }
-
-    /// Returns the relabelled version of a block of series, for a scrape at `timestamp_ms`. If
-    /// `uses` asks for them and the block is used repeatedly, it comes with the cached differences
-    /// between its series' labels (`Edits`) or its series compressed in advance (`Pack`).
-    pub fn template(
-        &mut self,
-        block: &Arc<Block>,
-        target: &KnownTarget,
-        uses: Uses,
-        timestamp_ms: i64,
-    ) -> Template {
-        let is_large = block.labels.count() >= LARGE_SERIES_MIN && block.labels.is_compressed();
-        // Compress a large block in advance (as a `Pack`) only on its second use, because a
-        // target's first scrape is already expensive.
-        let is_known = is_large
-            && self
-                .sources
-                .insert(block.id, Arc::downgrade(block))
-                .is_some();
-        let derived = self.block(block, target);
-        let key = (block.id, target.shape);
-        let uses_pack = uses.packs || (uses.large_packs && is_large);
-        self.runs = (self.runs.0 + u64::from(uses.edits), self.runs.1 + 1);
-        let mut edits = uses.edits.then(|| self.edits.get(&key)).flatten();
-        let mut pack = uses_pack.then(|| self.packs.get(&key)).flatten();
-        let has = |pack: &Option<Option<Arc<Pack>>>| matches!(pack, Some(Some(_)));
-        let wants_pack = uses_pack && pack.is_none();
-        let wants_edits = uses.edits && edits.is_none() && !has(&pack);
-        if wants_pack || wants_edits {
-            let place = block.id.get().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 52 ^ u64::from(key.1);
-            let seen = &mut self.seen[place as usize % SEEN_BLOCKS];
-            let is_seen = seen.replace(key) == Some(key);
-            let own = derived.as_deref().unwrap_or(block);
-            if wants_pack && (is_seen || is_known) {
-                let made = Pack::new(own, &target.labels, timestamp_ms).map(Arc::new);
-                let cost = made.as_ref().map_or(1, |pack| pack.cost());
-                self.sources.insert(block.id, Arc::downgrade(block));
-                self.packs.insert(key, made.clone(), cost);
-                pack = Some(made);
-            }
-            if has(&pack) {
-                self.edits.remove(&key);
-            } else if wants_edits && is_seen {
-                let made = Edits::new(own, &mut self.edits_builder);
-                if let Ok(made) = made.map(Arc::new) {
-                    self.sources.insert(block.id, Arc::downgrade(block));
-                    self.edits.insert(key, made.clone(), made.cost());
-                    edits = Some(made);
-                }
-            }
-        }
-        Template {
-            block: derived,
-            edits,
-            pack: pack.flatten(),
-            references: None,
         }
     }
 
@@ -311,8 +217,7 @@ impl Deriver {
         Some(derived)
     }
 
-    /// Evicts the cache entries of blocks and targets that no longer exist. Also empties the cache
-    /// of differences between consecutive series' labels if it is rarely used.
+    /// Evicts the cache entries of blocks and targets that no longer exist.
     pub fn sweep(&mut self) {
         let exists = |target: &Weak<Target>| target.strong_count() > 0;
         self.targets
@@ -328,10 +233,6 @@ impl Deriver {
         let lives = |(block, shape): &(Id, u32)| {
             self.sources.contains_key(block) && (is_identity || shapes.contains(shape))
         };
-        let (with_edits, runs) = std::mem::take(&mut self.runs);
-        self.edits
-            .retain(&|key, _| with_edits * EDITS_SHARE >= runs && lives(key));
-        self.packs.retain(&|key, _| lives(key));
         self.references.retain(&|key, _| lives(key));
         self.oversized.retain(&lives);
         self.blocks.retain(&|key, block| {
@@ -344,19 +245,13 @@ impl Deriver {
 
     /// Approximate memory used by the caches, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.targets.cost() * TARGET_BYTES
-            + self.blocks.cost()
-            + self.edits.cost()
-            + self.packs.cost()
-            + self.references.cost()
+        self.targets.cost() * TARGET_BYTES + self.blocks.cost() + self.references.cost()
     }
 
     /// Clears the caches, for when the IDs of blocks and targets are no longer valid.
     pub fn forget(&mut self) {
         self.targets.clear();
         self.blocks.clear();
-        self.edits.clear();
-        self.packs.clear();
         self.references.clear();
         self.oversized.retain(&|_| false);
     }
@@ -376,7 +271,6 @@ impl Deriver {
             self.shapes.clear();
             self.next_shape = 0;
             self.forget();
-            self.seen.fill(None);
         }
         let (shape, index) = (Arc::new(shape), self.next_shape);
         self.next_shape += 1;

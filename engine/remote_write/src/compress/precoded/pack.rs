@@ -3,22 +3,21 @@
 //!
 //! The match search runs once. After that, requests need neither a search nor the block's labels.
 
-use super::ready::{Ready, Records};
-use super::sink::Buffer;
-use super::zstd::ZstdStream;
+use super::blocks::{SeriesBlocks, Symbols};
+use crate::compress::sink::Buffer;
+use crate::compress::zstd::ZstdStream;
+use crate::encode::TargetLabels;
 use crate::encode::stamp::Stamp;
-use crate::encode::{Counts, TargetLabels};
 use ringscrape_wal::definition::Block;
-use ringscrape_wal::scrape::Scrape;
+use std::ops::Range;
 
 /// The minimum number of series for which it pays to encode a separate zstd block in advance.
-pub(super) const SERIES_MIN: u32 = 64;
+const SERIES_MIN: usize = 64;
 
 /// The series of one `Block`, encoded in advance as zstd blocks.
 #[derive(Debug)]
 pub struct Pack {
-    ready: Ready,
-    series: u32,
+    ready: SeriesBlocks,
     /// The number of series that write relabelling keeps.
     samples: u32,
     /// The uncompressed size of all series.
@@ -33,15 +32,24 @@ impl Pack {
     /// Compresses the series of `block` in advance, for targets and timestamps with the same
     /// encoded lengths as `target` and `timestamp_ms`. Returns `None` if that would save nothing.
     pub fn new(block: &Block, target: &TargetLabels, timestamp_ms: i64) -> Option<Self> {
-        if block.labels.count() < SERIES_MIN {
+        let all = 0..block.labels.count();
+        Self::of_series(block, all, target, &Stamp::new(timestamp_ms))
+    }
+
+    /// Like `new`, for a range of the block's series.
+    pub(super) fn of_series(
+        block: &Block,
+        series: Range<u32>,
+        target: &TargetLabels,
+        stamp: &Stamp,
+    ) -> Option<Self> {
+        if series.len() < SERIES_MIN || series.end > block.labels.count() {
             return None;
         }
-        let stamp = Stamp::new(timestamp_ms);
-        let mut records = Records::default();
-        records.add(block, 0..block.labels.count(), target, &stamp);
-        let ready = Ready::new(&records)?;
+        let mut records = Symbols::default();
+        records.add(block, series, target, stamp);
+        let ready = SeriesBlocks::new(&records)?;
         Some(Self {
-            series: records.series(),
             samples: records.samples,
             ready,
             len: records.len(),
@@ -55,34 +63,28 @@ impl Pack {
         self.ready.cost()
     }
 
-    /// The uncompressed size of all the series.
-    pub(super) fn len(&self) -> usize {
-        self.len
+    /// The number of series that write relabelling keeps.
+    pub(in crate::compress) fn samples(&self) -> u32 {
+        self.samples
     }
 
-    /// Writes all the precompressed series, filling in the scrape's values from index `position`
-    /// on. Writes nothing and returns `None` if they cannot be used for this target or scrape.
-    pub(super) fn write(
+    /// The uncompressed size, or `None` if the pack cannot be used for this target and timestamp.
+    pub(in crate::compress) fn len_for(
+        &self,
+        target: &TargetLabels,
+        stamp: &Stamp,
+    ) -> Option<usize> {
+        (self.label_ends == target.ends && self.stamp_len == stamp.len()).then_some(self.len)
+    }
+
+    /// Writes the series with these values, one for each. `len_for` must have allowed it.
+    pub(in crate::compress) fn write(
         &self,
         sink: &mut ZstdStream,
-        scrape: &Scrape,
-        target: &TargetLabels,
-        position: u32,
+        scrape: (&TargetLabels, &Stamp, &[f64]),
         literals: &mut Buffer,
-    ) -> Option<Counts> {
-        let (stamp, end) = (Stamp::new(scrape.timestamp_ms), position + self.series);
-        let values = scrape.values.get(position as usize..end as usize)?;
-        let fits = self.label_ends == target.ends && self.stamp_len == stamp.len();
-        if !fits || scrape.sides.is_some() || end > scrape.layout.len {
-            return None;
-        }
+    ) {
         sink.end_block();
-        self.ready.write(sink, (target, &stamp, values), literals);
-        Some(Counts {
-            samples: self.samples,
-            relabel_dropped: self.series - self.samples,
-            timestamp_ms_newest: scrape.timestamp_ms,
-            ..Counts::default()
-        })
+        self.ready.write(sink, scrape, literals);
     }
 }

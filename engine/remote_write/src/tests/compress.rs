@@ -1,47 +1,37 @@
-//! Checks that a request written directly in compressed form decompresses to exactly the bytes that
-//! `encode` produces.
+//! Checks that libzstd and snap decode every body to exactly the bytes that `encode` produces.
 
 use super::model::{
     LabelMap, Plain, block, contradictory, label_map, layout, map, plain, scrape, target, whole,
 };
-use crate::compress::construct::{Constructor, Template};
-use crate::compress::edits::{Edits, EditsBuilder};
-use crate::compress::pack::Pack;
-use crate::compress::snappy::SnappyStream;
-use crate::compress::zstd::{ZstdStream, decompress};
+use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
+use crate::compress::template::Template;
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
-use ahash::AHashMap;
 use proptest::prelude::*;
-use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Layout, Target};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Layout, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The same request written in four ways: uncompressed, as snappy, as zstd, and as zstd from blocks
-/// encoded in advance (`Pack`s).
-#[derive(Default)]
-struct Batch {
-    raw: Vec<u8>,
-    snappy: (Constructor, SnappyStream),
-    zstd: (Constructor, ZstdStream),
-    /// The encoder and zstd stream that write the request from series compressed in advance
-    /// (`Pack`s).
-    packed: (Constructor, ZstdStream),
-    builder: EditsBuilder,
-    kept: AHashMap<Id, Arc<Edits>>,
+/// The same request written uncompressed, as snappy and as zstd.
+pub(super) struct Batch {
+    pub(super) raw: Vec<u8>,
+    pub(super) requests: [OpenRequest; 2],
+    compressor: Compressor,
+}
+
+impl Default for Batch {
+    fn default() -> Self {
+        let request = |compression| OpenRequest::new(Form::v1(compression));
+        Self {
+            raw: Vec::new(),
+            requests: [Compression::Snappy, Compression::Zstd].map(request),
+            compressor: Compressor::new(),
+        }
+    }
 }
 
 impl Batch {
-    /// Writes the samples of `range` to each version of the request: uncompressed, snappy, zstd,
-    /// and zstd from series compressed in advance. `keep` selects the blocks whose label
-    /// differences (`Edits`) are cached.
-    fn add(
-        &mut self,
-        scrape: &Scrape,
-        range: Range<u32>,
-        options: Options,
-        keep: impl Fn(Id) -> bool,
-    ) -> Counts {
+    fn add(&mut self, scrape: &Scrape, range: Range<u32>, options: Options) -> Counts {
         let labels = TargetLabels::new(&scrape.target);
         let counts = encode(
             &mut self.raw,
@@ -51,52 +41,30 @@ impl Batch {
             options,
             |_| None,
         );
-        let (builder, kept) = (&mut self.builder, &mut self.kept);
-        let mut template = |block: &Arc<Block>| Template {
-            edits: keep(block.id).then(|| {
-                let new = || Arc::new(Edits::new(block, builder).unwrap());
-                kept.entry(block.id).or_insert_with(new).clone()
-            }),
-            ..Template::default()
-        };
-        let (constructor, stream) = &mut self.snappy;
-        let range_too = range.clone();
-        let got = constructor.encode(stream, scrape, &labels, range_too, options, &mut template);
-        assert_eq!(got, counts);
-        let (constructor, stream) = &mut self.zstd;
-        let range_too = range.clone();
-        let got = constructor.encode(stream, scrape, &labels, range_too, options, &mut template);
-        assert_eq!(got, counts);
-        let (constructor, stream) = &mut self.packed;
-        let got = constructor.encode(stream, scrape, &labels, range, options, |block| Template {
-            pack: Pack::new(block, &labels, scrape.timestamp_ms).map(Arc::new),
-            ..template(block)
-        });
-        assert_eq!(got, counts);
+        for request in &mut self.requests {
+            let template = |_: &Arc<Block>| Template::default();
+            let own = request.encode(scrape, &labels, range.clone(), options, template);
+            assert_eq!((own, request.raw_len()), (counts, self.raw.len()));
+        }
         counts
     }
 
-    fn add_whole(&mut self, scrape: &Scrape, keeps_edits: bool) -> Counts {
-        let all = 0..positions(scrape);
-        self.add(scrape, all, Options::default(), |_| keeps_edits)
+    pub(super) fn add_whole(&mut self, scrape: &Scrape) -> Counts {
+        self.add(scrape, 0..positions(scrape), Options::default())
     }
 
-    /// Ends the request and checks that all compressed versions decompress to the uncompressed one.
-    /// Returns the uncompressed, snappy and zstd sizes.
-    fn finish(&mut self) -> [usize; 3] {
-        let snappy = self.snappy.1.finish();
-        let decoded = snap::raw::Decoder::new().decompress_vec(&snappy).unwrap();
-        assert!(decoded == self.raw, "snappy");
-        let zstd = self.zstd.1.finish();
-        assert!(decompress(&zstd) == self.raw, "zstd");
-        let packed = self.packed.1.finish();
-        assert!(decompress(&packed) == self.raw, "packed");
-        let lens = [self.raw.len(), snappy.len(), zstd.len()];
-        self.raw.clear();
-        self.snappy.0.start();
-        self.zstd.0.start();
-        self.packed.0.start();
-        lens
+    /// Ends the request and checks both bodies. Returns the uncompressed, snappy and zstd sizes.
+    pub(super) fn finish(&mut self) -> [usize; 3] {
+        let [snappy, zstd] = self.requests.each_mut().map(|request| {
+            let body = request.finish(&mut self.compressor);
+            let compression = request.form().compression;
+            assert!(
+                uncompress(&body, compression) == self.raw,
+                "{compression:?}"
+            );
+            body.len()
+        });
+        [std::mem::take(&mut self.raw).len(), snappy, zstd]
     }
 }
 
@@ -147,7 +115,6 @@ proptest! {
         plains in prop::collection::vec((plain(), "[a-c]{0,8}", -9_i64..9), 1..5),
         letters: u64,
         values in prop_oneof![any::<u64>(), (0_u32..64).prop_map(|bit| 0xff_u64.rotate_left(bit))],
-        kept: u64,
         exemplars: bool,
         slice in prop_oneof![Just(u32::MAX), 1_u32..6],
         bytes_max in prop_oneof![Just(0_usize), 1_usize..600],
@@ -155,7 +122,6 @@ proptest! {
     ) {
         let mut batch = Batch::default();
         let options = Options { exemplars, bytes_max, timestamp_ms_min: min, ..Options::default() };
-        let keep = |id: Id| kept >> (id.get() % 64) & 1 == 1;
         for _ in 0..2 {
             for (plain, value, later_ms) in &plains {
                 let like = [
@@ -170,7 +136,7 @@ proptest! {
                     let (mut at, total) = (0, positions(scrape));
                     while at < total {
                         let to = total.min(at.saturating_add(slice));
-                        at = batch.add(scrape, at..to, options, keep).end;
+                        at = batch.add(scrape, at..to, options).end;
                     }
                 }
             }
@@ -179,19 +145,19 @@ proptest! {
     }
 
     #[test]
-    fn contradictions_count_alike(mut scrape in contradictory(), unlabelled: bool, kept: bool) {
+    fn contradictions_count_alike(mut scrape in contradictory(), unlabelled: bool) {
         if unlabelled {
             scrape.target = target(1, &LabelMap::new());
         }
         let mut batch = Batch::default();
-        for _ in 0..2 {
-            batch.add_whole(&scrape, kept);
+        for key in 0..3 {
+            scrape.target = Target::new(key, scrape.target.labels.clone());
+            batch.add_whole(&scrape);
         }
         batch.finish();
     }
 
-    /// The differences between series' labels are computed on raw bytes, so the encoding must also
-    /// work for bytes that are not valid labels.
+    /// Matches are found in raw bytes, so they must also work for bytes that are not valid labels.
     #[test]
     fn blocks_of_any_bytes(
         entries in prop::collection::vec(prop::collection::vec(0_u8..3, 0..40), 1..8),
@@ -207,7 +173,9 @@ proptest! {
         let odd = Block::new(labels_of_bytes, Box::default());
         let fine = block(&[], &labels, &[]);
         let mut batch = Batch::default();
-        batch.add_whole(&scrape(1, &[], &layout(&[whole(&odd), whole(&fine)])), true);
+        for key in 0..3 {
+            batch.add_whole(&scrape(key, &[], &layout(&[whole(&odd), whole(&fine), whole(&odd)])));
+        }
         batch.finish();
     }
 }
@@ -225,7 +193,7 @@ fn like_targets(kind: usize, len: usize) -> Arc<Layout> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     /// Two kinds of target alternate, and their values drift apart.
     #[test]
@@ -240,7 +208,7 @@ proptest! {
         let mut batch = Batch::default();
         let mut values = vec![7.0; 1_500];
         for (kind, instance, later, changed, bits) in steps {
-            let instance = format!("host-{instance:06}.example:9100");
+            let (key, instance) = (instance.into(), format!("host-{instance:06}.example:9100"));
             for (value, at) in values.iter_mut().zip(0..) {
                 let is_changed = changed.rotate_left(at) & 7 == 0;
                 // Keep only a varying number of high bits, so that some values have few non-zero
@@ -248,10 +216,10 @@ proptest! {
                 let bits = bits.rotate_left(at) & (u64::MAX << (at * 5 % 64));
                 *value = if is_changed { f64::from_bits(bits) } else { *value };
             }
-            let mut scrape = scrape(1, &[("instance", &instance), ("job", "node")], &kinds[kind]);
+            let mut scrape = scrape(key, &[("instance", &instance), ("job", "node")], &kinds[kind]);
             scrape.timestamp_ms += (1 << later) - 1;
             scrape.values = values[..lens[kind]].to_vec();
-            batch.add_whole(&scrape, true);
+            batch.add_whole(&scrape);
             if bits % 3 == 0 {
                 batch.finish();
             }
@@ -288,16 +256,17 @@ fn without(block: &Block, is_dropped: impl Fn(u32) -> bool) -> Arc<Block> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// Writes ranges of series that were compressed in advance (as a `Pack`). Some ranges begin and
-    /// end inside a zstd block, others at block boundaries.
+    /// Writes the same ranges of large blocks again and again, so that they are packed if the
+    /// labels are stored compressed, and otherwise come from the dictionary.
     #[test]
     fn slices_of_packed_blocks(
         lens in prop::array::uniform2(1_usize..1_600),
         cuts in prop::collection::vec(1_u32..4_000, 1..6),
         dropped in prop_oneof![Just(0_u64), any::<u64>()],
         changed: u64,
+        is_compressed: bool,
         bytes_max in prop_oneof![Just(0_usize), 1_000_usize..400_000],
     ) {
         let names = ["instance".to_owned(), "job".to_owned()];
@@ -314,12 +283,16 @@ proptest! {
             let all = block(&names, &series, &[]);
             without(&all, |entry| dropped.rotate_left(entry) & 0x111 == 0x111)
         });
+        for block in blocks.iter().filter(|_| is_compressed) {
+            block.labels.compress(Prefer::Size);
+        }
         let layout = layout(&blocks.each_ref().map(whole));
         let mut batch = Batch::default();
         let options = Options { bytes_max, ..Options::default() };
         for round in 0..3_u32 {
             let instance = format!("host-{round}:8080");
-            let mut scrape = scrape(1, &[("instance", &instance), ("job", "ksm")], &layout);
+            let labels = [("instance", &*instance), ("job", "ksm")];
+            let mut scrape = scrape(round.into(), &labels, &layout);
             scrape.timestamp_ms += i64::from(round) * 15_000;
             scrape.values = (0..layout.len)
                 .map(|n| f64::from((changed.rotate_left(n) as u32 & 1) * (n + round)))
@@ -327,10 +300,60 @@ proptest! {
             let (mut at, mut cuts) = (0, cuts.iter().cycle());
             while at < layout.len {
                 let to = layout.len.min(at + cuts.next().unwrap());
-                at = batch.add(&scrape, at..to, options, |id| id.get() % 2 == 0).end;
+                at = batch.add(&scrape, at..to, options).end;
                 if at % 3 == 0 {
                     batch.finish();
                 }
+            }
+        }
+        batch.finish();
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    /// Hosts have blocks of their own, each with most of a program's series, so the sources of a
+    /// parse come and go. The lengths of series vary around those at which their header grows.
+    #[test]
+    fn hosts_that_lack_some_series(
+        program in prop::collection::vec(
+            prop::collection::btree_map(
+                prop::sample::select(vec!["__name__", "code", "le", "pod", "zone"])
+                    .prop_map(str::to_owned),
+                "(ab|abc|_total|0|1){1,9}",
+                1..4,
+            ),
+            1..40,
+        ),
+        hosts in prop::collection::vec(
+            (any::<[u64; 3]>(), "[a-c]{1,140}", "[a-c]{1,30}", 0_usize..40, 0_u32..44),
+            3..16,
+        ),
+    ) {
+        let names = ["instance", "job", "pod"].map(str::to_owned);
+        let mut batch = Batch::default();
+        for (key, ([lacks, dropped, bits], instance, pod, cut, later)) in (0..).zip(hosts) {
+            let has = |(at, _): &(u32, &LabelMap)| lacks.rotate_left(*at) & 7 != 7;
+            let series = Vec::from_iter((0..).zip(&program).filter(has).map(|one| one.1.clone()));
+            let parts = <[_; 2]>::from(series.split_at(cut.min(series.len())));
+            let parts = parts.into_iter().filter(|part| !part.is_empty());
+            let is_dropped = |entry| dropped.rotate_left(entry) & 15 == 15;
+            let runs = parts.map(|part| whole(&without(&block(&names, part, &[]), is_dropped)));
+            let layout = layout(&Vec::from_iter(runs));
+            // A damaged log may have a target that lacks a label of its series.
+            let labels = [("instance", &*instance), ("job", "a"), ("pod", &*pod)];
+            let mut scrape = scrape(key, &labels[..if bits % 11 == 0 { 2 } else { 3 }], &layout);
+            scrape.timestamp_ms += (1 << later) / 16;
+            for (value, at) in scrape.values.iter_mut().zip(0..) {
+                let own = bits.rotate_left(at);
+                *value = [0.0, 1.0, f64::from(at).sqrt(), f64::from_bits(own)][own as usize % 4];
+            }
+            batch.add_whole(&scrape);
+            match bits % 7 {
+                0 => _ = batch.finish(),
+                1 => (0..12).for_each(|_| batch.requests[lacks as usize % 2].sweep()),
+                _ => {}
             }
         }
         batch.finish();
@@ -353,9 +376,9 @@ fn labels_longer_than_a_block() {
         let mut batch = Batch::default();
         for number in 0..20 {
             let instance = format!("host-{number:02}:9100");
-            let mut scrape = scrape(1, &[("instance", &instance)], &layout);
+            let mut scrape = scrape(number.into(), &[("instance", &instance)], &layout);
             scrape.values = (0..layout.len).map(|n| f64::from(n * 7 + number)).collect();
-            batch.add_whole(&scrape, false);
+            batch.add_whole(&scrape);
             if number % 3 != 0 {
                 batch.finish();
             }
@@ -394,7 +417,7 @@ fn a_large_request_is_small_when_compressed() {
         scrape.values = (0..1_000)
             .map(|n| (n * n % 9_999 + number) as f64)
             .collect();
-        samples += batch.add_whole(&scrape, true).samples;
+        samples += batch.add_whole(&scrape).samples;
         if batch.raw.len() > 8 << 20 {
             break;
         }

@@ -5,15 +5,18 @@
 //! the literals is a match with the previous scrape, always at the same distance. So the sequences
 //! are coded once, and writing a scrape only copies its literals.
 
-use super::diff::COPY_LEN_MIN;
 use super::patch_offsets::{PatchOffsets, RECORD_END};
-use super::sink::{Buffer, Sink};
-use super::zstd::{BLOCK_LEN_MAX, Fixed, Part, Sequence, ZstdStream};
+use crate::compress::sink::{Buffer, Sink};
+use crate::compress::zstd::{BLOCK_LEN_MAX, Part, Precoded, Sequence, ZstdStream};
 use crate::encode::TargetLabels;
 use crate::encode::stamp::Stamp;
 use crate::encode::wire::TAG_FIELD_1;
 use std::ops::Range;
 
+/// The shortest match that is written.
+const COPY_LEN_MIN: usize = 4;
+/// The most bytes in which two targets' labels may differ. They are literals in every series.
+const LABEL_BYTES_MAX: usize = 6;
 /// Offsets in a `Stamp` (an encoded sample): start of the value, its end, start of the timestamp.
 const VALUE_AT: usize = 3;
 const VALUE_END: usize = 11;
@@ -41,7 +44,18 @@ pub(super) struct Differences {
 }
 
 impl Differences {
-    /// Records where two targets' labels, of equal lengths, differ. Returns whether any label's
+    /// Whether two targets' labels, of equal lengths, differ little enough for a pattern.
+    pub(super) fn are_few(before: &TargetLabels, target: &TargetLabels) -> bool {
+        let span = |label: usize| {
+            let range = target.range(label as u16);
+            let mut differing = range.filter(|at| before.bytes[*at] != target.bytes[*at]);
+            let first = differing.next()?;
+            Some(differing.next_back().unwrap_or(first) + 1 - first)
+        };
+        (0..target.ends.len()).filter_map(span).sum::<usize>() <= LABEL_BYTES_MAX
+    }
+
+    /// Symbols where two targets' labels, of equal lengths, differ. Returns whether any label's
     /// range of differing bytes grew.
     pub(super) fn add_labels(&mut self, before: &TargetLabels, target: &TargetLabels) -> bool {
         self.labels.resize(target.ends.len(), 0..0);
@@ -69,7 +83,7 @@ impl Differences {
         is_new
     }
 
-    /// Records where two scrapes' values differ. Returns whether any new bytes differ.
+    /// Symbols where two scrapes' values differ. Returns whether any new bytes differ.
     pub(super) fn add_values(&mut self, before: &[f64], values: &[f64]) -> bool {
         self.equal.resize(values.len(), u64::MAX);
         let pairs = || before.iter().zip(values);
@@ -198,7 +212,7 @@ pub(super) struct Pattern {
     blocks: Vec<Block>,
     /// The encoded sequences of each zstd block, followed by a second version of the first block
     /// that also includes the match before the scrape's first literal.
-    fixed: Fixed,
+    precoded: Precoded,
     head_len: usize,
     timestamp_len: usize,
 }
@@ -252,14 +266,14 @@ impl Pattern {
         if parts.iter().any(|part| part.is_empty()) || blocks.iter().any(is_long) {
             return None;
         }
-        let fixed = Fixed::of_last_distance(&parts);
+        let precoded = Precoded::of_last_distance(&parts);
         let is_smaller = |(index, block): (usize, &Block)| {
-            block.literal_len + fixed.len(index) + HEAD_LEN_MIN < block.len
+            block.literal_len + precoded.len(index) + HEAD_LEN_MIN < block.len
         };
         blocks.iter().enumerate().all(is_smaller).then_some(Self {
             fragments: found.fragments,
             blocks,
-            fixed,
+            precoded,
             head_len: found.head_len,
             timestamp_len,
         })
@@ -291,7 +305,7 @@ impl Pattern {
             );
             from = block.fragments_end;
             let part = Part {
-                fixed: &self.fixed,
+                precoded: &self.precoded,
                 block: if is_whole { self.blocks.len() } else { index },
                 literals: literals.as_slice(),
                 len: block.len + if is_whole { self.head_len } else { 0 },

@@ -6,8 +6,8 @@
 //! matches are valid for every scrape, and only the literals need filling in.
 
 use super::match_finder::{MatchFinder, UNIQUE};
-use super::sink::Buffer;
-use super::zstd::{BLOCK_LEN_MAX, Fixed, Part, Sequence, ZstdStream};
+use crate::compress::sink::Buffer;
+use crate::compress::zstd::{BLOCK_LEN_MAX, Part, Precoded, Sequence, ZstdStream};
 use crate::encode::TargetLabels;
 use crate::encode::stamp::Stamp;
 use crate::encode::wire::{TAG_FIELD_1, put_varint};
@@ -24,7 +24,7 @@ const TIMESTAMP: u32 = 1 << 30;
 /// Approximate memory used by the Huffman table and headers of one set of zstd blocks encoded in
 /// advance.
 const OVERHEAD_BYTES: usize = 1_800;
-/// A sentinel in `ReadyBlock::gaps`, the distances between values in the literals. It marks a
+/// A sentinel in `SeriesBlock::gaps`, the distances between values in the literals. It marks a
 /// series that relabelling dropped, whose value is not written.
 const DROPPED: u16 = u16::MAX;
 /// The approximate size of a zstd block excluding its literals and sequences.
@@ -33,7 +33,7 @@ const HEAD_LEN: usize = 32;
 /// Encoded series as a string of symbols. Each symbol is a constant byte, or a placeholder for a
 /// byte of a value, the timestamp or a target label.
 #[derive(Debug, Default)]
-pub(super) struct Records {
+pub(super) struct Symbols {
     symbols: Vec<u32>,
     /// The end offset of each series in `symbols`.
     ends: Vec<usize>,
@@ -41,7 +41,7 @@ pub(super) struct Records {
     pub(super) samples: u32,
 }
 
-impl Records {
+impl Symbols {
     /// Appends a range of a block's series, for targets whose labels are as long as `target`'s.
     pub(super) fn add(
         &mut self,
@@ -105,11 +105,6 @@ impl Records {
         self.symbols.len()
     }
 
-    /// The number of series, including those that write relabelling dropped.
-    pub(super) fn series(&self) -> u32 {
-        self.ends.len() as u32
-    }
-
     /// The start offset of a series in `symbols`.
     fn start(&self, series: usize) -> usize {
         series.checked_sub(1).map_or(0, |before| self.ends[before])
@@ -137,13 +132,13 @@ impl Records {
 /// Zstd blocks encoded in advance, which only need the values, timestamp and target labels filled
 /// in.
 #[derive(Debug)]
-pub(super) struct Ready {
-    fixed: Fixed,
-    blocks: Box<[ReadyBlock]>,
+pub(super) struct SeriesBlocks {
+    precoded: Precoded,
+    blocks: Box<[SeriesBlock]>,
 }
 
 #[derive(Debug)]
-struct ReadyBlock {
+struct SeriesBlock {
     /// The zstd block's literal bytes, except for those of the sample values.
     literals: Box<[u8]>,
     /// For each series, the number of literal bytes between the previous sample value and its own,
@@ -156,10 +151,10 @@ struct ReadyBlock {
     len: usize,
 }
 
-impl Ready {
+impl SeriesBlocks {
     /// Encodes zstd blocks that are valid anywhere in a frame. Returns `None` if that is impossible
     /// or saves nothing.
-    pub(super) fn new(records: &Records) -> Option<Self> {
+    pub(super) fn new(records: &Symbols) -> Option<Self> {
         let mut search = MatchFinder::new(&records.symbols);
         let (mut sequences, mut blocks) = (Vec::new(), Vec::new());
         for series in records.blocks()? {
@@ -170,28 +165,28 @@ impl Ready {
             }
             let is_dropped = |series| records.start(series) == records.ends[series];
             let dropped = series.map(is_dropped);
-            blocks.push(ReadyBlock::new(&literals, dropped, bytes.len())?);
+            blocks.push(SeriesBlock::new(&literals, dropped, bytes.len())?);
             sequences.push(found);
         }
         let parts: Vec<&[Sequence]> = sequences.iter().map(|block| &block[..]).collect();
-        let fixed = Fixed::of_any_place(&parts);
-        let is_smaller = |(index, block): (usize, &ReadyBlock)| {
+        let precoded = Precoded::of_any_place(&parts);
+        let is_smaller = |(index, block): (usize, &SeriesBlock)| {
             let literals = block.literals.len() + VALUE.len() * block.gaps.len();
-            literals + fixed.len(index) + HEAD_LEN < block.len
+            literals + precoded.len(index) + HEAD_LEN < block.len
         };
         blocks.iter().enumerate().all(is_smaller).then(|| Self {
-            fixed,
+            precoded,
             blocks: blocks.into(),
         })
     }
 
     /// Approximate bytes of memory.
     pub(super) fn cost(&self) -> usize {
-        let block = |(index, block): (usize, &ReadyBlock)| {
+        let block = |(index, block): (usize, &SeriesBlock)| {
             block.literals.len()
                 + 2 * block.gaps.len()
                 + 8 * block.own.len()
-                + self.fixed.len(index)
+                + self.precoded.len(index)
         };
         OVERHEAD_BYTES + self.blocks.iter().enumerate().map(block).sum::<usize>()
     }
@@ -236,7 +231,7 @@ impl Ready {
             literals.set(*at as usize, byte);
         }
         sink.part(Part {
-            fixed: &self.fixed,
+            precoded: &self.precoded,
             block,
             literals: literals.as_slice(),
             len: ready.len,
@@ -244,7 +239,7 @@ impl Ready {
     }
 }
 
-impl ReadyBlock {
+impl SeriesBlock {
     /// Builds a zstd block from the symbols that are its literals. Returns `None` if too many
     /// literals lie between two sample values.
     fn new(symbols: &[u32], dropped: impl Iterator<Item = bool>, len: usize) -> Option<Self> {

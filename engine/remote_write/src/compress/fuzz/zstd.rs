@@ -1,9 +1,8 @@
 //! Writes arbitrary literals and matches with the zstd encoder, and checks that libzstd decodes the
 //! same bytes.
 
-use crate::compress::diff::COPY_LEN_MIN;
-use crate::compress::sink::Sink;
-use crate::compress::zstd::{Fixed, Part, Sequence, ZstdStream};
+use crate::compress::sink::{COPY_LEN_MIN, Sink};
+use crate::compress::zstd::{Part, Precoded, Sequence, ZstdStream};
 
 /// Bounds the uncompressed bytes of all frames of one input, as a few bytes stand for a long match.
 const PLAIN_BYTES_MAX: usize = 2 << 20;
@@ -98,11 +97,11 @@ impl Frames {
             len += sequence.match_len;
             sequences.push(sequence);
         }
-        let fixed = Fixed::of_any_place(&[&sequences]);
+        let precoded = Precoded::of_any_place(&[&sequences]);
         self.stream.end_block();
         for _ in 0..2 {
             self.stream.part(Part {
-                fixed: &fixed,
+                precoded: &precoded,
                 block: 0,
                 literals,
                 len: len as usize,
@@ -138,10 +137,10 @@ mod tests {
     #[test]
     fn the_seeds_pass() {
         zstd_encoder(include_bytes!(
-            "../../../../tests/fuzz/seeds/zstd_encoder/frames"
+            "../../../../../tests/fuzz/seeds/zstd_encoder/frames"
         ));
         zstd_encoder(include_bytes!(
-            "../../../../tests/fuzz/seeds/zstd_encoder/long"
+            "../../../../../tests/fuzz/seeds/zstd_encoder/long"
         ));
     }
 

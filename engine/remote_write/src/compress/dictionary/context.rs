@@ -1,0 +1,161 @@
+//! Holds consecutive series of a scrape as one string of symbols, and finds where the last of them
+//! repeats the others.
+
+use super::index::find_list;
+use super::parse::{LABEL, LabelLists, Place, SeriesId};
+use std::ops::Range;
+
+/// Symbols from here on separate the series. Each is unique, so that no match leaves its series.
+const SEPARATOR: u32 = 1 << 31;
+/// A context with more symbols is replaced, and so is one that lacks more series.
+const SYMBOLS_MAX: usize = 64 << 10;
+const LACKING_MAX: usize = 128;
+/// The bytes assumed for a target label, and for a sample with its series' header.
+const LABEL_LEN: u32 = 24;
+const SAMPLE_LEN: u32 = 21;
+const HASH_LOG: u32 = 12;
+/// The number of earlier positions with the same hash that are tried at each position.
+const CANDIDATES_MAX: usize = 4;
+/// The fewest bytes in a match.
+pub(super) const MATCH_LEN_MIN: u32 = 4;
+/// The most repeats that are kept for one series.
+const REPEATS_MAX: usize = 128;
+
+/// Where a symbol is.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Position {
+    /// The index of its series in the context.
+    pub(super) series: u32,
+    pub(super) place: Place,
+    /// Its offset in a body with target labels of the assumed length.
+    offset: u32,
+    /// The previous position with the same hash, or 0.
+    link: u32,
+}
+
+/// The symbols in `start..end` equal those `back` symbols earlier.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Repeat {
+    pub(super) start: usize,
+    pub(super) end: usize,
+    pub(super) back: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Series {
+    pub(super) id: SeriesId,
+    pub(super) symbols: Range<usize>,
+    pub(super) value: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) symbols: Vec<u32>,
+    pub(super) positions: Vec<Position>,
+    pub(super) series: Vec<Series>,
+    /// The repeat offsets after the series that was parsed last, the latest first.
+    pub(super) offsets: [u32; 3],
+    /// The index in the scrape of the first series.
+    first: usize,
+    /// For each hash of three symbols, its latest position, or 0.
+    heads: Vec<u32>,
+}
+
+impl Context {
+    /// An empty context that begins at this index in the scrape.
+    pub(super) fn new(first: usize) -> Self {
+        Self {
+            symbols: vec![u32::MAX],
+            positions: vec![Position::default()],
+            series: Vec::new(),
+            offsets: [0; 3],
+            first,
+            heads: vec![0; 1 << HASH_LOG],
+        }
+    }
+
+    /// The index in the scrape of the next series.
+    pub(super) fn end(&self) -> usize {
+        self.first + self.series.len()
+    }
+
+    /// Whether it pays to add the series up to this index, rather than to begin anew.
+    pub(super) fn can_catch_up(&self, end: usize) -> bool {
+        self.symbols.len() < SYMBOLS_MAX && (self.end()..self.end() + LACKING_MAX).contains(&end)
+    }
+
+    /// Appends a series.
+    pub(super) fn add(&mut self, id: SeriesId, symbols: &[u16], lists: &LabelLists, value: u64) {
+        let (start, series) = (self.symbols.len(), self.series.len() as u32);
+        let mut at = Position {
+            series,
+            offset: self.positions[start - 1].offset + SAMPLE_LEN,
+            ..Position::default()
+        };
+        for symbol in symbols {
+            self.positions.push(at);
+            if let Some(label) = symbol.checked_sub(LABEL) {
+                let list = find_list(lists, at.place.list, label);
+                at.place.list = list.expect("BUG: a numbered series has an unknown label list");
+                at.offset += LABEL_LEN;
+            } else {
+                at.place.text += 1;
+                at.offset += 1;
+            }
+        }
+        self.positions.push(at);
+        let wide = symbols.iter().map(|symbol| u32::from(*symbol));
+        self.symbols.extend(wide.chain([SEPARATOR + series]));
+        for (at, next) in (start..).zip(self.symbols[start..start + symbols.len()].windows(3)) {
+            let hash = (next[0] ^ next[1] << 10 ^ next[2] << 20).wrapping_mul(0x9e37_79b1);
+            let head = &mut self.heads[(hash >> (32 - HASH_LOG)) as usize];
+            self.positions[at].link = std::mem::replace(head, at as u32);
+        }
+        let symbols = start..start + symbols.len();
+        self.series.push(Series { id, symbols, value });
+    }
+
+    /// The assumed number of bytes from one position to a later one.
+    pub(super) fn len(&self, from: usize, to: usize) -> u32 {
+        self.positions[to].offset - self.positions[from].offset
+    }
+
+    /// Finds the repeats in the last series, each as long as it can be, ordered by their start.
+    pub(super) fn repeats(&self) -> Vec<Repeat> {
+        let mut found = Vec::new();
+        let Some((own, others)) = self.series.split_last() else {
+            return found;
+        };
+        // The latest repeat for each `back` modulo their number, to skip those already found.
+        let mut latest = [Repeat::default(); 128];
+        let symbols = &self.symbols[..];
+        let mut pair = |at: usize, source: usize| {
+            let back = at - source;
+            let latest = &mut latest[back % 128];
+            let is_known = latest.back == back && (latest.start..latest.end).contains(&at);
+            if is_known || symbols[at] != symbols[source] {
+                return;
+            }
+            let is_equal = |at: &usize| symbols[*at] == symbols[*at - back];
+            let start = at - (0..at).rev().take_while(is_equal).count();
+            let end = at + (at..symbols.len()).take_while(is_equal).count();
+            *latest = Repeat { start, end, back };
+            if self.len(start, end) >= MATCH_LEN_MIN && found.len() < REPEATS_MAX {
+                found.push(*latest);
+            }
+        };
+        if let Some(previous) = others.last() {
+            pair(own.symbols.start, previous.symbols.start);
+            pair(own.symbols.end - 1, previous.symbols.end - 1);
+        }
+        for at in own.symbols.clone() {
+            let next = |at: &usize| Some(self.positions[*at].link as usize).filter(|at| *at > 0);
+            let sources = std::iter::successors(next(&at), next);
+            sources
+                .take(CANDIDATES_MAX)
+                .for_each(|source| pair(at, source));
+        }
+        found.sort_unstable_by_key(|repeat| repeat.start);
+        found
+    }
+}

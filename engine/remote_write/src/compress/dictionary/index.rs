@@ -1,0 +1,211 @@
+//! Numbers the series that several targets expose, and remembers the numbers of each block.
+//!
+//! Series are compared by content, because blocks differ as soon as a host lacks one device. A
+//! series that only one target has gets no number, so such targets cost next to no memory here.
+
+use super::parse::{LABEL, LabelLists, SeriesId, UNKNOWN};
+use crate::encode::labels::segments;
+use ahash::AHashMap;
+use ringscrape_wal::definition::{Block, BlockLabels};
+use std::sync::{Arc, Weak};
+
+/// In place of a number: write relabelling has dropped the series.
+pub(super) const DROPPED: SeriesId = SeriesId::MAX;
+const SERIES_MAX: usize = 32 << 10;
+const SYMBOLS_MAX: usize = 3 << 20;
+/// A longer series gets no number.
+const SERIES_SYMBOLS_MAX: usize = 2 << 10;
+/// The number of slots for series that one target has shown.
+const CANDIDATES: usize = 16 << 10;
+
+/// The numbers of a block's series.
+#[derive(Debug, Clone)]
+pub(in crate::compress) struct BlockIds {
+    pub(in crate::compress) ids: Arc<[SeriesId]>,
+    /// The bytes of the block's own labels, and the number of target labels among them.
+    pub(in crate::compress) lens: (usize, usize),
+    /// Whether at least half of the series have a number.
+    pub(in crate::compress) is_mostly_known: bool,
+}
+
+#[derive(Debug)]
+struct KnownBlock {
+    /// Keeps the address, which is the key, from being reused.
+    block: Weak<Block>,
+    /// `None` if no series has a number.
+    ids: Option<BlockIds>,
+    uses: u32,
+    /// The use at which the series are looked up again, because some had no number.
+    again_at: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Index {
+    /// The labels of all series, and where those of each number end.
+    symbols: Vec<u16>,
+    ends: Vec<u32>,
+    by_hash: AHashMap<u64, SeriesId>,
+    /// For each slot, a part of a series' hash and of its target's key.
+    candidates: Vec<(u16, u16)>,
+    label_lists: Vec<(u8, u16)>,
+    /// By address, because relabelled copies of a block share its ID.
+    blocks: AHashMap<usize, KnownBlock>,
+    ids_bytes: usize,
+}
+
+impl Default for Index {
+    fn default() -> Self {
+        Self {
+            symbols: Vec::new(),
+            ends: vec![0],
+            by_hash: AHashMap::new(),
+            candidates: Vec::new(),
+            label_lists: vec![(0, 0)],
+            blocks: AHashMap::new(),
+            ids_bytes: 0,
+        }
+    }
+}
+
+impl Index {
+    /// One more than the highest number.
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(super) fn symbols(&self, id: SeriesId) -> &[u16] {
+        let id = usize::from(id);
+        &self.symbols[self.ends[id - 1] as usize..self.ends[id] as usize]
+    }
+
+    pub(super) fn label_lists(&self) -> &LabelLists {
+        &self.label_lists
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        2 * self.symbols.capacity()
+            + 4 * (self.ends.capacity() + self.candidates.capacity())
+            + 16 * self.by_hash.capacity()
+            + size_of::<(usize, KnownBlock)>() * self.blocks.capacity()
+            + self.ids_bytes
+    }
+
+    pub(super) fn sweep(&mut self) {
+        self.blocks
+            .retain(|_, known| known.block.strong_count() > 0);
+        let room = 2 * self.blocks.len();
+        self.blocks.shrink_to(room);
+        self.ids_bytes = self.blocks.values().map(KnownBlock::ids_bytes).sum();
+    }
+
+    /// See `Dictionary::look_up`.
+    pub(super) fn look_up(&mut self, block: &Arc<Block>, key: u64) -> Option<BlockIds> {
+        let (address, mut uses) = (Arc::as_ptr(block) as usize, 1);
+        if let Some(known) = self.blocks.get_mut(&address) {
+            known.uses = known.uses.wrapping_add(1);
+            if known.uses != known.again_at {
+                return known.ids.clone();
+            }
+            self.ids_bytes -= known.ids_bytes();
+            uses = known.uses;
+        }
+        let labels = block.labels.get_for(block.labels.count());
+        let mut symbols = Vec::new();
+        let entries = 0..labels.entries.len() as u32;
+        let ids = entries.map(|entry| self.id_of(&labels, entry, key, &mut symbols));
+        let ids: Arc<[SeriesId]> = ids.map(|id| id.unwrap_or(UNKNOWN)).collect();
+        let unknown = ids.iter().filter(|id| **id == UNKNOWN).count();
+        let (is_final, is_mostly_known) = (unknown == 0, 2 * unknown <= ids.len());
+        let has_any = ids.iter().any(|id| ![UNKNOWN, DROPPED].contains(id));
+        let lens = (labels.bytes.len(), labels.holes.len());
+        let known = KnownBlock {
+            block: Arc::downgrade(block),
+            ids: (is_final || has_any).then_some(BlockIds {
+                ids,
+                lens,
+                is_mostly_known,
+            }),
+            uses,
+            again_at: if is_final {
+                0
+            } else {
+                uses.wrapping_mul(uses).wrapping_add(1)
+            },
+        };
+        // Sweep before the table grows, so that its size does not depend on regular sweeps.
+        if self.blocks.len() == self.blocks.capacity() && uses == 1 {
+            self.sweep();
+            let more = self.blocks.len();
+            self.blocks.reserve(more);
+        }
+        self.ids_bytes += known.ids_bytes();
+        let ids = known.ids.clone();
+        self.blocks.insert(address, known);
+        ids
+    }
+
+    /// The number of a series. It gets one if another target has shown it before.
+    fn id_of(
+        &mut self,
+        labels: &BlockLabels,
+        entry: u32,
+        key: u64,
+        symbols: &mut Vec<u16>,
+    ) -> Option<SeriesId> {
+        let (bytes, holes) = labels.entry(entry);
+        match bytes.len() + holes.len() {
+            0 => return Some(DROPPED),
+            SERIES_SYMBOLS_MAX.. => return None,
+            _ => symbols.clear(),
+        }
+        for (text, label) in segments(bytes, holes) {
+            symbols.extend(labels.bytes.get(text)?.iter().map(|byte| u16::from(*byte)));
+            if let Some(label) = label {
+                symbols.push(label.checked_add(LABEL)?);
+            }
+        }
+        let hash = self.by_hash.hasher().hash_one(&symbols);
+        if let Some(id) = self.by_hash.get(&hash) {
+            return (self.symbols(*id) == &symbols[..]).then_some(*id);
+        }
+        self.candidates.resize(CANDIDATES, (0, 0));
+        let own = ((hash >> 48) as u16, (key ^ key >> 32) as u16);
+        let other = std::mem::replace(&mut self.candidates[hash as usize % CANDIDATES], own);
+        let is_full = self.len() >= SERIES_MAX || self.symbols.len() >= SYMBOLS_MAX;
+        if other.0 != own.0 || other.1 == own.1 || is_full {
+            return None;
+        }
+        let mut list = 0;
+        for hole in holes {
+            list = self.add_list(list, hole.target_label)?;
+        }
+        let id = self.len() as SeriesId;
+        self.symbols.extend_from_slice(symbols);
+        self.ends.push(self.symbols.len() as u32);
+        self.by_hash.insert(hash, id);
+        Some(id)
+    }
+
+    /// The list that is `list` followed by `label`, or `None` if there are too many lists.
+    fn add_list(&mut self, list: u8, label: u16) -> Option<u8> {
+        find_list(&self.label_lists, list, label).or_else(|| {
+            let index = u8::try_from(self.label_lists.len()).ok()?;
+            self.label_lists.push((list, label));
+            Some(index)
+        })
+    }
+}
+
+/// The list that is `list` followed by `label`.
+pub(super) fn find_list(lists: &LabelLists, list: u8, label: u16) -> Option<u8> {
+    let index = lists[1..]
+        .iter()
+        .position(|known| *known == (list, label))?;
+    Some(index as u8 + 1)
+}
+
+impl KnownBlock {
+    fn ids_bytes(&self) -> usize {
+        self.ids.as_ref().map_or(0, |ids| size_of_val(&*ids.ids))
+    }
+}

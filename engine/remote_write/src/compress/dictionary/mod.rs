@@ -1,0 +1,178 @@
+//! The dictionary: the series that several targets expose, each with its labels already split into
+//! literals and matches.
+//!
+//! Such a split is a *parse*. It is found once and serves all targets and scrapes. Its matches copy
+//! from other series of the same scrape, and a target may lack those, so a series has several
+//! parses. The first whose sources are all there is used.
+//!
+//! `index` gives series their numbers, `context` finds repeats and `parser` chooses among them.
+//! `replay` turns a parse into the literals and matches of one body.
+
+mod context;
+mod index;
+mod parse;
+mod parser;
+mod replay;
+
+pub(super) use index::BlockIds;
+
+use super::sink::Sink;
+use crate::encode::TargetLabels;
+use context::Context;
+use index::{DROPPED, Index};
+use parse::{Parses, SeriesId, UNKNOWN};
+use replay::Replay;
+use ringscrape_wal::definition::Block;
+use std::sync::Arc;
+
+/// The credit for parsing, in units of one series written. A parse takes as long as searching a
+/// hundred series, so these limits bound its share of the time and the longest pause.
+const PARSE_COST: usize = 2_048;
+const CREDIT_AT_START: usize = 24_000 * PARSE_COST;
+const PARSES_PER_REQUEST: usize = 500;
+/// A dictionary of up to this size is kept even while it does not pay.
+const SMALL_BYTES: usize = 1 << 20;
+/// How many of the preceding series a parse may copy from, at least.
+const CONTEXT_SERIES: usize = 128;
+/// Once in this many sweeps, the dictionary is emptied if most of it was not used meanwhile.
+const SWEEPS_PER_CHECK: u32 = 6;
+
+#[derive(Debug)]
+pub(super) struct Dictionary {
+    index: Index,
+    parses: Parses,
+    replay: Replay,
+    /// The series of the current scrape, if one has had to be parsed.
+    context: Option<Box<Context>>,
+    credit: usize,
+    parsed_for_request: usize,
+    sweeps: u32,
+}
+
+impl Default for Dictionary {
+    fn default() -> Self {
+        Self {
+            index: Index::default(),
+            parses: Parses::default(),
+            replay: Replay::default(),
+            context: None,
+            credit: CREDIT_AT_START,
+            parsed_for_request: 0,
+            sweeps: 0,
+        }
+    }
+}
+
+impl Dictionary {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.index.memory_bytes() + self.parses.memory_bytes() + self.replay.memory_bytes()
+    }
+
+    /// Starts a new body. The previous one had this many series.
+    pub(super) fn start_request(&mut self, series: usize) {
+        self.credit = (self.credit + series).min(CREDIT_AT_START);
+        (self.parsed_for_request, self.context) = (0, None);
+        self.replay.start_request();
+    }
+
+    pub(super) fn start_scrape(&mut self, timestamp_ms: i64) {
+        self.context = None;
+        self.replay.start_scrape(timestamp_ms);
+    }
+
+    /// Forgets the blocks that no longer exist, and everything if most series are no longer sent.
+    pub(super) fn sweep(&mut self) {
+        self.index.sweep();
+        self.sweeps += 1;
+        if self.sweeps.is_multiple_of(SWEEPS_PER_CHECK) && !self.replay.is_mostly_used() {
+            self.clear();
+        }
+    }
+
+    /// Whether the open request has had all the parses that one request may have.
+    pub(super) fn is_growing(&self) -> bool {
+        self.parsed_for_request >= PARSES_PER_REQUEST
+    }
+
+    pub(super) fn clear_if_large(&mut self) {
+        if self.memory_bytes() > SMALL_BYTES {
+            self.clear();
+        }
+    }
+
+    fn clear(&mut self) {
+        *self = Self {
+            credit: self.credit,
+            ..Self::default()
+        };
+    }
+
+    /// Notes that the target with this key has series of `block`, and returns their numbers.
+    /// Returns `None` if none of the block's series is in the dictionary.
+    pub(super) fn look_up(
+        &mut self,
+        block: &Arc<Block>,
+        key: u64,
+        target: &TargetLabels,
+    ) -> Option<BlockIds> {
+        let ids = self.index.look_up(block, key)?;
+        self.parses.grow(self.index.len());
+        let (series, lists) = (self.index.len(), self.index.label_lists());
+        self.replay.prepare(series, lists, target).then_some(ids)
+    }
+
+    /// How many of these series, from the first on, are not in the dictionary.
+    pub(super) fn unknown(ids: &[SeriesId]) -> usize {
+        ids.iter().take_while(|id| **id == UNKNOWN).count()
+    }
+
+    /// Writes these series with their values, up to the first that has no usable parse. Returns how
+    /// many were processed, and how many of those relabelling has dropped.
+    pub(super) fn write<S: Sink>(
+        &mut self,
+        sink: &mut S,
+        ids: &[SeriesId],
+        values: &[f64],
+        target: &TargetLabels,
+    ) -> (usize, usize) {
+        let (mut done, mut dropped) = (0, 0);
+        loop {
+            let (rest, lists) = ((&ids[done..], &values[done..]), self.index.label_lists());
+            done += self.replay.write(sink, &self.parses, rest, target, lists);
+            match ids.get(done) {
+                Some(&DROPPED) => (done, dropped) = (done + 1, dropped + 1),
+                Some(&id) if id != UNKNOWN && self.add_parse(id, values[done]) => {}
+                _ => return (done, dropped),
+            }
+        }
+    }
+
+    /// Parses a series against those before it in the scrape. Returns false if that is not allowed.
+    #[cold]
+    fn add_parse(&mut self, id: SeriesId, value: f64) -> bool {
+        if self.credit < PARSE_COST
+            || self.is_growing()
+            || !self.parses.has_room(id)
+            || !self.replay.has_labels(self.index.symbols(id))
+        {
+            return false;
+        }
+        self.credit -= PARSE_COST;
+        self.parsed_for_request += 1;
+        let before = self.replay.scrape_so_far();
+        let is_stale = |context: &mut Box<Context>| !context.can_catch_up(before.len());
+        self.context.take_if(is_stale);
+        let first = before.len().saturating_sub(CONTEXT_SERIES);
+        let context = (self.context).get_or_insert_with(|| Box::new(Context::new(first)));
+        let lists = self.index.label_lists();
+        for id in &before[context.end()..] {
+            context.add(*id, self.index.symbols(*id), lists, self.replay.value(*id));
+        }
+        context.add(id, self.index.symbols(id), lists, value.to_bits());
+        let is_added = self.parses.add(id, parser::parse(context));
+        if !is_added {
+            self.context = None;
+        }
+        is_added
+    }
+}

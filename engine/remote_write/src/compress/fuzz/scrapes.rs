@@ -1,0 +1,138 @@
+//! Compresses scrapes of arbitrary series and targets, and checks that snap and libzstd decode the
+//! bodies to the uncompressed request.
+
+use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
+use crate::compress::template::Template;
+use crate::encode::{Options, TargetLabels, encode};
+use ringscrape_wal::definition::{
+    Block, BlockEntry, BlockLabels, Hole, Layout, Route, Run, Target,
+};
+use ringscrape_wal::scrape::Scrape;
+use std::sync::Arc;
+
+/// Bounds the uncompressed bytes of one input, as a few bytes stand for a whole scrape.
+const PLAIN_BYTES_MAX: usize = 1 << 20;
+/// In a series, a byte from this on stands for a target label. The last of four is lacking.
+const HOLE: u8 = 0xf0;
+/// In place of a value: the target lacks the series.
+const LACKING: u8 = 0xff;
+
+/// `data` is steps: a kind, a length and that many bytes. They add a series to a program, choose a
+/// target and the series that it has, scrape it, and end a request.
+pub fn compressor(mut data: &[u8]) {
+    let request = |compression| OpenRequest::new(Form::v1(compression));
+    let mut requests = [Compression::Snappy, Compression::Zstd].map(request);
+    let (mut program, mut plain, mut ended_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut scrape = Scrape {
+        target: target(&[]),
+        route: Route::new([]),
+        timestamp_ms: 1_700_000_000_000,
+        layout: Layout::new(Box::default()),
+        values: Vec::new(),
+        stale: Box::default(),
+        sides: None,
+    };
+    while let [kind, len, rest @ ..] = data
+        && ended_bytes + plain.len() < PLAIN_BYTES_MAX
+    {
+        let (bytes, rest) = rest.split_at(rest.len().min(usize::from(*len)));
+        data = rest;
+        match kind % 5 {
+            0 => program.push(bytes),
+            1 => scrape.target = target(bytes),
+            2 => {
+                let own = program
+                    .iter()
+                    .zip(bytes)
+                    .filter(|(_, value)| **value != LACKING);
+                let (series, values): (Vec<&[u8]>, Vec<u8>) = own.map(|(a, b)| (*a, *b)).unzip();
+                scrape.layout = layout(&series);
+                scrape.values = values
+                    .iter()
+                    .map(|value| f64::from(*value).sqrt())
+                    .collect();
+            }
+            3 => {
+                scrape.timestamp_ms += bytes.iter().map(|step| 1_i64 << (step % 40)).sum::<i64>();
+                let (labels, all) = (TargetLabels::new(&scrape.target), 0..scrape.layout.len);
+                let options = Options::default();
+                let counts = encode(&mut plain, &scrape, &labels, all.clone(), options, |_| None);
+                for request in &mut requests {
+                    let template = |_: &Arc<Block>| Template::default();
+                    let own = request.encode(&scrape, &labels, all.clone(), options, template);
+                    assert_eq!(own, counts);
+                }
+            }
+            _ => ended_bytes += finish(&mut requests, &mut plain),
+        }
+    }
+    finish(&mut requests, &mut plain);
+}
+
+/// Checks the bodies, and returns their uncompressed size.
+fn finish(requests: &mut [OpenRequest], plain: &mut Vec<u8>) -> usize {
+    for request in requests {
+        let body = request.finish(&mut Compressor::new());
+        let decoded = uncompress(&body, request.form().compression);
+        assert!(decoded == *plain, "a body decodes to other bytes");
+    }
+    std::mem::take(plain).len()
+}
+
+fn target(instance: &[u8]) -> Arc<Target> {
+    let text = String::from_utf8_lossy(instance);
+    let labels = [("instance", &*text), ("job", "a"), ("pod", &*text)];
+    let labels = labels.map(|(name, value)| (name.into(), value.into()));
+    Target::new(xxhash_rust::xxh3::xxh3_64(instance), labels.into())
+}
+
+fn layout(series: &[&[u8]]) -> Arc<Layout> {
+    let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+    for own in series {
+        for byte in *own {
+            match byte.checked_sub(HOLE) {
+                Some(label) => holes.push(Hole {
+                    offset: bytes.len() as u32,
+                    target_label: (label % 4).into(),
+                }),
+                None => bytes.push(*byte),
+            }
+        }
+        entries.push(BlockEntry {
+            bytes_end: bytes.len() as u32,
+            holes_end: holes.len() as u32,
+        });
+    }
+    let labels = BlockLabels {
+        bytes: bytes.into(),
+        entries: entries.into(),
+        holes: holes.into(),
+    };
+    let run = Run {
+        block: Block::new(labels, Box::default()),
+        from: 0,
+        to: series.len() as u32,
+    };
+    Layout::new([run].into_iter().filter(|run| run.to > 0).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const SEED: &[u8] = include_bytes!("../../../../../tests/fuzz/seeds/compressor/hosts");
+
+    proptest! {
+        #[test]
+        fn the_seed_passes_with_any_changes(
+            changes in prop::collection::vec((0..SEED.len(), any::<u8>()), 0..6),
+        ) {
+            let mut data = SEED.to_vec();
+            for (at, byte) in changes {
+                data[at] = byte;
+            }
+            compressor(&data);
+        }
+    }
+}

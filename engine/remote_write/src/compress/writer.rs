@@ -1,0 +1,304 @@
+//! Writes scrapes to a compressed remote write 1.0 body, each series in the cheapest way it allows.
+//!
+//! **Invariant**: the body decompresses to the bytes that `encode::encode` writes, whatever is
+//! cached (see `tests/compress.rs`).
+
+use super::dictionary::{BlockIds, Dictionary};
+use super::library::{Compression, Compressor};
+use super::precoded::{Packs, Rows};
+use super::search::Search;
+use super::sink::{Buffer, Sink};
+use super::snappy::SnappyStream;
+use super::zstd::ZstdStream;
+use crate::encode::merged::encode_merged;
+use crate::encode::{Counts, Encoder, Options, TargetLabels, clip, encode};
+use bytes::Bytes;
+use ringscrape_wal::definition::Block;
+use ringscrape_wal::scrape::Scrape;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The library is faster if more than one series in this many has to be searched.
+const SEARCHED_ONE_IN: usize = 3;
+/// The most requests in a row that go to the library before the writer tries again.
+const LIBRARY_REQUESTS_MAX: u32 = 63;
+/// A scrape with this many series would crowd out the others in the dictionary, so packs go first.
+const LARGE_SCRAPE_SERIES: u32 = 10_000;
+/// The most bytes of a series besides its labels.
+const SERIES_BYTES_MAX: usize = 32;
+
+/// Returns a block's relabelled version, if it has one.
+pub(super) type Relabelled<'a> = &'a mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>;
+
+/// A sink that may be a zstd stream, the only one that takes precoded blocks.
+pub(super) trait Output: Sink {
+    fn as_zstd(&mut self) -> Option<&mut ZstdStream>;
+}
+
+impl Output for SnappyStream {
+    fn as_zstd(&mut self) -> Option<&mut ZstdStream> {
+        None
+    }
+}
+
+impl Output for ZstdStream {
+    fn as_zstd(&mut self) -> Option<&mut ZstdStream> {
+        Some(self)
+    }
+}
+
+/// The body that is being written, and what is kept for the next ones.
+#[derive(Debug, Default)]
+pub(super) struct Writer<S> {
+    sink: S,
+    rows: Rows,
+    packs: Packs,
+    dictionary: Dictionary,
+    search: Search,
+    /// The series in the body, and how many of them have been searched for want of a better way.
+    series: usize,
+    searched: usize,
+    /// The number of requests, from the open one on, that the library compresses. It searches
+    /// faster, so it gets them after a request with too many searched series.
+    library_left: u32,
+    /// How many requests it got the last time. The number doubles until a request is not searched.
+    library_pause: u32,
+    /// The relabelled block of each run of the current scrape.
+    blocks: Vec<Arc<Block>>,
+    /// The literals of a pack, with a scrape's values filled in.
+    literals: Buffer,
+}
+
+impl<S: Output> Writer<S> {
+    /// Uncompressed bytes so far.
+    pub(super) fn len(&self) -> usize {
+        self.sink.len() + self.search.pending().len()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.packs.memory_bytes() + self.dictionary.memory_bytes() + self.search.memory_bytes()
+    }
+
+    pub(super) fn sweep(&mut self) {
+        self.rows.sweep();
+        self.packs.sweep();
+        self.dictionary.sweep();
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.sink.clear();
+        self.rows.clear();
+        self.dictionary.start_request(self.series);
+        self.search.clear();
+        (self.series, self.searched) = (0, 0);
+    }
+
+    pub(super) fn finish(&mut self, library: &mut Compressor, compression: Compression) -> Bytes {
+        let body = if self.library_left > 0 {
+            self.library_left -= 1;
+            library.compress(self.search.pending(), compression)
+        } else {
+            self.choose_next(library);
+            self.search.flush(&mut self.sink);
+            self.sink.finish()
+        };
+        self.clear();
+        body
+    }
+
+    /// Decides, at the end of a request that was not the library's, whether the next ones are.
+    fn choose_next(&mut self, library: &mut Compressor) {
+        if SEARCHED_ONE_IN * self.searched <= self.series {
+            if std::mem::take(&mut self.library_pause) > 0 {
+                // Free the library's buffers.
+                *library = Compressor::new();
+            }
+        } else if !self.dictionary.is_growing() {
+            self.library_left = self.library_pause;
+            self.library_pause = (2 * self.library_pause + 1).min(LIBRARY_REQUESTS_MAX);
+            if self.library_left > 1 {
+                self.dictionary.clear_if_large();
+            }
+        }
+    }
+
+    /// Writes several scrapes of one target, see `encode_merged`.
+    pub(super) fn write_merged(
+        &mut self,
+        scrapes: &[&Scrape],
+        target: &TargetLabels,
+        len_max: usize,
+        relabelled: Relabelled<'_>,
+    ) -> Option<u32> {
+        if self.len() == 0 {
+            self.library_left = 0;
+        }
+        let series = encode_merged(self.search.input(), scrapes, target, len_max, relabelled)?;
+        self.series += series as usize * scrapes.len();
+        Some(series)
+    }
+
+    /// Writes the samples at `range` of a scrape. The arguments are those of `encode::encode`.
+    pub(super) fn write(
+        &mut self,
+        scrape: &Scrape,
+        target: &TargetLabels,
+        range: Range<u32>,
+        options: Options,
+        relabelled: Relabelled<'_>,
+    ) -> Counts {
+        self.series += range.len();
+        if self.library_left > 0 {
+            return encode(
+                self.search.input(),
+                scrape,
+                target,
+                range,
+                options,
+                relabelled,
+            );
+        }
+        self.search.flush(&mut self.sink);
+        let mut encoder = Encoder::new(scrape, target, options);
+        let (start, len_end) = (self.len(), options.len_end(self.len()));
+        let is_row = self.sink.as_zstd().is_some() && encoder.is_all_plain(&range);
+        let mut blocks = std::mem::take(&mut self.blocks);
+        let mut block_of = |block: &Arc<Block>| relabelled(block).unwrap_or_else(|| block.clone());
+        let mut row = None;
+        if is_row && let Some(sink) = self.sink.as_zstd() {
+            blocks.extend(scrape.layout.runs.iter().map(|run| block_of(&run.block)));
+            row = (self.rows).write(sink, scrape, target, &blocks, len_end - start);
+        }
+        let counts = row.unwrap_or_else(|| {
+            self.dictionary.start_scrape(scrape.timestamp_ms);
+            let (mut at, mut end) = (0, range.end);
+            for (index, run) in scrape.layout.runs.iter().chain(&scrape.stale).enumerate() {
+                let Some((first, from, to)) = clip(run, &mut at, &range) else {
+                    continue;
+                };
+                let block = blocks
+                    .get(index)
+                    .cloned()
+                    .unwrap_or_else(|| block_of(&run.block));
+                let room = len_end.saturating_sub(self.len());
+                let reached = self.run(&mut encoder, &block, first, from..to, room);
+                if reached < to {
+                    end = reached;
+                    break;
+                }
+            }
+            // Search now, while the scrape is in the CPU's cache.
+            self.search.flush(&mut self.sink);
+            let counts = encoder.finish(end);
+            if is_row && counts.samples + counts.relabel_dropped == scrape.layout.len {
+                (self.rows).keep(scrape, target, &blocks, start..self.sink.len());
+            }
+            counts
+        });
+        blocks.clear();
+        self.blocks = blocks;
+        counts
+    }
+
+    /// Writes the samples at `positions`, like `Encoder::run`.
+    fn run(
+        &mut self,
+        encoder: &mut Encoder<'_>,
+        block: &Arc<Block>,
+        first: u32,
+        positions: Range<u32>,
+        room: usize,
+    ) -> u32 {
+        let Some(values) = encoder.plain_values(positions.clone()) else {
+            self.searched += positions.len();
+            return encoder.run(self.search.input(), block, first, positions, room);
+        };
+        let scrape = encoder.scrape;
+        let can_pack = self.sink.as_zstd().is_some() && Packs::takes(block, positions.len());
+        let known = match can_pack && scrape.layout.len >= LARGE_SCRAPE_SERIES {
+            true => None,
+            false => (self.dictionary).look_up(block, scrape.target.key, encoder.target),
+        };
+        let written = match known {
+            Some(known) if known.is_mostly_known || !can_pack => self.write_known(
+                encoder,
+                (block, &known),
+                (first, positions.start),
+                values,
+                room,
+            ),
+            _ if can_pack => self.write_pack(encoder, block, first, values, room),
+            _ => None,
+        };
+        if written.is_some() {
+            return positions.end;
+        }
+        // A run that has no pack yet gets one only if the next requests are not the library's.
+        self.searched += if can_pack { 0 } else { positions.len() };
+        encoder.run(self.search.input(), block, first, positions, room)
+    }
+
+    /// Writes the series of `block` from index `first` on, one for each value, if they have a pack
+    /// and take less than `room` bytes.
+    fn write_pack(
+        &mut self,
+        encoder: &mut Encoder<'_>,
+        block: &Arc<Block>,
+        first: u32,
+        values: &[f64],
+        room: usize,
+    ) -> Option<()> {
+        let (target, stamp, len) = (encoder.target, &encoder.stamp, values.len() as u32);
+        let pack = self.packs.get(block, first..first + len, target, stamp)?;
+        pack.len_for(target, stamp).filter(|len| *len < room)?;
+        self.search.flush(&mut self.sink);
+        pack.write(
+            self.sink.as_zstd()?,
+            (target, stamp, values),
+            &mut self.literals,
+        );
+        encoder.count_plain(pack.samples(), len - pack.samples());
+        Some(())
+    }
+
+    /// Like `write_pack`, if the dictionary has some of the block's series. The others are
+    /// searched. `position` is that of the first in the scrape.
+    fn write_known(
+        &mut self,
+        encoder: &mut Encoder<'_>,
+        (block, known): (&Block, &BlockIds),
+        (first, position): (u32, u32),
+        values: &[f64],
+        room: usize,
+    ) -> Option<()> {
+        let target = encoder.target;
+        let ids = known.ids.get(first as usize..)?.get(..values.len())?;
+        let (text_len, labels) = known.lens;
+        if text_len + labels * target.bytes.len() + ids.len() * SERIES_BYTES_MAX >= room {
+            return None;
+        }
+        let mut at = 0;
+        while at < ids.len() {
+            let mut unknown = Dictionary::unknown(&ids[at..]);
+            if unknown == 0 {
+                self.search.flush(&mut self.sink);
+                let (done, dropped) =
+                    (self.dictionary).write(&mut self.sink, &ids[at..], &values[at..], target);
+                encoder.count_plain((done - dropped) as u32, dropped as u32);
+                at += done;
+                unknown = usize::from(at < ids.len());
+            }
+            let positions = position + at as u32..position + (at + unknown) as u32;
+            encoder.run(
+                self.search.input(),
+                block,
+                first + at as u32,
+                positions,
+                usize::MAX,
+            );
+            self.searched += unknown;
+            at += unknown;
+        }
+        Some(())
+    }
+}

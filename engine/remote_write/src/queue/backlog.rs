@@ -1,0 +1,133 @@
+//! Sends a backlog with several samples under each series' labels.
+//!
+//! Old records go through `ReadAhead`, which groups them by target. A group is *merged* into the
+//! open batch if it can be, and otherwise added record by record. Only the body differs: a payload
+//! lists every record, and undoes the merging before it is split.
+
+use super::batch::Added;
+use super::fill::BATCH_BYTES_MAX;
+use super::positions::ReadPoint;
+use super::stats::DropCause;
+use super::{Now, ShardQueue};
+use crate::encode::merged::is_mergeable;
+use ringscrape_wal::definition::Block;
+use ringscrape_wal::tail::Entry;
+use std::sync::Arc;
+
+/// Reading ahead begins at a record of this age.
+const BACKLOG_AGE_MS: i64 = 60_000;
+
+impl ShardQueue {
+    /// Whether more records may be read ahead. Not before a stop, because those that were sent
+    /// ahead of the cursor would be sent again. Nor while records are held back, because these
+    /// could overtake them.
+    pub(super) fn may_read_ahead(&self) -> bool {
+        !self.timing.is_flushing() && self.held.is_empty()
+    }
+
+    /// Whether the log's next record has to go through `ahead`.
+    pub(super) fn is_backlog(&self, entry: &Entry, now: Now) -> bool {
+        !self.ahead.is_empty()
+            || (now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BACKLOG_AGE_MS
+                && self.may_read_ahead()
+                && self.negotiation.form().message == crate::Message::V1
+                && self.read.samples_taken_of(entry.position) == 0)
+    }
+
+    pub(super) fn read_ahead(&mut self, entry: Entry) {
+        self.read = ReadPoint::at(entry.end);
+        (self.ahead).push(entry, self.size.samples(), self.endpoint.send_exemplars);
+    }
+
+    /// Adds the first group of `ahead` to the open batch, or as much of it as fits. Returns the
+    /// number of samples processed.
+    pub(super) fn add_ahead(&mut self, now: Now) -> u32 {
+        let group = Vec::from_iter(self.ahead.first().cloned());
+        let samples = self.merge(&group, now).unwrap_or_else(|| {
+            // `add` advances the read position, so lend it the one within this record.
+            let read = std::mem::replace(&mut self.read, self.read_behind);
+            let Entry {
+                position,
+                end,
+                scrape,
+            } = &group[0];
+            let samples = self.add(*position, *end, scrape, now);
+            self.read_behind = std::mem::replace(&mut self.read, read);
+            if self.read_behind.position() == *end {
+                self.ahead.pop(1);
+            }
+            samples
+        });
+        self.open.is_out_of_log_order |= !self.open.is_empty();
+        samples
+    }
+
+    /// Merges the group into the open batch, or marks that as full. Returns the number of samples
+    /// processed, or `None` if the records have to be added one by one.
+    fn merge(&mut self, group: &[Entry], now: Now) -> Option<u32> {
+        let [first, _, ..] = group else {
+            return None;
+        };
+        let (scrape, key) = (&*first.scrape, first.scrape.target.key);
+        let len = scrape.layout.len;
+        let samples = len * group.len() as u32;
+        if samples > self.size.samples()
+            || self.read_behind.samples_taken_of(first.position) > 0
+            || Some(scrape.timestamp_ms) < self.timestamp_ms_min(now)
+            || self.has_refusals(key)
+            || !group
+                .iter()
+                .all(|entry| is_mergeable(&entry.scrape, self.endpoint.send_exemplars))
+        {
+            return None;
+        }
+        let target = self.deriver.shared_target(&scrape.target);
+        if self.open.is_empty() {
+            self.open.request.set_form(self.negotiation.form());
+        } else if self.open.samples + samples > self.size.samples() {
+            let kept = self.deriver.kept(scrape, &target, 0..len) * group.len() as u32;
+            if self.open.samples + kept > self.size.samples() {
+                self.open.full = true;
+                return Some(0);
+            }
+        }
+        let scrapes = Vec::from_iter(group.iter().map(|entry| &*entry.scrape));
+        let relabelled = &mut |block: &Arc<Block>| self.deriver.block(block, &target);
+        let (request, len_max) = (&mut self.open.request, BATCH_BYTES_MAX / group.len());
+        let len_before = request.raw_len();
+        let series = request.encode_merged(&scrapes, &target.labels, len_max, relabelled)?;
+        self.open.merged_bytes += (request.raw_len() - len_before) * (group.len() - 1);
+        if self.endpoint.send_metadata {
+            self.metadata.observe(&scrape.layout);
+        }
+        for entry in group {
+            let scrape = &entry.scrape;
+            if series > 0 {
+                self.open.add(Added {
+                    target_key: key,
+                    position: entry.position,
+                    end: entry.end,
+                    samples: series,
+                    is_rest: false,
+                    timestamp_ms: scrape.timestamp_ms,
+                    timestamp_ms_newest: scrape.timestamp_ms,
+                    now_ms: now.monotonic_ms,
+                });
+            }
+            let mut dropped = len - series;
+            dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, now);
+            (self.stats).drop_samples(DropCause::Relabelled, dropped.into());
+        }
+        self.open.full = self.is_open_full();
+        self.ahead.pop(group.len());
+        Some(samples)
+    }
+
+    /// Whether the target's samples have to be filtered or kept apart because of refused series.
+    fn has_refusals(&mut self, key: u64) -> bool {
+        self.window.is_aside(key)
+            || self.refusals.suspects.has_target(key)
+            || self.unfiltered.contains(&key)
+            || self.refusals.of(key).is_some()
+    }
+}

@@ -1,0 +1,266 @@
+//! Checks that a backlog is sent with several samples in each series, and that this changes nothing
+//! else: order, refusals, splitting, the cursor and restarts.
+
+use super::bench::{Bench, Source, expected_series, now_of, queue_options, source, status};
+use super::decode::{TimeSeries, decode_as_sent, decode_body};
+use super::model::{self, endpoint};
+use crate::encode::merged::{encode_merged, unmerge};
+use crate::encode::{Options, TargetLabels, encode, positions};
+use crate::{DropCause, Request, ShardQueue};
+use proptest::prelude::*;
+use ringscrape_model::settings::{CompressionChoice, Endpoint};
+use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes};
+use std::collections::BTreeMap;
+
+const INTERVAL_MS: u64 = 10_000;
+
+/// Each series' values and timestamps, in order of arrival.
+type Stored = BTreeMap<Vec<(String, String)>, Vec<(u64, i64)>>;
+
+fn store(stored: &mut Stored, series: impl IntoIterator<Item = TimeSeries>) {
+    for one in series {
+        stored.entry(one.labels).or_default().extend(one.samples);
+    }
+}
+
+/// Logs scrapes of the targets in turn, without polling. Returns what a receiver must get.
+fn backlog(bench: &mut Bench, sources: &[Source], rounds: u64) -> Stored {
+    let mut logged = Stored::new();
+    let mut scrapes = Vec::from_iter(sources.iter().map(|source| source.scrape(0, || 7.0)));
+    for round in 0..rounds {
+        bench.now_ms += INTERVAL_MS;
+        for scrape in &mut scrapes {
+            scrape.timestamp_ms = bench.now_ms as i64;
+            scrape.values[0] = round as f64;
+            store(&mut logged, expected_series(scrape));
+            bench.log.append(scrape.clone());
+        }
+    }
+    bench.now_ms += 60_000;
+    logged
+}
+
+fn with_samples(samples: u32) -> Endpoint {
+    let mut endpoint = endpoint();
+    endpoint.queue.samples_per_send_max = samples;
+    endpoint
+}
+
+/// Accepts every request until the log is sent, and returns them.
+fn accept_all(bench: &mut Bench) -> Vec<Request> {
+    let mut all = Vec::new();
+    while !bench.is_done() {
+        for request in bench.after_ms(100) {
+            bench.answer(&request, &status(204, ""));
+            all.push(request);
+        }
+    }
+    all
+}
+
+fn stored(requests: &[Request]) -> Stored {
+    let mut stored = Stored::new();
+    store(
+        &mut stored,
+        requests
+            .iter()
+            .flat_map(|one| decode_as_sent(&one.body).series),
+    );
+    stored
+}
+
+#[test]
+fn a_backlog_has_the_labels_once_for_as_many_scrapes_as_fit() {
+    for compression in [CompressionChoice::Snappy, CompressionChoice::Zstd] {
+        let mut bench = Bench::new(Endpoint {
+            compression,
+            ..with_samples(200)
+        });
+        let logged = backlog(&mut bench, &[0, 1, 2].map(|key| source(key, 20)), 20);
+        let requests = accept_all(&mut bench);
+        assert_eq!(stored(&requests), logged);
+        for request in &requests {
+            let series = decode_as_sent(&request.body).series;
+            assert_eq!((request.samples, series.len()), (200, 20));
+        }
+        assert_eq!(bench.sent_and_failed(), (1_200, 0));
+    }
+}
+
+#[test]
+fn no_target_gets_more_than_five_minutes_ahead() {
+    let mut bench = Bench::new(with_samples(100));
+    let mut scrapes = [0, 1].map(|key| source(key, 3).scrape(0, || 1.0));
+    for _ in 0..200 {
+        bench.now_ms += 60_000;
+        for scrape in &mut scrapes {
+            scrape.timestamp_ms = bench.now_ms as i64;
+            bench.log.append(scrape.clone());
+        }
+    }
+    let mut newest = 0;
+    for request in accept_all(&mut bench) {
+        for series in decode_as_sent(&request.body).series {
+            assert!(series.samples[0].1 >= newest - 300_000);
+            newest = newest.max(series.samples[series.samples.len() - 1].1);
+        }
+    }
+    assert_eq!(bench.sent_and_failed(), (1_200, 0));
+}
+
+#[test]
+fn a_refused_series_is_found_among_merged_ones() {
+    let mut bench = Bench::new(with_samples(200));
+    let mut logged = backlog(&mut bench, &[0, 1, 2].map(|key| source(key, 8)), 20);
+    let bad = super::bench::series_of(1, 5);
+    let accepted = std::cell::RefCell::new(Stored::new());
+    bench.run(|series| {
+        if series.iter().any(|one| one.labels == bad) {
+            return status(400, "no");
+        }
+        store(&mut accepted.borrow_mut(), series.to_vec());
+        status(204, "")
+    });
+    logged.remove(&bad);
+    assert_eq!(accepted.into_inner(), logged);
+    assert_eq!(bench.sent_and_failed(), (460, 20));
+}
+
+#[test]
+fn a_request_that_is_too_large_is_split_in_order() {
+    let mut bench = Bench::new(with_samples(400));
+    let logged = backlog(&mut bench, &[0, 1, 2].map(|key| source(key, 9)), 25);
+    let accepted = std::cell::RefCell::new(Stored::new());
+    bench.run(|series| {
+        if series.len() > 31 {
+            return status(413, "");
+        }
+        store(&mut accepted.borrow_mut(), series.to_vec());
+        status(204, "")
+    });
+    assert_eq!(accepted.into_inner(), logged);
+}
+
+#[test]
+fn a_number_of_refused_series_is_not_taken_for_one_of_samples() {
+    let mut bench = Bench::new(with_samples(200));
+    backlog(&mut bench, &[source(0, 20)], 10);
+    let text = "3 series were rejected (err-mimir-max-active-series)";
+    assert_eq!(bench.run(|_| status(429, text)), 1);
+    assert_eq!(bench.sent_and_failed(), (0, 200));
+}
+
+#[test]
+fn a_histogram_goes_between_the_merged_scrapes_around_it() {
+    let mut bench = Bench::new(with_samples(1_000));
+    backlog(&mut bench, &[source(0, 2)], 7);
+    let histograms = vec![SideBytes {
+        index: 0,
+        bytes: [0x08, 1].into(),
+    }];
+    std::sync::Arc::make_mut(&mut bench.log.entries[3].scrape).sides =
+        Some(Box::new(OptionalColumns {
+            histograms,
+            ..OptionalColumns::default()
+        }));
+    let series = decode_as_sent(&accept_all(&mut bench)[0].body).series;
+    let lens = Vec::from_iter(
+        series
+            .iter()
+            .map(|one| (one.samples.len(), one.histograms.len())),
+    );
+    assert_eq!(lens, [(3, 0), (3, 0), (0, 1), (1, 0), (3, 0), (3, 0)]);
+}
+
+#[test]
+fn deleted_records_are_not_sent_and_the_others_once() {
+    let mut bench = Bench::new(with_samples(50));
+    let mut logged = backlog(&mut bench, &[0, 1, 2].map(|key| source(key, 5)), 20);
+    let mut requests = bench.poll_with(1);
+    bench.answer(&requests[0], &status(204, ""));
+    let until = bench.log.entries.drain(..6).next_back().unwrap().end;
+    bench.queue.lose(until, DropCause::TooOld, 0);
+    requests.extend(accept_all(&mut bench));
+    // The first target's scrapes had been sent, and the second's were in the open batch.
+    for (_, samples) in logged.iter_mut().filter(|(labels, _)| labels[1].1 == "t2") {
+        samples.drain(..2);
+    }
+    assert_eq!(stored(&requests), logged);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// A new queue resumes at the cursor of one that was killed, or stopped after a flush.
+    #[test]
+    fn a_restart_loses_nothing(
+        lens in prop::collection::vec(1_usize..40, 1..6),
+        samples_max in 10_u32..200,
+        polls in 0_usize..12,
+        is_flushed: bool,
+    ) {
+        let mut bench = Bench::new(with_samples(samples_max));
+        let sources = Vec::from_iter((0..).zip(lens).map(|(key, len)| source(key, len)));
+        let logged = backlog(&mut bench, &sources, 15);
+        let mut requests = Vec::new();
+        for _ in 0..polls {
+            for request in bench.poll_with(1) {
+                bench.answer(&request, &status(204, ""));
+                requests.push(request);
+            }
+        }
+        if is_flushed {
+            bench.queue.flush();
+            requests.extend(accept_all(&mut bench));
+        }
+        let (cursor, end) = (bench.queue.cursor(), bench.log.end());
+        let options = queue_options(with_samples(samples_max), cursor, end);
+        bench.queue = ShardQueue::new(options, now_of(bench.now_ms));
+        requests.extend(accept_all(&mut bench));
+        let mut stored = stored(&requests);
+        for samples in stored.values_mut().filter(|_| !is_flushed) {
+            let mut newest = 0;
+            samples.retain(|(_, at_ms)| {
+                let is_new = *at_ms > newest;
+                newest = newest.max(*at_ms);
+                is_new
+            });
+        }
+        prop_assert_eq!(stored, logged);
+        for request in &requests {
+            prop_assert!(request.samples <= samples_max);
+            prop_assert_eq!(decode_body(&request.body).series.len(), request.samples as usize);
+        }
+    }
+
+    #[test]
+    fn merging_can_be_undone(groups in prop::collection::vec((model::plain(), 1_i64..4), 1..4)) {
+        let (mut merged, mut plain, mut lens) = (Vec::new(), Vec::new(), Vec::new());
+        for (model::Plain { scrape, .. }, count) in groups {
+            let labels = TargetLabels::new(&scrape.target);
+            let options = Options { exemplars: true, ..Options::default() };
+            let add = |out: &mut Vec<u8>, scrape: &Scrape| {
+                encode(out, scrape, &labels, 0..positions(scrape), options, |_| None).samples
+            };
+            if count == 1 {
+                add(&mut merged, &scrape);
+                lens.push(add(&mut plain, &scrape));
+                continue;
+            }
+            let scrapes = Vec::from_iter((0..count).map(|step| Scrape {
+                timestamp_ms: scrape.timestamp_ms.wrapping_add(step << (20 * step)),
+                values: scrape.values.iter().map(|value| value * step as f64).collect(),
+                stale: Box::default(),
+                sides: None,
+                ..scrape.clone()
+            }));
+            let all = Vec::from_iter(&scrapes);
+            let series = encode_merged(&mut merged, &all, &labels, usize::MAX, &mut |_| None);
+            for scrape in all {
+                lens.push(add(&mut plain, scrape));
+                prop_assert_eq!(series, lens.last().copied());
+            }
+        }
+        prop_assert_eq!(unmerge(&merged, lens.into_iter().filter(|len| *len > 0)), plain);
+    }
+}

@@ -1,0 +1,111 @@
+//! Checks what the compressor keeps for which targets, and what that gains.
+
+use super::compress::Batch;
+use super::model::{LabelMap, block, layout, map, scrape, whole};
+use crate::compress::request::{Compression, Compressor};
+use ringscrape_wal::definition::Prefer;
+use ringscrape_wal::scrape::Scrape;
+use xxhash_rust::xxh3::xxh3_64;
+
+fn random(seed: u64) -> u64 {
+    xxh3_64(&seed.to_le_bytes())
+}
+
+/// A scrape of a host with blocks of its own. It lacks a tenth of its program's handlers, and its
+/// labels have lengths of their own. `own` is a label value in all of its series.
+fn host(key: u64, own: &str) -> Scrape {
+    let names = ["instance", "job", "pod"].map(str::to_owned);
+    let family = |family: u64| {
+        let name = format!("app_{:x}_seconds_bucket", random(family) >> (family * 3));
+        let handlers = (0..10).filter(|handler| !random(key << 8 | handler).is_multiple_of(10));
+        let series = handlers.flat_map(|handler| {
+            let handler = format!("/api/{:x}", random(handler) >> (5 * handler));
+            let labels = |le| {
+                [
+                    ("__name__", &*name),
+                    ("handler", &handler),
+                    ("le", le),
+                    ("zone", own),
+                ]
+            };
+            ["0.1", "0.25", "1.0", "+Inf"].map(|le| map(&labels(le)))
+        });
+        whole(&block(&names, &Vec::<LabelMap>::from_iter(series), &[]))
+    };
+    let instance = format!("10.0.{}.{}:9100", random(key) % 200, key);
+    let pod = format!("app-{:x}", random(key) >> (key % 5 * 8));
+    let labels = [("instance", &*instance), ("job", "app"), ("pod", &*pod)];
+    let mut scrape = scrape(key, &labels, &layout(&Vec::from_iter((0..8).map(family))));
+    for (value, at) in scrape.values.iter_mut().zip(0..) {
+        *value = (random(key << 16 | at) % 4_000).saturating_sub(3_000) as f64;
+    }
+    scrape
+}
+
+/// Sends the scrapes in requests of five. Returns, for snappy and zstd, the last body's size and
+/// what the library makes of it.
+fn send(batch: &mut Batch, scrapes: &[Scrape]) -> [(usize, usize); 2] {
+    let mut lens = [(0, 0); 2];
+    for scrapes in scrapes.chunks(5) {
+        for scrape in scrapes {
+            batch.add_whole(scrape);
+        }
+        let library = |compression| Compressor::new().compress(&batch.raw, compression).len();
+        let library = [Compression::Snappy, Compression::Zstd].map(library);
+        let [_, snappy, zstd] = batch.finish();
+        lens = [(snappy, library[0]), (zstd, library[1])];
+    }
+    lens
+}
+
+/// Checks that the zstd body is smaller than the library's, and the snappy body about as small.
+#[track_caller]
+fn assert_is_own([snappy, zstd]: [(usize, usize); 2]) {
+    assert!(zstd.0 < zstd.1, "{zstd:?}");
+    assert!(snappy.0 < snappy.1 + snappy.1 / 10, "{snappy:?}");
+}
+
+#[test]
+fn hosts_that_share_series_but_no_blocks_come_from_the_dictionary() {
+    let scrapes = Vec::from_iter((0..40).map(|key| host(key, "eu")));
+    let mut batch = Batch::default();
+    assert_is_own(send(&mut batch, &scrapes));
+    let with_dictionary = batch.requests[1].memory_bytes();
+    drop(scrapes);
+    (0..12).for_each(|_| batch.requests[1].sweep());
+    let without = batch.requests[1].memory_bytes();
+    assert!(
+        without + 100_000 < with_dictionary,
+        "{without} of {with_dictionary}"
+    );
+}
+
+#[test]
+fn hosts_that_share_nothing_go_to_the_library_until_others_come() {
+    let mut batch = Batch::default();
+    let unlike = Vec::from_iter((0..25).map(|key| host(key, &format!("zone-{key}"))));
+    for (own, library) in send(&mut batch, &unlike) {
+        assert_eq!(own, library);
+    }
+    let alike = Vec::from_iter((0..60).map(|key| host(key, "eu")));
+    assert_is_own(send(&mut batch, &alike));
+}
+
+#[test]
+fn a_compressed_block_is_packed_when_it_comes_again_and_its_pack_goes_with_it() {
+    let series = (0..2_000).map(|n| map(&[("__name__", "a"), ("uid", &random(n).to_string())]));
+    let block = block(&["job".to_owned()], &Vec::from_iter(series), &[]);
+    assert!(block.labels.compress(Prefer::Size) > 0);
+    let scrape = scrape(1, &[("job", "a")], &layout(&[whole(&block)]));
+    let mut batch = Batch::default();
+    let memory = [(); 3].map(|()| {
+        batch.add_whole(&scrape);
+        batch.finish();
+        batch.requests[1].sweep();
+        batch.requests[1].memory_bytes()
+    });
+    assert_eq!(memory[1], memory[2]);
+    drop((scrape, block));
+    batch.requests[1].sweep();
+    assert!(batch.requests[1].memory_bytes() + 20_000 < memory[2]);
+}
