@@ -1,6 +1,6 @@
 //! Provides an HTTP client's current credential headers and TLS settings.
 //!
-//! Runs on the control plane. Both are returned as the same `Arc` until they change, so
+//! Runs on tokio. Both are returned as the same `Arc` until they change, so
 //! `Arc::ptr_eq` detects a change. Files are read at most once a second.
 
 use crate::basic_auth::basic_of_bytes;
@@ -10,8 +10,7 @@ use crate::tls::{Tls, TlsSource};
 use crate::tokens::Tokens;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret};
 use ringscrape_model::networks::Networks;
-use std::sync::Arc;
-use tokio::sync::Mutex;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A request header whose name and value are valid in HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +77,7 @@ impl Credentials {
                 is_secret: header.is_secret,
             });
         }
-        let mut known = self.fields.lock().await;
+        let mut known = self.fields.lock().unwrap_or_else(PoisonError::into_inner);
         if **known != *fields {
             *known = fields.into();
         }

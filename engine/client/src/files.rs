@@ -1,11 +1,11 @@
 //! Reads settings that are given inline or in a file. Each file is read at most once a second.
 
+use crate::cache::Cache;
 use ringscrape_model::http_client::{HIDDEN, Secret, Source};
 use ringscrape_runtime::task;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// How long a file's contents are cached.
@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A cache of the files that one client reads.
 #[derive(Debug, Default)]
-pub(crate) struct Files(Mutex<Vec<Reading>>);
+pub(crate) struct Files(Cache<Vec<Reading>>);
 
 #[derive(Debug)]
 struct Reading {
@@ -73,24 +73,35 @@ impl Files {
     }
 
     async fn read_bytes(&self, key: &str, path: &Path) -> Result<SecretBytes, String> {
-        let mut readings = self.0.lock().await;
-        readings.retain(|reading| reading.at.elapsed() < READ_INTERVAL);
-        let text = match readings.iter().find(|reading| reading.path == path) {
-            Some(reading) => reading.text.clone(),
-            None => {
-                let (at, owned) = (Instant::now(), path.to_owned());
-                let text = task::blocking(move || read(&owned)).await;
-                let text = text.unwrap_or_else(|error| Err(io::Error::other(error)));
-                let text = text.map_err(|error| error.to_string());
-                readings.push(Reading {
-                    path: path.to_owned(),
-                    at,
-                    text: text.clone(),
-                });
-                text
-            }
+        let text = match self.cached(path) {
+            Some(text) => text,
+            None => self.read_again(path).await,
         };
         text.map_err(|cause| format!("cannot read `{key}` {}: {cause}", path.display()))
+    }
+
+    fn cached(&self, path: &Path) -> Option<Result<SecretBytes, String>> {
+        let mut readings = self.0.value();
+        readings.retain(|reading| reading.at.elapsed() < READ_INTERVAL);
+        let reading = readings.iter().find(|reading| reading.path == path)?;
+        Some(reading.text.clone())
+    }
+
+    async fn read_again(&self, path: &Path) -> Result<SecretBytes, String> {
+        let _renewal = self.0.begin_renewal().await;
+        if let Some(text) = self.cached(path) {
+            return text;
+        }
+        let (at, owned) = (Instant::now(), path.to_owned());
+        let text = task::blocking(move || read(&owned)).await;
+        let text = text.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let text = text.map_err(|error| error.to_string());
+        self.0.value().push(Reading {
+            path: path.to_owned(),
+            at,
+            text: text.clone(),
+        });
+        text
     }
 }
 

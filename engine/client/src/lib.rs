@@ -5,6 +5,7 @@
 
 mod aws;
 mod basic_auth;
+mod cache;
 pub mod check;
 mod client;
 mod connect;

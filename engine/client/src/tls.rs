@@ -1,5 +1,6 @@
 //! Builds rustls settings from `tls_config`, and rebuilds them when one of its files changes.
 
+use crate::cache::Cache;
 use crate::crypto::{client_provider, private_key};
 use crate::files::{Files, name_of};
 use crate::pem;
@@ -14,7 +15,7 @@ pub use crate::verify::provider;
 use crate::verify::{AnyCertificate, Authorities};
 use ringscrape_model::http_client::{Secret, Source, TlsConfig, TlsVersions};
 use std::sync::Arc;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::OnceCell;
 
 /// The settings for opening a TLS connection.
 #[derive(Debug)]
@@ -56,7 +57,7 @@ pub(crate) struct TlsSource {
     /// Whether the settings name HTTP/2 and HTTP/1.1 as ALPN protocols.
     pub(crate) allows_http2: bool,
     files: Files,
-    made: Mutex<Option<(Texts, Arc<Tls>)>>,
+    made: Cache<Option<(Texts, Arc<Tls>)>>,
 }
 
 /// The PEM contents of `ca`, `cert` and `key`; each is empty if it is not configured.
@@ -73,13 +74,34 @@ impl TlsSource {
             config,
             allows_http2: false,
             files: Files::default(),
-            made: Mutex::default(),
+            made: Cache::default(),
         }
     }
 
     /// Returns the current settings, which are the same `Arc` until a file changes.
     pub(crate) async fn current(&self) -> Result<Arc<Tls>, String> {
-        let mut made = self.made.lock().await;
+        let texts = self.texts().await?;
+        if let Some(tls) = self.made_from(&texts) {
+            return Ok(tls);
+        }
+        let _renewal = self.made.begin_renewal().await;
+        // Read again, so that older contents never replace newer ones.
+        let texts = self.texts().await?;
+        if let Some(tls) = self.made_from(&texts) {
+            return Ok(tls);
+        }
+        let tls = Arc::new(self.make(&texts).await?);
+        *self.made.value() = Some((texts, tls.clone()));
+        Ok(tls)
+    }
+
+    fn made_from(&self, texts: &Texts) -> Option<Arc<Tls>> {
+        let made = self.made.value();
+        let (_, tls) = made.as_ref().filter(|(known, _)| known == texts)?;
+        Some(tls.clone())
+    }
+
+    async fn texts(&self) -> Result<Texts, String> {
         let mut texts = Texts::default();
         if let Some(ca) = &self.config.ca {
             texts.ca = self.files.text(ca).await?;
@@ -88,12 +110,7 @@ impl TlsSource {
             texts.cert = self.files.text(cert).await?;
             texts.key = self.files.text(key).await?;
         }
-        if let Some((_, tls)) = made.as_ref().filter(|(known, _)| *known == texts) {
-            return Ok(tls.clone());
-        }
-        let tls = Arc::new(self.make(&texts).await?);
-        *made = Some((texts, tls.clone()));
-        Ok(tls)
+        Ok(texts)
     }
 
     async fn make(&self, texts: &Texts) -> Result<Tls, String> {

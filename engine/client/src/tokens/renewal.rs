@@ -1,9 +1,9 @@
 //! Caches a token or temporary keys, and renews them before they expire.
 
 use crate::Pending;
+use crate::cache::Cache;
 use ringscrape_model::http_client::Secret;
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// The time limit for all requests of one fetch.
@@ -19,11 +19,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(16);
 /// A value, and for how long it is valid.
 pub(crate) type Lease<T> = (T, Duration);
 
-/// A cached credential. One caller renews it while the others wait.
+/// A cached credential. One caller renews it; the others wait only if they have no valid one.
 #[derive(Debug, Default)]
-pub(crate) struct Renewal<T>(Mutex<Option<State<T>>>);
+pub(crate) struct Renewal<T>(Cache<Option<State<T>>>);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct State<T> {
     input: Secret,
     /// The value and when it expires.
@@ -40,26 +40,41 @@ impl<T: Clone> Renewal<T> {
         input: &Secret,
         fetch: Pending<'_, Lease<T>>,
     ) -> Result<T, String> {
-        let mut known = self.0.lock().await;
-        known.take_if(|state| state.input != *input);
-        let state = known.get_or_insert_with(|| State {
+        if let Some(value) = self.unless_due(input) {
+            return value;
+        }
+        let _renewal = self.0.begin_renewal().await;
+        if let Some(value) = self.unless_due(input) {
+            return value;
+        }
+        let known = self.0.value().clone().filter(|state| state.input == *input);
+        let mut state = known.unwrap_or_else(|| State {
             input: input.clone(),
             value: Err(String::new()),
             next_fetch: Instant::now(),
             pause: PAUSE_MIN,
         });
-        if state.next_fetch <= Instant::now() {
-            // Postpone the next fetch before starting this one, so that if this one is cancelled,
-            // later callers keep using the cached value while it is valid.
-            if let Ok((_, end)) = state.value {
-                state.next_fetch = end.min(Instant::now() + FETCH_TIMEOUT + PAUSE_MAX);
-            }
-            let fetched = tokio::time::timeout(FETCH_TIMEOUT, fetch).await;
-            let fetched =
-                fetched.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
-            state.record(fetched, Instant::now());
+        // Postpone the next fetch before starting this one, so that other callers keep using the
+        // cached value while it is valid, even if this one is cancelled.
+        if let Ok((_, end)) = state.value {
+            state.next_fetch = end.min(Instant::now() + FETCH_TIMEOUT + PAUSE_MAX);
         }
-        state.value.clone().map(|(value, _)| value)
+        *self.0.value() = Some(state.clone());
+        let fetched = tokio::time::timeout(FETCH_TIMEOUT, fetch).await;
+        let fetched =
+            fetched.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
+        state.record(fetched, Instant::now());
+        *self.0.value() = Some(state.clone());
+        state.value.map(|(value, _)| value)
+    }
+
+    /// The result of the last fetch for `input`, unless the next one is due.
+    fn unless_due(&self, input: &Secret) -> Option<Result<T, String>> {
+        let known = self.0.value();
+        let is_current =
+            |state: &&State<T>| state.input == *input && Instant::now() < state.next_fetch;
+        let state = known.as_ref().filter(is_current)?;
+        Some(state.value.clone().map(|(value, _)| value))
     }
 }
 
