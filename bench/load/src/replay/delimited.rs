@@ -9,6 +9,9 @@ use super::host::Varying;
 use super::template::{Builder, Label, Part, put_bytes};
 use crate::protobuf::{Field, Reader, Result};
 
+/// The fields by which a histogram is native: its zero bucket and its spans.
+const NATIVE_FIELDS: [u64; 4] = [6, 7, 9, 12];
+
 /// A field's number and content, and all its bytes.
 type Whole<'a> = (u64, Field<'a>, &'a [u8]);
 
@@ -145,6 +148,12 @@ impl Metric<'_, '_> {
         // A timestamp is left out, since a receiver refuses one that comes again.
         self.builder.is_whole &= all.iter().all(|whole| whole.0 != 6);
         let values = fields(bytes_of(&all, values_field))?;
+        // Some scrapers drop a histogram with only native buckets, and others send count and sum.
+        let has = |numbers: &[u64]| values.iter().any(|whole| numbers.contains(&whole.0));
+        if values_field == 7 && has(&NATIVE_FIELDS) && !has(&[3]) {
+            self.builder.is_whole = false;
+            return Ok(Vec::new());
+        }
         let inner = match values_field {
             4 => self.distribution(&values, false)?,
             7 => self.distribution(&values, true)?,

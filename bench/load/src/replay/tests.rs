@@ -195,6 +195,19 @@ fn what_receivers_would_refuse_is_left_out() {
 }
 
 #[test]
+fn a_histogram_with_only_native_buckets_is_left_out() {
+    // The histogram `h` with a count and one more field: a span, or a classic bucket.
+    for (tag, series) in [(0x62, 0), (0x1a, 4)] {
+        let body = [
+            13, 0x0a, 1, b'h', 0x18, 4, 0x22, 6, 0x3a, 4, 0x08, 1, tag, 0,
+        ];
+        let mut catalog = Catalog::default();
+        Answer::read(&body, Format::Protobuf, false, &mut catalog).unwrap();
+        assert_eq!(catalog.finish().len(), series);
+    }
+}
+
+#[test]
 fn errors_name_the_file_and_the_place() {
     let error = |files: &[(&str, &[u8])]| {
         let files = files.iter().map(|(n, b)| ((*n).to_owned(), b.to_vec()));
