@@ -13,6 +13,7 @@ mod names;
 mod pages;
 mod planned;
 mod replicas;
+mod series_limits;
 mod sick;
 mod upgrade;
 

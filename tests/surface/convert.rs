@@ -136,9 +136,11 @@ fn credentials_of_vmagent_go_to_their_url_and_losses_are_named() {
         "vmagent /usr/bin/vmagent -promscrape.config=s.yml -remoteWrite.url=http://RECEIVER/a \
          -remoteWrite.url=http://RECEIVER/b -remoteWrite.bearerToken=,hush -httpAuth.password=hush \
          -remoteWrite.maxDiskUsagePerURL=1.5GB -promscrape.cluster.membersCount=2 -novel \
-         -memory.allowedPercent=50 -loggerLevel=WARN",
+         -memory.allowedPercent=50 -loggerLevel=WARN -promscrape.seriesLimitPerTarget=700",
         3,
     );
+    assert_contains(&file, "series_limit: 5\n");
+    assert_contains(&file, "series_limit: 700\n");
     assert_contains(&file, "/b\n  authorization:\n    credentials: hush\n");
     assert_eq!(
         ["hush", "1500000000B"].map(|text| file.matches(text).count()),

@@ -16,9 +16,9 @@ pub enum FamilyKind {
     StateSet = 7,
 }
 
-/// The series that every scrape adds, in the order in which they are logged. The last three need
-/// `extra_scrape_metrics`.
-pub const AUTOMATIC_NAMES: [&str; 8] = [
+/// The series that every scrape adds, in the order in which they are logged: five for all targets,
+/// three with `extra_scrape_metrics`, and three with a limit on series.
+pub const AUTOMATIC_NAMES: [&str; 11] = [
     "up",
     "scrape_duration_seconds",
     "scrape_samples_scraped",
@@ -27,4 +27,7 @@ pub const AUTOMATIC_NAMES: [&str; 8] = [
     "scrape_timeout_seconds",
     "scrape_sample_limit",
     "scrape_body_size_bytes",
+    "scrape_series_limit",
+    "scrape_series_current",
+    "scrape_series_limit_samples_dropped",
 ];

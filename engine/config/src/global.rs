@@ -3,6 +3,7 @@
 use super::expand::expand;
 use super::naming::{self, Naming};
 use super::section::{Fields, Key, Section, key, one_of, pick};
+use super::series_limits;
 use super::yaml::Value;
 use super::{Features, ScrapeProtocol, ScrapeRules, StartTimestamps, storage};
 use ringscrape_model::labels::Labels;
@@ -57,6 +58,8 @@ pub(crate) const GLOBAL: Section = Section::new(
         PROTOCOLS,
         LIMIT_BODY,
         LIMIT_SAMPLES,
+        series_limits::LIMIT,
+        series_limits::JOB_BUDGET,
         LIMIT_TARGETS,
         LIMIT_LABELS,
         LIMIT_NAMES,
@@ -161,6 +164,7 @@ pub struct Global {
     pub(crate) out_of_order_window_ms: u64,
     pub(crate) start_timestamps: StartTimestamps,
     pub(crate) limits: Limits,
+    pub(crate) series_limits: series_limits::Values,
     pub(crate) extra_scrape_metrics: bool,
 }
 
@@ -218,6 +222,8 @@ pub(crate) fn read(
         expanded_bytes.set(expanded_bytes.get() + value.len());
         Some(value)
     };
+    let mut series_limits = series_limits::Values::default().overridden_by(fields);
+    series_limits.per_config = super::service::series_budget(file);
     Global {
         is_stored: false,
         allowed_files: Vec::new(),
@@ -233,6 +239,7 @@ pub(crate) fn read(
         out_of_order_window_ms: storage::out_of_order_window_ms(file),
         start_timestamps: features.start_timestamps,
         limits: Limits::read(fields, Limits::default()),
+        series_limits,
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
     }
 }

@@ -67,6 +67,7 @@ pub(crate) const INSTANCE: Section = Section::new(
             .doc("Added to the file's, which they override. Variables are not expanded."),
         key("distribute_by", "`target` or `config`", "`target`")
             .doc("Whether the nodes of a cluster share its targets, or one node has all of them."),
+        super::series_limits::CONFIG_BUDGET,
         key("host_filter", "`false`", "false").doc("Only `false` is supported."),
         key("wal_truncate_frequency", "duration", "none")
             .doc("No effect: the log is truncated as its content is sent."),
@@ -152,6 +153,7 @@ pub fn read(
         external_labels: external_labels.clone(),
         is_stored: true,
         failure_log_file: None,
+        series_limits: defaults.series_limits.lowered_by_config(&fields),
         ..defaults.clone()
     };
     let by = fields.choice("distribute_by", &[(false, "target"), (true, "config")]);

@@ -30,6 +30,7 @@ mod scrape;
 pub mod scraping_service;
 pub mod sd;
 mod section;
+mod series_limits;
 mod server;
 mod service;
 mod settings_hash;
@@ -58,6 +59,8 @@ pub use model::*;
 #[doc(hidden)]
 pub use reference::key_paths;
 pub use reference::reference;
+#[doc(hidden)]
+pub use series_limits::name_config_budget;
 pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
 pub use web::{cost, read as read_web};

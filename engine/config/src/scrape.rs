@@ -7,7 +7,9 @@ use super::model::NATIVE_SCHEMAS;
 use super::naming::{self, Naming};
 use super::section::{Fields, Problems, Section, key};
 use super::yaml::{At, Node, Value};
-use super::{ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel, sd};
+use super::{
+    ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel, sd, series_limits,
+};
 use ahash::AHashMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,6 +46,8 @@ pub(crate) const SCRAPE: Section = Section::new(
         key("enable_compression", "true or false", "true").doc("Whether gzip is offered."),
         LIMIT_BODY.inherited(),
         LIMIT_SAMPLES.inherited(),
+        series_limits::LIMIT.inherited(),
+        series_limits::JOB_BUDGET.inherited(),
         LIMIT_TARGETS.inherited(),
         LIMIT_LABELS.inherited(),
         LIMIT_NAMES.inherited(),
@@ -186,6 +190,8 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let clients = Reader::new(global.is_stored, folder);
     let sd_configs = sd::read(fields, clients);
     let clustering = clustering::read(fields, is_local(fields, &sd_configs));
+    let series_limits = global.series_limits.overridden_by(fields);
+    let series_limits = series_limits.of_job(name, global.is_stored);
     ScrapeConfig {
         job_name: name.to_owned(),
         scrape_interval_ms,
@@ -193,7 +199,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         metrics_path: fields.text("metrics_path").unwrap_or("/metrics").to_owned(),
         scheme: scheme.unwrap_or("http").to_owned(),
         params: params(fields),
-        rules: Arc::new(rules(fields, global, naming, limits)),
+        rules: Arc::new(rules(fields, global, naming, limits).with_series_limits(series_limits)),
         http_client: clients.allowing(&global.allowed_files).client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,

@@ -121,6 +121,10 @@ pub(crate) const LIMITS: Section = Section::new(
             .doc("Targets per configuration, over all its jobs. Above it, all its scrapes fail."),
         key("series", "count", "0")
             .doc("Samples of one scrape: a job's `sample_limit` may be lower, not higher."),
+        key("series_budget", "count", "0").doc(
+            "Series per configuration, [on all nodes](series-limits.md#budgets): its own \
+             `series_budget` may be lower, not higher.",
+        ),
         key("bytes", "size", "0")
             .doc("Body of one scrape: a job's `body_size_limit` may be lower, not higher."),
         key("scrape_interval", "duration", "1s").doc(
@@ -178,8 +182,20 @@ fn tokens(fields: &Fields<'_>) -> u32 {
     given
 }
 
+/// `limits.series_budget`. Its problems are reported by [`read`].
+pub(crate) fn series_budget(file: &Fields<'_>) -> u64 {
+    let ignored = super::section::Problems::default();
+    let Some(node) = file.node("scraping_service") else {
+        return 0;
+    };
+    let service = Fields::new(node, &SERVICE, &ignored);
+    let limits = service.subsection("limits", &LIMITS);
+    limits.count("series_budget").unwrap_or(0)
+}
+
 fn limits(service: &Fields<'_>) -> InstanceLimits {
     let fields = service.subsection("limits", &LIMITS);
+    fields.count("series_budget");
     let default = InstanceLimits::default();
     let count = |name, default| fields.count(name).unwrap_or(default);
     let size = |name, default| fields.size_bytes(name).unwrap_or(default);

@@ -236,6 +236,14 @@ impl StableHasher {
             self.text("out_of_order_time_window");
             self.number(rules.out_of_order_window_ms);
         }
+        let limits = rules.series_limits();
+        if limits.any() {
+            self.text("series_limits");
+            self.number(limits.per_target.into());
+            for budget in [limits.job, limits.config] {
+                self.number(budget.map_or(0, |budget| budget.series));
+            }
+        }
         let (native, default) = (native_of(rules), native_of(&ScrapeRules::default()));
         if native != default {
             self.text("native_histograms");

@@ -8,6 +8,8 @@ mod discovery;
 pub mod endpoints;
 mod exposition;
 mod process;
+#[doc(hidden)]
+pub mod series_limits;
 pub mod shards;
 pub mod table;
 

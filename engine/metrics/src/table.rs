@@ -173,6 +173,15 @@ metrics! {
         "New connections opened to targets. Reused connections are not counted.";
     SAMPLES_DROPPED = Counter "ringscrape_samples_dropped_total" ["cause"]
         "Scraped samples that were not written to the log, by cause.";
+    #[doc(hidden)]
+    SERIES_REFUSED = Gauge "ringscrape_series_refused" ["scrape_job", "metric", "limit"]
+        "Series that the last successful scrapes left out, by limit: series_limit or series_budget. At most 10 metrics of a job are named; the rest, and those of stored configurations, are (other).";
+    #[doc(hidden)]
+    SERIES_BUDGET = Gauge "ringscrape_series_budget" ["scrape_job", "scope"]
+        "The series_budget that the job's targets are under, by scope: job, or config for that of its stored configuration.";
+    #[doc(hidden)]
+    SERIES_BUDGET_WANTED = Gauge "ringscrape_series_budget_wanted" ["scrape_job", "scope"]
+        "Series that the targets under that budget would have without it, on all nodes together.";
     FAILURE_LOG_LINES_LOST = Counter "ringscrape_scrape_failure_log_lines_lost_total" []
         "Failed scrapes missing from a scrape_failure_log_file because the file was too slow or not writable.";
     EXCEEDED_SAMPLE_LIMIT = Counter "prometheus_target_scrapes_exceeded_sample_limit_total" []

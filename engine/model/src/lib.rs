@@ -7,6 +7,8 @@ pub mod names;
 pub mod networks;
 pub mod relabel;
 mod secret;
+#[doc(hidden)]
+pub mod series_limits;
 pub mod settings;
 #[doc(hidden)]
 pub mod shown;

@@ -5,6 +5,7 @@ use crate::labels::Labels;
 use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
 use crate::relabel::Rules;
+use crate::series_limits::SeriesLimits;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -69,6 +70,21 @@ impl ScrapeRules {
     /// author must not see the contents of responses.
     pub fn is_stored(&self) -> bool {
         self.networks.is_some()
+    }
+
+    /// The limits on a target's series. This type is released and can get no field, so they are
+    /// stored with the rules after which they apply.
+    #[doc(hidden)]
+    pub fn series_limits(&self) -> SeriesLimits {
+        self.metric_relabel_configs.series_limits()
+    }
+
+    /// Replaces [`ScrapeRules::series_limits`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_series_limits(mut self, limits: SeriesLimits) -> Self {
+        self.metric_relabel_configs = self.metric_relabel_configs.with_series_limits(limits);
+        self
     }
 }
 

@@ -1,5 +1,8 @@
 //! Reads a scrape's response body chunk by chunk and builds its record for the write-ahead log.
 
+mod admit;
+
+use super::admission::Admission;
 use super::change::{Change, known_apart};
 use super::commit::{commit, success};
 use super::excess::{Checks, Excess};
@@ -39,6 +42,10 @@ pub struct BodyReader {
     /// See `Need::line_bytes`.
     line_bytes: usize,
     checks: Checks,
+    /// Set if the target has a limit on series.
+    admission: Option<Box<Admission>>,
+    /// Whether `admission` has rewritten what the matcher read, which includes `kinds::resolve`.
+    is_filtered: bool,
 }
 
 impl BodyReader {
@@ -60,6 +67,8 @@ impl BodyReader {
             error: None,
             line_bytes: Need::line_bytes(state.target.labels.len()),
             checks: Checks::default(),
+            admission: admit::begin(tables, state),
+            is_filtered: false,
         }
     }
 
@@ -75,6 +84,8 @@ impl BodyReader {
             error: None,
             line_bytes: Need::line_bytes(0),
             checks: Checks::default(),
+            admission: None,
+            is_filtered: false,
         }
     }
 
@@ -124,6 +135,19 @@ impl BodyReader {
         if self.error.is_some() {
             return Ok(window.len());
         }
+        let taken = self.read(window, last, allows)?;
+        if let Some(admission) = self.admission.as_mut().filter(|_| !last) {
+            admission.filter_if_due(&mut self.matcher);
+        }
+        Ok(taken)
+    }
+
+    fn read(
+        &mut self,
+        window: &[u8],
+        last: bool,
+        allows: Allows<'_>,
+    ) -> Result<usize, ScrapeError> {
         if let Some(reader) = &mut self.protobuf {
             let mut output = Output {
                 matcher: &mut self.matcher,
@@ -139,8 +163,10 @@ impl BodyReader {
             None => self.matcher.feed(window, last),
         };
         fed.map_err(|error| {
+            // A converter counts the lines itself.
+            let admission = self.admission.as_ref().filter(|_| self.converter.is_none());
             let error = ScrapeError::Parse {
-                line: error.line,
+                line: error.line + admission.map_or(0, |one| one.lines_taken(&self.matcher)),
                 column: error.column,
                 reason: error.reason,
                 near: error.near,
@@ -158,13 +184,23 @@ impl BodyReader {
             (None, Some(converter)) => converter.need(),
             (None, None) => Need::default(),
         };
-        self.matcher.need(self.line_bytes) + converted
+        let admission = self.admission.as_ref();
+        let filtered = admission.map_or(Need::default(), |one| {
+            one.need(&self.matcher, self.line_bytes)
+        });
+        self.matcher.need(self.line_bytes) + converted + filtered
     }
 
     /// Whether `check` should be called, now that the scrape has this `need`.
     #[doc(hidden)]
     pub fn is_check_due(&self, need: Need) -> bool {
-        self.checks.is_due(need.peak_bytes()) && self.error.is_none() && !self.matcher.ended()
+        self.checks.is_due(need.peak_bytes())
+            && self.error.is_none()
+            && !self.matcher.ended()
+            && !self
+                .admission
+                .as_ref()
+                .is_some_and(|one| one.is_filtering())
     }
 
     /// Finds out whether the scrape fails whatever the rest of its body is.
@@ -201,7 +237,8 @@ impl BodyReader {
         if !state.rules.honor_timestamps {
             self.matcher.scratch.stamps.clear();
         }
-        let outcome = if self.error.is_none() && self.matcher.consumed == 0 {
+        let refused = self.admit(tables, state);
+        let mut outcome = if self.error.is_none() && self.matcher.consumed == 0 {
             let automatic_values = AutomaticValues {
                 up: true,
                 ..AutomaticValues::default()
@@ -214,6 +251,9 @@ impl BodyReader {
             }
         };
         state.reported = true;
+        if let Some(admitted) = &mut state.admitted {
+            admitted.conclude(&mut outcome, refused);
+        }
         if let Some(previous) = self.matcher.expect {
             tables.release(previous);
         }
@@ -340,7 +380,9 @@ impl BodyReader {
         let dialect = self.matcher.dialect();
         let scratch = &mut self.matcher.scratch;
         let mut segments = scratch.segments.clone();
-        kinds::resolve(old.as_deref(), &segments, &mut scratch.fresh);
+        if !self.is_filtered {
+            kinds::resolve(old.as_deref(), &segments, &mut scratch.fresh);
+        }
         let runs = tables.runs(
             &derivation,
             dialect,

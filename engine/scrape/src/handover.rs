@@ -91,7 +91,11 @@ impl TargetState {
         };
         // After a handover from another node, `taken_over` holds all series that it knew, including
         // the tracked ones in `restored`. After a restart, only `restored` is set.
-        let known = match self.rare.taken_over.is_empty() {
+        let known: &[wal::Run] = match self.rare.taken_over.is_empty() {
+            // If all scrapes since the start have failed, only the limit on series knows any.
+            true if self.rare.restored.is_empty() && self.layout.is_none() => {
+                self.admitted().map_or(&[], |admitted| admitted.runs())
+            }
             true => &self.rare.restored,
             false => &self.rare.taken_over,
         };

@@ -21,6 +21,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod admission;
 mod body_reader;
 mod change;
 mod commit;

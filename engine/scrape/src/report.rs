@@ -91,13 +91,12 @@ pub fn fail(
         },
         ..AutomaticValues::default()
     };
-    nothing_seen(
-        tables,
-        state,
-        report,
-        &automatic_values,
-        Some(failure.into()),
-    )
+    let error = Some(failure.into());
+    let mut outcome = nothing_seen(tables, state, report, &automatic_values, error);
+    if let Some(admitted) = &mut state.admitted {
+        admitted.conclude(&mut outcome, None);
+    }
+    outcome
 }
 
 /// Builds the record of an empty or missing body. All tracked series go stale, but the cached lines

@@ -68,7 +68,15 @@ pub(super) fn roll_back(
     let limit = state.rules.sample_limit;
     let to = limits::first_beyond(&layout, seen, limit).unwrap_or(seen);
 
-    let judged = timestamps::judge(&change, state, &scratch.stamps, to, report);
+    let mut judged = timestamps::judge(&change, state, &scratch.stamps, to, report);
+    if let Some(admitted) = &state.admitted {
+        // A series without a place has not been sent and may be refused later, so it must not get
+        // a staleness marker.
+        let rejected = &mut judged.rejected;
+        rejected.extend(admitted.lines_without_place(&layout, to, &target, tables.hasher()));
+        rejected.sort_unstable();
+        rejected.dedup();
+    }
     let added = series_added::count(&change, state, seen, to, &judged.rejected);
     let track_stamped = state.rules.track_timestamps_staleness;
     let before = change.old.map(|old| Tracking {

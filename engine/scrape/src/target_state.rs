@@ -1,6 +1,7 @@
 //! The state that a target keeps between scrapes: the lines of its last body, and the series that
 //! get a staleness marker when they disappear.
 
+use crate::admission::Admitted;
 use crate::matcher::{Derivation, Layout, SeriesRules, Tables, push_run};
 use crate::outcome::{NEVER_MS, Outcome};
 use crate::rare_state::RareOnDemand;
@@ -39,12 +40,15 @@ pub struct TargetState {
     /// Whether any scrape has been recorded, so that the automatic series (`up`, `scrape_*`) exist.
     pub(super) reported: bool,
     pub(super) rare: RareOnDemand,
+    /// Set if the target has a limit on series.
+    pub(super) admitted: Option<Box<Admitted>>,
 }
 
 impl TargetState {
     /// Creates the state of a target that has not been scraped yet.
     pub fn new(target: Arc<wal::Target>, rules: Arc<ScrapeRules>) -> Self {
         let mut state = Self {
+            admitted: Admitted::under(&rules, None),
             target,
             rules,
             derivation: None,
@@ -80,6 +84,18 @@ impl TargetState {
         &self.target
     }
 
+    /// The series that have a place, if the target has a limit on series.
+    #[doc(hidden)]
+    pub fn admitted(&self) -> Option<&Admitted> {
+        self.admitted.as_deref()
+    }
+
+    /// Like [`TargetState::admitted`], for changes.
+    #[doc(hidden)]
+    pub fn admitted_mut(&mut self) -> Option<&mut Admitted> {
+        self.admitted.as_deref_mut()
+    }
+
     /// The blocks of the last body, which hold the metadata of its metric families.
     pub fn blocks(&self) -> Vec<Arc<wal::Block>> {
         let runs = self.layout.iter().flat_map(|layout| &layout.runs);
@@ -111,6 +127,7 @@ impl TargetState {
             self.rare.written_each_ms = None;
         }
         self.rare.oversized = oversized(&self.target, &rules);
+        self.admitted = Admitted::under(&rules, self.admitted.take());
         self.rules = rules;
         self.derivation = None;
     }
@@ -140,6 +157,9 @@ impl TargetState {
             return false;
         }
         self.rare.taken_over.clear();
+        if let Some(admitted) = &mut self.admitted {
+            admitted.inherit(scrape);
+        }
         if self.rules.start_timestamps.as_zero_samples {
             self.rare
                 .last_written

@@ -119,6 +119,7 @@ impl Instance {
         let mut jobs = Vec::<Arc<ScrapeConfig>>::with_capacity(config.scrape_configs.len());
         for job in &config.scrape_configs {
             let mut job = bounded(job, rules, placement);
+            ringscrape_config::name_config_budget(&mut job, name);
             // Jobs with equal scrape rules share one `Arc` of them, so that their targets can share
             // cached relabelling results.
             if let Some(same) = jobs.iter().find(|have| have.rules == job.rules) {

@@ -75,6 +75,12 @@ impl Handovers {
         }
     }
 
+    /// An inherited scrape of a target that this shard has not scraped yet.
+    pub(super) fn inherited(&self, key: u64) -> Option<&Arc<Scrape>> {
+        let received = self.received.get(&key).map(|(scrape, _)| scrape);
+        received.or_else(|| self.restored.get(&key))
+    }
+
     /// Removes and returns the newest inherited scrape (from a previous owner or from before a
     /// restart) of a target that this shard never scraped.
     pub(super) fn take(&mut self, key: u64) -> Option<Arc<Scrape>> {

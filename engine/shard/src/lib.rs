@@ -42,6 +42,8 @@ mod lookups;
 mod named;
 mod names;
 mod scrapes;
+#[doc(hidden)]
+pub mod series_limits;
 
 // Logging and sending.
 pub mod log;
@@ -369,6 +371,7 @@ impl Shard {
         }
         let restored = &mut *self.restored.borrow_mut();
         self.scrapes.handovers.add_restored(restored.drain());
+        self.scrapes.limits.has_read_log = !self.restoring.get();
         if now_ms >= self.restored_until_ms {
             self.scrapes.handovers.forget_restored();
         }

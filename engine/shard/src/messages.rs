@@ -25,6 +25,7 @@ impl Shard {
         match message {
             ToShard::Add(assignments) => {
                 for assignment in assignments {
+                    self.scrapes.limits.note(&assignment.target);
                     let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
                     let idle = self.scrapes.targets.slab[index].running.is_none();
                     if to_schedule && idle {

@@ -38,6 +38,8 @@ pub enum Order {
     Inspect(crate::slices::Task),
     /// Post the requests that this shard puts into the channel of a new or changed endpoint.
     Post(ShardPoster),
+    /// A message about the limits on series.
+    SeriesLimits(crate::series_limits::Message),
 }
 
 /// A shard's health counters, by which a node compares itself with its peers.
@@ -68,6 +70,10 @@ impl Shard {
                 // Ignore the error: the requester may have stopped waiting.
                 Order::Condition(answer) => drop(answer.send(self.condition())),
                 Order::Inspect(task) => self.slices.add(task),
+                Order::SeriesLimits(message) => {
+                    let scrapes = &mut self.scrapes;
+                    (scrapes.limits).handle(message, &scrapes.targets, &scrapes.handovers);
+                }
                 Order::WatchLog(folder) => self.driver.watch(folder),
                 Order::Post(poster) => drop(task::spawn(poster.run())),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),

@@ -4,6 +4,7 @@ use super::charges::Charges;
 use super::error_text;
 use super::handovers::Handovers;
 use super::lookups::Lookups;
+use super::series_limits::Limits;
 use super::targets::{Lifecycle, NameState, RunningScrape, TargetEntry, Targets};
 use crate::Fetcher;
 use crate::budget::Claim;
@@ -30,6 +31,7 @@ pub(super) struct Scrapes {
     pub(super) targets: Targets,
     pub(super) tables: Tables,
     pub(super) charges: Charges,
+    pub(super) limits: Limits,
     pub(super) wheel: Wheel,
     pub(super) log: Rc<RefCell<ShardLog>>,
     pub(super) figures: ShardFigures,
@@ -62,6 +64,7 @@ impl Scrapes {
             targets: Targets::default(),
             tables,
             charges: Charges::new(),
+            limits: Limits::default(),
             wheel: Wheel::new(now.monotonic_ns / 1_000_000),
             log,
             figures: ShardFigures::default(),
@@ -217,6 +220,9 @@ impl Scrapes {
         let own = entry
             .progress
             .next_before(&entry.slots, now_ms, entry.lifecycle.until_ms());
+        if let Some(at_ms) = own.and_then(|_| self.limits.put_off(entry, now_ms)) {
+            return self.set_timer(index, at_ms);
+        }
         let Some(begun) = own.and_then(|_| entry.progress.begin(&entry.slots, now_ms)) else {
             return self.schedule(index);
         };
@@ -295,7 +301,10 @@ impl Scrapes {
             self.figures.body_bytes += stats.body_bytes;
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
+        let paid = self.limits.before(entry);
         let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
+        self.limits
+            .after(entry, paid, &outcome, self.now.monotonic_ns);
         if let Some(reason) = &running.name.dns_failure {
             let is_stored = entry.target.scrape_config.rules.is_stored();
             error_text::add_dns_failure(&mut entry.last_error, reason, is_stored);
@@ -342,7 +351,7 @@ impl Scrapes {
         }
     }
 
-    fn log_outcome(&mut self, index: usize, outcome: Outcome, now_ms: i64) {
+    fn log_outcome(&mut self, index: usize, mut outcome: Outcome, now_ms: i64) {
         let entry = &mut self.targets.slab[index];
         let figures = &mut self.figures;
         let stats = &outcome.stats;
@@ -362,6 +371,9 @@ impl Scrapes {
         entry.series = outcome.layout.len;
         figures.samples += u64::from(outcome.layout.len);
         figures.highest_timestamp_ms = figures.highest_timestamp_ms.max(outcome.timestamp_ms);
+        if let Some(admitted) = entry.state().admitted_mut() {
+            admitted.add_to_failure(&mut outcome);
+        }
         let scrape = Scrape {
             target: entry.state().target().clone(),
             route: entry.route.clone(),
@@ -382,6 +394,7 @@ impl BodySink for Scrapes {
         if let Some(entry) = self.targets.slab.get_mut(id as usize)
             && let Some(mut running) = entry.running.take()
         {
+            self.limits.before(entry);
             running.reader = Some(BodyReader::begin(&mut self.tables, entry.state(), dialect));
             entry.running = Some(running);
         }

@@ -12,6 +12,8 @@ use ringscrape_metrics::table::CLOCK_SET_BACK;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::orders::Order;
+use ringscrape_shard::series_limits::Message;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
@@ -71,6 +73,9 @@ impl Control {
         let condition = clustering.map(|one| one.condition());
         let speeds = self.figures.speeds.clone();
         let asked = self.shards.ask(ToShard::Figures).await;
+        let limits = self
+            .shards
+            .ask_by_order(|answer| Order::SeriesLimits(Message::Figures(answer)));
         task::spawn(async move {
             if let Some((figures, fleet)) = cluster
                 && let Some(mut figures) = figures.await
@@ -83,7 +88,10 @@ impl Control {
                     cluster_figures::render(&mut out, &figures);
                 }
             }
-            if let Some(mut shards) = collect(asked).await {
+            if let Some(mut shards) = collect(asked).await
+                && let Some(limits) = collect(limits).await
+            {
+                ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 metrics::shards::write(&mut out, &shards);
                 if let (Some(condition), Some(first)) = (condition, shards.first_mut()) {

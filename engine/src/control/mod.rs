@@ -28,6 +28,7 @@ mod reconcile;
 mod relabelling;
 mod reloading;
 mod routes;
+mod series_budgets;
 mod service;
 mod shards;
 mod store_figures;
@@ -61,6 +62,7 @@ use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use routes::Routes;
+use series_budgets::SeriesBudgets;
 pub(crate) use service::Service;
 use service::StoreUpdate;
 pub(crate) use shards::Shards;
@@ -110,6 +112,7 @@ pub(crate) struct Control {
     endpoints: Endpoints,
     shards: Shards,
     clock_steps: ClockSteps,
+    series_budgets: SeriesBudgets,
     folder: Arc<WatchedFolder>,
 
     // The API and what it shows.
@@ -134,6 +137,8 @@ enum Event {
     Monitors,
     /// The wall clock was set far back.
     ClockSetBack,
+    /// It is time to share out the budgets of series again.
+    SeriesBudgets,
     Query(Query),
     Hangup,
     Loaded(Box<Loaded>),
@@ -177,6 +182,7 @@ impl Control {
             routes: Routes::open(&options.storage_path),
             endpoints,
             clock_steps: ClockSteps::new(),
+            series_budgets: SeriesBudgets::new(),
             folder,
             figures: ControlFigures::new(),
             pages: Pages::new(clock::now_ms()),
@@ -233,6 +239,7 @@ impl Control {
                 stored = Service::next(&mut self.service) => Event::Stored(stored),
                 () = monitors.changed() => Event::Monitors,
                 () = self.clock_steps.next_large() => Event::ClockSetBack,
+                () = self.series_budgets.due() => Event::SeriesBudgets,
                 Some(query) = asked.recv() => Event::Query(query),
                 _ = hangup.recv() => Event::Hangup,
                 Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
@@ -358,6 +365,10 @@ impl Control {
                 // Assignments that were on their way to a shard begin at the old time.
                 let changes = self.jobs.set_timeline(None, clock::now_ms());
                 self.shards.assign(changes).await;
+            }
+            Event::SeriesBudgets => {
+                let peers = self.clustering.as_ref().map(Clustering::peers_now);
+                self.series_budgets.start_round(&self.shards, peers);
             }
             Event::Query(query) => self.answer(query).await,
             Event::Hangup => self.reloader.request(self.service.as_ref(), None),

@@ -51,6 +51,20 @@ groups:
     annotations:
       summary: "Scrapes fail for {{ $labels.result }}."
       description: "/targets?state=down lists the targets. Raise the limit or drop series."
+  - alert: RingscrapeSeriesRefused
+    expr: sum by (job, scrape_job, metric, limit) (ringscrape_series_refused) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Job {{ $labels.scrape_job }} has too many series of {{ $labels.metric }}."
+      description: "{{ $value }} new ones are left out. Drop the label that grows, or raise {{ $labels.limit }}."
+  - alert: RingscrapeSeriesBudgetNearlyFull
+    expr: max by (job, scrape_job, scope) (ringscrape_series_budget_wanted / ringscrape_series_budget) > 0.9
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "Job {{ $labels.scrape_job }} is under a series_budget that is {{ $value | humanizePercentage }} full."
+      description: "Above 100% its largest targets lose series. Drop series, or raise the budget."
   - alert: RingscrapeScrapesMissed
     expr: |
       sum without (cause) (rate(ringscrape_slots_missed_total[5m]))

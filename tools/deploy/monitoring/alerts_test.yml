@@ -54,3 +54,26 @@ tests:
     - {labels: '{alertname="RingscrapeConfigurationsDiffer"}', value: 1}
     - {labels: '{alertname="RingscrapeClockSkew"}', value: 1}
     - {labels: '{alertname="RingscrapeStoreDown"}', value: 1}
+- interval: 1m
+  input_series:
+  - {series: 'ringscrape_series_refused{instance="a",scrape_job="shop",metric="m",limit="series_limit"}', values: _x10 30x30}
+  - {series: 'ringscrape_series_refused{instance="b",scrape_job="shop",metric="m",limit="series_limit"}', values: _x10 12x30}
+  - {series: 'ringscrape_series_budget{scrape_job="shop",scope="job"}', values: 100x40}
+  - {series: 'ringscrape_series_budget_wanted{scrape_job="shop",scope="job"}', values: 80x10 95x30}
+  alert_rule_test:
+  - {alertname: RingscrapeSeriesRefused, eval_time: 12m}
+  - alertname: RingscrapeSeriesRefused
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: warning, scrape_job: shop, metric: m, limit: series_limit}
+      exp_annotations:
+        summary: "Job shop has too many series of m."
+        description: "42 new ones are left out. Drop the label that grows, or raise series_limit."
+  - {alertname: RingscrapeSeriesBudgetNearlyFull, eval_time: 20m}
+  - alertname: RingscrapeSeriesBudgetNearlyFull
+    eval_time: 30m
+    exp_alerts:
+    - exp_labels: {severity: warning, scrape_job: shop, scope: job}
+      exp_annotations:
+        summary: "Job shop is under a series_budget that is 95% full."
+        description: "Above 100% its largest targets lose series. Drop series, or raise the budget."

@@ -25,6 +25,7 @@ pub use rule::{Action, RuleConfig};
 
 use crate::labels::LabelsBuilder;
 use crate::names::Validation;
+use crate::series_limits::SeriesLimits;
 use limit::Room;
 use rule::Rule;
 use std::hash::{Hash, Hasher};
@@ -38,6 +39,8 @@ pub struct Rules {
     inner: Option<Arc<Inner>>,
     /// See [`Rules::room_halvings`].
     room_halvings: u32,
+    /// See [`Rules::series_limits`].
+    series_limits: Option<Arc<SeriesLimits>>,
 }
 
 #[derive(Debug)]
@@ -96,6 +99,7 @@ impl Rules {
         Self {
             inner: (!rules.is_empty()).then(|| Arc::new(Inner { hash, rules })),
             room_halvings: 0,
+            series_limits: None,
         }
     }
 
@@ -110,6 +114,21 @@ impl Rules {
     #[doc(hidden)]
     pub fn set_room_halvings(&mut self, halvings: u32) {
         self.room_halvings = halvings;
+    }
+
+    /// For `metric_relabel_configs`: the limits on the series that they keep.
+    pub(crate) fn series_limits(&self) -> SeriesLimits {
+        self.series_limits.as_deref().copied().unwrap_or_default()
+    }
+
+    /// The same rules with other limits on the series that they keep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_series_limits(&self, limits: SeriesLimits) -> Self {
+        Self {
+            series_limits: limits.any().then(|| Arc::new(limits)),
+            ..self.clone()
+        }
     }
 
     /// Each rule by itself, without compiling it again.
@@ -202,7 +221,7 @@ impl Rules {
 
 impl PartialEq for Rules {
     fn eq(&self, other: &Self) -> bool {
-        if self.room_halvings != other.room_halvings {
+        if self.room_halvings != other.room_halvings || self.series_limits != other.series_limits {
             return false;
         }
         match (&self.inner, &other.inner) {

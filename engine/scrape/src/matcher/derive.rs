@@ -17,6 +17,7 @@ use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
 use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
+use ringscrape_model::series_limits::SeriesLimits;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Id, next_id};
 use std::cell::RefCell;
@@ -34,18 +35,22 @@ pub(crate) struct SeriesRules {
     pub(crate) label_name_length_limit: u64,
     pub(crate) label_value_length_limit: u64,
     pub(crate) extra_scrape_metrics: bool,
+    pub(crate) has_series_limit: bool,
 }
 
 impl SeriesRules {
     pub(crate) fn of(rules: &ScrapeRules) -> Self {
         Self {
             honor_labels: rules.honor_labels,
-            metric_relabel_configs: rules.metric_relabel_configs.clone(),
+            metric_relabel_configs: rules
+                .metric_relabel_configs
+                .with_series_limits(SeriesLimits::default()),
             validation: rules.validation,
             label_limit: rules.label_limit,
             label_name_length_limit: rules.label_name_length_limit,
             label_value_length_limit: rules.label_value_length_limit,
             extra_scrape_metrics: rules.extra_scrape_metrics,
+            has_series_limit: rules.series_limits().any(),
         }
     }
 
@@ -81,8 +86,10 @@ pub(crate) struct Derivation {
 impl Derivation {
     pub(crate) fn new(rules: SeriesRules, shape: Shape) -> Self {
         let mut builder = BlockBuilder::default();
-        let count = if rules.extra_scrape_metrics { 8 } else { 5 };
-        for name in &AUTOMATIC_NAMES[..count] {
+        let extra = &AUTOMATIC_NAMES[5..if rules.extra_scrape_metrics { 8 } else { 5 }];
+        let of_limit = &AUTOMATIC_NAMES[8..if rules.has_series_limit { 11 } else { 8 }];
+        let count = 5 + extra.len() + of_limit.len();
+        for name in AUTOMATIC_NAMES[..5].iter().chain(extra).chain(of_limit) {
             let mut labels = LabelsBuilder::new();
             labels.set_text("__name__", name);
             for (name, value) in &shape.labels {

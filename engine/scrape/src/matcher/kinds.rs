@@ -14,6 +14,17 @@ use ringscrape_wal::definition::FamilyKind;
 /// Sets the metric type of all newly parsed lines in `fresh`. `old` holds the lines of the target's
 /// previous body.
 pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fresh) {
+    resolve_part(FamilyKind::Unknown, old, segments, fresh);
+}
+
+/// Like [`resolve`], for a part of a body that begins under the type `in_force`. Returns the type
+/// in force at its end.
+pub(super) fn resolve_part(
+    mut in_force: FamilyKind,
+    old: Option<&Layout>,
+    segments: &[Segment],
+    fresh: &mut Fresh,
+) -> FamilyKind {
     let mut groups = [
         FamilyKind::Unknown,
         FamilyKind::Histogram,
@@ -25,7 +36,6 @@ pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fr
         new: Vec::new(),
         series: None,
     });
-    let mut in_force = FamilyKind::Unknown;
     for segment in segments {
         match segment.source {
             Source::New(from) => {
@@ -44,6 +54,7 @@ pub(crate) fn resolve(old: Option<&Layout>, segments: &[Segment], fresh: &mut Fr
             }
         }
     }
+    in_force
 }
 
 /// Returns the index in `groups` of the metric type to parse line `index` under: the type under

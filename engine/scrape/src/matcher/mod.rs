@@ -24,6 +24,7 @@
 mod collide;
 mod derive;
 mod derived_block;
+mod filter;
 mod guess;
 mod hashed;
 mod interner;
@@ -45,6 +46,7 @@ mod walk;
 
 pub(crate) use derive::{Derivation, SeriesRules};
 pub(crate) use derived_block::Reject;
+pub(crate) use filter::Filter;
 pub(crate) use layout::{Layout, push_run};
 pub(crate) use origins::Sources;
 pub(crate) use scratch::{HistogramFault, RawExemplar, RawHistogram, Scratch, Segment, Source};

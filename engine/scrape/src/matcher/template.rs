@@ -186,7 +186,7 @@ pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<La
 pub(crate) type Label<'a> = (&'a [u8], &'a [u8]);
 
 /// Decodes one series' encoded labels, which exclude the placeholders for target labels.
-pub(super) fn constant_labels(mut bytes: &[u8]) -> impl Iterator<Item = Label<'_>> {
+pub(crate) fn constant_labels(mut bytes: &[u8]) -> impl Iterator<Item = Label<'_>> {
     std::iter::from_fn(move || read_label(&mut bytes))
 }
 

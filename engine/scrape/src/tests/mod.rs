@@ -1,6 +1,7 @@
 //! The shared harness of the scrape tests, which port Prometheus' own tests or compare with the
 //! reference model.
 
+mod admission;
 mod converted;
 mod differential;
 mod excess;

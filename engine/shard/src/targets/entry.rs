@@ -295,6 +295,11 @@ impl TargetEntry {
         self.state.as_ref()
     }
 
+    /// The series that have a place, if the target has a limit and has been scraped.
+    pub(crate) fn admitted(&self) -> Option<&ringscrape_scrape::admission::Admitted> {
+        self.known_state()?.admitted()
+    }
+
     /// Forgets when the target's series were last written.
     pub(crate) fn forget_times(&mut self) {
         if self.state.is_some() {

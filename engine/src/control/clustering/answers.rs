@@ -6,6 +6,7 @@ use super::{Clustering, handover};
 use crate::api::Query;
 use crate::api::cluster::peers;
 use crate::control::jobs::Jobs;
+use crate::control::series_budgets;
 use crate::control::shards::Shards;
 use crate::task;
 use std::time::Duration;
@@ -35,6 +36,11 @@ impl Clustering {
         if ringscrape_api::Inspector::is_asked(&bytes) {
             let answering = shards.inspector().answer(bytes);
             task::spawn(async move { reply(Ok(answering.await)) });
+            return;
+        }
+        if bytes == series_budgets::QUESTION {
+            let answering = series_budgets::answer(shards);
+            task::spawn(async move { reply(answering.await) });
             return;
         }
         if !requests::is_tagged(&bytes) {
@@ -97,6 +103,17 @@ impl Clustering {
         let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
         self.unclaimed.add((from, id), unknown);
         Ok(())
+    }
+
+    /// The other members, and the way to ask them.
+    pub(in crate::control) fn peers_now(&self) -> series_budgets::Others {
+        let members = self
+            .timeline
+            .view_at(ringscrape_runtime::clock::now_ms())
+            .members();
+        let names = members.iter().map(|member| member.name.clone());
+        let others = names.filter(|name| name != self.timeline.me());
+        (self.gossip.peers(), others.collect())
     }
 
     pub(in crate::control) fn condition(&self) -> Condition {

@@ -15,11 +15,7 @@ const RULE_KEYS: [&str; 2] = ["relabel_configs", "metric_relabel_configs"];
 
 /// The keys of a scrape job that cannot be converted and are removed, each with the reason shown to
 /// the user.
-const LOST_KEYS: [(&str, &str); 5] = [
-    (
-        "series_limit",
-        "the closest match is `sample_limit`, which fails the whole scrape",
-    ),
+const LOST_KEYS: [(&str, &str); 4] = [
     ("no_stale_markers", "staleness markers are always sent"),
     ("disable_keepalive", "connections are always kept alive"),
     (
@@ -33,12 +29,7 @@ const LOST_KEYS: [(&str, &str); 5] = [
 ];
 
 /// Target labels that only vmagent acts on.
-const LOST_LABELS: [&str; 4] = [
-    "__label_limit__",
-    "__sample_limit__",
-    "__series_limit__",
-    "__tenant_id__",
-];
+const LOST_LABELS: [&str; 3] = ["__label_limit__", "__sample_limit__", "__tenant_id__"];
 
 /// The service discovery kinds for which vmagent's flag `-promscrape.<kind>SDCheckInterval`
 /// converts to `refresh_interval`.
@@ -93,7 +84,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
         jobs.push(convert_job(job, &global, report));
     }
     apply_flags(&mut jobs, flags);
-    convert_global(&mut global, flags);
+    convert_global(&mut global, flags, report);
     let mut config = Mapping::default().with("global", global.into_node());
     config.append(
         "scrape_configs",
@@ -102,7 +93,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
     Ok(config)
 }
 
-fn convert_global(global: &mut Mapping, flags: &mut Flags) {
+fn convert_global(global: &mut Mapping, flags: &mut Flags, report: &mut Report) {
     for key in RULE_KEYS {
         global.take(key);
     }
@@ -120,6 +111,10 @@ fn convert_global(global: &mut Mapping, flags: &mut Flags) {
     if let Some(count) = flags.take("promscrape.maxDroppedTargets") {
         global.set_default("keep_dropped_targets", &count);
     }
+    if let Some(limit) = flags.take("promscrape.seriesLimitPerTarget") {
+        global.set_default("series_limit", &limit);
+    }
+    convert_series_limit(global, "-promscrape.seriesLimitPerTarget", report);
     cap_timeout(global, &Mapping::default());
 }
 
@@ -139,6 +134,7 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
             report.lost(&place(key), reason);
         }
     }
+    convert_series_limit(&mut job, &place("series_limit"), report);
     if job.take("stream_parse").is_some() {
         report.not_needed(&place("stream_parse"));
     }
@@ -189,6 +185,21 @@ fn convert_roles(node: Node) -> Node {
     let selectors = entry.take_list("selectors").into_iter();
     entry.append("selectors", selectors.map(convert_roles).collect());
     entry.into_node()
+}
+
+/// A negative limit turns it off in vmagent, as 0 does here.
+fn convert_series_limit(section: &mut Mapping, place: &str, report: &mut Report) {
+    match section
+        .text("series_limit")
+        .and_then(|limit| limit.parse::<i64>().ok())
+    {
+        Some(..=0) => section.set("series_limit", text("0")),
+        Some(1..) => report.note(
+            place,
+            "a series that ends frees its place at once, not after a day, so churn is not limited",
+        ),
+        _ => {}
+    }
 }
 
 /// Caps the timeout at the interval. vmagent does this silently, whereas Prometheus rejects the

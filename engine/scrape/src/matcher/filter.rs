@@ -1,0 +1,253 @@
+//! Removes lines from what the matcher has read, as if the body did not have them.
+//!
+//! The filter takes the matcher's lines in parts while the body is read, so removed lines need
+//! memory only for their values. It puts the remaining ones back when the body has ended.
+
+use super::derive::Derivation;
+use super::derived_block::DerivedBlock;
+use super::kinds;
+use super::scratch::{Segment, Source};
+use super::text_block::{EntryKind, Fresh, prefix_hash};
+use super::walk::Matcher;
+use crate::need::Need;
+use ringscrape_exposition::Piece;
+use ringscrape_wal::definition::{Block, FamilyKind};
+use std::rc::Rc;
+
+/// Gets a series as a block and an index in it, and returns the group that it belongs to.
+pub(crate) type Judge<'a> = &'a mut dyn FnMut(&Block, u32) -> u64;
+
+/// A sample line that has not been removed.
+#[derive(Debug, Clone, Copy)]
+struct Line {
+    /// Its index in the body.
+    raw: u32,
+    /// Its index in the expected lines, or in `Filter::fresh`.
+    source: Source,
+    /// `None` if relabelling leaves no series.
+    group: Option<u64>,
+    /// For a new line, the type under which its labels are parsed.
+    kind: Option<FamilyKind>,
+}
+
+/// The lines that have been taken from a matcher.
+#[derive(Debug, Default)]
+pub(crate) struct Filter {
+    lines: Vec<Line>,
+    fresh: Fresh,
+    in_force: FamilyKind,
+    /// Whether a line fails the scrape, so that later ones do not matter.
+    has_reject: bool,
+    /// For the line number of an error: the ranges of expected lines that were taken, and the
+    /// number of other lines.
+    matched: Vec<(u32, u32)>,
+    other_lines: u64,
+}
+
+impl Filter {
+    /// The number of lines that have not been removed.
+    pub(crate) fn len(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Takes the lines that `matcher` has read since the last call, and relabels them.
+    pub(crate) fn take(
+        &mut self,
+        matcher: &mut Matcher,
+        derivation: &Derivation,
+        judge: Judge<'_>,
+    ) {
+        matcher.close();
+        matcher.forget_guess();
+        let (scratch, old) = (&mut matcher.scratch, matcher.expect.as_deref());
+        let (segments, fresh) = (&scratch.segments, &mut scratch.fresh);
+        self.in_force = kinds::resolve_part(self.in_force, old, segments, fresh);
+        let mut of_fresh = fresh.cuts().flat_map(|(from, to)| {
+            let block = fresh.block(matcher.dialect, from, to);
+            let derived = Rc::new(derivation.derive(&block, &matcher.hasher));
+            (0..to - from).map(move |entry| (derived.clone(), entry, block.kinds[entry as usize]))
+        });
+        for segment in segments {
+            match (segment.source, old) {
+                (Source::New(from), _) => {
+                    for (offset, (derived, entry, kind)) in (0..segment.len).zip(&mut of_fresh) {
+                        let place = (segment.at + offset, Source::New(self.fresh.len()));
+                        if self.push(place, kind, (&derived, entry), judge) {
+                            self.fresh.push_from(fresh, from + offset);
+                        }
+                    }
+                }
+                (Source::Old(from), Some(old)) => {
+                    self.matched.push((from, from + segment.len));
+                    let mut offset = 0;
+                    while offset < segment.len {
+                        let (run, first) = old.locate(from + offset);
+                        let run = &old.runs[run];
+                        let derived = match old.derivation.id == derivation.id {
+                            true => run.derived.clone(),
+                            false => derivation.derived(&run.block, &matcher.hasher),
+                        };
+                        for entry in first..run.to.min(first + segment.len - offset) {
+                            let place = (segment.at + offset, Source::Old(from + offset));
+                            self.push(place, EntryKind::default(), (&derived, entry), judge);
+                            offset += 1;
+                        }
+                    }
+                }
+                (Source::Old(_), None) => debug_assert!(false, "BUG: matched lines lack a layout"),
+            }
+        }
+        drop(of_fresh);
+        self.other_lines += u64::from(fresh.len()) + newlines(fresh.text(0, fresh.len()));
+        scratch.fresh.clear();
+        scratch.segments.clear();
+    }
+
+    /// Adds line `entry` of a block, and returns whether it did.
+    fn push(
+        &mut self,
+        (raw, source): (u32, Source),
+        kind: EntryKind,
+        (derived, entry): (&DerivedBlock, u32),
+        judge: Judge<'_>,
+    ) -> bool {
+        if self.has_reject {
+            return false;
+        }
+        let reject = derived.rejects.binary_search_by_key(&entry, |(at, _)| *at);
+        self.has_reject = reject.is_ok();
+        let series = derived.kept(entry).map(|kept| derived.series(kept));
+        self.lines.push(Line {
+            raw,
+            source,
+            group: series.map(|(block, index)| judge(block, index)),
+            kind: kind.used,
+        });
+        true
+    }
+
+    /// Removes the lines of the groups for which `keeps` is false. `is_last` says that the body has
+    /// ended.
+    ///
+    /// HELP and TYPE belong to the first line of a family. If that is removed from a target's first
+    /// body, they go to the next line. Later bodies keep using that line's block, and its metadata.
+    pub(crate) fn retain(&mut self, matcher: &Matcher, is_last: bool, keeps: impl Fn(u64) -> bool) {
+        let (lines, fresh) = (
+            std::mem::take(&mut self.lines),
+            std::mem::take(&mut self.fresh),
+        );
+        let mut with_comments = None;
+        for line in lines {
+            let is_kept = line.group.is_none_or(&keeps);
+            let Source::New(index) = line.source else {
+                self.lines.extend(is_kept.then_some(line));
+                continue;
+            };
+            let has_comments = comments(&fresh, index).contains(&b'#');
+            if is_kept {
+                let from = with_comments.take().filter(|_| !has_comments);
+                self.keep(matcher, &fresh, (line, index), from.map(|(_, index)| index));
+            } else if has_comments && matcher.expect.is_none() {
+                with_comments = Some((line, index));
+            }
+        }
+        if let Some(removed) = with_comments.filter(|_| !is_last) {
+            // The next call removes it, and may find a line for its comments.
+            self.keep(matcher, &fresh, removed, None);
+        }
+    }
+
+    /// Adds line `index` of `fresh`, with the comments of line `comments_of` if that is given.
+    fn keep(
+        &mut self,
+        matcher: &Matcher,
+        fresh: &Fresh,
+        (line, index): (Line, u32),
+        comments_of: Option<u32>,
+    ) {
+        let new = self.fresh.len();
+        let source = Source::New(new);
+        self.lines.push(Line { source, ..line });
+        let Some(other) = comments_of else {
+            return self.fresh.push_from(fresh, index);
+        };
+        let (comments, series) = (comments(fresh, other), fresh.series(index));
+        let prefix = [comments, series, b" "].concat();
+        let piece = Piece {
+            prefix: &prefix,
+            series: &prefix[comments.len()..][..series.len()],
+            value: 0.0,
+            timestamp_ms: None,
+            exemplar: None,
+            len: 0,
+        };
+        let hash = prefix_hash(&matcher.hasher, &prefix);
+        self.fresh.push(matcher.dialect, &piece, hash);
+        if let Some(kind) = line.kind {
+            self.fresh.set_kind(new, kind);
+        }
+    }
+
+    /// Makes the remaining lines the whole of what `matcher` has read, and renumbers their samples.
+    pub(crate) fn put_back(self, matcher: &mut Matcher) {
+        let scratch = &mut matcher.scratch;
+        debug_assert!(scratch.segments.is_empty(), "BUG: lines were not taken");
+        for (line, at) in self.lines.iter().zip(0..) {
+            scratch.values[at as usize] = scratch.values[line.raw as usize];
+            let (len, source) = (1, line.source);
+            match scratch.segments.last_mut() {
+                Some(last) if follows(last, source) => last.len += 1,
+                _ => scratch.segments.push(Segment { at, len, source }),
+            }
+        }
+        scratch.values.truncate(self.lines.len());
+        scratch.fresh = self.fresh;
+        let renumber = |raw: &mut u32| {
+            let found = self.lines.binary_search_by_key(raw, |line| line.raw);
+            found.map(|at| *raw = at as u32).is_ok()
+        };
+        scratch.stamps.retain_mut(|(raw, _)| renumber(raw));
+        scratch.starts.retain_mut(|(raw, _)| renumber(raw));
+        scratch.exemplars.retain_mut(|one| renumber(&mut one.raw));
+        scratch.histograms.retain_mut(|one| renumber(&mut one.raw));
+    }
+
+    /// How many lines of the body have been taken, comments included.
+    pub(crate) fn lines_taken(&self, matcher: &Matcher) -> u64 {
+        let (mut lines, mut prefix) = (self.other_lines, Vec::new());
+        if let Some(old) = &matcher.expect {
+            for raw in self.matched.iter().flat_map(|&(from, to)| from..to) {
+                prefix.clear();
+                old.push_prefix(raw, &mut prefix);
+                lines += 1 + newlines(&prefix);
+            }
+        }
+        lines
+    }
+
+    /// The memory needed for the remaining lines, if each new one later takes `line_bytes`.
+    pub(crate) fn need(&self, line_bytes: usize) -> Need {
+        Need::logged(self.fresh.text(0, self.fresh.len()).len())
+            + Need::buffer(size_of_val(&*self.lines) + size_of_val(&*self.matched))
+            + Need::later(self.fresh.len() as usize * line_bytes)
+    }
+}
+
+/// Whether the line at `source` comes right after those of `segment`.
+fn follows(segment: &Segment, source: Source) -> bool {
+    match (segment.source, source) {
+        (Source::Old(from), Source::Old(next)) => from + segment.len == next,
+        (Source::New(_), Source::New(_)) => true,
+        _ => false,
+    }
+}
+
+/// The text before the name of line `index`.
+fn comments(fresh: &Fresh, index: u32) -> &[u8] {
+    let prefix = fresh.prefix(index);
+    &prefix[..fresh.series(index).as_ptr().addr() - prefix.as_ptr().addr()]
+}
+
+fn newlines(bytes: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', bytes).count() as u64
+}
