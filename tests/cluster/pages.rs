@@ -2,6 +2,7 @@
 //! they show and that scraping is not disturbed.
 
 mod browser;
+mod explain;
 
 use browser::Browser;
 use ringscrape_tests::debian;

@@ -194,7 +194,10 @@ fn a_flood_takes_only_what_the_others_leave_of_a_budget() {
         "/0" if floods.load(Relaxed) => body(0..1_000),
         _ => body(0..2),
     });
-    let job = |name: &str, targets: u64| json!({"job_name": name, "static_configs": exporter.static_configs(targets, "n")});
+    let job = |name: &str, targets: u64| {
+        let groups = exporter.static_configs(targets, "n");
+        json!({"job_name": name, "static_configs": groups})
+    };
     let mut shop = job("shop", TARGETS);
     shop["series_budget"] = json!(400);
     let service = json!({

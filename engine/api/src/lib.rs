@@ -10,6 +10,7 @@ pub mod configs;
 mod discovered;
 mod discovery;
 mod envelope;
+mod explain;
 mod gate;
 mod inspect;
 mod json;

@@ -122,6 +122,8 @@ fn visits_all_targets(path: &str) -> bool {
         "/api/v1/discovery/targets",
         "/api/v1/overview",
         "/api/v1/cardinality",
+        "/api/v1/cardinality/refused",
+        "/api/v1/explain/series",
         "/api/v1/history",
         "/api/v1/target",
         "/api/v1/target/series",

@@ -191,6 +191,15 @@ pub fn read_monitor(
     read(text, &defaults, &BTreeMap::new())
 }
 
+/// Makes a job share the budget of the stored configuration `name`, if that has one.
+pub fn name_config_budget(job: &mut ScrapeConfig, name: &str) {
+    let mut limits = job.rules.series_limits();
+    if let Some(budget) = &mut limits.config {
+        budget.id = super::series_limits::budget_id("config", name);
+        job.rules = Arc::new((*job.rules).clone().with_series_limits(limits));
+    }
+}
+
 fn entries_of(node: &mut Node) -> &mut [Entry] {
     match &mut node.value {
         Value::Map(entries) => entries,

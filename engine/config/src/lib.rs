@@ -26,6 +26,7 @@ mod problems;
 mod reference;
 mod relabel;
 pub mod remote_write;
+mod rule_list;
 mod scrape;
 pub mod scraping_service;
 pub mod sd;
@@ -50,6 +51,8 @@ pub use global::Global;
 #[doc(hidden)]
 pub use group_labels::{GroupLabels, TooManyCopies};
 #[doc(hidden)]
+pub use instance::name_config_budget;
+#[doc(hidden)]
 pub use instance::read_monitor;
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
@@ -60,7 +63,7 @@ pub use model::*;
 pub use reference::key_paths;
 pub use reference::reference;
 #[doc(hidden)]
-pub use series_limits::name_config_budget;
+pub use rule_list::read_rules;
 pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
 pub use web::{cost, read as read_web};

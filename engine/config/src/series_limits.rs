@@ -1,9 +1,7 @@
 //! Reads `series_limit` and `series_budget`.
 
-use super::ScrapeConfig;
 use super::section::{Fields, Key, key};
 use ringscrape_model::series_limits::{Budget, SeriesLimits};
-use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) const LIMIT: Key = key("series_limit", "count", "0 = none").doc(
@@ -44,7 +42,7 @@ impl Values {
         }
     }
 
-    /// The limits of a job. The configuration's budget has no id until [`name_config_budget`].
+    /// The limits of a job. The configuration's budget has no id until `name_config_budget`.
     pub(crate) fn of_job(self, name: &str, is_stored: bool) -> SeriesLimits {
         SeriesLimits {
             per_target: self.per_target,
@@ -54,16 +52,7 @@ impl Values {
     }
 }
 
-/// Makes a job share the budget of the stored configuration `name`, if that has one.
-pub fn name_config_budget(job: &mut ScrapeConfig, name: &str) {
-    let mut limits = job.rules.series_limits();
-    if let Some(budget) = &mut limits.config {
-        budget.id = budget_id("config", name);
-        job.rules = Arc::new((*job.rules).clone().with_series_limits(limits));
-    }
-}
-
 /// Nodes compare these ids, so they must never change.
-fn budget_id(kind: &str, name: &str) -> u64 {
+pub(crate) fn budget_id(kind: &str, name: &str) -> u64 {
     xxh3_64(format!("{kind} {name}").as_bytes())
 }

@@ -2,13 +2,17 @@
 //!
 //! Each question is a [`Task`] that a shard works on in slices. Dropping its future cancels it.
 
+mod outlets;
+
 pub use crate::fetch_now::Fetched;
 pub use crate::recent::ScrapeFigures;
+pub use outlets::Receiver;
 pub use ringscrape_scrape::listing::Fate;
 
 use crate::cardinality::census::{Census, Scraped};
 use crate::cardinality::{By, Question, Stage, Tally};
 use crate::orders::Order;
+use crate::series_limits::Usage;
 use crate::slices::Task;
 use crate::status::Health;
 use crate::targets::{TargetEntry, Targets};
@@ -53,6 +57,8 @@ pub struct TargetReport {
     pub last_scrape_ms: Option<i64>,
     /// The start of the body that came with the error. It may hold secrets.
     pub error_body: Option<String>,
+    /// Set if it has a limit on series.
+    pub limit: Option<Usage>,
 }
 
 /// The size of a target's last body.
@@ -106,6 +112,7 @@ impl Shards {
                 last_error: entry.last_error.clone(),
                 last_scrape_ms: entry.last_scrape_ms,
                 error_body: shard.scrapes.error_bodies.text(key),
+                limit: Usage::of(entry),
             })
         };
         let step = move |shard: &Shard| Some(report(shard));

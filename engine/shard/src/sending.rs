@@ -393,6 +393,10 @@ impl Sending {
         self.queues.iter().map(figures).collect()
     }
 
+    pub(crate) fn senders(&self) -> impl Iterator<Item = &Sender> {
+        self.queues.iter()
+    }
+
     /// Whether an endpoint has finished its backlog on disk and gone back to reading from memory
     /// since the last call.
     pub(crate) fn take_caught_up(&mut self) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::outcome::Outcome;
 use crate::relabeller::{Form, Relabeller};
-use crate::{Discovered, TargetGroup, size};
+use crate::{Discovered, Target, TargetGroup, size};
 use ringscrape_cluster::TargetKey;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
@@ -47,9 +47,18 @@ impl Discovered {
     /// # Errors
     /// The relabelled target is invalid.
     pub fn key(&self, config: &Arc<ScrapeConfig>) -> Result<Option<TargetKey>, String> {
+        Ok(self.relabelled(config)?.map(|target| target.common_key))
+    }
+
+    /// The relabelled target or its first replica, or `None` if the target is dropped.
+    ///
+    /// # Errors
+    /// The relabelled target is invalid.
+    #[doc(hidden)]
+    pub fn relabelled(&self, config: &Arc<ScrapeConfig>) -> Result<Option<Arc<Target>>, String> {
         match Relabeller::new(config, Form::default()).large_target(self) {
             Outcome::Failed(failure) => Err(failure.reason.clone()),
-            outcome => Ok(outcome.targets().next().map(|target| target.common_key)),
+            outcome => Ok(outcome.targets().next().cloned()),
         }
     }
 

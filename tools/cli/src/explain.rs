@@ -1,5 +1,8 @@
 //! `ringscrape explain`: prints what each relabelling rule of a running node did to a target, and
-//! which node scrapes it. Also prints what became of the objects of `kubernetes_monitors`.
+//! which node scrapes it. Also prints what became of the objects of `kubernetes_monitors`, and
+//! of series.
+
+mod series;
 
 use crate::cluster::client::Client;
 use crate::http::{AccessArguments, Failure};
@@ -14,11 +17,14 @@ use std::process::ExitCode;
 Examples:
   ringscrape explain 10.0.0.1:9100
   ringscrape explain --job pods --state dropped checkout
+  ringscrape explain 'http_requests_total{job=\"shop\",code=\"500\"}'
 
 Exit codes: 0 = found; 1 = not found; 2 = invalid command line; 3 = the node did not respond.")]
 pub(crate) struct ExplainArguments {
-    /// Text to search for in the target's URL or label values, before or after relabelling.
+    /// Text to search for in the target's URL or label values, before or after relabelling; or a
+    /// selector of series.
     ///
+    /// A selector has braces. A metric's name alone is taken as one if no target has that text.
     /// The names of the objects of `kubernetes_monitors` are searched too.
     text: Option<String>,
     /// Show only targets of this job.
@@ -27,7 +33,7 @@ pub(crate) struct ExplainArguments {
     /// Show only targets in this state.
     #[arg(long, value_parser = ["active", "dropped", "invalid", "duplicate"])]
     state: Option<String>,
-    /// Maximum number of targets to show.
+    /// Maximum number of targets or series to show.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     limit: u32,
     /// Output format.
@@ -51,11 +57,20 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
         ("limit", &limit),
     ];
     let client = Client::new(&arguments.address, &arguments.access)?;
+    let given = arguments.text.as_deref().unwrap_or_default();
+    if series::is_selector(given) && arguments.state.is_none() {
+        return series::run(&client, arguments);
+    }
     let mut data = client.get("/api/v1/discovery/targets", &parameters)?;
+    let mut monitors = monitors(&client, arguments)?;
+    let may_be_metric = series::is_name(given) && arguments.state.is_none() && monitors.is_empty();
+    if may_be_metric && list(&data["targets"]).is_empty() {
+        say!("ringscrape: discovery has found no such target; looking for a metric of that name");
+        return series::run(&client, arguments);
+    }
     for target in data["targets"].as_array_mut().into_iter().flatten() {
         target["scrapes"] = scrapes(&client, target)?.into();
     }
-    let mut monitors = monitors(&client, arguments)?;
     let has_more = monitors.len() > arguments.limit as usize || data["hasMore"] == true;
     monitors.truncate(arguments.limit as usize);
     data["monitors"] = monitors.into();
@@ -150,22 +165,7 @@ fn explain(out: &mut Text, target: &Value) {
             "  showing stored rules requires --config.enable-read-api and the `read` role"
         );
     }
-    for (number, step) in (1..).zip(list(&target["steps"])) {
-        writeln!(out, "  rule {number}: {}", text(&step["rule"]));
-        if step["keep"] == false {
-            labels(out, "    drops the target, which has", &step["read"]);
-        }
-        for change in list(&step["changes"]) {
-            for (sign, value) in [('-', &change["before"]), ('+', &change["after"])] {
-                if value != "" {
-                    writeln!(out, "    {sign} {}={value}", text(&change["name"]));
-                }
-            }
-        }
-        if let Some(more @ 1..) = step["changesLeftOut"].as_u64() {
-            writeln!(out, "    and {more} more");
-        }
-    }
+    steps(out, "  ", "target", &target["steps"]);
     if let Some(url) = target["url"].as_str() {
         labels(out, &format!("  result: {url}"), &target["labels"]);
     }
@@ -175,6 +175,31 @@ fn explain(out: &mut Text, target: &Value) {
         match text(&scrape["health"]["lastError"]) {
             "" => writeln!(out, "  health on {owner}: {health}"),
             error => writeln!(out, "  health on {owner}: {health}: {error}"),
+        }
+    }
+}
+
+/// Prints what each rule has done to a target or series, which `what` names.
+fn steps(out: &mut Text, indent: &str, what: &str, steps: &Value) {
+    for (number, step) in (1..).zip(list(steps)) {
+        writeln!(out, "{indent}rule {number}: {}", text(&step["rule"]));
+        if step["keep"] == false {
+            let read = step["read"].as_object();
+            let has = read.map_or("", |_| ", which has");
+            writeln!(out, "{indent}  drops the {what}{has}");
+            for (name, value) in read.into_iter().flatten() {
+                writeln!(out, "{indent}  {name}={value}");
+            }
+        }
+        for change in list(&step["changes"]) {
+            for (sign, value) in [('-', &change["before"]), ('+', &change["after"])] {
+                if value != "" {
+                    writeln!(out, "{indent}  {sign} {}={value}", text(&change["name"]));
+                }
+            }
+        }
+        if let Some(more @ 1..) = step["changesLeftOut"].as_u64() {
+            writeln!(out, "{indent}  and {more} more");
         }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) enum Command {
     },
     /// Inspect or manage a running cluster.
     Cluster(ClusterArguments),
-    /// Show why a target is scraped or dropped, rule by rule.
+    /// Show why a target or a series is kept or dropped, rule by rule.
     Explain(crate::explain::ExplainArguments),
     /// Sync a directory of configurations to the scraping service's store.
     ConfigSync(ConfigSyncArguments),

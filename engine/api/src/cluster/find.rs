@@ -103,6 +103,7 @@ const REGEX_BYTES_MAX: usize = 1 << 20;
 
 /// A PromQL label selector such as `{job=~"a.*", env!="test"}`, stored as `keep` and `drop`
 /// relabelling rules.
+#[derive(Clone)]
 pub(crate) struct Selector(Rules);
 
 impl Selector {
@@ -135,6 +136,15 @@ impl Selector {
             });
         let rules = with_regex_bytes_max(REGEX_BYTES_MAX, || Rules::new(rules.collect()));
         rules.map(Self).map_err(|error| error.cause)
+    }
+
+    /// Each matcher by itself, with the name of its label.
+    pub(crate) fn each(&self) -> Vec<(String, Self)> {
+        let names = self
+            .0
+            .configs()
+            .flat_map(|rule| rule.source_labels.iter().flatten());
+        names.cloned().zip(self.0.each().map(Self)).collect()
     }
 
     pub(crate) fn matches(&self, labels: &Labels) -> bool {

@@ -77,7 +77,8 @@ fn steps(discovered: &Discovered, config: &ScrapeConfig, mut input: Labels) -> V
     steps
 }
 
-fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
+/// What one rule has done to `input`.
+pub(crate) fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
     let Step {
         rule,
         output,

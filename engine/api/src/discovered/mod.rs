@@ -3,6 +3,8 @@
 mod explanation;
 mod search;
 
+pub(crate) use explanation::step;
+
 use crate::cluster::{TargetQuery, owners};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, parameter};

@@ -2,6 +2,7 @@
 //! this node.
 
 use super::history::{History, STEP_MS};
+use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use ringscrape_runtime::{clock, task};
 use ringscrape_shard::cardinality::{By, Question, Stage, Tally};
@@ -52,6 +53,10 @@ pub(super) enum Ask {
     },
     /// Answered with the points of the `History`.
     History,
+    /// Answered with `Explained`.
+    Explain(Explain),
+    /// Answered with a list of `RefusedRow`.
+    Refused,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -76,6 +81,8 @@ impl Ask {
     pub(super) fn quotes_body(&self) -> bool {
         match self {
             Self::ErrorBody { .. } | Self::Fetch { .. } => true,
+            Self::Explain(question) => question.rules.is_some(),
+            Self::Refused => false,
             Self::Series { stage, .. } => *stage == Stage::Before,
             Self::Count(question) => question.stage == Stage::Before && question.by == By::Value,
             Self::Target { .. } | Self::Sizes { .. } | Self::AllSizes { .. } | Self::History => {
@@ -96,6 +103,9 @@ pub(super) struct LastScrapes {
     last_error: String,
     last_scrape_ms: Option<i64>,
     has_error_body: bool,
+    /// The limit on its series, and what that leaves out, in words.
+    series_limit: Option<u32>,
+    left_out: Option<String>,
     pub(super) shows_bodies: bool,
 }
 
@@ -135,6 +145,8 @@ pub(super) enum Refusal {
     Busy,
     #[error("the selector is invalid: {0}")]
     Selector(String),
+    #[error("{0}")]
+    Explain(String),
     #[error(transparent)]
     Shard(#[from] InspectError),
 }
@@ -235,6 +247,8 @@ impl Inspector {
                     last_error: report.last_error,
                     last_scrape_ms: report.last_scrape_ms,
                     has_error_body: report.error_body.is_some(),
+                    series_limit: report.limit.as_ref().map(|usage| usage.limit),
+                    left_out: report.limit.as_ref().and_then(series_owner::refusal),
                     shows_bodies: self.shows_bodies,
                 };
                 encode(|| last).await
@@ -277,6 +291,16 @@ impl Inspector {
                     Sizes { sizes, is_cut }
                 })
                 .await
+            }
+            Ask::Explain(question) => {
+                let _turn = self.counts.acquire().await;
+                let found = series_owner::explain(&self.shards, question, self.shows_bodies).await;
+                let found = found.map_err(Refusal::Explain)?;
+                encode(|| found).await
+            }
+            Ask::Refused => {
+                let rows = series_owner::refused(&self.shards).await?;
+                encode(|| rows).await
             }
             Ask::History => {
                 let points = self.history().points();

@@ -10,8 +10,10 @@ mod cardinality;
 mod history;
 mod inspector;
 mod rule;
+mod series_owner;
 pub(crate) mod sizes;
 mod target;
+mod why;
 
 pub use inspector::Inspector;
 
@@ -22,6 +24,13 @@ use axum::routing::{get, post};
 pub(crate) fn routes() -> Router<Context> {
     Router::new()
         .route("/api/v1/cardinality", get(cardinality::count))
+        .route("/api/v1/cardinality/refused", get(why::refused))
+        .route("/api/v1/explain/rules", get(why::rules))
+        .route(
+            "/api/v1/explain/series",
+            get(why::series).post(why::try_series),
+        )
+        .route("/api/v1/explain/targets", post(why::try_targets))
         .route("/api/v1/history", get(asking::history))
         .route("/api/v1/target", get(target::show))
         .route("/api/v1/target/series", get(target::series))

@@ -4,6 +4,7 @@
 import {
   ask, button, cards, count, fill, make, missing, notice, pageLink, table,
 } from "./dom.js";
+import { refusedSeries } from "./refused.js";
 
 const NAMES = {
   job: ["Job", "Jobs"], target: ["Target", "Targets"], metric: ["Metric", "Metrics"],
@@ -141,6 +142,13 @@ export function cardinality(main, refreshNow) {
     + "there are. Churned: how many have ended.");
   more.hidden = legend.hidden = true;
   main.append(tabs, chosen, notices, figures, list, make("div", { class: "pager" }, more, legend));
+  const refused = main.appendChild(refusedSeries(asked));
+  if (asked.metric || asked.job) {
+    const match = asked.metric && `{__name__=${JSON.stringify(asked.metric)}}`;
+    const question = Object.entries({ match, job: asked.job, target: asked.target });
+    main.append(make("p", {}, pageLink("explain", question.filter(([, value]) => value),
+      "Explain these series rule by rule, or try other rules")));
+  }
 
   function showChosen(url) {
     fill(chosen, FILTERS.filter((name) => asked[name]).map((name) => {
@@ -185,6 +193,7 @@ export function cardinality(main, refreshNow) {
     rows.update(view);
     more.hidden = !view.hasMore || limit === ROWS_MAX;
     legend.hidden = !view.hasChanges;
+    await refused.refresh();
     return view.thisNode;
   }
   const page = { refresh, pause_ms: PAUSE_MS_MIN };

@@ -131,8 +131,12 @@ function explanation(one, isOpen) {
       one.url ? row("Result", make("div", {}, one.url), labels(one.labels)) : null));
 }
 
-function effect(step) {
-  if (!step.keep) return make("div", {}, badge("drops the target", "bad"), " ", labels(step.read));
+/** What a rule has done to a target or a series. A step without `changes` hides its labels. */
+export function effect(step, what = "target") {
+  if (!step.keep) {
+    return make("div", {}, badge(`drops the ${what}`, "bad"), " ", labels(step.read ?? {}));
+  }
+  if (!step.changes) return null;
   if (step.changes.length === 0) return make("div", { class: "quiet" }, "changes nothing");
   const changed = (tag, name, value) => value && make(tag, { class: "label" }, `${name}="${value}"`);
   return make("div", {}, step.changes.flatMap(({ name, before, after }) =>

@@ -170,12 +170,12 @@ export function ago(ms, now) {
 }
 
 /** Asks the API; an error carries what the answer says, and its status. */
-export async function ask(path, method = "GET") {
+export async function ask(path, method = "GET", body = null) {
   const headers = { Accept: "application/json" };
   const token = sessionStorage.getItem("token");
   if (token && path.startsWith("/agent/")) headers.Authorization = `Bearer ${token}`;
   // Relative, as the pages may be served under a prefix.
-  const response = await fetch(`.${path}`, { headers, method });
+  const response = await fetch(`.${path}`, { headers, method, body });
   const text = await response.text();
   let answer = null;
   try { answer = JSON.parse(text); } catch { /* Not every error is JSON. */ }

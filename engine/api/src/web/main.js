@@ -5,6 +5,7 @@ import { cluster } from "./cluster.js";
 import { configs } from "./configs.js";
 import { discovery } from "./discovery.js";
 import { make } from "./dom.js";
+import { explain } from "./explain.js";
 import { overview } from "./overview.js";
 import { config, flags } from "./status.js";
 import { target } from "./target.js";
@@ -13,6 +14,7 @@ import { targets } from "./targets.js";
 const pages = {
   "/cluster": ["Cluster", cluster], "/targets": ["Targets", targets],
   "/target": ["Target", target], "/cardinality": ["Series", cardinality],
+  "/explain": ["Why is my series not there?", explain],
   "/service-discovery": ["Service discovery", discovery],
   "/configs": ["Stored configurations", configs], "/config": ["Configuration file", config],
   "/flags": ["Flags", flags],

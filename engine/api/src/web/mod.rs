@@ -18,6 +18,8 @@ const STYLE: &str = include_str!("style.css");
 /// The JavaScript modules of the UI, by file name.
 const SCRIPTS: &[(&str, &str)] = &[
     ("cardinality.js", include_str!("cardinality.js")),
+    ("explain.js", include_str!("explain.js")),
+    ("refused.js", include_str!("refused.js")),
     ("graphs.js", include_str!("graphs.js")),
     ("target.js", include_str!("target.js")),
     ("discovery.js", include_str!("discovery.js")),
@@ -39,6 +41,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/targets", get(page))
         .route("/target", get(page))
         .route("/cardinality", get(page))
+        .route("/explain", get(page))
         .route("/configs", get(page))
         .route("/service-discovery", get(page))
         .route("/config", get(page))

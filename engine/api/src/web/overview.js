@@ -7,6 +7,7 @@ import {
 import { changes } from "./cardinality.js";
 import { problemNotices } from "./cluster.js";
 import { graphs } from "./graphs.js";
+import { refusedSeries } from "./refused.js";
 import { reloadNotice } from "./status.js";
 
 const DOWN_SHOWN = 10;
@@ -39,12 +40,12 @@ export function overview(main, refreshNow) {
   const refusals = make("div", {}, make("h2", {}, "Refused series"), refused);
   const moreDown = make("p");
   let now = 0;
-  const [lastHour, changed] = [graphs("self"), changes(refreshNow)];
+  const [lastHour, changed, leftOut] = [graphs("self"), changes(refreshNow), refusedSeries()];
   const scope = make("p", { class: "quiet", hidden: true }, "Figures, graphs and remote write are "
     + "those of this node; ", make("a", { href: "cluster" }, "the cluster's page"), " has all nodes. "
     + "Series and targets below are those of the whole cluster.");
   main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, refusals,
-    make("h2", {}, "Series that changed most in the last hour"), changed,
+    leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
     make("h2", {}, "Targets that are down"), down, moreDown);
 
   async function refresh() {
@@ -52,7 +53,7 @@ export function overview(main, refreshNow) {
       ask("/api/v1/overview"),
       ask(`/api/v1/cluster/targets?state=down&scope=all&limit=${DOWN_SHOWN}`),
       ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"), ask("/api/v1/cluster/fitness"),
-      lastHour.refresh(), changed.refresh(),
+      lastHour.refresh(), changed.refresh(), leftOut.refresh(),
     ]);
     scope.hidden = nodes.length <= 1;
     now = view.nowMs;

@@ -83,9 +83,11 @@ export function target(main) {
     }
     const { last } = view;
     fill(head, make("h2", { class: "title" }, link(view.url)), make("p", {}, labels(view.labels),
-      pageLink("service-discovery", { target: view.key }, "relabelling")));
+      pageLink("service-discovery", { target: view.key }, "relabelling"), " · ",
+      pageLink("explain", { job: view.job, target: view.key }, "explain a series, try rules")));
     fill(notices, missing(view, "this page"), !view.owner ? notice("No node scrapes it.", true) : null,
-      last?.lastError && notice(last.lastError, !last.results[0]));
+      last?.lastError && notice(last.lastError, !last.results[0]),
+      last?.leftOut && notice(last.leftOut, true));
     known.hidden = !last;
     if (!last) return view.thisNode;
     const [newest] = last.scrapes;
@@ -95,6 +97,7 @@ export function target(main) {
       ["Job", pageLink("targets", { job: view.job }, view.job), `every ${span(view.intervalMs)}`],
       ["Owner", view.owner],
       ["Series", count(newest?.series), newest && `from ${count(newest.samples)} samples`],
+      ...last.seriesLimit == null ? [] : [["Limit", count(last.seriesLimit), "without up and scrape_*"]],
     ]);
     const failed = last.results.filter((isUp) => !isUp).length;
     fill(results, make("span", { "aria-hidden": "true" },

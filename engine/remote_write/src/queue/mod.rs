@@ -385,6 +385,12 @@ impl ShardQueue {
         self.refusals.shown(REFUSED_SHOWN_MAX)
     }
 
+    /// Up to `count_max` such series of the target with this key.
+    #[doc(hidden)]
+    pub fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
+        self.refusals.shown_of(target, count_max)
+    }
+
     /// Returns the latest response and the latest error response.
     pub fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
         self.reports.answers()

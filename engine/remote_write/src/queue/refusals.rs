@@ -163,6 +163,16 @@ impl Refusals {
         self.series
     }
 
+    /// Up to `count_max` refused series of one target.
+    pub(super) fn shown_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
+        let all = self
+            .targets
+            .get(&target)
+            .into_iter()
+            .flat_map(|of| of.series.values());
+        all.take(count_max).map(|one| one.shown.clone()).collect()
+    }
+
     /// Up to `count_max` refused series for the status page.
     pub(super) fn shown(&self, count_max: usize) -> Vec<RefusedSeries> {
         let all = self.targets.values().flat_map(|of| of.series.values());

@@ -307,8 +307,11 @@ proptest! {
     fn any_history_keeps_the_promises(
         limit in 1..16u32,
         steps in prop::collection::vec(step(), 1..12),
+        convert_classic_histograms_to_nhcb: bool,
     ) {
-        let mut harness = harness(limit);
+        // Without TYPE lines nothing is converted, but the lines take the converter's way.
+        let rules = ScrapeRules { convert_classic_histograms_to_nhcb, ..ScrapeRules::default() };
+        let mut harness = Harness::new(limited(limit, rules));
         let (mut known, mut ever_sent) = (BTreeSet::new(), BTreeSet::new());
         for step in steps {
             let (groups, window, is_broken) = match step {
@@ -318,7 +321,9 @@ proptest! {
                     continue;
                 }
                 Step::Move => {
-                    harness = harness.continued(true);
+                    // The new owner has a target with a similar body, to guess the lines from.
+                    let next = harness.continued(true);
+                    harness = Harness { tables: harness.tables, ..next };
                     continue;
                 }
             };

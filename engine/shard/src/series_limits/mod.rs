@@ -240,12 +240,17 @@ impl Limits {
         }
     }
 
-    fn figures(&self, targets: &Targets) -> Figures {
+    /// The targets whose last successful scrape left series out.
+    pub(crate) fn refusing(&self, targets: &Targets) -> Vec<(Arc<Target>, Usage)> {
         let entries = self
             .refusing
             .iter()
             .filter_map(|key| refusing(targets, *key));
         let usages = entries.filter_map(|entry| Some((entry.target.clone(), Usage::of(entry)?)));
+        usages.collect()
+    }
+
+    fn figures(&self, targets: &Targets) -> Figures {
         let mut budgets = Vec::new();
         for (job, limits) in &self.jobs {
             for (scope, budget) in [("job", limits.job), ("config", limits.config)] {
@@ -258,7 +263,7 @@ impl Limits {
         }
         Figures {
             samples: self.refused_samples,
-            targets: usages.collect(),
+            targets: self.refusing(targets),
             budgets,
         }
     }

@@ -1,0 +1,154 @@
+//! Parses a selector of series, and chooses the targets that are likely to have them.
+
+use crate::cluster::Selector;
+use ringscrape_model::labels::Labels;
+use ringscrape_model::names::Validation;
+use ringscrape_model::relabel::{Action, Rules};
+use ringscrape_target::Target;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+const TEXT_BYTES_MAX: usize = 4 << 10;
+
+/// A selector such as `http_requests_total{code=~"5.."}`.
+#[derive(Clone)]
+pub(crate) struct SeriesSelector {
+    /// The name before the braces, or empty.
+    name: String,
+    /// Each matcher, with the name of its label.
+    matchers: Vec<(String, Selector)>,
+}
+
+impl SeriesSelector {
+    /// An empty text matches all series.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let (name, braces) = text.split_at(text.find('{').unwrap_or(text.len()));
+        let name = name.trim_end();
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(format!(
+                "the selector is longer than {TEXT_BYTES_MAX} bytes"
+            ));
+        }
+        if !name.is_empty() && !Validation::Legacy.allows_metric(name) {
+            return Err(format!(
+                "{name:?} is not a metric name; give a selector like up{{job=\"node\"}}, or \
+                 {{__name__=\"a.b\"}} for other names"
+            ));
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            matchers: Selector::parse(if braces.is_empty() { "{}" } else { braces })?.each(),
+        })
+    }
+
+    pub(crate) fn matches(&self, labels: &Labels) -> bool {
+        (self.name.is_empty() || labels.get("__name__") == self.name)
+            && self.matchers.iter().all(|(_, one)| one.matches(labels))
+    }
+
+    /// The same selector with only the matchers for the labels that `keeps`.
+    pub(crate) fn only(&self, keeps: impl Fn(&str) -> bool) -> Self {
+        let mut part = self.clone();
+        part.matchers.retain(|(name, _)| keeps(name));
+        if !keeps("__name__") {
+            part.name.clear();
+        }
+        part
+    }
+
+    /// The targets whose labels do not rule out a match, the likeliest first. Jobs take turns,
+    /// because the targets of one job tend to have the same metrics.
+    pub(crate) fn rank<'a>(
+        &self,
+        targets: impl Iterator<Item = &'a Arc<Target>>,
+    ) -> Vec<&'a Arc<Target>> {
+        let mut turns = HashMap::<_, usize>::new();
+        let mut ranked = Vec::new();
+        for target in targets {
+            if let Some(fit) = self.fit(target) {
+                let turn = turns.entry((target.job, fit)).or_default();
+                *turn += 1;
+                ranked.push((Reverse(fit), *turn, target));
+            }
+        }
+        ranked.sort_by_key(|(fit, turn, _)| (*fit, *turn));
+        ranked.into_iter().map(|(.., target)| target).collect()
+    }
+
+    /// The matchers that the target's own labels meet, less those that they fail. `None` if they
+    /// fail one for a label that all its series have unchanged.
+    fn fit(&self, target: &Target) -> Option<i32> {
+        let rules = &target.scrape_config.rules;
+        let mut fit = 0;
+        for (name, matcher) in &self.matchers {
+            if target.labels.get(name).is_empty() {
+                continue;
+            }
+            match matcher.matches(&target.labels) {
+                true => fit += 1,
+                false if rules.honor_labels || may_change(&rules.metric_relabel_configs, name) => {
+                    fit -= 1
+                }
+                false => return None,
+            }
+        }
+        Some(fit)
+    }
+}
+
+/// Whether a rule may set or remove the label `name`. No series is sent without a metric name.
+pub(super) fn may_change(rules: &Rules, name: &str) -> bool {
+    rules.configs().any(|rule| match rule.action {
+        Action::LabelMap => true,
+        Action::LabelDrop | Action::LabelKeep => name != "__name__",
+        _ => rule.target_label == name || rule.target_label.contains('$'),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_config::Config;
+    use ringscrape_target::TargetGroup;
+
+    #[test]
+    fn names_and_matchers_are_read() {
+        let labels = Labels::from_pairs([("__name__", "m"), ("a", "1")]);
+        let matches = |text| SeriesSelector::parse(text).map(|one| one.matches(&labels));
+        for text in ["", "m", " m {a=\"1\"} ", "{__name__=~\"m|n\",b=\"\"}"] {
+            assert_eq!(matches(text), Ok(true), "{text}");
+        }
+        for text in ["mm", "m{a!=\"1\"}"] {
+            assert_eq!(matches(text), Ok(false), "{text}");
+        }
+        for text in ["rate(m[1m])", "m{", "m{a=~\"(\"}", &"m".repeat(5_000)] {
+            assert!(matches(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn likely_targets_come_first_and_jobs_take_turns() {
+        let text =
+            "scrape_configs: [{job_name: a}, {job_name: b}, {job_name: c, honor_labels: true}]";
+        let config = Config::parse("c.yml".as_ref(), text, &|_| None).unwrap();
+        let address = |host| Labels::from_pairs([("__address__", host)]);
+        let groups = [Arc::new(TargetGroup {
+            targets: vec![address("x"), address("y")],
+            ..TargetGroup::default()
+        })];
+        let jobs = config.scrape_configs.iter();
+        let all: Vec<_> = jobs
+            .flat_map(|job| ringscrape_target::targets(job, &groups).targets)
+            .collect();
+        let ranked = |text| {
+            let ranked = SeriesSelector::parse(text).unwrap().rank(all.iter());
+            let name =
+                |one: &Arc<Target>| [one.labels.get("job"), one.labels.get("instance")].concat();
+            Vec::from_iter(ranked.into_iter().map(name)).join(" ")
+        };
+        assert_eq!(ranked("m{code=\"200\"}"), "ax bx cx ay by cy");
+        assert_eq!(ranked("m{job=\"b\"}"), "bx by cx cy");
+    }
+}

@@ -1,0 +1,158 @@
+//! Answers, on a target's owner, what becomes of its series and which ones its limits leave out.
+
+use crate::explain::{Explained, SeriesSelector, Tracer, has_time, parse_rules};
+use ringscrape_runtime::task;
+use ringscrape_shard::cardinality::Stage;
+use ringscrape_shard::inspect::{InspectError, Shards};
+use ringscrape_shard::series_limits::Usage;
+use serde::{Deserialize, Serialize};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// The most series of one target, and bytes of their labels, that are put through the rules.
+const SERIES_MAX: usize = 50_000;
+const SERIES_BYTES_MAX: usize = 16 << 20;
+pub(super) const SHOWN_MAX: usize = 100;
+/// The most rows of refused series in an answer.
+const REFUSED_ROWS_MAX: usize = 100;
+
+/// A question about the series of one target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Explain {
+    pub(super) key: u64,
+    pub(super) selector: String,
+    pub(super) limit: usize,
+    /// YAML of the rules to try in place of the job's.
+    pub(super) rules: Option<String>,
+    /// Whether the asking node shows bodies.
+    pub(super) shows_bodies: bool,
+}
+
+/// `shows_bodies` is that of this node. The error says why there is no answer.
+pub(super) async fn explain(
+    shards: &Shards,
+    question: Explain,
+    shows_bodies: bool,
+) -> Result<Explained, String> {
+    let (key, failed) = (question.key, |error: InspectError| error.to_string());
+    let receivers = shards.receivers(key).await.map_err(failed)?;
+    let report = shards.target(key).await.map_err(failed)?;
+    let target = report.target.clone();
+    let tracer = task::blocking(move || {
+        let tried = question
+            .rules
+            .map(|text| parse_rules(&text, &target.scrape_config));
+        Ok::<_, String>(Tracer {
+            receivers,
+            selector: SeriesSelector::parse(&question.selector)?,
+            tried: tried.transpose()?,
+            shows_input: shows_bodies && question.shows_bodies,
+            shown_max: question.limit.min(SHOWN_MAX),
+            target,
+        })
+    });
+    let tracer = tracer.await.map_err(|error| error.to_string())??;
+    // The shard does only the cheap part, and the rules run on another thread.
+    let (prefilter, bytes) = (tracer.prefilter(), Cell::new(0));
+    let series = shards.series((key, Stage::Before, SERIES_MAX), move |labels| {
+        let is_wanted = bytes.get() < SERIES_BYTES_MAX && prefilter.matches(labels);
+        bytes.set(bytes.get() + usize::from(is_wanted) * labels.byte_len());
+        is_wanted
+    });
+    let series = series.await.map_err(failed)?;
+    let found = task::blocking(move || {
+        let mut found = tracer.run(&series, &has_time());
+        let bytes: usize = series.iter().map(|(labels, _)| labels.byte_len()).sum();
+        if series.len() == SERIES_MAX || bytes >= SERIES_BYTES_MAX {
+            let count = series.len();
+            (found.notes).push(format!(
+                "Only {count} series were looked at: narrow the selector."
+            ));
+        }
+        found
+    });
+    let mut found = found.await.map_err(|error| error.to_string())?;
+    match report.results.first() {
+        None => found.notes.push("It has not been scraped yet.".to_owned()),
+        Some(false) => {
+            (found.notes).push(format!("Its last scrape has failed: {}", report.last_error))
+        }
+        Some(true) => {}
+    }
+    found.notes.extend(report.limit.as_ref().and_then(refusal));
+    Ok(found)
+}
+
+/// Says what a target's limit leaves out, if anything.
+pub(super) fn refusal(usage: &Usage) -> Option<String> {
+    let (key, limit, series) = (usage.key, usage.limit, usage.refused.samples);
+    let metrics = usage.refused.by_metric.iter();
+    let metrics = String::from_iter(metrics.map(|(name, count)| format!(", {count} of {name}")));
+    (series > 0).then(|| {
+        format!(
+            "`{key}` allows it {limit} series, and leaves {series} out{metrics}. These are neither \
+             sent nor listed."
+        )
+    })
+}
+
+/// The series of one job and metric that one kind of limit leaves out.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct RefusedRow {
+    job: String,
+    /// Empty for all that are not named.
+    metric: String,
+    limit: String,
+    series: u64,
+    targets: u64,
+    /// The target with the most of them, and their number.
+    largest_key: String,
+    largest_series: u64,
+}
+
+/// What the limits of this node's targets leave out.
+pub(super) async fn refused(shards: &Shards) -> Result<Vec<RefusedRow>, InspectError> {
+    let mut rows = Vec::new();
+    for (target, usage) in shards.refusing().await? {
+        let named = usage.refused.by_metric.iter();
+        let rest = usage.refused.samples - named.clone().map(|(_, count)| count).sum::<u32>();
+        let all = named
+            .map(|(name, count)| (&**name, *count))
+            .chain([("", rest)]);
+        rows.extend(
+            all.filter(|(_, count)| *count > 0)
+                .map(|(metric, count)| RefusedRow {
+                    job: target.scrape_config.job_name.clone(),
+                    metric: metric.to_owned(),
+                    limit: usage.key.to_owned(),
+                    series: count.into(),
+                    targets: 1,
+                    largest_key: format!("{:016x}", target.key.0),
+                    largest_series: count.into(),
+                }),
+        );
+    }
+    Ok(merged(rows))
+}
+
+/// Adds up the rows of the same job, metric and limit, and keeps the largest.
+pub(super) fn merged(rows: impl IntoIterator<Item = RefusedRow>) -> Vec<RefusedRow> {
+    let mut sums = BTreeMap::<_, RefusedRow>::new();
+    for mut row in rows {
+        let id = (row.job.clone(), row.metric.clone(), row.limit.clone());
+        if let Some(sum) = sums.remove(&id) {
+            row.series = row.series.saturating_add(sum.series);
+            row.targets = row.targets.saturating_add(sum.targets);
+            if sum.largest_series > row.largest_series {
+                (row.largest_key, row.largest_series) = (sum.largest_key, sum.largest_series);
+            }
+        }
+        sums.insert(id, row);
+    }
+    let mut rows = Vec::from_iter(sums.into_values());
+    rows.sort_by_key(|row| std::cmp::Reverse(row.series));
+    rows.truncate(REFUSED_ROWS_MAX);
+    rows
+}

@@ -1,0 +1,311 @@
+//! Serves the routes that say why a series is not at the receiver, and that try other rules:
+//! `/api/v1/explain/*` and `/api/v1/cardinality/refused`.
+
+use super::asking::{LONG, Missing, SHORT, ask_node, ask_nodes, find_target, guard, to_each};
+use super::inspector::Ask;
+use super::series_owner::{Explain, RefusedRow, SHOWN_MAX, merged};
+use crate::cluster::Fleet;
+use crate::envelope::{bad_data, failure, run_blocking, success};
+use crate::explain::{Explained, SeriesSelector, as_yaml, has_time, parse_rules, try_on_targets};
+use crate::parameters::{Parameters, number, parameter};
+use crate::turns::{BodyError, read_body};
+use crate::{Context, DiscoveredJob, Query, ask, configs};
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use ringscrape_shard::inspect::InspectError;
+use ringscrape_target::Target;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+
+const RULES_BYTES_MAX: u64 = 64 << 10;
+/// The most targets that one request asks about, how many at once, and when it asks no further.
+const TARGETS_MAX: usize = 100;
+const TARGETS_AT_ONCE: usize = 4;
+const ASKING_TIME_MAX: Duration = Duration::from_secs(4);
+/// Rules are tried on the series of this many targets.
+const TRIED_TARGETS_MAX: usize = 12;
+/// The most targets that are listed only for their notes.
+const NOTED_MAX: usize = 5;
+
+/// Bounds the threads that compile and apply rules and selectors from requests.
+static TRIALS: Semaphore = Semaphore::const_new(2);
+
+async fn find_job(context: &Context, parameters: &Parameters) -> Result<DiscoveredJob, Response> {
+    let name = parameter(parameters, "job").ok_or_else(|| bad_data("name a job"))?;
+    let mut jobs = ask(context, Query::Jobs).await?.into_iter();
+    jobs.find(|job| job.config.job_name == name).ok_or_else(|| {
+        let text = format!("there is no job {name:?}; /targets lists them");
+        failure(StatusCode::NOT_FOUND, "not_found", &text)
+    })
+}
+
+async fn rules_text(parts: &Parts, body: Body) -> Result<String, Response> {
+    let read = read_body(&parts.extensions, body, RULES_BYTES_MAX, LONG).await;
+    let bytes = read.map_err(|error| match error {
+        BodyError::TooLong => {
+            bad_data(&format!("the rules have more than {RULES_BYTES_MAX} bytes"))
+        }
+        BodyError::TooSlow | BodyError::Broken(_) => bad_data("the rules did not arrive whole"),
+    })?;
+    String::from_utf8(bytes).map_err(|_| bad_data("the rules are not UTF-8"))
+}
+
+/// Runs `work` when few other trials do. The turn lasts even if the client hangs up.
+async fn in_turn<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Response> {
+    let turn = TRIALS.acquire().await;
+    run_blocking(move || (work(), drop(turn)).0).await
+}
+
+/// A job's rules as YAML.
+pub(super) async fn rules(
+    context: State<Context>,
+    parameters: Parameters,
+    parts: Parts,
+) -> Result<Response, Response> {
+    let job = find_job(&context, &parameters).await?;
+    let is_shown = job.stored_in.is_none() || configs::may_read_texts(&context, &parts).await;
+    let yaml = |rules| is_shown.then(|| as_yaml(rules));
+    Ok(success(&json!({
+        "relabelConfigs": yaml(&job.config.relabel_configs),
+        "metricRelabelConfigs": yaml(&job.config.rules.metric_relabel_configs),
+    })))
+}
+
+/// Tries the `relabel_configs` in the body on a job's discovered targets.
+pub(super) async fn try_targets(
+    context: State<Context>,
+    parameters: Parameters,
+    parts: Parts,
+    body: Body,
+) -> Result<Response, Response> {
+    let text = rules_text(&parts, body).await?;
+    let job = find_job(&context, &parameters).await?;
+    in_turn(move || match parse_rules(&text, &job.config) {
+        Ok(rules) => success(&try_on_targets(&job, rules, &has_time())),
+        Err(problems) => bad_data(&problems),
+    })
+    .await
+}
+
+/// Tries the `metric_relabel_configs` in the body on the series of some of a job's targets.
+pub(super) async fn try_series(
+    context: State<Context>,
+    parameters: Parameters,
+    parts: Parts,
+    body: Body,
+) -> Result<Response, Response> {
+    let text = rules_text(&parts, body).await?;
+    let job = find_job(&context, &parameters).await?;
+    let checked = in_turn(move || parse_rules(&text, &job.config).map(|_| text)).await?;
+    let text = checked.map_err(|problems| bad_data(&problems))?;
+    explain(&context, &parameters, Some(text)).await
+}
+
+/// Explains the series that match a selector.
+pub(super) async fn series(
+    context: State<Context>,
+    parameters: Parameters,
+) -> Result<Response, Response> {
+    explain(&context, &parameters, None).await
+}
+
+/// The targets to ask, the likeliest first.
+struct Candidates {
+    fleet: Fleet,
+    first: Vec<Arc<Target>>,
+    /// How many there are in all, and how many more belong to stored configurations.
+    count: usize,
+    stored: usize,
+}
+
+async fn candidates(context: &Context, parameters: &Parameters) -> Result<Candidates, Response> {
+    let job = parameter(parameters, "job").map(str::to_owned);
+    if job.is_some() {
+        find_job(context, parameters).await?;
+    }
+    let (fleet, only) = match parameter(parameters, "target") {
+        Some(text) => {
+            let (fleet, target) = find_target(context, text, job.as_deref()).await?;
+            (fleet, Some(target.key))
+        }
+        None => (ask(context, Query::Fleet).await?, None),
+    };
+    let text = parameter(parameters, "match")
+        .unwrap_or_default()
+        .to_owned();
+    let found = in_turn(move || {
+        let selector = SeriesSelector::parse(&text)?;
+        let mut ranked = selector.rank(fleet.targets.iter().filter(|one| {
+            only.is_none_or(|key| key == one.key)
+                && (job.as_ref()).is_none_or(|job| *job == one.scrape_config.job_name)
+        }));
+        let all = ranked.len();
+        ranked.retain(|one| !one.scrape_config.rules.is_stored());
+        let count = ranked.len();
+        let first = ranked.into_iter().take(TARGETS_MAX).cloned().collect();
+        let stored = all - count;
+        Ok::<_, String>(Candidates {
+            fleet,
+            first,
+            count,
+            stored,
+        })
+    });
+    (found.await?).map_err(|reason| bad_data(&format!("match: {reason}")))
+}
+
+async fn explain(
+    context: &Context,
+    parameters: &Parameters,
+    rules: Option<String>,
+) -> Result<Response, Response> {
+    let limit = number(parameters, "limit", 20).map_err(|text| bad_data(&text))?;
+    let (limit, is_trial) = (limit.clamp(1, SHOWN_MAX), rules.is_some());
+    let question = |key| {
+        Ask::Explain(Explain {
+            key,
+            selector: parameter(parameters, "match")
+                .unwrap_or_default()
+                .to_owned(),
+            limit,
+            rules: rules.clone(),
+            shows_bodies: context.options.lifecycle,
+        })
+    };
+    if let Some(refusal) = guard(context, &question(0)) {
+        return Err(refusal);
+    }
+    let found = candidates(context, parameters).await?;
+    let (fleet, began) = (&found.fleet, Instant::now());
+    let (mut all, mut targets, mut asked, mut noted) = (Explained::default(), Vec::new(), 0, 0);
+    let mut room = limit;
+    for some in found.first.chunks(TARGETS_AT_ONCE) {
+        let has_enough = if is_trial {
+            asked >= TRIED_TARGETS_MAX
+        } else {
+            room == 0
+        };
+        if has_enough || began.elapsed() > ASKING_TIME_MAX {
+            break;
+        }
+        let answers = some
+            .iter()
+            .map(|one| ask_about(context, fleet, one, question(one.key.0)));
+        for (target, mut one) in some.iter().zip(join_all(answers).await) {
+            asked += 1;
+            all.add(&one);
+            one.series.truncate(room);
+            room -= one.series.len();
+            noted += usize::from(one.series.is_empty() && !one.notes.is_empty());
+            if !one.series.is_empty() || (!one.notes.is_empty() && noted <= NOTED_MAX) {
+                targets.push(json!({
+                    "job": target.scrape_config.job_name,
+                    "url": target.scrape_url,
+                    "key": format!("{:016x}", target.key.0),
+                    "owner": fleet.owner(target).unwrap_or("nobody"),
+                    "matched": one.matched,
+                    "series": one.series,
+                    "notes": one.notes,
+                }));
+            }
+        }
+    }
+    let answer = success(&json!({
+        "thisNode": *fleet.me,
+        "summary": summary(&all, (asked, found.count), limit - room, is_trial),
+        "notes": notes(&all, &found),
+        "matched": all.matched,
+        "asked": asked,
+        "candidates": found.count,
+        "effect": is_trial.then_some(&all.effect),
+        "targets": targets,
+    }));
+    Ok(([(header::CACHE_CONTROL, "no-store")], answer).into_response())
+}
+
+/// Asks the owner. If it gives no answer, a note says why.
+async fn ask_about(context: &Context, fleet: &Fleet, target: &Target, question: Ask) -> Explained {
+    let note = match fleet.owner(target) {
+        None => "No node scrapes it.".to_owned(),
+        Some(owner) => match ask_node(context, fleet, (owner.to_owned(), question), LONG).await {
+            Ok((_, answer)) => return answer,
+            Err(Missing { node, reason }) => format!("Its owner {node} gives no answer: {reason}."),
+        },
+    };
+    Explained {
+        notes: vec![note],
+        ..Explained::default()
+    }
+}
+
+fn summary(
+    all: &Explained,
+    (asked, count): (usize, usize),
+    shown: usize,
+    is_trial: bool,
+) -> String {
+    let targets = match (asked, count) {
+        (_, 0) => {
+            return "No target is asked: none fits. `ringscrape explain ADDRESS` says why a \
+                    target is not scraped."
+                .to_owned();
+        }
+        (_, 1) => "1 target".to_owned(),
+        _ if asked == count => format!("{count} targets"),
+        _ => format!("{asked} of {count} targets"),
+    };
+    let (matched, effect) = (all.matched, &all.effect);
+    let mut text = match matched {
+        0 => format!("No series matches in the last scrape of {targets}."),
+        _ if is_trial => format!(
+            "These rules change {} of {matched} series in {targets}, and leave {} where the \
+             present ones leave {}.",
+            effect.changed, effect.after, effect.before
+        ),
+        _ => format!("Found {matched} series in the last scrape of {targets}; {shown} shown."),
+    };
+    for (series, what) in [
+        (effect.duplicates, "would be dropped as duplicates"),
+        (effect.failing, "would fail the scrape"),
+    ] {
+        text.extend((series > 0).then(|| format!(" {series} {what}.")));
+    }
+    if asked < count {
+        text += " To ask others, add labels of the target, such as `instance`, to the selector.";
+    }
+    text
+}
+
+fn notes(all: &Explained, found: &Candidates) -> Vec<String> {
+    let hidden = "Labels from before the job's rules may hold secrets, so they are neither shown \
+                  nor matched. To see them, start the nodes with --web.enable-lifecycle.";
+    let stored = || {
+        format!(
+            "Not asked, for {} targets: {}.",
+            found.stored,
+            InspectError::Stored
+        )
+    };
+    let notes = [
+        all.hides_input.then(|| hidden.to_owned()),
+        (found.stored > 0).then(stored),
+    ];
+    notes.into_iter().flatten().collect()
+}
+
+/// The series that limits leave out, on all nodes.
+pub(super) async fn refused(context: State<Context>) -> Result<Response, Response> {
+    let fleet = ask(&context, Query::Fleet).await?;
+    let questions = to_each(&fleet, true, &Ask::Refused);
+    let (answers, missing) = ask_nodes::<Vec<RefusedRow>>(&context, &fleet, questions, SHORT).await;
+    let rows = merged(answers.into_iter().flat_map(|(_, rows)| rows));
+    Ok(success(&json!({"rows": rows, "missing": missing})))
+}

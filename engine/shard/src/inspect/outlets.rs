@@ -1,0 +1,66 @@
+//! Asks the shards what holds series back after the job's rules: limits and receivers.
+
+use super::{InspectError, Shards, find, quotable};
+use crate::series_limits::Usage;
+use crate::{Shard, clock};
+use ringscrape_model::settings::Endpoint;
+use ringscrape_remote_write::{LastAnswer, RefusedSeries};
+use ringscrape_target::Target;
+use std::sync::Arc;
+
+/// The most series that a receiver refuses which are copied for one target.
+const REFUSED_MAX: usize = 2_000;
+const ERROR_AGE_MS_MAX: i64 = 5 * 60_000;
+
+/// An endpoint of a target, and how it answers.
+#[derive(Debug)]
+pub struct Receiver {
+    /// Its settings.
+    pub endpoint: Arc<Endpoint>,
+    /// Its latest response, if any.
+    pub answer: Option<LastAnswer>,
+    /// Its latest error, if that is recent and it has refused samples.
+    pub error: Option<LastAnswer>,
+    /// The age of the oldest sample that it has not acknowledged.
+    pub lag_ms: u64,
+    /// The target's series that it refuses.
+    pub refused: Vec<RefusedSeries>,
+}
+
+impl Shards {
+    /// The endpoints to which the samples of the target `key` go.
+    pub async fn receivers(&self, key: u64) -> Result<Vec<Receiver>, InspectError> {
+        let receivers = move |shard: &Shard| {
+            let entry = find(&shard.scrapes.targets, key)?;
+            quotable(&entry.target)?;
+            let is_recent = |error: &&LastAnswer| clock::now_ms() - error.at_ms < ERROR_AGE_MS_MAX;
+            let senders = shard.sending.senders().filter(|sender| {
+                (entry.route.endpoints.iter())
+                    .any(|identity| **identity == sender.endpoint.identity)
+            });
+            Ok(Vec::from_iter(senders.map(|sender| {
+                Receiver {
+                    endpoint: sender.endpoint.clone(),
+                    answer: sender.queue.answers().0.cloned(),
+                    error: sender
+                        .queue
+                        .answers()
+                        .1
+                        .filter(is_recent)
+                        .filter(|_| sender.queue.stats().samples_failed() > 0)
+                        .cloned(),
+                    lag_ms: sender.queue.stats().lag_ms(clock::now_ms()),
+                    refused: sender.queue.refused_series_of(key, REFUSED_MAX),
+                }
+            })))
+        };
+        let step = move |shard: &Shard| Some(receivers(shard));
+        self.ask(self.shard_of(key), move || step).await?
+    }
+
+    /// The targets whose last successful scrape left series out because of a limit.
+    pub async fn refusing(&self) -> Result<Vec<(Arc<Target>, Usage)>, InspectError> {
+        let step = |shard: &Shard| Some(shard.scrapes.limits.refusing(&shard.scrapes.targets));
+        Ok(self.ask_all::<Vec<_>, _>(move || step).await?.concat())
+    }
+}
