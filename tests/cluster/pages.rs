@@ -3,6 +3,7 @@
 
 mod browser;
 mod explain;
+mod series;
 
 use browser::Browser;
 use ringscrape_tests::debian;

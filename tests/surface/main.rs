@@ -26,6 +26,7 @@ mod receivers;
 mod routes;
 mod scrape_client;
 mod scrape_keys;
+mod series;
 mod slow_clients;
 mod storage;
 mod storage_watch;

@@ -5,9 +5,10 @@
 
 use crate::TargetState;
 use crate::matcher::template::{read_label, write_hole, write_label, write_template};
-use crate::matcher::{Derivation, TextRun};
+use crate::matcher::{Derivation, Layout, TextRun};
 use ringscrape_exposition::{self as exposition, Exposed};
 use ringscrape_model::labels::Labels;
+use ringscrape_model::relabel::Action;
 use ringscrape_wal::definition::{self as wal, BlockLabels, Id};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -21,6 +22,8 @@ const RECENT_MAX: usize = 4;
 pub struct SeriesRun {
     source: Source,
     fate: Fate,
+    /// Whether the series that the rules keep are left out.
+    only_dropped: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -36,33 +39,68 @@ pub enum Fate {
     Kept,
     /// It is logged whatever the rules are: `up` and `scrape_*`.
     Automatic,
-    /// A rule has dropped it, or its scrape has failed.
+    /// A rule has dropped it, it repeats another, or its scrape has failed.
     Dropped,
 }
 
 /// Equal for runs with the same series, apart from the values of the target's labels.
-pub type RunKey = (Id, Option<Id>, u32, u32, Fate);
+pub type RunKey = (Id, Option<(Id, bool)>, u32, u32, Fate);
 
 impl SeriesRun {
-    /// The series of a scrape's record, which end with the automatic ones.
-    pub fn of_record(layout: &wal::Layout) -> impl DoubleEndedIterator<Item = Self> {
-        let last = layout.runs.len().saturating_sub(1);
-        layout.runs.iter().enumerate().map(move |(at, run)| Self {
-            source: Source::Logged(run.clone()),
-            fate: if at == last {
-                Fate::Automatic
-            } else {
-                Fate::Kept
-            },
-        })
+    /// The series of a scrape's record, each once, ending with the automatic ones. `state` is that
+    /// of the target, if this shard has made the record.
+    pub fn of_record(record: &wal::Layout, state: Option<&TargetState>) -> Vec<Self> {
+        let layout = state.and_then(|state| state.layout.as_deref());
+        let mut repeated = Vec::new();
+        if let Some(layout) = layout.filter(|layout| layout.id() == record.id) {
+            let series = repeated_lines(layout)
+                .into_iter()
+                .filter_map(|raw| layout.kept(raw));
+            repeated.extend(series.map(|(block, index)| (block.id, index)));
+            repeated.sort_unstable();
+        }
+        let mut runs = Vec::with_capacity(record.runs.len());
+        for (number, run) in (1..).zip(&record.runs) {
+            let fate = match number == record.runs.len() {
+                true => Fate::Automatic,
+                false => Fate::Kept,
+            };
+            let place = |index| repeated.partition_point(|one| *one < (run.block.id, index));
+            let left_out = repeated[place(run.from)..place(run.to)].iter();
+            let mut from = run.from;
+            for to in left_out.map(|(_, index)| *index).chain([run.to]) {
+                if from < to {
+                    let block = run.block.clone();
+                    let source = Source::Logged(wal::Run { block, from, to });
+                    runs.push(Self {
+                        source,
+                        fate,
+                        only_dropped: false,
+                    });
+                }
+                from = to + 1;
+            }
+        }
+        runs
     }
 
     /// The run's identity.
     pub fn key(&self) -> RunKey {
         match &self.source {
             Source::Logged(run) => (run.block.id, None, run.from, run.to, self.fate),
-            Source::Exposed(run, by) => (run.block.id, Some(by.id), run.from, run.to, self.fate),
+            Source::Exposed(run, by) => (
+                run.block.id,
+                Some((by.id, self.only_dropped)),
+                run.from,
+                run.to,
+                self.fate,
+            ),
         }
+    }
+
+    /// Whether it is read line by line, so that the names cost as much as all labels.
+    pub fn is_text(&self) -> bool {
+        matches!(self.source, Source::Exposed(..))
     }
 
     /// How many series have each fate. No label is read.
@@ -74,36 +112,69 @@ impl SeriesRun {
                 run.derived.kept_before(run.to) - run.derived.kept_before(run.from),
             ),
         };
-        [(self.fate, kept), (Fate::Dropped, all - kept)]
+        let shown = if self.only_dropped { 0 } else { kept };
+        [(self.fate, shown), (Fate::Dropped, all - kept)]
     }
 }
 
 impl TargetState {
+    /// The series of the last successful scrape, unless a later body has replaced its lines.
+    #[doc(hidden)]
+    pub fn last_successful(&self) -> Option<&wal::Layout> {
+        let layout = self.layout.as_ref().filter(|_| !self.patched)?;
+        Some(&layout.logged().layout)
+    }
+
     /// Equal for targets whose last bodies have the same lines and are relabelled alike.
     #[doc(hidden)]
     pub fn exposed_id(&self) -> Option<Id> {
         self.layout.as_ref().map(|layout| layout.id())
     }
 
-    /// The first `lines` sample lines of the last body, as `metric_relabel_configs` get them.
-    /// `is_up` tells whether that scrape has succeeded.
+    /// The first `lines` sample lines of the last body, as `metric_relabel_configs` get them, and
+    /// the automatic series of its `record`. `is_up` tells whether that scrape has succeeded.
     #[doc(hidden)]
-    pub fn exposed_runs(&self, mut lines: u32, is_up: bool) -> Vec<SeriesRun> {
+    pub fn exposed_runs(&self, record: &wal::Layout, lines: u32, is_up: bool) -> Vec<SeriesRun> {
+        let mut runs = SeriesRun::of_record(record, Some(self));
         let Some(layout) = &self.layout else {
-            return Vec::new();
+            return runs;
         };
-        let runs = layout.runs.iter().map_while(|run| {
-            let len = Some(lines.min(run.to - run.from)).filter(|len| *len > 0)?;
-            lines -= len;
-            let mut run = run.clone();
-            run.to = run.from + len;
-            Some(SeriesRun {
-                source: Source::Exposed(run, layout.derivation.clone()),
-                fate: if is_up { Fate::Kept } else { Fate::Dropped },
-            })
-        });
-        runs.collect()
+        // The record is much faster to read than the text.
+        let uses_record = only_filters(&layout.derivation) && layout.id() == record.id;
+        runs.retain(|run| uses_record || run.fate == Fate::Automatic);
+        let mut repeated = repeated_lines(layout).into_iter().peekable();
+        let (mut raw, end) = (0, lines.min(layout.len()));
+        while raw < end {
+            let (place, from) = layout.locate(raw);
+            let mut run = layout.runs[place].clone();
+            let is_repeated = repeated.next_if_eq(&raw).is_some();
+            let until = match is_repeated {
+                true => raw + 1,
+                false => repeated.peek().map_or(end, |next| end.min(*next)),
+            };
+            (run.from, run.to) = (from, run.to.min(from + (until - raw)));
+            raw += run.to - from;
+            let is_logged = is_up && !is_repeated;
+            let only_dropped = uses_record && is_logged;
+            if !(only_dropped && run.derived.all_kept()) {
+                runs.push(SeriesRun {
+                    source: Source::Exposed(run, layout.derivation.clone()),
+                    fate: if is_logged { Fate::Kept } else { Fate::Dropped },
+                    only_dropped,
+                });
+            }
+        }
+        runs
     }
+}
+
+/// The sample lines, in order, whose series an earlier line or an automatic series has too.
+fn repeated_lines(layout: &Layout) -> Vec<u32> {
+    let mut lines = Vec::from_iter(layout.collisions.same.iter().map(|same| same.raw));
+    lines.extend(layout.collisions.automatic.iter().map(|(raw, _)| *raw));
+    lines.sort_unstable();
+    lines.dedup();
+    lines
 }
 
 /// One label of a series.
@@ -133,6 +204,11 @@ impl<'a> Iterator for Series<'a> {
 }
 
 impl<'a> Series<'a> {
+    /// Bytes that are equal for equal series of one target.
+    pub fn encoded(&self) -> &'a [u8] {
+        self.0
+    }
+
     /// The metric's name.
     #[inline]
     pub fn metric(&self) -> &'a [u8] {
@@ -174,20 +250,26 @@ impl SeriesReader {
             }
             Source::Exposed(text, derivation) => {
                 for index in text.from..text.to {
-                    let kind = text.block.kinds[index as usize].used.unwrap_or_default();
-                    let line = text.block.series(index, &mut self.text);
-                    let mut labels = Vec::with_capacity(16);
-                    if exposition::sorted_labels(text.block.dialect, line, kind, &mut labels)
-                        .is_ok()
-                    {
-                        self.encoded.clear();
-                        write_merged(&labels, derivation, &mut self.encoded);
-                        let fate = text.derived.kept(index).map_or(Fate::Dropped, |_| run.fate);
+                    let fate = text.derived.kept(index).map_or(Fate::Dropped, |_| run.fate);
+                    let is_wanted = fate == Fate::Dropped || !run.only_dropped;
+                    if is_wanted && self.parse(text, index, derivation) {
                         visit(Series(&self.encoded), fate);
                     }
                 }
             }
         }
+    }
+
+    /// Encodes a line of `text`. Returns whether its labels are valid.
+    fn parse(&mut self, text: &TextRun, index: u32, derivation: &Derivation) -> bool {
+        let kind = text.block.kinds[index as usize].used.unwrap_or_default();
+        let line = text.block.series(index, &mut self.text);
+        let mut labels = Vec::with_capacity(16);
+        let is_valid =
+            exposition::sorted_labels(text.block.dialect, line, kind, &mut labels).is_ok();
+        self.encoded.clear();
+        write_merged(&labels, derivation, &mut self.encoded);
+        is_valid
     }
 
     /// Calls `visit` with each series of `block` in `range`.
@@ -207,18 +289,63 @@ impl SeriesReader {
             }
             return;
         }
-        let known = self.recent.iter().position(|(id, _)| *id == block.id);
-        let at = known.unwrap_or_else(|| {
-            self.recent.truncate(RECENT_MAX - 1);
-            self.recent.push_front((block.id, block.labels.peek()));
-            0
-        });
+        let at = self.load(block);
         for index in range {
             self.encoded.clear();
             write_template(&self.recent[at].1, index, &mut self.encoded, write_hole);
             visit(Series(&self.encoded));
         }
     }
+
+    /// Like `read`, for only the names of the metrics, which is several times as fast.
+    pub fn read_names(&mut self, run: &SeriesRun, visit: &mut dyn FnMut(&[u8], Fate)) {
+        match &run.source {
+            Source::Logged(logged) => {
+                let range = logged.from..logged.to;
+                self.read_block_names(&logged.block, range, &mut |name| visit(name, run.fate));
+            }
+            Source::Exposed(..) => self.read(run, &mut |series, fate| visit(series.metric(), fate)),
+        }
+    }
+
+    /// Like `read_block`, for only the names of the metrics.
+    pub fn read_block_names(
+        &mut self,
+        block: &wal::Block,
+        range: std::ops::Range<u32>,
+        visit: &mut dyn FnMut(&[u8]),
+    ) {
+        let Some(table) = block.labels.table() else {
+            let at = self.load(block);
+            let labels = &self.recent[at].1;
+            return range
+                .for_each(|index| visit(Series(&labels.bytes[labels.entry(index).0]).metric()));
+        };
+        for index in range {
+            // Few names of labels sort before the metric's.
+            match Series(table.start(index)).metric() {
+                [] => self.read_block(block, index..index + 1, &mut |one| visit(one.metric())),
+                name => visit(name),
+            }
+        }
+    }
+
+    /// The place of a block's labels in `recent`.
+    fn load(&mut self, block: &wal::Block) -> usize {
+        let known = self.recent.iter().position(|(id, _)| *id == block.id);
+        known.unwrap_or_else(|| {
+            self.recent.truncate(RECENT_MAX - 1);
+            self.recent.push_front((block.id, block.labels.peek()));
+            0
+        })
+    }
+}
+
+/// Whether the rules change no label, so that a series that they keep is logged as it is.
+fn only_filters(derivation: &Derivation) -> bool {
+    use Action::{Drop, DropEqual, Keep, KeepEqual};
+    let mut rules = derivation.rules.metric_relabel_configs.configs();
+    rules.all(|rule| matches!(rule.action, Keep | Drop | KeepEqual | DropEqual))
 }
 
 /// Encodes the exposed labels and the target's, with conflicts resolved as in `Derivation`.

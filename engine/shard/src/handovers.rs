@@ -55,6 +55,14 @@ impl Handovers {
         self.restored = HashMap::new();
     }
 
+    /// What a target's previous owner has handed over, unless its last scrape has failed.
+    pub(super) fn last_scrape(&self, key: u64) -> Option<&Arc<Scrape>> {
+        let (scrape, _) = self.received.get(&key)?;
+        let automatic = scrape.layout.runs.last().map_or(0, |run| run.to - run.from);
+        let untracked = scrape.sides.as_ref().map_or(0, |sides| sides.skipped.len());
+        (untracked + (automatic as usize) < scrape.layout.len as usize).then_some(scrape)
+    }
+
     /// Restores a target's series before its first scrape. Returns whether they came from the
     /// target's previous owner rather than from the log.
     pub(super) fn restore(&mut self, state: &mut TargetState) -> bool {

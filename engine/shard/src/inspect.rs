@@ -130,7 +130,8 @@ impl Shards {
             move |shard: &Shard| {
                 let Some((own, runs)) = &mut left else {
                     let entry = find(&shard.scrapes.targets, key);
-                    match entry.and_then(|one| quotable(&one.target).map(|()| scraped(one))) {
+                    match entry.and_then(|one| quotable(&one.target).map(|()| scraped(shard, one)))
+                    {
                         Err(error) => return Some(Err(error)),
                         Ok(None) => return Some(Ok(Vec::new())),
                         Ok(Some(one)) => {
@@ -169,7 +170,7 @@ impl Shards {
         job: Option<String>,
     ) -> Result<Vec<BodySize>, InspectError> {
         let size = |entry: &TargetEntry| {
-            entry.recent.layout.as_ref().map(|_| BodySize {
+            entry.recent.has_scrape().then(|| BodySize {
                 key: entry.target.key.0,
                 samples: entry.recent.samples,
                 bytes: entry.recent.bytes,
@@ -199,7 +200,8 @@ impl Shards {
             let (mut walk, mut reading) = (Walk::default(), Reading::default());
             move |shard: &Shard| {
                 for entry in walk.step(&shard.scrapes.targets) {
-                    reading.series += u64::from(entry.series);
+                    let series = scraped(shard, entry).map_or(0, |one| one.logged.len);
+                    reading.series += u64::from(series);
                     reading.targets_down += u64::from(entry.health == Health::Down);
                 }
                 walk.has_ended(&shard.scrapes.targets).then(|| {
@@ -248,19 +250,17 @@ fn counting(question: Question) -> impl FnMut(&Shard) -> Option<Tally> {
     move |shard: &Shard| {
         let targets = &shard.scrapes.targets;
         if !std::mem::replace(&mut has_begun, true) {
-            let is_selected =
-                |key| find(targets, key).is_ok_and(|one| Census::selects(&question, &one.target));
-            (shard.scrapes.changes).fill(&question, &mut census.tally, is_selected);
+            shard.scrapes.changes.fill(&question, &mut census.tally);
         } else if is_counting {
             is_counting = census.step();
         } else if has_all || question.by == By::Change {
             return Some(std::mem::take(&mut census.tally));
         } else if let Some(key) = question.target {
-            let target = find(targets, key).ok().and_then(scraped);
+            let target = find(targets, key).ok().and_then(|one| scraped(shard, one));
             target.into_iter().for_each(|one| census.add(one));
             (has_all, is_counting) = (true, true);
         } else {
-            for one in walk.step(targets).filter_map(scraped) {
+            for one in walk.step(targets).filter_map(|one| scraped(shard, one)) {
                 census.add(one);
                 if census.is_full() {
                     break;
@@ -301,12 +301,23 @@ fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
     entry.ok_or(InspectError::NoSuchTarget)
 }
 
-fn scraped(entry: &TargetEntry) -> Option<Scraped<'_>> {
-    entry.recent.layout.as_ref()?;
-    Some(Scraped {
-        target: &entry.target,
-        state: entry.known_state()?,
-        recent: &entry.recent,
+/// A target's last scrape. After a move that is the previous owner's, until the first one here.
+fn scraped<'a>(shard: &'a Shard, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
+    let (target, recent) = (&entry.target, &entry.recent);
+    if let Some((logged, state)) = recent.layout.as_ref().zip(entry.known_state()) {
+        return Some(Scraped {
+            target,
+            own: state.target(),
+            logged,
+            body: recent.has_scrape().then_some((state, recent)),
+        });
+    }
+    let last = shard.scrapes.handovers.last_scrape(target.key.0)?;
+    (entry.from_ms <= clock::now_ms()).then(|| Scraped {
+        target,
+        own: &last.target,
+        logged: &last.layout,
+        body: None,
     })
 }
 

@@ -1,14 +1,14 @@
 //! Notes of each scrape what the pages show: its figures, its error's body and how its series have
 //! changed.
 
-use crate::cardinality::changes::Change;
+use crate::cardinality::changes::{Change, Ended};
 use crate::recent::BodyStart;
 use crate::scrapes::Scrapes;
 use ringscrape_scrape::Outcome;
 use std::sync::Arc;
 
 impl Scrapes {
-    /// Notes a finished scrape. The target's `last_duration_s` must still be that of the one before.
+    /// Notes a finished scrape. `last_duration_s` must still be that of the one before.
     pub(super) fn note_scrape(
         &mut self,
         index: usize,
@@ -17,7 +17,7 @@ impl Scrapes {
         body_start: BodyStart,
     ) {
         let entry = &mut self.targets.slab[index];
-        let (is_up, was_up) = (outcome.error.is_none(), entry.recent.is_up());
+        let is_up = outcome.error.is_none();
         let figures = (outcome.stats.samples_scraped, body_bytes, is_up);
         let before_s = entry.last_duration_s;
         let before = entry.recent.push(&outcome.layout, figures, before_s);
@@ -30,16 +30,16 @@ impl Scrapes {
         }
         let now_ms = self.now.monotonic_ns / 1_000_000;
         let is_starting = self.changes.is_starting(now_ms, target.interval_ms);
-        let was_there = match before {
-            None => is_starting || entry.recent.is_taken_over,
-            Some(_) => is_starting && !(is_up && was_up),
-        };
-        if !was_there {
-            let change = Change {
-                old: before.as_ref().map_or(&[], |before| &before.runs),
-                new: &outcome.layout.runs,
-                // The series of a failed scrape are expected back.
-                ended: if is_up { &outcome.stale } else { &[] },
+        if entry.recent.was_there || is_starting && before.is_none() {
+            entry.recent.was_there = !is_up;
+        } else {
+            let change = match &before {
+                Some(before) => Change::to(before, outcome),
+                None => Change {
+                    old: &[],
+                    new: &outcome.layout.runs,
+                    ended: Ended::Listed(&[]),
+                },
             };
             self.changes.note(target.as_ref().into(), &change, now_ms);
         }
@@ -48,14 +48,23 @@ impl Scrapes {
     /// Notes that the series of a removed target have ended with `outcome`.
     pub(super) fn note_end(&mut self, index: usize, outcome: &Outcome) {
         let entry = &self.targets.slab[index];
-        let change = Change {
-            old: (entry.recent.layout.as_ref()).map_or(&outcome.stale, |last| &last.runs),
-            new: &[],
-            ended: &outcome.stale,
-        };
-        let now_ms = self.now.monotonic_ns / 1_000_000;
+        let mut old = (entry.recent.layout.as_ref()).map_or(&outcome.stale, |last| &last.runs);
+        let (origin, now_ms) = (
+            entry.target.as_ref().into(),
+            self.now.monotonic_ns / 1_000_000,
+        );
+        // A target often fails before it is removed. The series that it had until then end too.
+        let state = entry.known_state().filter(|_| !entry.recent.is_up());
+        if let Some(last) = state.and_then(|state| state.last_successful()) {
+            let (new, ended) = (&last.runs, Ended::Listed(&[]));
+            self.changes
+                .note(origin, &Change { old, new, ended }, now_ms);
+            old = new;
+        }
+        let (new, ended) = (&[], Ended::Listed(old));
         self.changes
-            .note(entry.target.as_ref().into(), &change, now_ms);
+            .note(origin, &Change { old, new, ended }, now_ms);
+        self.changes.forget_target(origin.key);
     }
 
     pub(super) fn note_error_body(&mut self, index: usize, bytes: &[u8]) {

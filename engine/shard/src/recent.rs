@@ -33,7 +33,7 @@ pub struct ScrapeFigures {
 /// A target's last scrapes.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
-    /// The series of the last scrape.
+    /// The series of the last scrape, which may be the previous owner's.
     pub(crate) layout: Option<Arc<Layout>>,
     pub(crate) samples: u32,
     pub(crate) bytes: u32,
@@ -41,8 +41,9 @@ pub(crate) struct Recent {
     failures: u32,
     /// How many bits of `failures` are used.
     count: u8,
-    /// Whether another node has scraped the target before, so that its series are not new.
-    pub(crate) is_taken_over: bool,
+    /// Whether the series of the next successful scrape are not growth, because they were there
+    /// before this shard began to scrape the target.
+    pub(crate) was_there: bool,
     /// Samples, series, bytes and microseconds, rounded. The newest scrape comes first.
     earlier: [[u16; 4]; EARLIER],
 }
@@ -55,7 +56,7 @@ impl Recent {
         bytes: 0,
         failures: 0,
         count: 0,
-        is_taken_over: false,
+        was_there: false,
         earlier: [[0; 4]; EARLIER],
     };
 
@@ -75,13 +76,18 @@ impl Recent {
         self.layout.replace(layout.clone())
     }
 
-    pub(crate) fn series(&self) -> u32 {
+    fn series(&self) -> u32 {
         self.layout.as_ref().map_or(0, |layout| layout.len)
     }
 
     /// Whether the last scrape has succeeded.
     pub(crate) fn is_up(&self) -> bool {
-        self.count > 0 && self.failures & 1 == 0
+        self.layout.is_some() && self.failures & 1 == 0
+    }
+
+    /// Whether a scrape has ended on this shard.
+    pub(crate) fn has_scrape(&self) -> bool {
+        self.count > 0
     }
 
     /// Whether each of the last 32 scrapes has succeeded, the newest first.

@@ -232,11 +232,15 @@ impl Scrapes {
         if let Some(crashed_ms) = entry.owner_crashed_ms.take() {
             let after_ms = now_ms.saturating_sub(crashed_ms).max(0).unsigned_abs();
             self.figures.takeover.record(after_ms * 1_000);
-            entry.recent.is_taken_over = true;
+            entry.recent.was_there |= entry.recent.layout.is_none();
         }
-        if entry.last_scrape_ms.is_none() && self.handovers.restore(entry.state()) {
-            self.figures.handovers_used += 1;
-            entry.recent.is_taken_over = true;
+        if entry.last_scrape_ms.is_none() {
+            let last = self.handovers.last_scrape(entry.target.key.0).cloned();
+            if self.handovers.restore(entry.state()) {
+                self.figures.handovers_used += 1;
+                entry.recent.was_there = last.is_none();
+                entry.recent.layout = last.map(|last| last.layout.clone());
+            }
         }
         if let previous_us @ 1.. = std::mem::replace(&mut entry.last_start_us, started_us) {
             let intervals = &mut self.figures.intervals;

@@ -4,8 +4,10 @@ use crate::{Shard, clock};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
-/// A slice ends with the first step that finishes after this time.
-const SLICE_US: u64 = 500;
+/// A slice is as long as the loop's other work before it, within these bounds. So an idle shard
+/// stays punctual, and a busy one still answers.
+const SLICE_US_MIN: u64 = 500;
+const SLICE_US_MAX: u64 = 5_000;
 
 /// Does one short step, and returns whether the work has ended.
 type Work = Box<dyn FnMut(&Shard) -> bool>;
@@ -57,7 +59,9 @@ impl Shard {
         if self.slices.0.is_empty() {
             return false;
         }
-        let until_us = clock::monotonic_us() + SLICE_US;
+        let now_us = clock::monotonic_us();
+        let other_us = (now_us / 1_000).saturating_sub(self.turn_began_ms) * 1_000;
+        let until_us = now_us + other_us.clamp(SLICE_US_MIN, SLICE_US_MAX);
         while let Some(mut work) = self.slices.0.pop_front() {
             if !work(self) {
                 self.slices.0.push_back(work);

@@ -109,10 +109,10 @@ impl Browser {
         self.call("Page.navigate", &json!({"url": url}));
     }
 
-    /// Clicks the first link or button whose text begins with `text`, once there is one.
+    /// Clicks the first link, button or summary whose text begins with `text`, once there is one.
     pub(super) fn click(&mut self, text: &str) {
         self.wait_for(&format!(
-            "[...document.querySelectorAll('a, button:enabled')]
+            "[...document.querySelectorAll('a, button:enabled, summary')]
                 .find((one) => one.textContent.startsWith({text:?})).click(), true"
         ));
     }

@@ -27,6 +27,7 @@ mod panics;
 #[cfg(test)]
 mod released;
 mod text;
+mod top;
 mod wal;
 
 use clap::error::ErrorKind;
@@ -65,9 +66,10 @@ pub fn main() -> ExitCode {
         Command::Cluster(arguments) => cluster::run(&arguments).unwrap_or_else(Failure::report),
         Command::ConfigSync(arguments) => config_sync::run(&arguments),
         Command::Explain(arguments) => explain::run(&arguments).unwrap_or_else(Failure::report),
+        Command::Top(arguments) => top::run(&arguments).unwrap_or_else(Failure::report),
         Command::Convert { from } => convert::run(&from),
         Command::Wal(arguments) => wal::run(&arguments),
-        Command::Generate { what } => generate::run(&what, Cli::command()),
+        Command::Generate(what) => generate::run(&what, Cli::command()),
         Command::Load { what } => load(what).unwrap_or_else(fail),
         Command::Demo(arguments) => ringscrape_load::demo::run(arguments).unwrap_or_else(fail),
     }

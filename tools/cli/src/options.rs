@@ -44,6 +44,8 @@ pub(crate) enum Command {
     Cluster(ClusterArguments),
     /// Show why a target or a series is kept or dropped, rule by rule.
     Explain(crate::explain::ExplainArguments),
+    /// Show where the series come from: by job, target, metric, label or value.
+    Top(crate::top::TopArguments),
     /// Sync a directory of configurations to the scraping service's store.
     ConfigSync(ConfigSyncArguments),
     /// Convert a vmagent or Alloy configuration and print the result.
@@ -66,10 +68,8 @@ pub(crate) enum Command {
     /// verified.
     Demo(ringscrape_load::DemoArgs),
     /// Generate shell completions or man pages.
-    Generate {
-        #[command(subcommand)]
-        what: crate::generate::GenerateCommand,
-    },
+    #[command(subcommand)]
+    Generate(crate::generate::GenerateCommand),
 }
 
 #[derive(Debug, Subcommand)]
@@ -335,8 +335,8 @@ pub(crate) struct RunArguments {
     /// Enable the HTTP endpoints that reload, stop or drain the process.
     ///
     /// These are POST /-/reload, /-/quit, /debug/ring and /api/v1/cluster/{drain,undrain,forget}.
-    /// Unless a tokens file is configured, this also lets other hosts change the scraping service's
-    /// configurations without a token.
+    /// It also lets the pages show targets' responses, which may hold secrets, and, without a
+    /// tokens file, lets other hosts change the scraping service's configurations.
     #[arg(long = "web.enable-lifecycle")]
     enable_lifecycle: bool,
     /// Allow reading the scraping service's configurations through the API.

@@ -127,6 +127,18 @@ impl LabelTable {
         }
     }
 
+    /// The first label of series `index`, or its start. Empty if that is one of the target's.
+    #[doc(hidden)]
+    #[inline]
+    pub fn start(&self, index: u32) -> &[u8] {
+        match self.numbers[self.bounds(index as usize)].first() {
+            Some(&reference) if reference < HOLES => {
+                &self.bytes[self.bounds(usize::from(self.label_bounds) + usize::from(reference))]
+            }
+            _ => &[],
+        }
+    }
+
     /// Rebuilds the uncompressed `BlockLabels` from which the table was made.
     pub(super) fn expand(&self) -> BlockLabels {
         let mut bytes = Vec::with_capacity(self.plain_lens.0 as usize + COPY_BYTES);

@@ -34,7 +34,7 @@ function grown(row) {
 function rule({ rule: one }) {
   return one && make("details", { class: "rule" },
     make("summary", {}, `saves ${count(one.saves)}`),
-    make("p", {}, `The ${one.position} of the `, make("code", {}, one.section), " of ",
+    make("p", {}, `Put this ${one.position} in the `, make("code", {}, one.section), " of ",
       one.job ? ["job ", make("strong", {}, one.job)] : "each job that has these series", ":"),
     make("pre", {}, one.yaml));
 }
@@ -91,7 +91,7 @@ export function changes(refreshNow) {
     { head: "Metric", class: "break", show: (row) => row.name
       ? seriesLink({ by: "label", job: row.job, metric: row.name }, row.name)
       : make("span", { class: "quiet" }, "those of a stored configuration") },
-    { head: "Job", class: "break", show: (row) =>
+    { head: "Job", show: (row) =>
       seriesLink({ by: row.name ? "metric" : "target", job: row.job, sort }, row.job) },
     { head: "Grown", sort: "grown", number: true, show: grown },
     { head: "Churned", sort: "churned", number: true, show: (row) => count(row.churned) },

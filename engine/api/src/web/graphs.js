@@ -5,6 +5,8 @@ import { ago, arrange, ask, compact, fill, make, missing, size, span } from "./d
 const SVG = "http://www.w3.org/2000/svg";
 const [WIDTH, HEIGHT] = [240, 50];
 const HOUR_MS = 3_600_000;
+/** How long after its time a point is there. */
+const POINT_DELAY_MS = 500;
 /** A process that has just started gets an axis of this length. */
 const AXIS_MS_MIN = 300_000;
 
@@ -18,7 +20,7 @@ export function graphs(scope) {
   node.refresh = async () => {
     if (performance.now() < dueAt) return;
     const view = await ask(`/api/v1/history?scope=${scope}`);
-    dueAt = performance.now() + view.stepMs - view.nowMs % view.stepMs;
+    dueAt = performance.now() + view.stepMs - (view.nowMs - POINT_DELAY_MS) % view.stepMs;
     const endpoints = new Set(view.points.flatMap((one) => one.lagsMs.map(([name]) => name)));
     const all = [
       ["Samples per second", compact, (one) => one.samplesPerSecond],

@@ -41,9 +41,8 @@ export function overview(main, refreshNow) {
   const moreDown = make("p");
   let now = 0;
   const [lastHour, changed, leftOut] = [graphs("self"), changes(refreshNow), refusedSeries()];
-  const scope = make("p", { class: "quiet", hidden: true }, "Figures, graphs and remote write are "
-    + "those of this node; ", make("a", { href: "cluster" }, "the cluster's page"), " has all nodes. "
-    + "Series and targets below are those of the whole cluster.");
+  const scope = make("p", { class: "quiet", hidden: true }, "Figures and remote write of this "
+    + "node; the tables of series and targets cover the whole ", make("a", { href: "cluster" }, "cluster"), ".");
   main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, refusals,
     leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
     make("h2", {}, "Targets that are down"), down, moreDown);

@@ -23,56 +23,55 @@ const STEP: usize = 256;
 /// With more rows than this, only the higher half is kept.
 const ROWS_MAX: usize = 16_384;
 
-/// A target that has been scraped.
+/// A target with its last scrape.
 #[derive(Clone, Copy)]
 pub(crate) struct Scraped<'a> {
     pub(crate) target: &'a Arc<Target>,
-    pub(crate) state: &'a TargetState,
-    pub(crate) recent: &'a Recent,
+    /// The labels that the series refer to, unless they were freed: see `logged_target`.
+    pub(crate) own: &'a Arc<wal::Target>,
+    pub(crate) logged: &'a wal::Layout,
+    /// What is known of the body; `None` if another node has scraped it.
+    pub(crate) body: Option<(&'a TargetState, &'a Recent)>,
 }
 
 /// Equal for targets with the same series, apart from the values of their own labels.
-type LayoutKey = (Option<Id>, Option<Id>, u32);
+type LayoutKey = (Id, Option<Id>, u32);
 
 impl Scraped<'_> {
     /// The target as the log has it. A small target does not keep that between its scrapes.
     pub(crate) fn logged_target(&self) -> Arc<wal::Target> {
-        let (kept, key) = (self.state.target(), self.target.key.0);
-        match kept.key == key {
-            true => kept.clone(),
+        let key = self.target.key.0;
+        match self.own.key == key {
+            true => self.own.clone(),
             false => wal::Target::new(key, self.target.labels.to_pairs()),
         }
     }
 
-    /// Whether the body has to be read for `stage`, because the record may differ from it.
-    fn needs_text(&self, stage: Stage) -> bool {
-        let automatic = self.recent.layout.as_ref().and_then(|one| one.runs.last());
-        let kept = self.recent.series() - automatic.map_or(0, |run| run.to - run.from);
-        let has_rules = !(self.target.scrape_config.rules.metric_relabel_configs).is_empty();
-        stage == Stage::Before && (has_rules || kept != self.recent.samples)
+    /// The body, if it has to be read for `stage` because the record may differ from it.
+    fn body_for(&self, stage: Stage) -> Option<(&TargetState, &Recent)> {
+        self.body.filter(|(_, recent)| {
+            let automatic = || self.logged.runs.last().map_or(0, |run| run.to - run.from);
+            let rules = &self.target.scrape_config.rules.metric_relabel_configs;
+            stage == Stage::Before
+                && (!rules.is_empty() || self.logged.len - automatic() != recent.samples)
+        })
     }
 
     fn layout_key(&self, stage: Stage) -> LayoutKey {
-        let logged = self.recent.layout.as_ref().map(|layout| layout.id);
-        match self.needs_text(stage) {
-            true => (logged, self.state.exposed_id(), self.recent.samples),
-            false => (logged, None, 0),
+        match self.body_for(stage) {
+            Some((state, recent)) => (self.logged.id, state.exposed_id(), recent.samples),
+            None => (self.logged.id, None, 0),
         }
     }
 
     /// The series of the last scrape, including the automatic ones.
     pub(crate) fn runs(&self, stage: Stage) -> Vec<SeriesRun> {
-        let recent = self.recent;
-        let mut logged = recent
-            .layout
-            .iter()
-            .flat_map(|one| SeriesRun::of_record(one));
-        if !self.needs_text(stage) {
-            return logged.collect();
+        match self.body_for(stage) {
+            Some((state, recent)) => {
+                state.exposed_runs(self.logged, recent.samples, recent.is_up())
+            }
+            None => SeriesRun::of_record(self.logged, self.body.map(|(state, _)| state)),
         }
-        let mut runs = self.state.exposed_runs(recent.samples, recent.is_up());
-        runs.extend(logged.next_back());
-        runs
     }
 }
 
@@ -127,23 +126,23 @@ impl Census {
         }
     }
 
-    /// Whether the question selects `target`.
-    pub(crate) fn selects(question: &Question, target: &Target) -> bool {
-        (question.job.as_ref()).is_none_or(|job| *job == target.scrape_config.job_name)
-            && question.target.is_none_or(|key| key == target.key.0)
-    }
-
     /// Whether `step` must be called until it returns `false`, before more targets are added.
     pub(crate) fn is_full(&self) -> bool {
         self.batch_targets >= BATCH_TARGETS || self.batch_runs >= BATCH_RUNS
     }
 
     pub(crate) fn add(&mut self, scraped: Scraped<'_>) {
-        if !Self::selects(&self.question, scraped.target) {
+        let job = &scraped.target.scrape_config.job_name;
+        if self
+            .question
+            .job
+            .as_ref()
+            .is_some_and(|wanted| wanted != job)
+        {
             return;
         }
         if scraped.target.scrape_config.rules.is_stored() && self.question.reads_labels() {
-            self.tally.hidden += u64::from(scraped.recent.series());
+            self.tally.hidden += u64::from(scraped.logged.len);
             return;
         }
         let stage = self.question.stage;
@@ -217,7 +216,27 @@ impl Census {
         while left > 0
             && let Some(shared) = self.shared.get_mut(self.runs_read)
         {
+            self.runs_read += 1;
+            let [(_, some), (_, others)] = shared.run.fates();
+            left = left.saturating_sub(1 + (some + others) as usize);
             let (found, own) = (&mut shared.found, &shared.example.labels);
+            let (metric, label) = (question.metric.as_deref(), question.label.as_deref());
+            let needs_labels = label.is_some() || question.by == By::Label;
+            if !needs_labels || metric.is_some() && !shared.run.is_text() {
+                let mut counts = Counts::default();
+                self.reader.read_names(&shared.run, &mut |name, fate| {
+                    if metric.is_none_or(|wanted| wanted.as_bytes() == name) {
+                        counts.count(fate, 1);
+                        if !needs_labels && question.by == By::Metric {
+                            rows.count(0, name, None, fate, shared.targets);
+                        }
+                    }
+                });
+                if !needs_labels || counts.all() == 0 {
+                    found.counts = counts;
+                    continue;
+                }
+            }
             if matches!(question.by, By::Label | By::Value) {
                 found.with_label = vec![Counts::default(); own.len()];
             }
@@ -228,8 +247,6 @@ impl Census {
                     .is_some_and(|one| *one.0 == *wanted),
             };
             self.reader.read(&shared.run, &mut |series, fate| {
-                left = left.saturating_sub(1);
-                let (metric, label) = (question.metric.as_deref(), question.label.as_deref());
                 if metric.is_some_and(|name| name.as_bytes() != series.metric())
                     || label.is_some_and(|name| !series.clone().any(|one| is_named(one, name)))
                 {
@@ -251,8 +268,6 @@ impl Census {
                     By::Job | By::Target | By::Change => {}
                 }
             });
-            self.runs_read += 1;
-            left = left.saturating_sub(1);
         }
     }
 
@@ -264,7 +279,8 @@ impl Census {
         for place in group.places.drain(..) {
             let found = &self.shared[place].found;
             sum.counts.add(found.counts);
-            (sum.with_label).resize(found.with_label.len(), Counts::default());
+            let len = found.with_label.len().max(sum.with_label.len());
+            sum.with_label.resize(len, Counts::default());
             let pairs = sum.with_label.iter_mut().zip(&found.with_label);
             pairs.for_each(|(sum, counts)| sum.add(*counts));
         }

@@ -3,11 +3,13 @@
 
 use super::question::{By, Question};
 use super::tally::Tally;
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
+use ringscrape_scrape::Outcome;
 use ringscrape_scrape::listing::SeriesReader;
 use ringscrape_target::Target;
-use ringscrape_wal::definition::{Block, Run};
+use ringscrape_wal::definition::{self as wal, Block, Run};
 use std::ops::Range;
+use std::sync::Arc;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The hour is kept in steps, so changes are forgotten after 50 to 60 minutes.
@@ -41,11 +43,38 @@ impl<'a> From<&'a Target> for Origin<'a> {
     }
 }
 
-/// The series of a target's last two scrapes, and those of `old` that are gone for good.
+/// The series of a target's last two scrapes.
 pub(crate) struct Change<'a> {
     pub(crate) old: &'a [Run],
     pub(crate) new: &'a [Run],
-    pub(crate) ended: &'a [Run],
+    pub(crate) ended: Ended<'a>,
+}
+
+/// Which series of a change are gone for good.
+#[derive(Clone, Copy)]
+pub(crate) enum Ended<'a> {
+    /// These are.
+    Listed(&'a [Run]),
+    /// All are that the new scrape lacks. Finding them needs all their labels.
+    Missing,
+}
+
+impl<'a> Change<'a> {
+    /// The change from `old` to the series of a scrape.
+    pub(crate) fn to(old: &'a wal::Layout, outcome: &'a Outcome) -> Self {
+        let (new, stats) = (&outcome.layout, &outcome.stats);
+        let [before, added, marked, after] =
+            [old.len, stats.series_added, stats.stale_markers, new.len].map(u64::from);
+        let ended = match outcome.error {
+            // The series of a failed scrape are expected back.
+            Some(_) => Ended::Listed(&[]),
+            None if before + added == after + marked => Ended::Listed(&outcome.stale),
+            // Series with timestamps of their own, for example, get no staleness marker.
+            None => Ended::Missing,
+        };
+        let (old, new) = (&old.runs, &new.runs);
+        Self { old, new, ended }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +117,9 @@ impl Table {
             grown.saturating_add(change.0),
             ended.saturating_add(change.1),
         );
+        if entry.steps == [(0, 0); STEPS] {
+            self.entries.remove(&id);
+        }
     }
 
     fn prune_if_full(&mut self, step: u64) {
@@ -144,53 +176,71 @@ impl Changes {
 
     pub(crate) fn note(&mut self, origin: Origin<'_>, change: &Change<'_>, now_ms: u64) {
         self.advance(now_ms);
-        let series = |runs: &[Run]| runs.iter().map(|run| run.to - run.from).sum::<u32>();
-        let grown = series(change.new).wrapping_sub(series(change.old)) as i32;
-        let (total, step) = ((grown, series(change.ended)), self.step);
-        let (job, job_id) = (origin.job, xxh3_64(origin.job.as_bytes()));
-        self.jobs.add(job_id, (job, b""), step, total);
-        self.targets.add(origin.key, ("", b""), step, total);
-        self.targets.prune_if_full(step);
-        if origin.is_stored {
-            self.metrics.add(job_id, (job, b""), step, total);
-            return self.metrics.prune_if_full(step);
-        }
-        // Neighbouring series mostly have the same name, so they are added together.
-        let (mut name, mut sum) = (Vec::new(), (0, 0));
-        let mut add = |name: &[u8], sum| {
+        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        differences(change.old, change.new, &mut added, &mut removed);
+        let (job, job_id, step) = (origin.job, xxh3_64(origin.job.as_bytes()), self.step);
+        let mut total = (0, 0);
+        let mut add = |name: &[u8], sum: (i32, u32)| {
+            total = (total.0 + sum.0, total.1 + sum.1);
             if name.len() <= NAME_BYTES_MAX {
                 let id = xxh3_64_with_seed(name, job_id);
                 self.metrics.add(id, (job, name), step, sum);
                 self.metrics.prune_if_full(step);
             }
         };
-        let mut reader = SeriesReader::default();
-        let mut read = |block: &Block, range: Range<u32>, (grown, ended): (i32, u32)| {
-            reader.read_block(block, range, &mut |series| {
-                let metric = series.metric();
-                if metric != name {
-                    add(&name, std::mem::take(&mut sum));
-                    metric.clone_into(&mut name);
-                }
-                sum = (sum.0 + grown, sum.1 + ended);
-            });
+        // Neighbouring series mostly have the same name, so they are added together.
+        let (mut name, mut sum) = (Vec::new(), (0, 0));
+        let mut count = |metric: &[u8], grown: i32, has_ended: bool| {
+            if metric != name && !origin.is_stored {
+                add(&name, std::mem::take(&mut sum));
+                metric.clone_into(&mut name);
+            }
+            sum = (sum.0 + grown, sum.1 + u32::from(has_ended));
         };
-        differences(change.old, change.new, &mut |block, range, sign| {
-            read(block, range, (sign, 0));
-        });
-        for run in change.ended {
-            read(&run.block, run.from..run.to, (0, 1));
+        let mut reader = SeriesReader::default();
+        if let Ended::Listed(ended) = change.ended {
+            let ended = Vec::from_iter(ended.iter().map(|run| (&*run.block, run.from..run.to)));
+            let series = |all: &Ranges<'_>| all.iter().map(|one| one.1.len()).sum::<usize>();
+            // Unless series have moved, those that were removed are those that have ended.
+            let is_same = series(&ended) == series(&removed);
+            let ended = if is_same { Vec::new() } else { ended };
+            for (ranges, grown, has_ended) in
+                [(added, 1, false), (removed, -1, is_same), (ended, 0, true)]
+            {
+                for (block, range) in ranges {
+                    reader
+                        .read_block_names(block, range, &mut |name| count(name, grown, has_ended));
+                }
+            }
+        } else {
+            // A series that is both added and removed has only moved.
+            let (mut kept, may_end) = (AHashSet::new(), !removed.is_empty());
+            for (block, range) in added {
+                reader.read_block(block, range, &mut |series| {
+                    kept.extend(may_end.then(|| xxh3_64(series.encoded())));
+                    count(series.metric(), 1, false);
+                });
+            }
+            for (block, range) in removed {
+                reader.read_block(block, range, &mut |series| {
+                    let has_ended = !kept.contains(&xxh3_64(series.encoded()));
+                    count(series.metric(), -1, has_ended);
+                });
+            }
         }
         add(&name, sum);
+        self.jobs.add(job_id, (job, b""), step, total);
+        self.targets.add(origin.key, (job, b""), step, total);
+        self.targets.prune_if_full(step);
     }
 
-    /// Adds growth and churn to the rows of an answer. `is_selected` judges a target by its key.
-    pub(crate) fn fill(
-        &self,
-        question: &Question,
-        tally: &mut Tally,
-        is_selected: impl Fn(u64) -> bool,
-    ) {
+    /// Forgets the changes of a target that is gone. Those of its job and metrics stay.
+    pub(crate) fn forget_target(&mut self, key: u64) {
+        self.targets.entries.remove(&key);
+    }
+
+    /// Adds growth and churn to the rows of an answer.
+    pub(crate) fn fill(&self, question: &Question, tally: &mut Tally) {
         if !question.has_changes() {
             return;
         }
@@ -205,7 +255,7 @@ impl Changes {
             let metric = question.metric.as_ref();
             let fits = is_of_job && metric.is_none_or(|name| *name.as_bytes() == *entry.metric);
             let (id, name): (u64, &[u8]) = match question.by {
-                By::Target if is_selected(id) => (id, b""),
+                By::Target if fits && question.target.is_none_or(|key| key == id) => (id, b""),
                 By::Job if fits => (xxh3_64(entry.job.as_bytes()), entry.job.as_bytes()),
                 By::Metric if fits && !entry.metric.is_empty() => {
                     (xxh3_64(&entry.metric), &entry.metric)
@@ -226,9 +276,16 @@ impl Changes {
     }
 }
 
-/// Calls `visit` with 1 for the series that only `new` has, and with -1 for those that only `old`
-/// has. A series that has changed its place may be visited with both.
-fn differences(mut old: &[Run], new: &[Run], visit: &mut dyn FnMut(&Block, Range<u32>, i32)) {
+type Ranges<'a> = Vec<(&'a Block, Range<u32>)>;
+
+/// Lists the series that only `new` has, and those that only `old` has. A series that has changed
+/// its place may be in both lists.
+fn differences<'a>(
+    mut old: &'a [Run],
+    new: &'a [Run],
+    added: &mut Ranges<'a>,
+    removed: &mut Ranges<'a>,
+) {
     // The series of `old[0]` before this one have been dealt with.
     let mut old_from = 0;
     for run in new {
@@ -236,22 +293,22 @@ fn differences(mut old: &[Run], new: &[Run], visit: &mut dyn FnMut(&Block, Range
         while from < run.to {
             let left = |at: usize| old[at].from.max(if at == 0 { old_from } else { 0 });
             let overlaps = |at: &usize| {
-                let same = old[*at].block.id == run.block.id;
+                let same = Arc::ptr_eq(&old[*at].block, &run.block);
                 same && left(*at).max(from) < old[*at].to.min(run.to)
             };
             let Some(at) = (0..old.len().min(LOOK_AHEAD)).find(overlaps) else {
-                visit(&run.block, from..run.to, 1);
+                added.push((&*run.block, from..run.to));
                 break;
             };
             let (start, end) = (left(at).max(from), old[at].to.min(run.to));
             for (place, passed) in old[..=at].iter().enumerate() {
                 let to = if place == at { start } else { passed.to };
                 if left(place) < to {
-                    visit(&passed.block, left(place)..to, -1);
+                    removed.push((&*passed.block, left(place)..to));
                 }
             }
             if from < start {
-                visit(&run.block, from..start, 1);
+                added.push((&*run.block, from..start));
             }
             (old, old_from, from) = (&old[at..], end, end);
         }
@@ -259,7 +316,7 @@ fn differences(mut old: &[Run], new: &[Run], visit: &mut dyn FnMut(&Block, Range
     for run in old {
         let from = run.from.max(std::mem::take(&mut old_from));
         if from < run.to {
-            visit(&run.block, from..run.to, -1);
+            removed.push((&*run.block, from..run.to));
         }
     }
 }

@@ -8,6 +8,8 @@ pub(crate) mod changes;
 mod distinct;
 mod question;
 mod tally;
+#[cfg(test)]
+mod tests;
 
 pub use distinct::{Count, Distinct};
 pub use question::{By, Question, Sort, Stage};
