@@ -1,9 +1,9 @@
 //! Parses a selector of series, and chooses the targets that are likely to have them.
 
 use crate::cluster::Selector;
-use ringscrape_model::labels::Labels;
+use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::names::Validation;
-use ringscrape_model::relabel::{Action, Rules};
+use ringscrape_model::relabel::{Action, Rules, Verdict};
 use ringscrape_target::Target;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -65,9 +65,18 @@ impl SeriesSelector {
         targets: impl Iterator<Item = &'a Arc<Target>>,
     ) -> Vec<&'a Arc<Target>> {
         let mut turns = HashMap::<_, usize>::new();
-        let mut ranked = Vec::new();
+        let (mut ranked, mut changed) = (Vec::new(), HashMap::new());
         for target in targets {
-            if let Some(fit) = self.fit(target) {
+            let changed: &Vec<bool> = changed.entry(target.job).or_insert_with(|| {
+                let rules = &target.scrape_config.rules;
+                let is_changed =
+                    |name| rules.honor_labels || may_change(&rules.metric_relabel_configs, name);
+                self.matchers
+                    .iter()
+                    .map(|(name, _)| is_changed(name.as_str()))
+                    .collect()
+            });
+            if let Some(fit) = self.fit(target, changed) {
                 let turn = turns.entry((target.job, fit)).or_default();
                 *turn += 1;
                 ranked.push((Reverse(fit), *turn, target));
@@ -79,18 +88,16 @@ impl SeriesSelector {
 
     /// The matchers that the target's own labels meet, less those that they fail. `None` if they
     /// fail one for a label that all its series have unchanged.
-    fn fit(&self, target: &Target) -> Option<i32> {
-        let rules = &target.scrape_config.rules;
+    /// `changed` says for each matcher whether series may have another value than their target.
+    fn fit(&self, target: &Target, changed: &[bool]) -> Option<i32> {
         let mut fit = 0;
-        for (name, matcher) in &self.matchers {
+        for ((name, matcher), is_changed) in self.matchers.iter().zip(changed) {
             if target.labels.get(name).is_empty() {
                 continue;
             }
             match matcher.matches(&target.labels) {
                 true => fit += 1,
-                false if rules.honor_labels || may_change(&rules.metric_relabel_configs, name) => {
-                    fit -= 1
-                }
+                false if *is_changed => fit -= 1,
                 false => return None,
             }
         }
@@ -98,11 +105,18 @@ impl SeriesSelector {
     }
 }
 
-/// Whether a rule may set or remove the label `name`. No series is sent without a metric name.
+/// Whether a rule may set or remove the label `name`.
 pub(super) fn may_change(rules: &Rules, name: &str) -> bool {
-    rules.configs().any(|rule| match rule.action {
+    let removes = |index| {
+        let mut labels = LabelsBuilder::new();
+        labels.set_text(name, "any");
+        let alone = rules.each().nth(index);
+        alone.is_some_and(|rule| rule.apply(&mut labels) == Verdict::Drop || labels.is_empty())
+    };
+    let mut numbered = rules.configs().enumerate();
+    numbered.any(|(index, rule)| match rule.action {
         Action::LabelMap => true,
-        Action::LabelDrop | Action::LabelKeep => name != "__name__",
+        Action::LabelDrop | Action::LabelKeep => removes(index),
         _ => rule.target_label == name || rule.target_label.contains('$'),
     })
 }
@@ -130,8 +144,9 @@ mod tests {
 
     #[test]
     fn likely_targets_come_first_and_jobs_take_turns() {
-        let text =
-            "scrape_configs: [{job_name: a}, {job_name: b}, {job_name: c, honor_labels: true}]";
+        let text = "scrape_configs: [\
+            {job_name: a, metric_relabel_configs: [{action: labeldrop, regex: x}]}, \
+            {job_name: b}, {job_name: c, honor_labels: true}]";
         let config = Config::parse("c.yml".as_ref(), text, &|_| None).unwrap();
         let address = |host| Labels::from_pairs([("__address__", host)]);
         let groups = [Arc::new(TargetGroup {
