@@ -21,15 +21,19 @@ fn compare(flags: &str) -> Vec<String> {
         report.display()
     );
     let output = cli(&Vec::from_iter(line.split_whitespace())).output();
-    let said = String::from_utf8(output.unwrap().stderr).unwrap();
-    let record: Value = serde_json::from_slice(&std::fs::read(report).expect(&said)).unwrap();
-    let loads = record["scenarios"].as_array().unwrap();
-    for agent in loads.iter().flat_map(|l| l["agents"].as_array().unwrap()) {
-        let reason = agent["reason"].as_str().unwrap();
+    let said = String::from_utf8(output.expect("it starts").stderr).expect("it is text");
+    let record: Value =
+        serde_json::from_slice(&std::fs::read(report).expect(&said)).expect("it is JSON");
+    let loads = record["scenarios"].as_array().expect("a list");
+    for agent in loads
+        .iter()
+        .flat_map(|l| l["agents"].as_array().expect("a list"))
+    {
+        let reason = agent["reason"].as_str().expect("a text");
         assert_ne!(agent["protocol"], "", "{reason}");
         assert!(!reason.contains("wrong"), "{reason}");
     }
-    let name = |load: &Value| load["scenario"].as_str().unwrap().to_owned();
+    let name = |load: &Value| load["scenario"].as_str().expect("a text").to_owned();
     loads.iter().map(name).collect()
 }
 

@@ -149,7 +149,7 @@ impl RealServer {
         }
         let [etcd, peer, address] = [(); 3].map(|()| net::free_address());
         let authority = Authority::new(dir, "cluster");
-        std::fs::copy(authority.file(), dir.join("ca.crt")).unwrap();
+        std::fs::copy(authority.file(), dir.join("ca.crt")).expect("the authority is copied");
         let server = authority.issue("server", "/CN=server", "IP:127.0.0.1");
         let admin = authority.issue("admin", "/O=system:masters/CN=admin", "DNS:admin.example");
         let line = format!(
@@ -174,7 +174,7 @@ impl RealServer {
         let process = Process::spawn("kube-apiserver", &mut command_in(dir, &line));
         let cluster_keys =
             json!({"server": format!("https://{address}"), "certificate-authority": "ca.crt"});
-        let key_data = BASE64_STANDARD.encode(std::fs::read(admin.key).unwrap());
+        let key_data = BASE64_STANDARD.encode(std::fs::read(admin.key).expect("the key is read"));
         let user = json!({"client-certificate": admin.certificate, "client-key-data": key_data});
         let as_admin = kubeconfig(&dir.join("admin"), cluster_keys.clone(), user);
         kubectl(dir, "get --raw /readyz", "");
