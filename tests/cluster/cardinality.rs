@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// More values than are counted exactly, and more rows than a node sends.
 const USERS: u64 = 5_500;
 
-/// Lines that repeat, collide, have an empty label, a timestamp or the names of the target's labels.
+/// Lines that repeat, collide, have an empty label, a timestamp or the target's label names.
 const ODD: &str = r#"twice{a="1"} 1
 twice{a="1"} 1
 empty{a=""} 1

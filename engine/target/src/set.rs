@@ -194,8 +194,8 @@ impl TargetSet {
         self.listing.holds_for(config)
     }
 
-    /// Hides the targets with these keys, instead of those that were hidden before. Returns the keys
-    /// for which that differs.
+    /// Hides the targets with these keys, instead of those that were hidden before. Returns the
+    /// keys for which that differs.
     pub fn leave_out(&mut self, keys: &[u64]) -> Vec<u64> {
         let keys = AHashSet::from_iter(keys.iter().copied());
         let changed = match &self.left_out {

@@ -1,4 +1,4 @@
-//! Runs the image under a real Docker engine, with its default seccomp profile and a read-only root.
+//! Runs the image under a real Docker engine with its default seccomp profile and a read-only root.
 
 use std::time::Duration;
 

@@ -16,8 +16,8 @@ Examples:
   ringscrape top labels --job shop --metric http_requests_total --rules
   ringscrape top values --label user_id
 
-Exit codes: 0 = success; 1 = the node refused, or a node of the cluster is missing from the figures; \
-2 = invalid command line; 3 = the node did not respond.")]
+Exit codes: 0 = success; 1 = the node refused, or a node of the cluster is missing from the \
+figures; 2 = invalid command line; 3 = the node did not respond.")]
 pub(crate) struct TopArguments {
     /// What each row stands for. `changes` lists the metrics of each job that have grown or
     /// churned in the last hour.
