@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+/// Larger lists are read as a stream, because simd-json needs several times a text's size.
+const SIMD_BYTES_MAX: usize = 4 << 20;
+
 /// Targets from one source, with their shared labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TargetGroup {
@@ -217,10 +220,21 @@ pub fn from_json_after(
     if text.trim_ascii().is_empty() {
         return Err("not a list of target groups: empty".into());
     }
+    let reader = ListReader(extra, before);
+    if let Some(groups) = read_with_simd(&text, reader) {
+        return finish(groups, origin);
+    }
     let mut json = serde_json::Deserializer::from_str(&text);
-    let groups = json.deserialize_any(ListReader(extra, before));
+    let groups = json.deserialize_any(reader);
     let groups = groups.and_then(|groups| json.end().map(|()| groups));
     finish(groups.map_err(|error| json_error(&error))?, origin)
+}
+
+/// `None` if the text is too large, or invalid: simd-json reports no line numbers.
+fn read_with_simd(text: &str, reader: ListReader<'_>) -> Option<Vec<Option<Group>>> {
+    let mut copy = (text.len() <= SIMD_BYTES_MAX).then(|| text.as_bytes().to_vec())?;
+    let mut json = simd_json::Deserializer::from_slice(&mut copy).ok()?;
+    json.deserialize_any(reader).ok()
 }
 
 fn json_error(error: &serde_json::Error) -> String {
@@ -446,5 +460,14 @@ mod tests {
             error,
             "line 2, column 11: unknown key `target`; allowed: targets, labels"
         );
+    }
+
+    #[test]
+    fn both_json_parsers_give_the_same_groups() {
+        let text = r#"[{"Targets": ["a:1", null], "labels": {"k": "\u00e4", "n": null}}, {}]"#;
+        assert!(read_with_simd(text, ListReader(("e", "x"), None)).is_some());
+        let large = format!("{text}{}", " ".repeat(SIMD_BYTES_MAX));
+        let read = |text: &str| from_json_after(None, text.as_bytes(), "o", ("e", "x")).unwrap();
+        assert_eq!(read(text), read(&large));
     }
 }
