@@ -56,7 +56,7 @@ impl ShardThread {
         })
     }
 
-    /// The channel for the messages that the shard gets only in a cluster.
+    /// The channel for the messages that `ToShard` cannot hold.
     #[doc(hidden)]
     pub fn orders(&self) -> &mpsc::UnboundedSender<Order> {
         &self.orders
