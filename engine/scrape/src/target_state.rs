@@ -127,7 +127,16 @@ impl TargetState {
             self.rare.written_each_ms = None;
         }
         self.rare.oversized = oversized(&self.target, &rules);
+        let had_limit = self.admitted.is_some();
         self.admitted = Admitted::under(&rules, self.admitted.take());
+        if !had_limit
+            && !self.patched
+            && let Some(admitted) = &mut self.admitted
+            && let Some(layout) = &self.layout
+        {
+            // Otherwise a new budget would go to the targets that happen to be scraped first.
+            admitted.hold(layout.logged().layout.clone());
+        }
         self.rules = rules;
         self.derivation = None;
     }

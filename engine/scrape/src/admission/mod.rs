@@ -63,6 +63,11 @@ impl Admitted {
         (self.held, self.is_inherited) = (Some(scrape.layout.clone()), true);
     }
 
+    /// Gives places to the series of a record from before the target had a limit.
+    pub(crate) fn hold(&mut self, record: Arc<wal::Layout>) {
+        self.held = Some(record);
+    }
+
     /// Sets how many series the target's budgets allow it.
     pub fn set_share(&mut self, series: u32) {
         self.share = Some(series);

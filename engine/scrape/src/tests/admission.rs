@@ -125,6 +125,17 @@ fn the_largest_metric_gives_way_at_a_first_scrape_and_to_a_new_limit() {
 }
 
 #[test]
+fn the_series_from_before_a_limit_was_set_have_their_places() {
+    let mut harness = harness(0);
+    harness.scrape(&users([7, 8]));
+    (harness.state).set_rules(Arc::new(limited(2, ScrapeRules::default())));
+    assert_eq!(harness.state.admitted().unwrap().wanted(), 2);
+    let record = harness.scrape(&users(0..10));
+    assert_eq!(sent(&record), ["m{u=7}", "m{u=8}"]);
+    assert!(record.stale.is_empty());
+}
+
+#[test]
 fn places_outlast_failures_restarts_and_moves() {
     for (failures, is_move) in [(0, false), (0, true), (2, false), (2, true)] {
         let mut harness = harness(2);
