@@ -184,23 +184,27 @@ fn counts_equal_those_of_a_prometheus_that_receives_the_samples() {
     wait_equal(a, before, &prometheus, r#"{job="plain",pod!=""}"#);
     let before = "job=ruled&stage=before&target=1";
     wait_equal(a, before, &prometheus, r#"{job="plain",instance="1"}"#);
-    let jobs = received(&prometheus, r#"{job=~".+"}"#).remove("job");
-    assert_eq!(Some(rows(a, "by=job", "/series")), jobs);
+    wait::until_true("the jobs have equal counts", LIMIT, || {
+        let jobs = received(&prometheus, r#"{job=~".+"}"#).remove("job");
+        Some(rows(a, "by=job", "/series")) == jobs
+    });
 
     users.store(USERS, Relaxed);
     wait::until_true("the flood is what has grown most", LIMIT, || {
         let rows = data(a, "by=change")["rows"].take();
         (0..2).all(|row| rows[row]["name"] == "orders" && rows[row]["grown"] == USERS)
     });
-    let label = data(a, "by=label&job=plain&metric=orders")["rows"][0].take();
+    // A scrape that times out takes its series out of the counts until the next one.
+    let label = wait::until_some("the flood's label is first", LIMIT, || {
+        let label = data(a, "by=label&job=plain&metric=orders")["rows"][0].take();
+        (label["name"] == "user_id" && label["values"]["isEstimate"] == true).then_some(label)
+    });
     let values = label["values"]["count"].as_u64().expect("a count");
-    assert!(label["name"] == "user_id" && label["values"]["isEstimate"] == true);
     assert!(values.abs_diff(USERS + 1) <= USERS / 50, "{values}");
-    let guests = data(a, "by=value&label=user_id")["rows"][0].take();
-    assert_eq!(
-        (&guests["name"], &guests["series"]),
-        (&json!("guest"), &json!(52))
-    );
+    wait::until_true("the value of all targets is first", LIMIT, || {
+        let guests = data(a, "by=value&label=user_id")["rows"][0].take();
+        guests["name"] == "guest" && guests["series"] == 52
+    });
     users.store(0, Relaxed);
     wait::until_true("the flood has churned", LIMIT, || {
         let row = data(a, "by=metric&sort=churned")["rows"][0].take();

@@ -143,10 +143,10 @@ fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
             "{name}"
         );
     }
-    assert_eq!(
-        number(&prometheus, "min(min_over_time(scrape_series_current[1h]))"),
-        17.0
-    );
+    // No place was ever given up. A target has none until a scrape succeeds.
+    let kept = "count(max_over_time(scrape_series_current[1h]) == 17 \
+                and resets(scrape_series_current[1h]) == 0)";
+    assert_eq!(number(&prometheus, kept) as u64, TARGETS);
 }
 
 #[test]
