@@ -92,7 +92,13 @@ fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
         false => body(0..10 + scrape.number),
     });
     let targets = exporter.static_configs(TARGETS, "n");
-    let job = json!({"job_name": "shop", "series_limit": 19, "static_configs": targets});
+    // After a start, the log must be read within half an interval.
+    let job = json!({
+        "job_name": "shop",
+        "scrape_interval": "3s",
+        "series_limit": 19,
+        "static_configs": targets,
+    });
     let config = config(&prometheus, json!({"scrape_configs": [job]}));
     let dir = temp_dir();
     let mut nodes = node::on_loopback(dir.path(), &["a", "b"], &config, &[]);
