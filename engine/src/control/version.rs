@@ -190,6 +190,11 @@ impl Version {
         (!changes_all).then_some(changes.keys)
     }
 
+    /// Whether a shard has, or is to get, this version's `target_limit` error.
+    pub(super) fn may_force_errors(&self) -> bool {
+        self.forced.is_some() || self.changes_all
+    }
+
     /// The error with which every scrape of the target must fail, if any.
     pub(super) fn forced_error(&self, target: &Target) -> Option<ForcedError> {
         let blocked = target.blocked.as_deref().map(|reason| ForcedError {

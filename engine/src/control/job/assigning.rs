@@ -293,12 +293,15 @@ impl Job {
             .map(|version| ownership.is_needed(job, version))
             .collect();
         let newest = needed.len() - 1;
+        let may_force_errors = self.versions.iter().any(Version::may_force_errors);
         let mut index = 0;
         self.versions.retain(|_| {
             index += 1;
             needed[index - 1] || index - 1 == newest
         });
         if self.versions.len() < needed.len() {
+            // Versions share equal targets, although only one of them may exceed `target_limit`.
+            self.resends_all |= may_force_errors;
             self.check_all();
         }
         if self.is_removed && !needed[newest] && self.versions.len() == 1 {

@@ -221,3 +221,26 @@ fn a_job_yields_the_targets_that_a_monitor_has_and_takes_them_back() {
     jobs.set_yielding(yielding(&[]));
     assert_eq!(count(jobs.apply(&all[..1], 0, 8)), (6, 6 + 5));
 }
+
+/// The job `j` with these further settings.
+fn with_settings(job: &Configured, more: &str) -> Configured {
+    let text = format!("scrape_configs: [{{job_name: j, {more}}}]");
+    let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).expect("it is valid");
+    Configured {
+        config: config.scrape_configs[0].clone(),
+        ..job.clone()
+    }
+}
+
+#[test]
+fn a_rule_that_brings_a_job_below_its_target_limit_ends_the_failures() {
+    let (mut jobs, job) = (Jobs::new(2), configured("j", None));
+    jobs.apply(&[with_settings(&job, "target_limit: 2")], 0, 0);
+    let (added, _) = sent(jobs.update(found("j", 3), 1));
+    assert_eq!(added, vec![("j".to_owned(), true); 3]);
+    let rule = "{source_labels: [__address__], regex: 'h1:1', action: drop}";
+    let more = format!("target_limit: 2, relabel_configs: [{rule}]");
+    let (added, removed) = sent(jobs.apply(&[with_settings(&job, &more)], 0, 2));
+    assert_eq!(added, vec![("j".to_owned(), false); 2]);
+    assert_eq!(removed, [Ending::Stale]);
+}
