@@ -251,11 +251,20 @@ impl Job {
     /// Leaves the targets with these keys out of each version, and takes those back that were left
     /// out before. Returns whether that changes any.
     pub(super) fn leave_out(&mut self, keys: &[Vec<u64>]) -> bool {
-        let versions = self.versions.iter_mut().zip(keys);
-        let changed = versions.flat_map(|(version, keys)| version.found.leave_out(keys));
-        let changed = Vec::from_iter(changed);
-        let has_changed = !changed.is_empty();
-        self.unchecked.add(changed);
+        let (newest, mut has_changed) = (self.versions.len() - 1, false);
+        for (index, (version, keys)) in self.versions.iter_mut().zip(keys).enumerate() {
+            let changed = version.found.leave_out(keys);
+            if changed.is_empty() {
+                continue;
+            }
+            has_changed = true;
+            self.unchecked.add(changed);
+            // This relabels nothing, but compares the new number of targets with `target_limit`.
+            match version.build(&self.groups, None, index == newest && !self.is_removed) {
+                Some(keys) => self.unchecked.add(keys),
+                None => self.unchecked.add_all(),
+            }
+        }
         has_changed
     }
 

@@ -244,3 +244,18 @@ fn a_rule_that_brings_a_job_below_its_target_limit_ends_the_failures() {
     assert_eq!(added, vec![("j".to_owned(), false); 2]);
     assert_eq!(removed, [Ending::Stale]);
 }
+
+#[test]
+fn yielded_targets_do_not_count_towards_the_target_limit() {
+    const MONITOR: &str = "podMonitor/n/m/0";
+    let job = with_settings(&configured("j", None), "target_limit: 2");
+    let mut jobs = Jobs::new(2);
+    let yielding = [("j".to_owned(), Vec::new())];
+    jobs.set_yielding(Yielding::of(yielding.into(), [MONITOR].into_iter()));
+    jobs.apply(&[job, configured(MONITOR, None)], 0, 0);
+    jobs.update(found(MONITOR, 3), 1);
+    let (added, _) = sent(jobs.update(found("j", 5), 2));
+    assert_eq!(added, vec![("j".to_owned(), false); 2]);
+    let (added, _) = sent(jobs.update(found(MONITOR, 2), 3));
+    assert_eq!(added, vec![("j".to_owned(), true); 3]);
+}
