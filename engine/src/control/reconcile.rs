@@ -156,7 +156,8 @@ impl Control {
         let mut desired = Desired::of(&self.config, catalog, &mut self.routes);
         desired.endpoints.extend(draining);
         let monitors = self.discovery.shared();
-        super::monitors::add_jobs(&mut desired, &self.config, &monitors, &mut self.jobs);
+        let yielding =
+            super::monitors::add_jobs(&mut desired, &self.config, &monitors, &mut self.jobs);
         let links = self.endpoints.apply(
             &self.config.remote_write,
             &desired.endpoints,
@@ -172,6 +173,7 @@ impl Control {
         self.routes.link(&desired.routes);
         self.discovery.apply(&desired.scrape_configs);
         let targets_max = self.config_targets_max();
+        self.jobs.set_yielding(yielding);
         let changes = self.jobs.apply(&desired.jobs, targets_max, now_ms);
         self.assign(changes).await;
         drop(desired);
