@@ -198,10 +198,13 @@ impl TargetSet {
     /// keys for which that differs.
     pub fn leave_out(&mut self, keys: &[u64]) -> Vec<u64> {
         let keys = AHashSet::from_iter(keys.iter().copied());
-        let changed = match &self.left_out {
+        let changed: Vec<u64> = match &self.left_out {
             Some(before) => before.keys.symmetric_difference(&keys).copied().collect(),
             None => keys.iter().copied().collect(),
         };
+        if changed.is_empty() {
+            return changed;
+        }
         self.left_out = (!keys.is_empty()).then(|| {
             let rest = self.index.without(&keys);
             Arc::new(LeftOut { keys, rest })
