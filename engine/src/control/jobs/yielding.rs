@@ -44,8 +44,10 @@ impl Yielding {
         }
     }
 
-    fn concerns(&self, job: &Job) -> bool {
-        self.jobs.contains_key(&job.name) || self.monitors.contains_key(&job.name)
+    /// Whether the first job yields to the second.
+    fn yields(&self, job: &str, other: &str) -> bool {
+        let both = self.jobs.get(job).zip(self.monitors.get(other));
+        job != other && both.is_some_and(|(all, one)| all.is_empty() || all.contains(one))
     }
 }
 
@@ -67,12 +69,11 @@ impl Jobs {
     /// that. Returns the jobs that must be reconciled too.
     pub(super) fn yield_targets(&mut self, touched: &[usize]) -> Vec<usize> {
         let mut names = std::mem::take(&mut self.undecided);
-        if touched
-            .iter()
-            .any(|index| self.yielding.concerns(&self.jobs[*index]))
-        {
-            names.extend(self.yielding.jobs.keys().cloned());
-        }
+        let is_affected = |job: &&String| {
+            let mut others = touched.iter().map(|index| &self.jobs[*index].name);
+            others.any(|other| other == *job || self.yielding.yields(job, other))
+        };
+        names.extend(self.yielding.jobs.keys().filter(is_affected).cloned());
         let mut changed = Vec::new();
         for name in names {
             let Some(&index) = self.index.get(&name) else {
@@ -88,18 +89,17 @@ impl Jobs {
 
     /// For each version of `job`, the keys of the targets that monitors have.
     fn taken_keys(&self, job: &Job) -> Vec<Vec<u64>> {
-        let namespaces = self.yielding.jobs.get(&job.name);
-        let counts = |namespace: &String| {
-            namespaces.is_some_and(|all| all.is_empty() || all.contains(namespace))
-        };
-        let monitors = self.yielding.monitors.iter();
-        let monitors = monitors.filter(|(name, namespace)| **name != job.name && counts(namespace));
-        let monitors =
-            monitors.filter_map(|(name, _)| self.jobs[*self.index.get(name)?].versions.last());
-        let taken: AHashSet<&str> = monitors
-            .flat_map(|version| version.found.iter())
-            .map(|target| page(target))
-            .collect();
+        let monitors = self.yielding.monitors.keys();
+        let monitors = monitors.filter(|name| self.yielding.yields(&job.name, name));
+        let mut taken = AHashSet::new();
+        for index in monitors.filter_map(|name| self.index.get(name)) {
+            if let Some(version) = self.jobs[*index].versions.last() {
+                let targets = version.found.iter();
+                // A monitor whose scrapes are bound to fail must not end series that work.
+                let scraped = targets.filter(|target| version.forced_error(target).is_none());
+                taken.extend(scraped.map(|target| page(target)));
+            }
+        }
         let keys_of = |version: &Version| {
             let targets = version.found.with_left_out();
             let targets = targets.filter(|target| taken.contains(page(target)));
