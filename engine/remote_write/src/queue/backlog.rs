@@ -10,7 +10,9 @@ use super::positions::ReadPoint;
 use super::stats::DropCause;
 use super::{Now, ShardQueue};
 use crate::encode::merged::is_mergeable;
+use crate::encode::positions;
 use ringscrape_wal::definition::Block;
+use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 use std::sync::Arc;
 
@@ -37,6 +39,19 @@ impl ShardQueue {
     pub(super) fn read_ahead(&mut self, entry: Entry) {
         self.read = ReadPoint::at(entry.end);
         (self.ahead).push(entry, self.size.samples(), self.endpoint.send_exemplars);
+    }
+
+    /// Drops the records before `until` from `ahead`. The log counts a loss only from the latest
+    /// record that was put in a request, so those that this one has overtaken are counted here.
+    pub(super) fn lose_ahead(&mut self, until: Position, cause: DropCause) {
+        let (samples_max, exemplars) = (self.size.samples(), self.endpoint.send_exemplars);
+        for entry in self.ahead.lose(until, samples_max, exemplars) {
+            if entry.position < self.sent.highest() {
+                let taken = self.read_behind.samples_taken_of(entry.position);
+                let samples = positions(&entry.scrape).saturating_sub(taken);
+                self.stats.drop_samples(cause, samples.into());
+            }
+        }
     }
 
     /// Adds the first group of `ahead` to the open batch, or as much of it as fits. Returns the

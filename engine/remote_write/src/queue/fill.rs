@@ -327,7 +327,7 @@ impl ShardQueue {
             }
         }
         self.held.lose(until);
-        (self.ahead).lose(until, self.size.samples(), self.endpoint.send_exemplars);
+        self.lose_ahead(until, cause);
         if !self.open.is_empty() && self.open.first < until && !self.open.is_out_of_log_order {
             // Discard the batch being filled. Its samples before `until` are already counted in
             // `samples`, and the later ones are read from the log again.

@@ -152,18 +152,25 @@ impl ReadAhead {
         }
     }
 
-    /// Removes the records before `until`.
-    pub(crate) fn lose(&mut self, until: Position, samples_max: u32, exemplars: bool) {
+    /// Removes the records before `until`, and returns them.
+    pub(crate) fn lose(
+        &mut self,
+        until: Position,
+        samples_max: u32,
+        exemplars: bool,
+    ) -> Vec<Entry> {
         if self.since().is_none_or(|since| since >= until) {
-            return;
+            return Vec::new();
         }
         let groups = std::mem::take(self).groups.into_iter();
-        let mut rest = Vec::from_iter(groups.flat_map(|group| group.records));
-        rest.retain(|entry| entry.position >= until);
+        let records = groups.flat_map(|group| group.records);
+        let (lost, mut rest): (Vec<Entry>, Vec<Entry>) =
+            records.partition(|entry| entry.position < until);
         rest.sort_unstable_by_key(|entry| entry.position);
         for entry in rest {
             self.push(entry, samples_max, exemplars);
         }
+        lost
     }
 }
 

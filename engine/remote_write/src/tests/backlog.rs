@@ -186,6 +186,8 @@ fn deleted_records_are_not_sent_and_the_others_once() {
         samples.drain(..2);
     }
     assert_eq!(stored(&requests), logged);
+    // The log has counted none of the third's, because later records had been sent.
+    assert_eq!(bench.dropped(DropCause::TooOld), 10);
 }
 
 proptest! {
