@@ -105,6 +105,16 @@ impl Source {
         }))
     }
 
+    /// A source with the same settings and counters, for a task that may outlive this one. It does
+    /// not keep this one's targets in memory, and what it publishes reaches no job.
+    #[doc(hidden)]
+    pub fn detached(&self) -> Self {
+        let inner = &*self.0;
+        let counters = inner.cell.counters.clone();
+        let cell = Arc::new(SourceCell::new(inner.cell.kind, String::new(), counters));
+        Self::new(inner.config.clone(), &[], cell, inner.environment.clone())
+    }
+
     /// The settings of the entry's HTTP client.
     pub fn http(&self) -> &Arc<HttpClientConfig> {
         &self.0.config.http_client

@@ -52,7 +52,7 @@ pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) ->
     let (weak, fed) = (Arc::downgrade(&store), store.clone());
     stores.retain(|_, store| store.strong_count() > 0);
     stores.insert(key, weak.clone());
-    let source = source.clone();
+    let source = source.detached();
     ringscrape_runtime::task::spawn(async move {
         tokio::select! {
             () = keep_current(&fed, &source) => {}
