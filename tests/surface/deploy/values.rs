@@ -82,6 +82,8 @@ fn each_value_takes_effect() {
         let rendered = render(values, &[]).unwrap().expect(0).stdout;
         assert!(!rendered.contains(absent), "{values}: {rendered}");
     }
+    let expanded = render("storage: {retention: 80Gi}", &["--is-upgrade"]).unwrap();
+    assert_contains(&expanded.expect(0).stdout, "retention-bytes=85899345920\n");
 }
 
 #[test]

@@ -51,7 +51,9 @@ Prometheus, whose KB is 1,024 bytes.
 {{- div (mul $size 4) 5 }}
 {{- else }}
 {{- $bytes := include "ringscrape.bytes" (list "storage.retention" $storage.retention) | int64 }}
-{{- if ge $bytes $size }}
+{{- /* A StatefulSet's `size` cannot change, so its volumes may have been expanded by hand. */}}
+{{- $mayHaveGrown := and .Release.IsUpgrade (eq .Values.kind "StatefulSet") }}
+{{- if and (ge $bytes $size) (not $mayHaveGrown) }}
 {{- fail (printf "storage.retention (%v) must be below storage.size (%v)" $storage.retention $storage.size) }}
 {{- end }}
 {{- $bytes }}
