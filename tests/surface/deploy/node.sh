@@ -4,6 +4,7 @@
 # The working directory has ca.pem, and the certificates and keys of `server` and `admin`. The node
 # has the first address of the services' range too, so pods reach the API server without kube-proxy.
 set -eu
+: "${RINGSCRAPE_TEST_ISOLATED:?this script would change the host}"
 here=$PWD
 node=198.51.100.1
 api=203.0.113.1
