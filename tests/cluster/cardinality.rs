@@ -100,7 +100,9 @@ fn wait_equal(node: &Node, filter: &str, prometheus: &Prometheus, selector: &str
         found.extend(differences(ours("by=label", "/series"), series));
         let values = of_labels(|values| values.len() as u64);
         found.extend(differences(ours("by=label", "/values/count"), values));
-        for label in ["instance", "le", "mode"] {
+        // A question names one label: the filter's, if it has one.
+        let filtered = filter.split_once("label=").map(|(_, label)| vec![label]);
+        for label in filtered.unwrap_or(vec!["instance", "le", "mode"]) {
             let values = ours(&format!("by=value&label={label}"), "/series");
             found.extend(differences(
                 values,

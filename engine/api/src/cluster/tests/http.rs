@@ -182,7 +182,10 @@ async fn pages_of_targets() {
     for one in all["targets"].as_array().unwrap() {
         assert_eq!(one["health"].is_null(), one["owner"] == "gone", "{one}");
     }
-    assert_eq!(all["warnings"], json!(["gone: no connection"]));
+    // Like a node of an earlier release, `b` answers only about health.
+    let older = "b: the sizes of its targets are missing: it does not know the question: releases \
+                 differ";
+    assert_eq!(all["warnings"], json!(["gone: no connection", older]));
 
     assert_eq!(page("offset=9&limit=1").await["targets"][0], list[9]);
     let down = page("state=down&scope=all").await;
