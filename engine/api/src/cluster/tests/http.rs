@@ -205,7 +205,7 @@ async fn pages_of_targets() {
     let reversed = page("sort=-url&job=node&per_job=2").await;
     assert_eq!(reversed["targets"][9]["url"], list[0]["url"]);
 
-    for bad in ["sort=size", "state=ill", "limit=x", "scope=none"] {
+    for bad in ["sort=area", "state=ill", "limit=x", "scope=none"] {
         let (status, answer) = api.get(&format!("/api/v1/cluster/targets?{bad}")).await;
         assert_eq!(status, 400, "{answer}");
         assert_eq!(answer["errorType"], "bad_data");
