@@ -55,6 +55,8 @@ fn look_at_targets(browser: &mut Browser) {
     browser.wait_for(HAS_NO_MARKUP);
 
     browser.click("Overview");
+    // Until the first page is there, the next click would follow the link to the target itself.
+    browser.expect(&["Targets that are down"]);
     browser.click("http://");
     browser.expect(&[
         "status 503",
