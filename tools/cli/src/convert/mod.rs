@@ -5,6 +5,8 @@
 //! there is no second list of supported keys.
 
 mod alloy;
+#[allow(dead_code)]
+mod exporters;
 mod report;
 mod tree;
 mod vmagent;
