@@ -1,12 +1,15 @@
 //! Defines the types that all crates of the engine share: labels, relabelling rules and settings.
 
 pub mod cloud;
+mod expression;
 pub mod http_client;
 pub mod labels;
 pub mod names;
 pub mod networks;
 pub mod relabel;
 mod secret;
+#[doc(hidden)]
+pub mod selector;
 #[doc(hidden)]
 pub mod series_limits;
 pub mod settings;

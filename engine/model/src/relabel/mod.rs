@@ -6,19 +6,17 @@
 
 mod block_room;
 mod case;
-mod expression;
 mod limit;
-mod re2;
 mod rule;
 mod template;
 #[cfg(test)]
 mod tests;
 
+pub use crate::expression::with_regex_bytes_max;
+#[doc(hidden)]
+pub use crate::expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max};
 #[doc(hidden)]
 pub use block_room::BlockRoom;
-pub use expression::with_regex_bytes_max;
-#[doc(hidden)]
-pub use expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max};
 #[doc(hidden)]
 pub use limit::{Excess, Limit};
 pub use rule::{Action, RuleConfig};

@@ -4,9 +4,9 @@
 
 use super::Verdict;
 use super::case::{to_lower, to_upper};
-use super::expression::{self, Expression};
 use super::limit::{Excess, Room, label_size};
 use super::template::Template;
+use crate::expression::{self, Expression};
 use crate::labels::{LabelsBuilder, Value};
 use crate::names::{Validation, not_legacy};
 use md5::{Digest, Md5};

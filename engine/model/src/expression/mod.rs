@@ -1,6 +1,8 @@
-//! Compiles the `regex` of rules, within limits for each expression and for all of a document.
+//! Compiles the regular expressions of rules and selectors, within limits for each expression and
+//! for all of a document.
 
-use super::re2;
+mod re2;
+
 use crate::shown::shortened;
 use regex_automata::meta::{BuildError, Regex};
 use regex_automata::nfa::thompson::WhichCaptures;
@@ -56,10 +58,10 @@ pub fn with_regex_total_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T 
 }
 
 /// A compiled expression that matches whole texts.
-pub(super) struct Expression {
-    pub(super) regex: Regex,
+pub(crate) struct Expression {
+    pub(crate) regex: Regex,
     /// The names of the capture groups; `[0]` is the whole match.
-    pub(super) group_names: Vec<Option<String>>,
+    pub(crate) group_names: Vec<Option<String>>,
 }
 
 /// Leaves out the automaton and its caches, which are large and change with use.
@@ -72,7 +74,7 @@ impl std::fmt::Debug for Expression {
 type Compiled = Result<Arc<Expression>, String>;
 
 /// Compiles `source`. Without `has_groups`, it only tells whether a text matches.
-pub(super) fn compile(source: &str, has_groups: bool) -> Compiled {
+pub(crate) fn compile(source: &str, has_groups: bool) -> Compiled {
     let compiled = DOCUMENT.with_borrow_mut(|document| match document {
         Some(document) => document.get(source, has_groups),
         None => Document::new(FILE_REGEX_BYTES_MAX).compile(source, has_groups),
