@@ -66,6 +66,16 @@ impl Slots {
         }
     }
 
+    /// Scrape times that lie `offset_ms` after the multiples of the interval, whatever the target.
+    #[doc(hidden)]
+    pub fn at_offset(offset_ms: u64, interval_ms: u64) -> Self {
+        let interval_ms = interval_ms.clamp(1, i64::MAX as u64);
+        Self {
+            interval_ms: interval_ms as i64,
+            phase_ms: (offset_ms % interval_ms) as i64,
+        }
+    }
+
     /// The time between two scheduled scrapes, in ms.
     pub fn interval_ms(&self) -> u64 {
         self.interval_ms as u64

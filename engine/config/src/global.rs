@@ -3,9 +3,10 @@
 use super::expand::expand;
 use super::naming::{self, Naming};
 use super::section::{Fields, Key, Section, key, one_of, pick};
-use super::series_limits;
 use super::yaml::Value;
 use super::{Features, ScrapeProtocol, ScrapeRules, StartTimestamps, storage};
+use super::{job_options, series_limits};
+use ringscrape_model::job_options::JobOptions;
 use ringscrape_model::labels::Labels;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -72,6 +73,14 @@ pub(crate) const GLOBAL: Section = Section::new(
         NATIVE,
         ALWAYS_CLASSIC,
         CONVERT_CLASSIC,
+        job_options::BOUNDS,
+        job_options::PARSING,
+        job_options::TARGETS,
+        job_options::PORT,
+        job_options::RESERVED,
+        job_options::CONFLICTS,
+        job_options::NO_MARKERS,
+        job_options::NO_KEEPALIVE,
         key("query_log_file", "path", "none").doc("No effect: queries are not answered here."),
         key("rule_query_offset", "duration", "0").doc("No effect: there are no rules to evaluate."),
     ],
@@ -166,6 +175,7 @@ pub struct Global {
     pub(crate) limits: Limits,
     pub(crate) series_limits: series_limits::Values,
     pub(crate) extra_scrape_metrics: bool,
+    pub(crate) job_options: JobOptions,
 }
 
 /// The limits that `global` and jobs have in common; 0 = none.
@@ -240,6 +250,7 @@ pub(crate) fn read(
         start_timestamps: features.start_timestamps,
         limits: Limits::read(fields, Limits::default()),
         series_limits,
+        job_options: job_options::overridden(JobOptions::NONE, fields),
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
     }
 }

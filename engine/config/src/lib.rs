@@ -18,6 +18,7 @@ mod group_labels;
 mod http_client;
 mod instance;
 mod job_files;
+mod job_options;
 mod job_room;
 mod kvstore;
 pub mod model;

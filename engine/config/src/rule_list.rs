@@ -38,3 +38,6 @@ pub fn read_rules(text: &str, validation: Validation) -> Result<Rules, Vec<Probl
     });
     problems.finish().map(|()| rules)
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,8 @@ use super::naming::{self, Naming};
 use super::section::{Fields, Problems, Section, key};
 use super::yaml::{At, Node, Value};
 use super::{
-    ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, relabel, sd, series_limits,
+    ScrapeConfig, ScrapeRules, StaticConfig, clustering, discovery, job_options, relabel, sd,
+    series_limits,
 };
 use ahash::AHashMap;
 use std::path::Path;
@@ -66,6 +67,16 @@ pub(crate) const SCRAPE: Section = Section::new(
         ),
         key("native_histogram_min_bucket_factor", "number", "0 = none")
             .doc("A native histogram whose buckets grow by a smaller factor is made coarser."),
+        job_options::BOUNDS.inherited(),
+        job_options::PARSING.inherited(),
+        job_options::TARGETS.inherited(),
+        job_options::PORT.inherited(),
+        job_options::RESERVED.inherited(),
+        job_options::CONFLICTS.inherited(),
+        job_options::NO_MARKERS.inherited(),
+        job_options::NO_KEEPALIVE.inherited(),
+        job_options::ALIGN,
+        job_options::OFFSET,
         key("clustering", "mapping", "enabled")
             .doc("How the nodes of a cluster share the job's targets."),
         key("static_configs", "list", "none").doc("Targets given here."),
@@ -192,6 +203,9 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let clustering = clustering::read(fields, is_local(fields, &sd_configs));
     let series_limits = global.series_limits.overridden_by(fields);
     let series_limits = series_limits.of_job(name, global.is_stored);
+    let options = job_options::of_job(&global.job_options, &global.external_labels, fields);
+    let checks_addresses = relabel_configs.is_empty() && !options.lenient_targets;
+    let rules = rules(fields, global, naming, limits).with_options(options);
     ScrapeConfig {
         job_name: name.to_owned(),
         scrape_interval_ms,
@@ -199,7 +213,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         metrics_path: fields.text("metrics_path").unwrap_or("/metrics").to_owned(),
         scheme: scheme.unwrap_or("http").to_owned(),
         params: params(fields),
-        rules: Arc::new(rules(fields, global, naming, limits).with_series_limits(series_limits)),
+        rules: Arc::new(rules.with_series_limits(series_limits)),
         http_client: clients.allowing(&global.allowed_files).client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,
@@ -208,7 +222,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         key_labels: clustering.key_labels,
         replication_factor: clustering.factor,
         replica_label: clustering.replica_label,
-        static_configs: static_configs(fields, relabel_configs.is_empty()),
+        static_configs: static_configs(fields, checks_addresses),
         relabel_configs,
         file_sd_configs: discovery::file_sd_configs(fields, folder),
         http_sd_configs: discovery::http_sd_configs(fields, clients),
@@ -324,7 +338,7 @@ fn static_config(node: &Node, check_addresses: bool, problems: &Problems) -> Sta
         {
             let message = format!(
                 "target {address:?} is not a `host:port`: give the path as `metrics_path`, or \
-                 take it apart in `relabel_configs`"
+                 set `lenient_targets: true`"
             );
             problems.add(item.at, message);
         }

@@ -13,9 +13,10 @@ use super::{
     ScrapeRules, StaticConfig,
 };
 use ringscrape_model::http_client::HttpClientConfig;
+use ringscrape_model::job_options::JobOptions;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::{Escaping, Validation};
-use ringscrape_model::relabel::{RuleConfig, Rules};
+use ringscrape_model::relabel::{Extension, RuleConfig, Rules};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Hashes the settings on which nodes must agree in order to share a job's targets.
@@ -244,12 +245,35 @@ impl StableHasher {
                 self.number(budget.map_or(0, |budget| budget.series));
             }
         }
+        self.options(rules.options());
         let (native, default) = (native_of(rules), native_of(&ScrapeRules::default()));
         if native != default {
             self.text("native_histograms");
             for number in native {
                 self.number(number);
             }
+        }
+    }
+
+    /// Leaves out `disable_keepalive`, and the names of external labels, which nodes may differ in.
+    fn options(&mut self, options: &JobOptions) {
+        let series = &options.series;
+        for (is_set, name) in [
+            (series.bounds_as_exposed, "bounds_as_exposed"),
+            (series.lenient_parsing, "lenient_parsing"),
+            (series.drop_reserved_labels, "drop_reserved_labels"),
+            (series.rename_conflicts, "rename_conflicts"),
+            (options.lenient_targets, "lenient_targets"),
+            (options.instance_default_port, "instance_default_port"),
+            (options.no_stale_markers, "no_stale_markers"),
+        ] {
+            if is_set {
+                self.text(name);
+            }
+        }
+        if let Some(offset_ms) = options.offset_ms {
+            self.text("scrape_offset");
+            self.number(offset_ms);
         }
     }
 
@@ -265,8 +289,15 @@ impl StableHasher {
 
     fn relabel(&mut self, rules: &Rules) {
         self.number(rules.configs().len() as u64);
-        for rule in rules.configs() {
+        for (rule, extension) in rules.configs().zip(rules.extensions()) {
             self.rule(rule);
+            if extension != Extension::NONE {
+                self.text(extension.action_name(rule));
+                self.list(&extension.condition, |hash, one| hash.text(one.as_str()));
+                self.flag(extension.is_vmagent);
+                self.text(&extension.pattern);
+                self.pairs(&extension.labels);
+            }
         }
     }
 
@@ -337,6 +368,20 @@ mod tests {
             "  file_sd_configs: [{files: [a.json]}]\n",
             "  http_sd_configs: [{url: 'http://u:p@h/'}]\n",
             "  http_sd_configs: [{url: 'http://u:q@h/'}]\n",
+            "  bounds_as_exposed: true\n",
+            "  lenient_parsing: true\n",
+            "  lenient_targets: true\n",
+            "  instance_default_port: true\n",
+            "  drop_reserved_labels: true\n",
+            "  rename_conflicts: true\n",
+            "  no_stale_markers: true\n",
+            "  scrape_align_interval: 1m\n",
+            "  scrape_offset: 1s\n",
+            "  relabel_configs: [{action: drop}]\n",
+            "  relabel_configs: [{action: drop, dialect: vmagent}]\n",
+            "  relabel_configs: [{action: drop, if: a}]\n",
+            "  relabel_configs: [{action: drop, if: b}]\n",
+            "  relabel_configs: [{action: drop_metrics, if: b}]\n",
             "  scrape_native_histograms: true\n",
             "  always_scrape_classic_histograms: true\n",
             "  native_histogram_bucket_limit: 5\n",
@@ -346,6 +391,7 @@ mod tests {
         assert_eq!(hashes.len(), settings.len());
         let same = |a: &str, b: &str| assert_eq!(hash(a), hash(b));
         same("", "  keep_dropped_targets: 5\n");
+        same("", "  lenient_parsing: false\n  scrape_offset: 0s\n");
         same("", "  scrape_interval: 1m\n");
         same("", "  clustering: {key_labels: []}\n");
         same("", "  clustering: {replication_factor: 1}\n");

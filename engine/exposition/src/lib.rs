@@ -18,13 +18,15 @@
 //! 4. [`plain_value`] either declines or agrees with `value_line`, whatever surrounds the line.
 //! 5. The fast path for series (`fast_path.rs`) either declines or agrees with the grammars.
 //!
-//! One bad line fails the scrape, as in Prometheus. `text.rs`, `openmetrics.rs` and `label_list.rs`
-//! list the deviations from Prometheus' grammars.
+//! One bad line fails the scrape, as in Prometheus, unless `lenient.rs` rewrites it. `text.rs`,
+//! `openmetrics.rs` and `label_list.rs` list the deviations from Prometheus' grammars.
 
 mod fast_path;
 pub mod fuzz;
 mod label_list;
 mod lanes;
+#[doc(hidden)]
+pub mod lenient;
 mod number;
 mod openmetrics;
 pub mod protobuf;

@@ -361,8 +361,8 @@ impl Exchange {
         sink: &mut S,
     ) -> Result<(), FetchError> {
         self.status = head.status;
-        self.keep_alive = head.keep_alive;
         let settings = self.request.settings();
+        self.keep_alive = head.keep_alive && settings.keeps_alive;
         let unwanted = if head.status == 200 {
             match head.encoding {
                 Encoding::Unsupported(name) => AfterDrain::Fail(FetchError::ContentEncoding(name)),

@@ -21,6 +21,8 @@ use std::sync::Arc;
 pub struct RequestSettings {
     /// The headers after `Host`, including the final blank line.
     fields: Box<str>,
+    /// Whether a connection may serve further requests.
+    pub(crate) keeps_alive: bool,
     /// Uncompressed bytes at which a body fails the scrape; `u64::MAX` if there is no limit.
     pub body_size_limit_bytes: u64,
     /// Whether 301, 302, 303, 307 and 308 are followed.
@@ -38,8 +40,14 @@ impl RequestSettings {
             true => "gzip",
             false => "identity",
         };
+        let keeps_alive = !rules.options().disable_keepalive;
+        let connection = if keeps_alive {
+            ""
+        } else {
+            "Connection: close\r\n"
+        };
         let fields = format!(
-            "User-Agent: ringscrape/{}\r\nAccept: {}\r\nAccept-Encoding: {encoding}\r\n\
+            "{connection}User-Agent: ringscrape/{}\r\nAccept: {}\r\nAccept-Encoding: {encoding}\r\n\
              X-Prometheus-Scrape-Timeout-Seconds: {}\r\n\r\n",
             env!("CARGO_PKG_VERSION"),
             accept_escaped(&rules.scrape_protocols, rules.escaping),
@@ -47,6 +55,7 @@ impl RequestSettings {
         );
         RequestSettings {
             fields: fields.into(),
+            keeps_alive,
             body_size_limit_bytes: match rules.body_size_limit_bytes {
                 0 => u64::MAX,
                 limit => limit,

@@ -3,7 +3,7 @@
 use crate::table::*;
 use crate::{Exposition, Latency, ShardFigures};
 use ringscrape_shard::intervals::Intervals;
-use ringscrape_shard::{budget, memory};
+use ringscrape_shard::{budget, malformed, memory};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::error::DamageKind;
 use std::collections::BTreeMap;
@@ -81,6 +81,8 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
         let label = metric.labels.first().map(|name| (*name, *label));
         out.sample(metric, label.as_slice(), sum(value));
     }
+    let cause = [("cause", "malformed_line")];
+    out.sample(&SAMPLES_DROPPED, &cause, malformed::lines() as f64);
     for (index, kind) in DamageKind::ALL.into_iter().enumerate() {
         let count = sum(&|s| s.log.damage[index]);
         out.sample(&WAL_DAMAGE_BY_CAUSE, &[("cause", kind.name())], count);

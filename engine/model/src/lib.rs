@@ -3,6 +3,8 @@
 pub mod cloud;
 mod expression;
 pub mod http_client;
+#[doc(hidden)]
+pub mod job_options;
 pub mod labels;
 pub mod names;
 pub mod networks;

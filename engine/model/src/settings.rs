@@ -1,6 +1,7 @@
 //! Defines the validated settings for scraping a target and for sending to a receiver.
 
 use crate::http_client::{HttpClientConfig, without_user};
+use crate::job_options::JobOptions;
 use crate::labels::Labels;
 use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
@@ -77,6 +78,20 @@ impl ScrapeRules {
     #[doc(hidden)]
     pub fn series_limits(&self) -> SeriesLimits {
         self.metric_relabel_configs.series_limits()
+    }
+
+    /// The job's settings that Prometheus does not have. They are stored like the limits.
+    #[doc(hidden)]
+    pub fn options(&self) -> &JobOptions {
+        self.metric_relabel_configs.job_options()
+    }
+
+    /// Replaces [`ScrapeRules::options`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_options(mut self, options: JobOptions) -> Self {
+        self.metric_relabel_configs = self.metric_relabel_configs.with_job_options(options);
+        self
     }
 
     /// Replaces [`ScrapeRules::series_limits`].

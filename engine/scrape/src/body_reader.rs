@@ -1,6 +1,10 @@
 //! Reads a scrape's response body chunk by chunk and builds its record for the write-ahead log.
 
 mod admit;
+mod lenient;
+mod runs;
+
+pub use lenient::Malformed;
 
 use super::admission::Admission;
 use super::change::{Change, known_apart};
@@ -16,18 +20,15 @@ use super::sides::sides;
 use super::target_state::TargetState;
 use super::text_converter::TextConverter;
 use super::timestamps::Judged;
-use crate::matcher::{Derivation, Layout, Matcher, Parts, Segment, Source, Tables, kinds};
+use crate::matcher::{
+    BodyError, Derivation, Layout, Matcher, Parts, Segment, Source, Tables, kinds,
+};
+use lenient::Lenient;
 use ringscrape_exposition::Dialect;
 use ringscrape_wal::definition::next_id;
+use runs::{is_fragmented, truncate};
 use std::rc::Rc;
 use std::slice;
-
-/// A layout (the cached lines of a body, stored as ranges of shared text blocks) is rebuilt when
-/// its number of ranges exceeds half its number of lines plus this slack.
-const RUNS_SPARE: usize = 64;
-/// A layout (the cached lines of a body) is rebuilt when the shared text blocks that it refers to
-/// hold more than twice as many lines as it uses, plus this slack.
-const ENTRIES_SPARE: usize = 200;
 
 /// Reads the body of one scrape.
 #[derive(Debug)]
@@ -38,6 +39,8 @@ pub struct BodyReader {
     /// Set if a text body's histograms or `_created` series must be converted before its lines are
     /// compared with those of the previous scrape.
     converter: Option<Box<TextConverter>>,
+    /// Set if the job has `lenient_parsing` and the body is text.
+    lenient: Option<Box<Lenient>>,
     error: Option<ScrapeError>,
     /// See `Need::line_bytes`.
     line_bytes: usize,
@@ -52,6 +55,7 @@ impl BodyReader {
     /// Begins a scrape of the target that `state` belongs to. No other scrape of that target may
     /// begin until `finish` is called.
     pub fn begin(tables: &mut Tables, state: &TargetState, dialect: Dialect) -> Self {
+        let (dialect, lenient) = Lenient::begin(state, dialect);
         let hasher = tables.hasher().clone();
         let scratch = tables.take_scratch();
         let mut matcher = Matcher::new(scratch, hasher, state.layout.clone(), dialect);
@@ -64,6 +68,7 @@ impl BodyReader {
             matcher,
             protobuf,
             converter,
+            lenient,
             error: None,
             line_bytes: Need::line_bytes(state.target.labels.len()),
             checks: Checks::default(),
@@ -81,6 +86,7 @@ impl BodyReader {
             matcher: Matcher::new(scratch, hasher, None, dialect),
             protobuf: None,
             converter: None,
+            lenient: None,
             error: None,
             line_bytes: Need::line_bytes(0),
             checks: Checks::default(),
@@ -158,9 +164,13 @@ impl BodyReader {
             self.error = fed.as_ref().err().cloned();
             return fed.map(|()| window.len());
         }
-        let fed = match &mut self.converter {
-            Some(converter) => converter.feed(&mut self.matcher, window, last),
-            None => self.matcher.feed(window, last),
+        let fed = match self.lenient.take() {
+            None => self.feed_text(window, last),
+            Some(mut lenient) => {
+                let fed = self.feed_leniently(&mut lenient, window, last);
+                self.lenient = Some(lenient);
+                fed
+            }
         };
         fed.map_err(|error| {
             // A converter counts the lines itself.
@@ -176,6 +186,13 @@ impl BodyReader {
         })
     }
 
+    fn feed_text(&mut self, window: &[u8], last: bool) -> Result<usize, BodyError> {
+        match &mut self.converter {
+            Some(converter) => converter.feed(&mut self.matcher, window, last),
+            None => self.matcher.feed(window, last),
+        }
+    }
+
     /// The memory that the scrape needs for what has been read. Cheap to compute.
     #[doc(hidden)]
     pub fn need(&self) -> Need {
@@ -188,7 +205,11 @@ impl BodyReader {
         let filtered = admission.map_or(Need::default(), |one| {
             one.need(&self.matcher, self.line_bytes)
         });
-        self.matcher.need(self.line_bytes) + converted + filtered
+        let repaired = self
+            .lenient
+            .as_deref()
+            .map_or(Need::default(), Lenient::need);
+        self.matcher.need(self.line_bytes) + converted + filtered + repaired
     }
 
     /// Whether `check` should be called, now that the scrape has this `need`.
@@ -236,6 +257,8 @@ impl BodyReader {
         }
         if !state.rules.honor_timestamps {
             self.matcher.scratch.stamps.clear();
+        } else if self.lenient.is_some() {
+            self.correct_timestamps();
         }
         let refused = self.admit(tables, state);
         let mut outcome = if self.error.is_none() && self.matcher.consumed == 0 {
@@ -466,28 +489,4 @@ impl BodyReader {
         let change = Change::new(old.as_deref(), &layout, &segments, &target, tables.hasher());
         commit(tables, state, &change, &layout, scratch, report, stats)
     }
-}
-
-/// Truncates `segments` so that they cover only the first `len` sample lines.
-fn truncate(segments: &mut Vec<Segment>, len: u32) {
-    segments.retain(|segment| segment.at < len);
-    if let Some(last) = segments.last_mut() {
-        last.len = last.len.min(len - last.at);
-    }
-}
-
-/// Whether a layout is split into so many runs of lines, or retains so much unused text, that it
-/// should be rebuilt.
-fn is_fragmented(runs: &[crate::matcher::TextRun], len: u32) -> bool {
-    if runs.len() > RUNS_SPARE + len as usize / 2 {
-        return true;
-    }
-    let mut blocks: Vec<_> = runs
-        .iter()
-        .map(|run| (run.block.id, run.block.len()))
-        .collect();
-    blocks.sort_unstable();
-    blocks.dedup();
-    let held: usize = blocks.iter().map(|&(_, len)| len as usize).sum();
-    held > ENTRIES_SPARE + 2 * len as usize
 }

@@ -58,6 +58,8 @@ mod tests;
 
 pub use body_reader::BodyReader;
 #[doc(hidden)]
+pub use body_reader::Malformed;
+#[doc(hidden)]
 pub use excess::Excess;
 #[doc(hidden)]
 pub use need::Need;

@@ -262,7 +262,7 @@ impl SeriesReader {
 
     /// Encodes a line of `text`. Returns whether its labels are valid.
     fn parse(&mut self, text: &TextRun, index: u32, derivation: &Derivation) -> bool {
-        let kind = text.block.kinds[index as usize].used.unwrap_or_default();
+        let kind = derivation.rules.kind(&text.block, index);
         let line = text.block.series(index, &mut self.text);
         let mut labels = Vec::with_capacity(16);
         let is_valid =
@@ -346,6 +346,7 @@ fn only_filters(derivation: &Derivation) -> bool {
     use Action::{Drop, DropEqual, Keep, KeepEqual};
     let mut rules = derivation.rules.metric_relabel_configs.configs();
     rules.all(|rule| matches!(rule.action, Keep | Drop | KeepEqual | DropEqual))
+        && !derivation.rules.options.changes_any()
 }
 
 /// Encodes the exposed labels and the target's, with conflicts resolved as in `Derivation`.

@@ -39,8 +39,11 @@ mod charging;
 mod clients;
 mod connect;
 mod lookups;
+#[doc(hidden)]
+pub mod malformed;
 mod named;
 mod names;
+mod outcome;
 mod scrapes;
 #[doc(hidden)]
 pub mod series_limits;

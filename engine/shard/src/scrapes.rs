@@ -5,7 +5,7 @@ use super::error_text;
 use super::handovers::Handovers;
 use super::lookups::Lookups;
 use super::series_limits::Limits;
-use super::targets::{Lifecycle, NameState, RunningScrape, TargetEntry, Targets};
+use super::targets::{Lifecycle, NameState, RunningScrape, Targets};
 use crate::Fetcher;
 use crate::budget::Claim;
 use crate::cardinality::changes::Changes;
@@ -13,13 +13,14 @@ use crate::clock;
 use crate::failure_log::FailureLog;
 use crate::figures::ShardFigures;
 use crate::mailbox::{FromShard, HostPort, ShardIndex};
+use crate::outcome::outcome;
 use crate::recent::{BodyStart, ErrorBodies};
 use crate::schedule::{Due, Wheel};
 use crate::status::Health;
 use ringscrape_exposition::Dialect;
 use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now, Phase};
 use ringscrape_scrape::matcher::Tables;
-use ringscrape_scrape::{BodyReader, Failure, Outcome, Report, ScrapeError, end_of_run, fail};
+use ringscrape_scrape::{BodyReader, Failure, Outcome, Report, ScrapeError, end_of_run};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
@@ -357,6 +358,13 @@ impl Scrapes {
 
     fn log_outcome(&mut self, index: usize, mut outcome: Outcome, now_ms: i64) {
         let entry = &mut self.targets.slab[index];
+        if !outcome.stale.is_empty() && entry.target.scrape_config.rules.options().no_stale_markers
+        {
+            (outcome.stale, outcome.stats.stale_markers) = (Box::default(), 0);
+            if outcome.values.is_empty() {
+                return;
+            }
+        }
         let figures = &mut self.figures;
         let stats = &outcome.stats;
         figures.matched += u64::from(stats.matched);
@@ -434,57 +442,6 @@ impl BodySink for Scrapes {
             self.wait_for_lookup(index, name);
         }
     }
-}
-
-/// Builds the outcome of a scrape and its `result` label.
-fn outcome(
-    tables: &mut Tables,
-    entry: &mut TargetEntry,
-    reader: Option<BodyReader>,
-    result: Result<FetchStats, FetchError>,
-    report: Report,
-) -> (Outcome, &'static str) {
-    let is_stored = entry.target.scrape_config.rules.is_stored();
-    let is_cut = reader.as_ref().is_some_and(BodyReader::is_past_limit);
-    let outcome = match (result, reader) {
-        (Err(_), Some(reader)) if is_cut => reader.finish(tables, entry.state(), &report),
-        (Ok(_), Some(reader)) => reader.finish(tables, entry.state(), &report),
-        (Ok(_), None) => {
-            let failure = Failure::Other("BUG: the response ended before its headers".to_owned());
-            fail(tables, entry.state(), failure, &report)
-        }
-        (Err(error), _) => {
-            let failure = match &error {
-                FetchError::BodySizeLimit => Failure::BodySizeLimit {
-                    limit_bytes: entry.target.scrape_config.rules.body_size_limit_bytes,
-                },
-                other => Failure::Other(other.to_string()),
-            };
-            let stored = is_stored.then(|| entry.target.url_parts());
-            entry.last_error = error_text::fetch_error(&error, stored.as_deref());
-            return (fail(tables, entry.state(), failure, &report), error.cause());
-        }
-    };
-    let cause = match &outcome.error {
-        None => "ok",
-        Some(ScrapeError::Parse { .. } | ScrapeError::Protobuf { .. }) => "parse",
-        Some(ScrapeError::Histogram(_)) => "histogram",
-        Some(ScrapeError::BucketLimit { .. }) => "bucket_limit",
-        Some(ScrapeError::Series(_)) => "series",
-        Some(ScrapeError::LabelLimit(_)) => "label_limit",
-        Some(ScrapeError::SampleLimit { .. }) => "sample_limit",
-        Some(ScrapeError::Incomplete) => "closed",
-        Some(ScrapeError::Failed(_)) => "failed",
-    };
-    entry.last_error = outcome
-        .error
-        .as_ref()
-        .map(|error| error_text::scrape_error(error, is_stored))
-        .unwrap_or_default();
-    if is_cut {
-        entry.last_error += "; the rest of the body was not read";
-    }
-    (outcome, cause)
 }
 
 /// Reads the monotonic clock and the wall clock.

@@ -107,7 +107,10 @@ impl Target {
 
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
-        Slots::of_replica(self.common_key, self.interval_ms, self.spot.replica)
+        match self.scrape_config.rules.options().offset_ms {
+            None => Slots::of_replica(self.common_key, self.interval_ms, self.spot.replica),
+            Some(offset_ms) => Slots::at_offset(offset_ms, self.interval_ms),
+        }
     }
 
     /// The URL to scrape, in parts.

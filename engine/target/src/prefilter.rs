@@ -5,9 +5,10 @@ use crate::META_PREFIX;
 use crate::objects::{LabelWriter, Object};
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::{Action, Limit, RuleConfig, Rules, Verdict};
+use ringscrape_model::selector::Selector;
 
 /// The `keep` and `drop` rules that read only `__meta_*` labels, before any rule can have changed
-/// those. Each is stored with its source labels.
+/// those. Each is stored with the labels that it reads.
 #[derive(Debug, Clone)]
 pub(crate) struct Prefilter(Vec<(Vec<String>, Rules)>);
 
@@ -18,7 +19,13 @@ impl Prefilter {
             .zip(rules.each())
             .take_while(|(rule, _)| !may_change_meta_labels(rule));
         let filters = leading.filter_map(|(rule, compiled)| {
-            let sources = rule.source_labels.clone()?;
+            let extension = compiled.extensions().next()?;
+            let mut sources = rule.source_labels.clone().unwrap_or_default();
+            let tested = extension.condition.iter().flat_map(Selector::labels);
+            sources.extend(tested.map(str::to_owned));
+            if sources.is_empty() || extension.action.is_some() {
+                return None;
+            }
             let reads_meta = sources.iter().all(|name| name.starts_with(META_PREFIX));
             if !reads_meta || !matches!(rule.action, Action::Keep | Action::Drop) {
                 return None;

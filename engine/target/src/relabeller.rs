@@ -116,13 +116,18 @@ fn build(
     labels: &mut LabelsBuilder,
     discovered: &Discovered,
 ) -> Result<Target, String> {
+    let options = config.rules.options();
+    if options.lenient_targets {
+        complete(config, labels);
+    }
     let address = labels.text(ADDRESS).to_owned();
     if address.is_empty() {
         return Err("no address: `__address__` is empty after relabel_configs".into());
     }
     if address.contains('/') {
         return Err(format!(
-            "address {address:?} is not a `host:port`: it holds a \"/\""
+            "address {address:?} is not a `host:port`: it holds a \"/\"; `lenient_targets: true` \
+             allows that"
         ));
     }
     let interval_ms = duration(labels, INTERVAL)?;
@@ -133,7 +138,10 @@ fn build(
             format_duration(config.interval_min_ms)
         ));
     }
-    let timeout_ms = duration(labels, TIMEOUT)?;
+    let mut timeout_ms = duration(labels, TIMEOUT)?;
+    if options.lenient_targets {
+        timeout_ms = timeout_ms.min(interval_ms);
+    }
     if timeout_ms > interval_ms {
         let (timeout, interval) = (labels.text(TIMEOUT), labels.text(INTERVAL));
         return Err(format!(
@@ -142,20 +150,26 @@ fn build(
     }
     let histograms = Histograms::of_job(&config.rules).overridden_by(labels)?;
     labels.retain(|name| !name.starts_with(META_PREFIX));
-    if labels.get("instance").is_none() {
-        labels.set_text("instance", &address);
-    }
-    let query = url::encode_query(&query(config, labels));
     let scheme = labels.text(SCHEME).to_owned();
-    let (mut url, mut blocked) =
-        TargetUrl::new(&scheme, &address, labels.text(METRICS_PATH), &query);
+    if labels.get("instance").is_none() {
+        match options.instance_default_port {
+            true => labels.set_text("instance", &url::with_default_port(&address, &scheme)),
+            false => labels.set_text("instance", &address),
+        }
+    }
+    let params = url::encode_query(&query(config, labels));
+    let (path, query) = match options.lenient_targets {
+        true => url::split_path(labels.text(METRICS_PATH), &params),
+        false => (url::encode_path(labels.text(METRICS_PATH)), params),
+    };
+    let (mut url, mut blocked) = TargetUrl::new(&scheme, &address, &path, &query);
     if labels.get(UNIX_SOCKET).is_some() {
         match config.rules.is_stored() {
             true => blocked = Some("stored configurations may not use `__unix_socket__`".into()),
             false => url.unix_socket = Some(std::path::Path::new(labels.text(UNIX_SOCKET)).into()),
         }
     }
-    let scrape_url = url::display(&scheme, &address, labels.text(METRICS_PATH), &query);
+    let scrape_url = url::display(&scheme, &address, &path, &query);
     let zone_name = Box::<str>::from(labels.text(ZONE));
     labels.retain(|name| !name.starts_with(RESERVED_PREFIX));
     // Remove any replica label; `with_replica` sets it for each replica.
@@ -186,6 +200,27 @@ fn build(
         timeout_ms,
         blocked,
     })
+}
+
+/// Applies `lenient_targets`: moves the scheme and the path of an address into their labels, and
+/// gives the labels that rules have removed vmagent's defaults.
+fn complete(config: &ScrapeConfig, labels: &mut LabelsBuilder) {
+    let whole = labels.text(ADDRESS).to_owned();
+    let (scheme, address, path) = url::split_address(&whole);
+    labels.set_text(ADDRESS, address);
+    for (name, given, default) in [(SCHEME, scheme, "http"), (METRICS_PATH, path, "/metrics")] {
+        if !given.is_empty() {
+            labels.set_text(name, given);
+        } else if labels.get(name).is_none() {
+            labels.set_text(name, default);
+        }
+    }
+    let (interval_ms, timeout_ms) = (config.scrape_interval_ms, config.scrape_timeout_ms);
+    for (name, ms) in [(INTERVAL, interval_ms), (TIMEOUT, timeout_ms)] {
+        if labels.get(name).is_none() {
+            labels.set_text(name, &format_duration(ms));
+        }
+    }
 }
 
 fn duration(labels: &LabelsBuilder, name: &str) -> Result<u64, String> {

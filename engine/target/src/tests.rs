@@ -376,3 +376,38 @@ fn replicas_differ_in_their_label_place_and_slots() {
         (all.targets[0].key, &all.targets[0].labels)
     );
 }
+
+#[test]
+fn lenient_targets_may_be_urls() {
+    let keys = "  lenient_targets: true\n  instance_default_port: true\n  params: {p: [a b]}\n";
+    for (address, instance, url) in [
+        ("h", "h:80", "http://h/metrics?p=a+b"),
+        ("h:1/stats", "h:1", "http://h:1/stats?p=a+b"),
+        ("https://h", "h:443", "https://h/metrics?p=a+b"),
+        (
+            "http://[::1]:1/a%2Fb é?q={x}#y",
+            "[::1]:1",
+            "http://[::1]:1/a%2Fb%20%C3%A9?q={x}&p=a+b",
+        ),
+    ] {
+        let target = one(keys, &[(INTERVAL, "2s")], address);
+        assert_eq!(
+            (target.labels.get("instance"), &*target.scrape_url),
+            (instance, url)
+        );
+        assert!(url.ends_with(&target.url_parts().path_and_query), "{url}");
+        assert_eq!((&target.blocked, target.timeout_ms), (&None, 2_000));
+    }
+}
+
+#[test]
+fn an_offset_gives_all_targets_the_same_scrape_times() {
+    for (keys, phase_ms) in [
+        ("  scrape_align_interval: 1h\n", 0),
+        ("  scrape_align_interval: 1h\n  scrape_offset: 67s\n", 7_000),
+    ] {
+        for address in ["h:1", "h:2", "h:3"] {
+            assert_eq!(one(keys, &[], address).slots().phase_ms(), phase_ms);
+        }
+    }
+}

@@ -71,8 +71,8 @@ impl TargetUrl {
         self.unix_socket.is_none() && split_plain(whole) == Some(own)
     }
 
-    /// Builds the URL, and also returns the reason if it cannot be scraped. `query` must be
-    /// encoded, without the `?`.
+    /// Builds the URL, and also returns the reason if it cannot be scraped. `path` and `query`
+    /// must be encoded, the latter without the `?`.
     pub(super) fn new(
         scheme: &str,
         address: &str,
@@ -104,7 +104,7 @@ impl TargetUrl {
                 "scheme {other:?} is not supported; use http or https"
             )),
         };
-        let mut path_and_query = encode_path(path);
+        let mut path_and_query = path.to_owned();
         if path_and_query.is_empty() {
             path_and_query.push('/');
         }
@@ -220,31 +220,61 @@ fn name(host: &str) -> Result<String, &'static str> {
     }
 }
 
-/// The whole URL as Go's `URL.String` writes it.
+/// The whole URL as Go's `URL.String` writes it. `path` and `query` must be encoded.
 pub(super) fn display(scheme: &str, address: &str, path: &str, query: &str) -> String {
     let colon = if scheme.is_empty() { "" } else { ":" };
     let question = if query.is_empty() { "" } else { "?" };
     let host = percent_encode(address, |b| b"-._~!$&'()*+,;=:[]<>\"".contains(&b));
     // Unlike `format!`, this allocates no more than is needed.
-    [
-        scheme,
-        colon,
-        "//",
-        &host,
-        &encode_path(path),
-        question,
-        query,
-    ]
-    .concat()
+    [scheme, colon, "//", &host, path, question, query].concat()
 }
 
 /// Percent-encodes a path and makes it absolute. An empty path stays empty.
-fn encode_path(path: &str) -> String {
+pub(super) fn encode_path(path: &str) -> String {
     let encoded = percent_encode(path, |b| b"-._~$&+,/:;=@".contains(&b));
     if encoded.is_empty() || encoded.starts_with('/') {
         encoded
     } else {
         format!("/{encoded}")
+    }
+}
+
+/// Splits an address that may be a URL into its scheme, its `host:port`, and its path with the
+/// query. The first and the last may be empty.
+///
+/// Source: VictoriaMetrics lib/promrelabel/scrape_url.go.
+pub(super) fn split_address(address: &str) -> (&str, &str, &str) {
+    let (scheme, rest) = match address.split_once("://") {
+        Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
+        _ => ("", address),
+    };
+    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    (scheme, host, path)
+}
+
+/// Splits a part of a URL into its path and its query, to which `params` are added. What is encoded
+/// already stays as it is.
+pub(super) fn split_path(text: &str, params: &str) -> (String, String) {
+    let text = text.split('#').next().unwrap_or_default();
+    let (path, own) = text.split_once('?').unwrap_or((text, ""));
+    let encode = |text| percent_encode(text, |b| b"-._~$&+,/:;=@!'()*[]%?".contains(&b));
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let both = if own.is_empty() || params.is_empty() {
+        ""
+    } else {
+        "&"
+    };
+    // vmagent sends signs in a query, such as the braces of a selector, as they are.
+    let own = percent_encode(own, |b| b.is_ascii_graphic());
+    ([slash, &encode(path)].concat(), own + both + params)
+}
+
+/// The address with the scheme's port, if it has no colon.
+pub(super) fn with_default_port(address: &str, scheme: &str) -> String {
+    match (address.contains(':'), scheme) {
+        (true, _) => address.to_owned(),
+        (false, "https") => format!("{address}:{HTTPS_PORT}"),
+        (false, _) => format!("{address}:{HTTP_PORT}"),
     }
 }
 

@@ -5,7 +5,8 @@ use crate::cluster::Fleet;
 use crate::json::labels_object;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
-use ringscrape_model::relabel::RuleConfig;
+use ringscrape_model::relabel::{Extension, RuleConfig};
+use ringscrape_model::selector::Selector;
 use ringscrape_model::shown::shortened;
 use ringscrape_target::Discovered;
 use ringscrape_target::explain::Step;
@@ -53,10 +54,12 @@ pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
         }
         TargetState::Dropped => {
             let (mut number, mut action) = (0, "");
+            let mut extensions = found.job.config.relabel_configs.extensions();
             found
                 .discovered
                 .for_each_step(&found.job.config, &mut |step| {
-                    (number, action) = (number + 1, step.rule.action.name());
+                    let extension = extensions.next().unwrap_or(Extension::NONE);
+                    (number, action) = (number + 1, extension.action_name(&step.rule));
                 });
             format!("dropped by rule {number} ({action})")
         }
@@ -69,16 +72,18 @@ pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
 
 fn steps(discovered: &Discovered, config: &ScrapeConfig, mut input: Labels) -> Vec<Value> {
     let (mut steps, mut bytes) = (Vec::new(), 0);
+    let mut extensions = config.relabel_configs.extensions();
     discovered.for_each_step(config, &mut |one| {
+        let extension = extensions.next().unwrap_or(Extension::NONE);
         bytes += one.output.byte_len();
-        steps.push(step(&input, &one, bytes > STEPS_BYTES_MAX));
+        steps.push(step(&input, &one, extension, bytes > STEPS_BYTES_MAX));
         input = one.output;
     });
     steps
 }
 
 /// What one rule has done to `input`.
-pub(crate) fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
+pub(crate) fn step(input: &Labels, step: &Step, extension: &Extension, shortens: bool) -> Value {
     let Step {
         rule,
         output,
@@ -109,11 +114,14 @@ pub(crate) fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
     // The actions `keepequal` and `dropequal` compare their input with the value of `target_label`,
     // so show that label too.
     let compared = Some(&rule.target_label).filter(|_| rule.action.name().ends_with("equal"));
+    let compared = compared.filter(|name| !name.is_empty());
     let read = rule.source_labels.iter().flatten().chain(compared);
+    let tested = extension.condition.iter().flat_map(Selector::labels);
+    let read = read.map(String::as_str).chain(tested);
     let before = |name: &str| values.get(name).map_or("", |both| both.0);
     let mut out = json!({
-        "rule": rule_text(rule),
-        "read": object(&mut read.map(|name| (name.as_str(), before(name)))),
+        "rule": rule_text(rule, extension),
+        "read": object(&mut read.map(|name| (name, before(name)))),
         "changes": Value::from_iter(changes),
         "keep": keeps,
     });
@@ -125,9 +133,19 @@ pub(crate) fn step(input: &Labels, step: &Step, shortens: bool) -> Value {
 }
 
 /// The rule in one line, without the keys that have their defaults.
-fn rule_text(rule: &RuleConfig) -> String {
+fn rule_text(rule: &RuleConfig, extension: &Extension) -> String {
     let default = RuleConfig::default();
-    let mut keys = vec![format!("action: {}", rule.action.name())];
+    let mut keys = vec![format!("action: {}", extension.action_name(rule))];
+    let condition = Vec::from_iter(extension.condition.iter().map(Selector::as_str));
+    keys.extend((!condition.is_empty()).then(|| format!("if: {condition:?}")));
+    keys.extend(extension.is_vmagent.then(|| "dialect: vmagent".to_owned()));
+    if !extension.labels.is_empty() {
+        let labels = BTreeMap::from_iter(extension.labels.iter().cloned());
+        keys.push(format!(
+            "match: {:?}, labels: {labels:?}",
+            extension.pattern
+        ));
+    }
     keys.extend(
         rule.source_labels
             .iter()

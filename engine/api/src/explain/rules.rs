@@ -6,7 +6,7 @@ use crate::configs::yaml_text;
 use crate::json::labels_object;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_config::yaml::{self, At, Entry, Node};
-use ringscrape_model::relabel::{RuleConfig, Rules};
+use ringscrape_model::relabel::{Extension, RuleConfig, Rules};
 use ringscrape_target::{Discovered, Target};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
@@ -30,12 +30,29 @@ pub(crate) fn as_yaml(rules: &Rules) -> String {
     let node = |value| Node { at, value };
     let text = |text: &str| node(yaml::Value::Text(text.to_owned()));
     let default = RuleConfig::default();
-    let rule = |rule: &RuleConfig| {
+    let rule = |(rule, extension): (&RuleConfig, &Extension)| {
         let unless = |value: &str, default: &str| (value != default).then(|| text(value));
         let names = |names: &Vec<String>| names.iter().map(|name| text(name)).collect();
         let sources = rule.source_labels.as_ref().map(names);
+        let entry = |(key, node): (&str, Option<Node>)| {
+            let (key, key_at, node) = (key.to_owned(), at, node?);
+            Some(Entry { key, key_at, node })
+        };
+        let condition = Vec::from_iter(extension.condition.iter().map(|one| text(one.as_str())));
+        let labels = extension.labels.iter();
+        let labels = Vec::from_iter(labels.filter_map(|(name, to)| entry((name, Some(text(to))))));
         let keys = [
-            ("action", Some(text(rule.action.name()))),
+            (
+                "if",
+                (!condition.is_empty()).then(|| node(yaml::Value::List(condition))),
+            ),
+            ("action", Some(text(extension.action_name(rule)))),
+            ("dialect", extension.is_vmagent.then(|| text("vmagent"))),
+            ("match", unless(&extension.pattern, "")),
+            (
+                "labels",
+                (!labels.is_empty()).then(|| node(yaml::Value::Map(labels))),
+            ),
             ("source_labels", sources.map(yaml::Value::List).map(node)),
             ("separator", unless(&rule.separator, &default.separator)),
             ("regex", rule.regex.as_deref().map(text)),
@@ -46,10 +63,6 @@ pub(crate) fn as_yaml(rules: &Rules) -> String {
                 unless(&rule.replacement, &default.replacement),
             ),
         ];
-        let entry = |(key, node): (&str, Option<Node>)| {
-            let (key, key_at, node) = (key.to_owned(), at, node?);
-            Some(Entry { key, key_at, node })
-        };
         node(yaml::Value::Map(
             keys.into_iter().filter_map(entry).collect(),
         ))
@@ -57,7 +70,7 @@ pub(crate) fn as_yaml(rules: &Rules) -> String {
     match rules.is_empty() {
         true => String::new(),
         false => yaml_text(&node(yaml::Value::List(
-            rules.configs().map(rule).collect(),
+            rules.configs().zip(rules.extensions()).map(rule).collect(),
         ))),
     }
 }
@@ -172,6 +185,8 @@ mod tests {
             {source_labels: [a, "b c"], separator: "", regex: "x: \\d\n#", target_label: t},
             {action: hashmod, source_labels: [a], modulus: 3, target_label: "null"},
             {action: labeldrop, regex: ""},
+            {if: [a, '{b="c"}'], dialect: vmagent, target_label: a, replacement: "{{b}}"},
+            {action: graphite, match: "a.*", labels: {b: $1, c: ""}},
             {source_labels: [], target_label: a, replacement: ""}]"#;
         for text in [some, ""] {
             let rules = read_rules(text, Validation::Utf8).unwrap();

@@ -113,10 +113,14 @@ pub(super) fn may_change(rules: &Rules, name: &str) -> bool {
         let alone = rules.each().nth(index);
         alone.is_some_and(|rule| rule.apply(&mut labels) == Verdict::Drop || labels.is_empty())
     };
-    let mut numbered = rules.configs().enumerate();
-    numbered.any(|(index, rule)| match rule.action {
+    let options = &rules.job_options().series;
+    if options.changes(name) || (options.rename_conflicts && name.starts_with("exported_")) {
+        return true;
+    }
+    let mut numbered = rules.configs().zip(rules.extensions()).enumerate();
+    numbered.any(|(index, (rule, extension))| match rule.action {
         Action::LabelMap => true,
-        Action::LabelDrop | Action::LabelKeep => removes(index),
+        Action::LabelDrop | Action::LabelKeep => !extension.condition.is_empty() || removes(index),
         _ => rule.target_label == name || rule.target_label.contains('$'),
     })
 }

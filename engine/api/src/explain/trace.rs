@@ -5,8 +5,9 @@ use super::selector::{SeriesSelector, may_change};
 use crate::discovered::step;
 use crate::json::labels_object;
 use ringscrape_config::format_duration;
+use ringscrape_model::job_options::SeriesOptions;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
-use ringscrape_model::relabel::{Limit, Rules, Verdict};
+use ringscrape_model::relabel::{Extension, Limit, Rules, Verdict};
 use ringscrape_model::shown::shortened;
 use ringscrape_shard::inspect::{Fate, Receiver};
 use ringscrape_target::Target;
@@ -136,6 +137,7 @@ impl Tracer {
         let (mut before, mut after) = (Results::default(), Results::default());
         let (mut shown, mut shown_bytes) = (HashSet::new(), 0);
         let of_shown = self.selector.only(|name| self.is_shown(name));
+        let options = &self.own_rules().job_options().series;
         for (done, (input, fate)) in series.iter().enumerate() {
             if !has_time() {
                 found
@@ -145,7 +147,7 @@ impl Tracer {
             }
             let of_job = |rules| match fate {
                 Fate::Automatic => Ok(Some(input.clone())),
-                Fate::Kept | Fate::Dropped => of_job(rules, input),
+                Fate::Kept | Fate::Dropped => of_job(rules, options, input),
             };
             let (present, tried) = (of_job(self.own_rules()), self.tried.as_ref().map(of_job));
             let was_duplicate = before.add(input, &present);
@@ -257,8 +259,14 @@ impl Tracer {
     }
 }
 
-fn of_job(rules: &Rules, input: &Labels) -> Relabelled {
-    match relabel(rules, input)? {
+fn of_job(rules: &Rules, options: &SeriesOptions, input: &Labels) -> Relabelled {
+    let finished = |labels: Labels| {
+        let mut labels = LabelsBuilder::from(&labels);
+        options.finish(&mut labels);
+        labels.to_labels()
+    };
+    match relabel(rules, input)?.map(finished) {
+        Some(labels) if options.lenient_parsing && labels.get("__name__").is_empty() => Ok(None),
         Some(labels) if labels.get("__name__").is_empty() => {
             Err("it has no metric name after the rules".to_owned())
         }
@@ -277,6 +285,7 @@ fn relabel(rules: &Rules, input: &Labels) -> Relabelled {
 /// What each rule does to `input`, up to one that drops it.
 pub(super) fn steps(rules: &Rules, input: &Labels) -> Vec<Value> {
     let (mut steps, mut before, mut bytes) = (Vec::new(), input.clone(), 0);
+    let mut extensions = rules.extensions();
     rules.apply_observed(
         &mut LabelsBuilder::from(input),
         &mut |rule, labels, verdict| {
@@ -290,7 +299,8 @@ pub(super) fn steps(rules: &Rules, input: &Labels) -> Vec<Value> {
             } else {
                 one.output.byte_len()
             };
-            let mut shown = step(&before, &one, bytes > STEPS_BYTES_MAX);
+            let extension = extensions.next().unwrap_or(Extension::NONE);
+            let mut shown = step(&before, &one, extension, bytes > STEPS_BYTES_MAX);
             shown.as_object_mut().map(|fields| fields.remove("output"));
             steps.push(shown);
             before = one.output;

@@ -57,7 +57,7 @@ pub fn with_regex_total_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T 
     work()
 }
 
-/// A compiled expression that matches whole texts.
+/// A compiled expression.
 pub(crate) struct Expression {
     pub(crate) regex: Regex,
     /// The names of the capture groups; `[0]` is the whole match.
@@ -73,11 +73,41 @@ impl std::fmt::Debug for Expression {
 
 type Compiled = Result<Arc<Expression>, String>;
 
-/// Compiles `source`. Without `has_groups`, it only tells whether a text matches.
+/// What an expression is compiled for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Form {
+    has_groups: bool,
+    is_anchored: bool,
+}
+
+/// Compiles `source` to match whole texts. Without `has_groups`, it only tells whether one matches.
 pub(crate) fn compile(source: &str, has_groups: bool) -> Compiled {
+    let is_anchored = true;
+    compile_as(
+        source,
+        Form {
+            has_groups,
+            is_anchored,
+        },
+    )
+}
+
+/// Compiles `source` to match anywhere in a text. Its `.` matches no newline.
+pub(crate) fn compile_unanchored(source: &str) -> Compiled {
+    let (has_groups, is_anchored) = (true, false);
+    compile_as(
+        source,
+        Form {
+            has_groups,
+            is_anchored,
+        },
+    )
+}
+
+fn compile_as(source: &str, form: Form) -> Compiled {
     let compiled = DOCUMENT.with_borrow_mut(|document| match document {
-        Some(document) => document.get(source, has_groups),
-        None => Document::new(FILE_REGEX_BYTES_MAX).compile(source, has_groups),
+        Some(document) => document.get(source, form),
+        None => Document::new(FILE_REGEX_BYTES_MAX).compile(source, form),
     });
     compiled.map_err(|cause| {
         let source = shortened(source, SHOWN_BYTES_MAX);
@@ -89,7 +119,7 @@ pub(crate) fn compile(source: &str, has_groups: bool) -> Compiled {
 struct Document {
     bytes_max: usize,
     bytes: usize,
-    known: HashMap<(String, bool), Compiled>,
+    known: HashMap<(String, Form), Compiled>,
 }
 
 impl Document {
@@ -101,18 +131,18 @@ impl Document {
         }
     }
 
-    fn get(&mut self, source: &str, has_groups: bool) -> Compiled {
-        let key = (source.to_owned(), has_groups);
+    fn get(&mut self, source: &str, form: Form) -> Compiled {
+        let key = (source.to_owned(), form);
         if let Some(known) = self.known.get(&key) {
             return known.clone();
         }
-        let compiled = self.compile(source, has_groups);
+        let compiled = self.compile(source, form);
         let compiled = compiled.map_err(|cause| shortened(&cause, SHOWN_BYTES_MAX).into_owned());
         self.known.insert(key, compiled.clone());
         compiled
     }
 
-    fn compile(&mut self, source: &str, has_groups: bool) -> Compiled {
+    fn compile(&mut self, source: &str, form: Form) -> Compiled {
         let limit = REGEX_LIMIT.get();
         let source_max = SOURCE_BYTES_MAX.min(limit / 4);
         if source.len() > source_max {
@@ -122,9 +152,12 @@ impl Document {
         }
         // As in Prometheus, the expression is wrapped in `^(?s:...)$` by string concatenation, so
         // even the unbalanced `a)(b` is valid.
-        let translated = re2::translate(&format!("^(?s:{source})$"))?;
+        let translated = match form.is_anchored {
+            true => re2::translate(&format!("^(?s:{source})$"))?,
+            false => re2::translate(source)?,
+        };
         self.count(translated.wide_classes * WIDE_CLASS_BYTES)?;
-        let (captures, groups) = match has_groups {
+        let (captures, groups) = match form.has_groups {
             true => (WhichCaptures::All, translated.group_names.len() - 1),
             false => (WhichCaptures::Implicit, 0),
         };

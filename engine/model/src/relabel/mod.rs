@@ -6,6 +6,8 @@
 
 mod block_room;
 mod case;
+mod extension;
+mod graphite;
 mod limit;
 mod rule;
 mod template;
@@ -18,9 +20,12 @@ pub use crate::expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_r
 #[doc(hidden)]
 pub use block_room::BlockRoom;
 #[doc(hidden)]
+pub use extension::{Extension, ExtraAction};
+#[doc(hidden)]
 pub use limit::{Excess, Limit};
 pub use rule::{Action, RuleConfig};
 
+use crate::job_options::JobOptions;
 use crate::labels::LabelsBuilder;
 use crate::names::Validation;
 use crate::series_limits::SeriesLimits;
@@ -39,6 +44,8 @@ pub struct Rules {
     room_halvings: u32,
     /// See [`Rules::series_limits`].
     series_limits: Option<Arc<SeriesLimits>>,
+    /// See [`Rules::job_options`].
+    job_options: Option<Arc<JobOptions>>,
 }
 
 #[derive(Debug)]
@@ -84,20 +91,37 @@ impl Rules {
         configs: Vec<RuleConfig>,
         validation: Validation,
     ) -> Result<Self, RuleError> {
-        let rules = configs.into_iter().enumerate().map(|(index, config)| {
-            Rule::new(config, validation).map_err(|cause| RuleError { index, cause })
+        let plain = |config| (config, Extension::default());
+        Self::with_extensions(configs.into_iter().map(plain).collect(), validation)
+    }
+
+    /// Like [`Rules::with_validation`], for rules that may use what vmagent adds.
+    ///
+    /// # Errors
+    /// The first rule that is invalid.
+    #[doc(hidden)]
+    pub fn with_extensions(
+        configs: Vec<(RuleConfig, Extension)>,
+        validation: Validation,
+    ) -> Result<Self, RuleError> {
+        let rules = (0..).zip(configs).map(|(index, (config, extension))| {
+            let rule = Rule::extended(config, extension, validation);
+            rule.map_err(|cause| RuleError { index, cause })
         });
         rules.collect::<Result<_, _>>().map(Self::of)
     }
 
     fn of(rules: Vec<Rule>) -> Self {
         let mut hasher = std::hash::DefaultHasher::new();
-        rules.iter().for_each(|rule| rule.config.hash(&mut hasher));
+        for rule in &rules {
+            (&rule.config, &rule.extension).hash(&mut hasher);
+        }
         let hash = hasher.finish();
         Self {
             inner: (!rules.is_empty()).then(|| Arc::new(Inner { hash, rules })),
             room_halvings: 0,
             series_limits: None,
+            job_options: None,
         }
     }
 
@@ -126,6 +150,22 @@ impl Rules {
         Self {
             series_limits: limits.any().then(|| Arc::new(limits)),
             ..self.clone()
+        }
+    }
+
+    /// For `metric_relabel_configs`: the options of their job.
+    #[doc(hidden)]
+    pub fn job_options(&self) -> &JobOptions {
+        self.job_options.as_deref().unwrap_or(JobOptions::NONE)
+    }
+
+    /// The same rules with other [`Rules::job_options`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_job_options(self, options: JobOptions) -> Self {
+        Self {
+            job_options: (options != *JobOptions::NONE).then(|| Arc::new(options)),
+            ..self
         }
     }
 
@@ -187,8 +227,8 @@ impl Rules {
     }
 
     /// Whether a rule may read or copy the value of label `name`: as a source label, as the
-    /// `target_label` of keepequal or dropequal, or because a labelmap matches it. Only labels for
-    /// which this is false may be passed as placeholders (`Value::Target`).
+    /// `target_label` of a comparison, in `if` or `{{name}}`, or because a labelmap matches it.
+    /// Only labels for which this is false may be passed as placeholders (`Value::Target`).
     pub fn reads(&self, name: &str) -> bool {
         self.rules().iter().any(|rule| rule.reads(name))
     }
@@ -201,6 +241,13 @@ impl Rules {
     /// The rules as configured, in order.
     pub fn configs(&self) -> impl ExactSizeIterator<Item = &RuleConfig> {
         self.rules().iter().map(|rule| &rule.config)
+    }
+
+    /// What each of [`Rules::configs`] has beyond the keys of Prometheus.
+    #[doc(hidden)]
+    pub fn extensions(&self) -> impl ExactSizeIterator<Item = &Extension> {
+        let rules = self.rules().iter();
+        rules.map(|rule| rule.extension.as_deref().unwrap_or(Extension::NONE))
     }
 
     /// The validation scheme for label names that the rules set, or the default if there are no
@@ -222,13 +269,17 @@ impl PartialEq for Rules {
         if self.room_halvings != other.room_halvings || self.series_limits != other.series_limits {
             return false;
         }
+        if self.job_options != other.job_options {
+            return false;
+        }
         match (&self.inner, &other.inner) {
             (None, None) => true,
             (Some(a), Some(b)) => {
                 Arc::ptr_eq(a, b)
                     || (a.hash == b.hash
                         && self.validation() == other.validation()
-                        && self.configs().eq(other.configs()))
+                        && self.configs().eq(other.configs())
+                        && self.extensions().eq(other.extensions()))
             }
             _ => false,
         }

@@ -2,8 +2,11 @@
 //!
 //! Source: Prometheus model/relabel/relabel.go, `Config`, `Validate` and `relabel`.
 
+mod extended;
+
 use super::Verdict;
 use super::case::{to_lower, to_upper};
+use super::extension::Extension;
 use super::limit::{Excess, Room, label_size};
 use super::template::Template;
 use crate::expression::{self, Expression};
@@ -112,6 +115,8 @@ impl Action {
 pub(super) struct Rule {
     pub(super) config: RuleConfig,
     pub(super) validation: Validation,
+    /// `None` for a rule that Prometheus has too.
+    pub(super) extension: Option<Arc<Extension>>,
     matcher: Matcher,
     target_label: Template,
     replacement: Template,
@@ -125,23 +130,45 @@ enum Matcher {
     Regex(Arc<Expression>),
 }
 
+impl Matcher {
+    fn of(config: &RuleConfig) -> Result<Self, String> {
+        let has_groups = matches!(config.action, Action::Replace | Action::LabelMap);
+        Ok(match config.regex.as_deref().unwrap_or(DEFAULT_REGEX) {
+            DEFAULT_REGEX => Self::Everything,
+            source => Self::Regex(expression::compile(source, has_groups)?),
+        })
+    }
+
+    fn group_names(&self) -> &[Option<String>] {
+        match self {
+            Self::Everything => &[None, None],
+            Self::Regex(expression) => &expression.group_names,
+        }
+    }
+}
+
 impl RuleConfig {
-    fn validate(&self) -> Result<(), String> {
-        use Action::*;
-        let action = self.action.name();
-        if self.action == HashMod && self.modulus == 0 {
+    fn validate_required(&self) -> Result<(), String> {
+        if self.action == Action::HashMod && self.modulus == 0 {
             return Err("hashmod requires a `modulus` above 0".into());
         }
         if self.action.needs_target_label() && self.target_label.is_empty() {
-            return Err(format!("{action} requires `target_label`"));
+            return Err(format!("{} requires `target_label`", self.action.name()));
         }
+        if self.action == Action::LabelMap && self.replacement.is_empty() {
+            return Err("\"\" is not a valid `replacement` for labelmap".into());
+        }
+        Ok(())
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        use Action::*;
+        let action = self.action.name();
+        self.validate_required()?;
         if matches!(self.action, Lowercase | Uppercase | KeepEqual | DropEqual)
             && self.replacement != DEFAULT_REPLACEMENT
         {
             return Err(format!("{action} doesn't allow `replacement`"));
-        }
-        if self.action == LabelMap && self.replacement.is_empty() {
-            return Err("\"\" is not a valid `replacement` for labelmap".into());
         }
         let has_other_fields = self.modulus != 0
             || self.separator != DEFAULT_SEPARATOR
@@ -205,34 +232,35 @@ impl Rule {
     ///
     /// # Errors
     /// The rule is one that Prometheus also rejects, or its regex is too large.
-    pub(super) fn new(config: RuleConfig, validation: Validation) -> Result<Self, String> {
-        let source = config.regex.as_deref().unwrap_or(DEFAULT_REGEX);
-        let matcher = match source {
-            DEFAULT_REGEX => Matcher::Everything,
-            _ => {
-                let has_groups = matches!(config.action, Action::Replace | Action::LabelMap);
-                Matcher::Regex(expression::compile(source, has_groups)?)
-            }
-        };
-        let group_names = match &matcher {
-            Matcher::Everything => &[None, None][..],
-            Matcher::Regex(expression) => &expression.group_names,
-        };
+    fn new(config: RuleConfig, validation: Validation) -> Result<Self, String> {
+        let matcher = Matcher::of(&config)?;
         config.validate()?;
         if validation == Validation::Legacy {
             config.validate_legacy_names()?;
         }
-        Ok(Self {
+        Ok(Self::with_matcher(config, matcher, validation))
+    }
+
+    fn with_matcher(config: RuleConfig, matcher: Matcher, validation: Validation) -> Self {
+        Self {
             validation,
-            target_label: Template::new(&config.target_label, group_names),
-            replacement: Template::new(&config.replacement, group_names),
+            extension: None,
+            target_label: Template::new(&config.target_label, matcher.group_names()),
+            replacement: Template::new(&config.replacement, matcher.group_names()),
             matcher,
             config,
-        })
+        }
     }
 
     /// Whether this rule may read or copy the value of label `name`.
     pub(super) fn reads(&self, name: &str) -> bool {
+        match &self.extension {
+            None => self.action_reads(name),
+            Some(extension) => self.extension_reads(extension, name),
+        }
+    }
+
+    fn action_reads(&self, name: &str) -> bool {
         match self.config.action {
             Action::LabelDrop | Action::LabelKeep => false,
             Action::LabelMap => self.matches(name),
@@ -251,6 +279,13 @@ impl Rule {
         labels: &mut LabelsBuilder,
         room: &mut Room,
     ) -> Result<Verdict, Excess> {
+        match &self.extension {
+            None => self.apply_action(labels, room),
+            Some(extension) => self.apply_extended(extension, labels, room),
+        }
+    }
+
+    fn apply_action(&self, labels: &mut LabelsBuilder, room: &mut Room) -> Result<Verdict, Excess> {
         let config = &self.config;
         let target = &config.target_label;
         let source = self.source(labels, room)?;
@@ -260,7 +295,7 @@ impl Rule {
             Action::KeepEqual if labels.text(target) != source => return Ok(Verdict::Drop),
             Action::DropEqual if labels.text(target) == source => return Ok(Verdict::Drop),
             Action::Keep | Action::Drop | Action::KeepEqual | Action::DropEqual => {}
-            Action::Replace => self.replace(&source, labels, room)?,
+            Action::Replace => self.replace(&source, &self.replacement, labels, room)?,
             Action::Lowercase => set(labels, target, to_lower(&source), room)?,
             Action::Uppercase => set(labels, target, to_upper(&source), room)?,
             Action::HashMod => {
@@ -277,8 +312,8 @@ impl Rule {
     /// The values of the source labels, joined.
     fn source(&self, labels: &LabelsBuilder, room: &mut Room) -> Result<String, Excess> {
         let names = match self.config.action {
-            // `labelmap` accepts `source_labels`, and ignores them.
-            Action::LabelMap => &[],
+            // These may have `source_labels`, and ignore them.
+            Action::LabelMap | Action::LabelDrop | Action::LabelKeep => &[],
             _ => self.config.source_labels.as_deref().unwrap_or_default(),
         };
         let separator = self.config.separator.as_str();
@@ -296,6 +331,7 @@ impl Rule {
     fn replace(
         &self,
         source: &str,
+        replacement: &Template,
         labels: &mut LabelsBuilder,
         room: &mut Room,
     ) -> Result<(), Excess> {
@@ -320,12 +356,12 @@ impl Rule {
         if !self.validation.allows_label(&name) {
             return Ok(());
         }
-        let value = self.replacement.expand(group, room)?;
+        let value = replacement.expand(group, room)?;
         set(labels, &name, value, room)
     }
 
-    /// Replaces each match in `name`. Normally the only match is the whole name, but an expression
-    /// such as `a)|(b` closes the group that anchors it and so can match a part.
+    /// Replaces each match in `name`. In `labelmap` the only match is normally the whole name, but
+    /// an expression such as `a)|(b` closes the group that anchors it and so can match a part.
     fn replace_all(&self, name: &str, room: &mut Room) -> Result<String, Excess> {
         let Matcher::Regex(expression) = &self.matcher else {
             return self.replacement.expand(|_| name, room);

@@ -14,12 +14,13 @@ use super::usage::Usage;
 use ahash::RandomState;
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
+use ringscrape_model::job_options::{self, JobOptions, SeriesOptions};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
 use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_model::series_limits::SeriesLimits;
 use ringscrape_model::settings::ScrapeRules;
-use ringscrape_wal::definition::{self as wal, Id, next_id};
+use ringscrape_wal::definition::{self as wal, FamilyKind, Id, next_id};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 pub(crate) struct SeriesRules {
     pub(crate) honor_labels: bool,
     pub(crate) metric_relabel_configs: Rules,
+    pub(crate) options: SeriesOptions,
     pub(crate) validation: Validation,
     pub(crate) label_limit: u64,
     pub(crate) label_name_length_limit: u64,
@@ -44,7 +46,9 @@ impl SeriesRules {
             honor_labels: rules.honor_labels,
             metric_relabel_configs: rules
                 .metric_relabel_configs
-                .with_series_limits(SeriesLimits::default()),
+                .with_series_limits(SeriesLimits::default())
+                .with_job_options(JobOptions::default()),
+            options: rules.options().series.clone(),
             validation: rules.validation,
             label_limit: rules.label_limit,
             label_name_length_limit: rules.label_name_length_limit,
@@ -52,6 +56,13 @@ impl SeriesRules {
             extra_scrape_metrics: rules.extra_scrape_metrics,
             has_series_limit: rules.series_limits().any(),
         }
+    }
+
+    /// The metric type under which the labels of line `index` are read.
+    pub(crate) fn kind(&self, block: &TextBlock, index: u32) -> FamilyKind {
+        let used = block.kinds[index as usize].used;
+        used.filter(|_| !self.options.bounds_as_exposed)
+            .unwrap_or_default()
     }
 
     /// Whether there are no relabelling rules, label limits or legacy name checks.
@@ -95,6 +106,7 @@ impl Derivation {
             for (name, value) in &shape.labels {
                 labels.set(name, value.clone());
             }
+            rules.options.finish(&mut labels);
             builder.push(&labels);
         }
         let automatic = Arc::new(builder.finish());
@@ -141,7 +153,8 @@ impl Derivation {
         let mut automatic_like = Vec::new();
         let mut pattern = Pattern::Nothing;
         let mut exposed = Vec::new();
-        let plain = self.rules.is_plain();
+        let mut own = self.shape.labels.iter();
+        let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));
         let rules = &self.rules.metric_relabel_configs;
         let mut room = BlockRoom::new(rules, self.shape.texts(), &Labels::default());
         for index in 0..block.len() {
@@ -191,7 +204,8 @@ impl Derivation {
     }
 
     /// The fast path without rules: adds the series of line `index` and returns its metric name.
-    /// Returns `None` if its labels are invalid or conflict with the target's.
+    /// Returns `None` if its labels are invalid, conflict with the target's or are changed by
+    /// an option.
     fn push_plain<'a, 'b>(
         &self,
         block: &TextBlock,
@@ -200,8 +214,14 @@ impl Derivation {
         exposed: &'b mut Vec<Exposed<'a>>,
         builder: &mut BlockBuilder,
     ) -> Option<&'b str> {
-        let kind = block.kinds[index as usize].used.unwrap_or_default();
+        let kind = self.rules.kind(block, index);
         exposition::sorted_labels(block.dialect, lines.series(index), kind, exposed).ok()?;
+        let options = &self.rules.options;
+        if (options.changes_any() && exposed.iter().any(|label| options.changes(&label.name)))
+            || (options.rename_conflicts && exposed.len() == 1 && is_automatic(&exposed[0].value))
+        {
+            return None;
+        }
         if !builder.push_plain(exposed, &self.shape.labels) {
             return None;
         }
@@ -219,9 +239,13 @@ impl Derivation {
         labels: &mut LabelsBuilder,
         room: &mut BlockRoom<'_>,
     ) -> Result<bool, Reject> {
-        let kind = block.kinds[index as usize].used.unwrap_or_default();
-        exposition::series_labels(block.dialect, series, kind, labels)
-            .map_err(|error| Reject::Series(error.to_string()))?;
+        let kind = self.rules.kind(block, index);
+        let options = &self.rules.options;
+        match exposition::series_labels(block.dialect, series, kind, labels) {
+            Ok(()) => {}
+            Err(_) if options.lenient_parsing => read_first_values(block.dialect, series, labels),
+            Err(error) => return Err(Reject::Series(error.to_string())),
+        }
         if self.rules.honor_labels {
             // An exposed label with an empty value suppresses the target's label. The Pushgateway
             // relies on this.
@@ -231,6 +255,8 @@ impl Derivation {
                     labels.set(name, value.clone());
                 }
             }
+        } else if options.rename_conflicts {
+            self.merge_like_vmagent(labels);
         } else {
             self.merge(labels);
         }
@@ -240,7 +266,11 @@ impl Derivation {
         if verdict == Verdict::Drop || labels.is_empty() {
             return Ok(false);
         }
+        options.finish(labels);
         if labels.get("__name__").is_none() {
+            if options.lenient_parsing {
+                return Ok(false);
+            }
             let series = String::from_utf8_lossy(series).into_owned();
             let reason =
                 format!("missing metric name (__name__ label) after relabelling: {series}");
@@ -270,6 +300,21 @@ impl Derivation {
                 renamed.insert_str(0, "exported_");
             }
             labels.set(&renamed, exposed);
+        }
+    }
+
+    /// Like `merge`, but also renames a series that would pass for an automatic one.
+    fn merge_like_vmagent(&self, labels: &mut LabelsBuilder) {
+        let metric = labels.text("__name__");
+        if labels.len() == 1 && is_automatic(metric) {
+            labels.set_text("__name__", &format!("exported_{metric}"));
+        }
+        let own = self.shape.labels.iter();
+        for (name, _) in own.clone() {
+            job_options::export(labels, name);
+        }
+        for (name, value) in own {
+            labels.set(name, value.clone());
         }
     }
 
@@ -313,6 +358,28 @@ impl Derivation {
             }
         }
         Ok(())
+    }
+}
+
+/// Whether vmagent has an automatic series of this name.
+fn is_automatic(metric: &str) -> bool {
+    let more = [
+        "scrape_response_size_bytes",
+        "scrape_samples_limit",
+        "scrape_labels_limit",
+    ];
+    let only_here = ["scrape_sample_limit", "scrape_body_size_bytes"];
+    more.contains(&metric) || (AUTOMATIC_NAMES.contains(&metric) && !only_here.contains(&metric))
+}
+
+/// Reads the labels of a series that has an empty or a repeated name. The first value counts.
+fn read_first_values(dialect: Dialect, series: &[u8], labels: &mut LabelsBuilder) {
+    let mut exposed = exposition::exposed_labels(dialect, series);
+    exposed.sort_by(|a, b| a.name.cmp(&b.name));
+    exposed.dedup_by(|later, first| later.name == first.name);
+    labels.clear();
+    for label in exposed.iter().filter(|label| !label.name.is_empty()) {
+        labels.set_text(&label.name, &label.value);
     }
 }
 

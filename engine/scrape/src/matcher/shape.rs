@@ -18,13 +18,16 @@ pub(crate) struct Shape {
 impl Shape {
     /// The shape of `target` under `rules`.
     pub(crate) fn of(target: &Target, rules: &ScrapeRules) -> Self {
+        let (relabel, options) = (&rules.metric_relabel_configs, &rules.options().series);
+        // A placeholder stands for the name too, so a label that is renamed cannot be one.
+        let is_read = |name| relabel.reads(name) || options.renames(name);
         let labels = target
             .labels
             .iter()
             .enumerate()
             .map(|(index, (name, value))| {
                 let value = match u16::try_from(index) {
-                    Ok(index) if !rules.metric_relabel_configs.reads(name) => Value::Target(index),
+                    Ok(index) if !is_read(name) => Value::Target(index),
                     _ => Value::Text(value.as_ref().to_owned()),
                 };
                 (name.clone(), value)

@@ -22,6 +22,8 @@ const LOOK_AHEAD: u32 = 32;
 /// expected lines has been built.
 const LOOK_AHEAD_INDEXED: u32 = 4;
 
+type Parsed = Result<(), ParseError>;
+
 /// A syntax error in a body, with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BodyError {
@@ -147,6 +149,13 @@ impl Matcher {
     /// # Errors
     /// The body has a syntax error. The samples read before it are kept.
     pub(crate) fn feed(&mut self, window: &[u8], last: bool) -> Result<usize, BodyError> {
+        let (pos, result) = self.feed_valid(window, last);
+        result.map_err(|error| self.error_with_line(&window[pos..], error))?;
+        Ok(pos)
+    }
+
+    /// Like `feed`, but tells where it stopped after an error too. It can go on with other text.
+    pub(crate) fn feed_valid(&mut self, window: &[u8], last: bool) -> (usize, Parsed) {
         if self.consumed == 0 && window.is_empty() && last {
             // An empty body is a successful scrape without samples, even in a format that requires
             // `# EOF`.
@@ -154,7 +163,7 @@ impl Matcher {
         }
         if self.ended {
             self.consumed += window.len() as u64;
-            return Ok(window.len());
+            return (window.len(), Ok(()));
         }
         if let Some(guesses) = self.guesses.take() {
             self.choose(&guesses, window);
@@ -168,9 +177,7 @@ impl Matcher {
             pos = window.len();
         }
         self.consumed += pos as u64;
-        result
-            .map_err(|error| self.error_with_line(&window[pos..], error))
-            .map(|()| pos)
+        (pos, result)
     }
 
     fn read(

@@ -9,6 +9,7 @@ mod families;
 mod generate;
 mod growth;
 mod handover;
+mod job_options;
 mod matching;
 mod memory;
 mod prometheus;

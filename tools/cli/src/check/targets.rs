@@ -151,19 +151,24 @@ fn dropping_rule(single_rules: &[Rules], discovered: &Labels) -> Option<Value> {
         .iter()
         .position(|rule| rule.apply(&mut labels) == Verdict::Drop)?;
     let rule = single_rules[index].configs().next()?;
+    let extension = single_rules[index].extensions().next()?;
     let values: Vec<&str> = rule
         .source_labels
         .iter()
         .flatten()
         .map(|name| labels.text(name))
         .collect();
-    Some(json!({
+    let mut shown = json!({
         "rule": index + 1,
-        "action": format!("{:?}", rule.action).to_lowercase(),
+        "action": extension.action_name(rule),
         "sourceLabels": rule.source_labels,
         "value": values.join(&rule.separator),
         "regex": rule.regex,
-    }))
+    });
+    if !extension.condition.is_empty() {
+        shown["if"] = extension.condition.iter().map(|one| one.as_str()).collect();
+    }
+    Some(shown)
 }
 
 fn map(labels: &Labels) -> Value {
