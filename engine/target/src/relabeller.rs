@@ -126,8 +126,8 @@ fn build(
     }
     if address.contains('/') {
         return Err(format!(
-            "address {address:?} is not a `host:port`: it holds a \"/\"; `lenient_targets: true` \
-             allows that"
+            "address {address:?} is not a `host:port`, as it must be without `lenient_targets`: \
+             it holds a \"/\""
         ));
     }
     let interval_ms = duration(labels, INTERVAL)?;
