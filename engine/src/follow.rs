@@ -1,7 +1,7 @@
 //! Watches the configuration files and triggers a reload when they change (`--config.auto-reload`).
 
-use crate::config::{Config, files_matching};
-use ringscrape_config::text;
+use crate::config::{Config, Features, files_matching};
+use ringscrape_config::{environment_variable, text};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::info;
@@ -9,10 +9,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Polls the configuration files for ever, and triggers a reload when they change. Runs on the
 /// control thread, and reads the files on the runtime's blocking threads.
-pub(crate) async fn reload_on_change(file: PathBuf, interval_ms: u64) {
+pub(crate) async fn reload_on_change(file: PathBuf, features: Features, interval_ms: u64) {
     let look = || {
         let file = file.clone();
-        crate::task::blocking(move || hash(&file))
+        crate::task::blocking(move || hash(&file, features))
     };
     let mut known = look().await.ok().flatten();
     loop {
@@ -29,12 +29,12 @@ pub(crate) async fn reload_on_change(file: PathBuf, interval_ms: u64) {
 }
 
 /// Hashes the configuration file and the files that its `scrape_config_files` match.
-fn hash(file: &Path) -> Option<u64> {
+fn hash(file: &Path, features: Features) -> Option<u64> {
     let bytes = text::read_bytes(file, text::DOCUMENT_BYTES_MAX).ok()?;
     let mut hash = Xxh3::new();
     hash.update(&bytes);
     let text = text::decode(&bytes).ok()?;
-    if let Ok(config) = Config::parse(file, &text, &|_| None) {
+    if let Ok(config) = Config::parse_with(file, &text, features, &environment_variable) {
         let patterns = config.scrape_config_files.iter();
         for path in patterns.flat_map(|pattern| files_matching(pattern)) {
             let bytes = text::read_bytes(&path, text::DOCUMENT_BYTES_MAX);

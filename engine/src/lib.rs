@@ -52,10 +52,10 @@ mod control;
 mod discovery_kinds;
 mod follow;
 mod options;
+mod ring;
 mod run;
 mod send_log;
 mod storage;
-mod unclustered;
 
 pub mod import;
 
@@ -76,6 +76,8 @@ pub use ringscrape_kubernetes::read_monitors_once;
 pub use ringscrape_shard::budget::set_limit as set_memory_limit;
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
+#[doc(hidden)]
+pub use run::run_or_join_ring;
 pub use run::{run, run_with};
 #[doc(hidden)]
 pub use send_log::send_log;

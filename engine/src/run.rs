@@ -3,7 +3,7 @@
 
 use crate::config::Config;
 use crate::control::{Control, Gossip, Service, Shards, Threads, has_saved_waits};
-use crate::gossip::{ClusterOptions, GOSSIP_MESSAGES_MAX, GossipThread, Place};
+use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::metrics::{nofile_limits, raise_nofile_limit};
 use crate::options::{MoreOptions, RunError, RunOptions, files_for_shards};
 use crate::server::Sites;
@@ -41,6 +41,19 @@ pub fn run(options: RunOptions) -> Result<(), RunError> {
 /// # Errors
 /// As [`run`].
 pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> {
+    run_or_join_ring(options, more, None)
+}
+
+/// Like [`run_with`]. If `options` has no cluster but the file has `lifecycler.ring`, the node
+/// joins that ring with the `implied` options.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_or_join_ring(
+    mut options: RunOptions,
+    more: MoreOptions,
+    implied: Option<ClusterOptions>,
+) -> Result<(), RunError> {
     memory::give_large_back();
     crate::discovery::register_kinds();
     let cores = usable_cores();
@@ -64,6 +77,8 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
     let sites = Sites::load(options.web_config_file.as_deref());
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
     let storage = Storage::lock(&options.storage_path)?;
+    let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
+    let (ring, link) = ring.unzip();
     raise_nofile_limit();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -78,9 +93,13 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         }
         let address = listeners[0].local_addr().unwrap_or(options.listen_address);
         let gossip = match options.cluster.clone() {
-            Some(cluster) => Some(join(cluster, storage.path(), address)?),
+            Some(cluster) => Some(join(cluster, storage.path(), address, link)?),
             None => None,
         };
+        if let (Some(ring), Some(Gossip { thread, .. })) = (ring, &gossip) {
+            let _on_network = network.enter();
+            task::spawn(ring.run(thread.name.to_string(), thread.gossip_address));
+        }
         let service = match &config.scraping_service {
             Some(settings) => {
                 let links = gossip.as_ref().map(Gossip::store_links);
@@ -89,10 +108,6 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
             }
             None => None,
         };
-        if let (Some(settings), None) = (&config.scraping_service, &options.cluster) {
-            let checked = crate::unclustered::check(settings).await;
-            checked.map_err(|reason| RunError::Cluster { reason })?;
-        }
         let is_holding = options.cluster.is_some() && has_saved_waits(storage.path());
         let former = storage.former_logs(shard_count, is_holding)?;
         let former: Arc<[OldShardLog]> = former.into();
@@ -144,7 +159,7 @@ pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> 
         );
         if let Some(interval_ms) = more.reload_interval_ms {
             let file = options.config_file.clone();
-            task::spawn(follow::reload_on_change(file, interval_ms));
+            task::spawn(follow::reload_on_change(file, more.features, interval_ms));
         }
         task::spawn(program_pages::keep_releasing());
         let threads = Threads {
@@ -208,6 +223,7 @@ fn join(
     options: ClusterOptions,
     storage_path: &Path,
     api_address: SocketAddr,
+    link: Option<DirectoryLink>,
 ) -> Result<Gossip, RunError> {
     let (control, messages) = mpsc::channel(GOSSIP_MESSAGES_MAX);
     let loopback = control.downgrade();
@@ -215,7 +231,7 @@ fn join(
         storage_path: storage_path.to_owned(),
         api_address,
     };
-    let thread = GossipThread::start(options.clone(), &place, control);
+    let thread = GossipThread::start_with(options.clone(), &place, control, link);
     let thread = thread.map_err(|error| RunError::Cluster {
         reason: error.to_string(),
     })?;

@@ -7,21 +7,15 @@ use ringscrape_tests::recorder::Recorder;
 
 use super::LIMIT;
 
-#[test]
-fn an_agent_file_and_an_instance_with_one_url_run_unchanged() {
-    let dir = temp_dir();
-    let Some(etcd) = Etcd::start(dir.path()) else {
-        return;
-    };
-    let client = etcd.address;
-
-    let file = format!(
+/// The usual file of the agent's scraping service, with one etcd for configurations and ring.
+pub(super) fn service_file(interval: &str, client: &str) -> String {
+    format!(
         "server:
   log_level: debug
 
 metrics:
   global:
-    scrape_interval: 1s
+    scrape_interval: {interval}
   scraping_service:
     enabled: true
     kvstore:
@@ -38,8 +32,18 @@ metrics:
             endpoints:
               - {client}
 "
-    );
-    let mut node = Running::start_temp(Engine::Ringscrape, &file, &[]).ready();
+    )
+}
+
+#[test]
+fn an_agent_file_and_an_instance_with_one_url_run_unchanged() {
+    let dir = temp_dir();
+    let Some(etcd) = Etcd::start(dir.path()) else {
+        return;
+    };
+    let file = service_file("1s", &etcd.address.to_string());
+    let on_loopback = ["--cluster.listen-address=127.0.0.1:0"];
+    let mut node = Running::start_temp(Engine::Ringscrape, &file, &on_loopback).ready();
     let address = node.address;
     let receiver = Recorder::start();
     let instance = format!(
@@ -64,13 +68,10 @@ remote_write:
     });
     node.put_config("agent", &instance).expect(200);
 
-    // A second node started without `--cluster.enabled` logs that the flag is needed.
-    let second = Running::start_temp(Engine::Ringscrape, &file, &[]);
-    let advice = "start every node with --cluster.enabled";
-    second.process.wait_for_log(advice);
-    drop(second);
-    let log = node.process.wait_for_log("makes no cluster");
-    assert!(!log.contains("another node"), "{log}");
+    // The flag wins over the file.
+    let alone = Running::start_temp(Engine::Ringscrape, &file, &["--cluster.enabled=false"]);
+    alone.process.wait_for_log("makes no cluster");
+    drop(alone);
 
     // Restarted without etcd, the node runs the last configurations that it saw.
     drop(etcd);

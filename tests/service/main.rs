@@ -6,6 +6,7 @@ mod gossip;
 mod limits;
 mod one_node;
 mod passwords;
+mod ring;
 
 use std::net::SocketAddr;
 use std::time::Duration;

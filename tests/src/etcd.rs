@@ -1,11 +1,12 @@
-//! Starts a real etcd on loopback, which tests can kill, pause, restart and compact.
+//! Starts a real etcd on loopback or in a network namespace, which tests can kill, pause, restart and compact.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::place::Place;
 use crate::process::Process;
-use crate::{debian, http, net};
+use crate::{debian, http};
 
 /// An etcd server and its data directory.
 pub struct Etcd {
@@ -13,17 +14,24 @@ pub struct Etcd {
     /// Where clients connect.
     pub address: SocketAddr,
     peer: SocketAddr,
+    place: Place,
     process: Option<Process>,
 }
 
 impl Etcd {
     /// Starts etcd and waits until it is healthy. Returns `None` if etcd is not installed.
     pub fn start(dir: &Path) -> Option<Self> {
+        Self::start_at(dir, Place::Loopback)
+    }
+
+    /// Like `start`. In a namespace, etcd has its usual ports.
+    pub fn start_at(dir: &Path, place: Place) -> Option<Self> {
         debian::program("etcd", "etcd-server")?;
         let mut etcd = Self {
             dir: dir.join("etcd"),
-            address: net::free_address(),
-            peer: net::free_address(),
+            address: place.address(2379),
+            peer: place.address(2380),
+            place,
             process: None,
         };
         etcd.run();
@@ -34,7 +42,10 @@ impl Etcd {
     pub fn run(&mut self) {
         let url = format!("http://{}", self.address);
         let peer = format!("http://{}", self.peer);
-        let mut command = Command::new("etcd");
+        let mut command = match &self.place {
+            Place::Loopback => Command::new("etcd"),
+            Place::Host(lan, host) => lan.command(*host, Path::new("etcd")),
+        };
         command
             .args(["--name", "test", "--logger", "zap", "--log-level", "warn"])
             .arg("--data-dir")
@@ -45,7 +56,7 @@ impl Etcd {
             .args(["--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &format!("test={peer}")]);
         let mut process = Process::spawn("etcd", &mut command);
-        process.wait_serving(|| http::get(self.address, "/health"));
+        process.wait_serving(|| self.place.get(self.address, "/health"));
         self.process = Some(process);
     }
 

@@ -85,6 +85,19 @@ impl Node {
         self.running = Some(Process::spawn(&self.name, &mut command));
     }
 
+    /// Starts a node in a namespace with only its configuration file, without waiting.
+    pub fn spawn_without_flags(&mut self) {
+        assert!(
+            matches!(self.place, Place::Host(..)),
+            "it takes fixed ports"
+        );
+        self.web = SocketAddr::from(([127, 0, 0, 1], 9095));
+        let mut command = self.place.command();
+        command.current_dir(&self.dir);
+        command.args(["run", "--config.file=config.yml"]);
+        self.running = Some(Process::spawn(&self.name, &mut command));
+    }
+
     /// Waits until `/-/ready` answers 200.
     pub fn wait_ready(&mut self) {
         let process = self.running.as_mut().expect("the node runs");

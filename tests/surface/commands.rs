@@ -104,7 +104,7 @@ fn check_service_discovery_shows_targets_and_what_was_dropped() {
         "all.yml",
         &format!("{JOB}- {{job_name: b, file_sd_configs: [{{files: [c.yml]}}]}}\n"),
     );
-    let all = check(&dir, "service-discovery all.yml");
+    let all = check(&dir, "service-discovery all.yml").expect(1);
     assert_eq!(all.stdout, out);
     assert_contains(&all.stderr, "file_sd_configs (c.yml) of job b: ");
     check(&dir, "service-discovery c.yml b").expect_message(1, "no job \"b\"; its jobs are: a");

@@ -12,6 +12,7 @@ mod deploy;
 mod discovery;
 mod faults;
 mod forms;
+mod grafana_agent;
 mod histograms;
 mod io;
 mod kubernetes;

@@ -5,6 +5,7 @@
 
 mod contacts;
 mod counters;
+mod keys;
 
 pub use counters::Counters;
 

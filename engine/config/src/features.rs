@@ -20,9 +20,20 @@ pub(crate) const REFERENCE: &str = "
 pub struct Features {
     pub(crate) extra_scrape_metrics: bool,
     pub(crate) start_timestamps: StartTimestamps,
+    pub(crate) expands_env: bool,
 }
 
 impl Features {
+    /// Sets `--config.expand-env`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expanding_env(self, expands_env: bool) -> Self {
+        Self {
+            expands_env,
+            ..self
+        }
+    }
+
     /// Turns a feature on. Returns false if `name` is not a feature that affects the configuration.
     pub fn enable(&mut self, name: &str) -> bool {
         match name {

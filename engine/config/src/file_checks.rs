@@ -48,10 +48,8 @@ fn check_urls(client: &Node, problems: &Problems) {
             && matches!(&node.value, Value::Text(url) if url.contains("${"))
         {
             // The URL is not shown: it may hold a password.
-            let message = format!(
-                "`{key}` holds a `${{VAR}}`, but variables are replaced in `external_labels` only: \
-                 fill it in before the start, with `envsubst` for example"
-            );
+            let message =
+                format!("`{key}` holds a `${{VAR}}`: give --config.expand-env to replace it");
             problems.add(node.at, message);
         }
     }

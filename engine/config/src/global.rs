@@ -10,6 +10,7 @@ use ringscrape_model::job_options::JobOptions;
 use ringscrape_model::labels::Labels;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The keys at the top level of the file.
 pub(crate) const FILE: Section = Section::new(
@@ -176,6 +177,15 @@ pub struct Global {
     pub(crate) series_limits: series_limits::Values,
     pub(crate) extra_scrape_metrics: bool,
     pub(crate) job_options: JobOptions,
+    /// What [`crate::Config`] has no field for.
+    pub(crate) of_file: Arc<OfFile>,
+}
+
+/// More results of reading a configuration file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct OfFile {
+    pub(crate) notes: Vec<String>,
+    pub(crate) ring: Option<crate::ring::RingSettings>,
 }
 
 /// The limits that `global` and jobs have in common; 0 = none.
@@ -252,6 +262,7 @@ pub(crate) fn read(
         series_limits,
         job_options: job_options::overridden(JobOptions::NONE, fields),
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
+        of_file: Arc::default(),
     }
 }
 

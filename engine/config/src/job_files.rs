@@ -3,12 +3,14 @@
 //! Source: Prometheus config/config.go, `GetScrapeConfigs`: a missing file has no jobs, and
 //! relative paths in a file are resolved against its own directory.
 
+use super::document::Document;
 use super::error::ConfigError;
-use super::section::{Fields, Problems, Section, key, parse_yaml};
+use super::section::{Fields, Section, key};
 use super::yaml::Value;
-use super::{Config, file_checks, scrape, text};
+use super::{Config, Features, file_checks, scrape, text, variables};
 use ringscrape_model::http_client::Secret;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The keys of a file that `scrape_config_files` names.
 pub(crate) const JOB_FILE: Section = Section::new(
@@ -50,7 +52,7 @@ impl Config {
     ///
     /// # Errors
     /// Fails if a file cannot be read or is invalid.
-    pub(crate) fn add_job_files(&mut self) -> Result<(), ConfigError> {
+    pub(crate) fn add_job_files(&mut self, features: Features) -> Result<(), ConfigError> {
         let patterns = self.scrape_config_files.clone();
         let mut bytes = 0;
         for path in patterns.iter().flat_map(|pattern| matching(pattern)) {
@@ -64,7 +66,7 @@ impl Config {
                 let message = format!("with it, `scrape_config_files` have more than {most} bytes");
                 return Err(ConfigError::of_file(&path, message));
             }
-            self.add_jobs(&path, &text)?;
+            self.add_jobs(&path, &text, features)?;
             self.keep_text(&path, text);
         }
         Ok(())
@@ -74,18 +76,21 @@ impl Config {
         self.texts.push((path.to_owned(), Secret::new(text).into()));
     }
 
-    fn add_jobs(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
-        let in_file = |problems| ConfigError::new(path, problems);
-        let root = parse_yaml(text).map_err(in_file)?;
-        let problems = Problems::default();
-        let fields = Fields::new(&root, &JOB_FILE, &problems);
-        file_checks::check(&root, &problems);
+    fn add_jobs(&mut self, path: &Path, text: &str, features: Features) -> Result<(), ConfigError> {
+        let document = Document::parse(path, text, features, &variables::of_process)?;
+        let (root, problems) = (&document.root, &document.problems);
+        let fields = Fields::new(root, &JOB_FILE, problems);
+        if !features.expands_env {
+            file_checks::check(root, problems);
+        }
         let folder = path.parent().unwrap_or(Path::new(""));
         let jobs = scrape::read(&fields, &self.defaults, folder, &self.scrape_configs);
-        problems.finish().map_err(in_file)?;
+        self.not_done
+            .extend(file_checks::ignored_settings(path, root));
+        let of_file = Arc::make_mut(&mut self.defaults.of_file);
+        of_file.notes.extend(document.notes());
+        document.finish()?;
         self.scrape_configs.extend(jobs);
-        let ignored = file_checks::ignored_settings(path, &root);
-        self.not_done.extend(ignored);
         Ok(())
     }
 }

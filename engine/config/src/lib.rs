@@ -9,6 +9,7 @@
 mod agent_file;
 mod clustering;
 mod discovery;
+mod document;
 mod error;
 mod expand;
 mod features;
@@ -23,10 +24,12 @@ mod job_room;
 mod kvstore;
 pub mod model;
 mod naming;
+mod other_formats;
 mod problems;
 mod reference;
 mod relabel;
 pub mod remote_write;
+mod ring;
 mod rule_list;
 mod scrape;
 pub mod scraping_service;
@@ -42,10 +45,13 @@ mod suggest;
 mod tests;
 pub mod text;
 mod units;
+mod variables;
 mod web;
 pub mod web_settings;
 pub mod yaml;
 
+#[doc(hidden)]
+pub use agent_file::{Translated, is_agent_file, translate_file as translate_agent_file};
 pub use error::{ConfigError, Problem};
 pub use features::Features;
 pub use global::Global;
@@ -61,17 +67,25 @@ pub use job_files::matching as files_matching;
 pub use job_room::divide_room;
 pub use model::*;
 #[doc(hidden)]
+pub use other_formats::is_alloy_file;
+#[doc(hidden)]
 pub use reference::key_paths;
 pub use reference::reference;
+#[doc(hidden)]
+pub use ring::RingSettings;
 #[doc(hidden)]
 pub use rule_list::read_rules;
 pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
+#[doc(hidden)]
+pub use variables::{has_references, of_process as environment_variable, parse_with_references};
 pub use web::{cost, read as read_web};
 
+use document::Document;
 use ringscrape_model::relabel::{FILE_REGEX_BYTES_MAX, with_regex_total_max};
-use section::{Fields, Problems, parse_yaml};
+use section::Fields;
 use std::path::Path;
+use std::sync::Arc;
 use yaml::At;
 
 impl Config {
@@ -97,15 +111,23 @@ impl Config {
             let message = format!("cannot read the configuration file: {cause}");
             ConfigError::of_file(path, message)
         })?;
-        let mut config = Self::parse_with(path, &text, features, &|name| {
-            let value = std::env::var(name).ok();
-            if value.is_none() {
+        let variable = |name: &str| match std::env::var(name) {
+            _ if features.expands_env => variables::of_process(name),
+            Ok(value) => Some(value),
+            Err(_) => {
                 tracing::warn!("external_labels refers to ${name}, which is not set; using \"\"");
+                None
             }
-            value
-        })?;
+        };
+        let host = || variables::of_process("HOSTNAME");
+        let document = Document::parse(path, &text, features, &variable)?;
+        let mut config = Self::read(&document, features, &variable, &host);
+        document.finish()?;
         config.keep_text(path, text);
-        config.add_job_files()?;
+        config.add_job_files(features)?;
+        for note in config.notes() {
+            tracing::warn!("{note}");
+        }
         if !config.not_done.is_empty() {
             let not_done = config.not_done.join("; ");
             tracing::warn!("parts of the configuration have no effect: {not_done}");
@@ -139,42 +161,91 @@ impl Config {
         text: &str,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
-            Self::parse_with(path, text, Features::default(), variable)
-        })
+        Self::parse_with(path, text, Features::default(), variable)
     }
 
-    fn parse_with(
+    /// Like [`Config::parse`], with the features of the command line.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    #[doc(hidden)]
+    pub fn parse_with(
         path: &Path,
         text: &str,
         features: Features,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let in_file = |problems| ConfigError::new(path, problems);
-        let root = parse_yaml(text).map_err(in_file)?;
-        let problems = Problems::default();
-        let root = match agent_file::is_agent_file(&root) {
-            true => agent_file::translate(&root, &problems),
-            false => root,
-        };
-        let file = Fields::new(&root, &global::FILE, &problems);
-        file_checks::check(&root, &problems);
+        let document = Document::parse(path, text, features, variable)?;
+        let config = with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
+            Self::read(&document, features, variable, &|| variable("HOSTNAME"))
+        });
+        document.finish().map(|()| config)
+    }
+
+    /// Checks a file for `--config.expand-env`, except for the values that variables will give.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    #[doc(hidden)]
+    pub fn check_without_variables(path: &Path, text: &str) -> Result<(), ConfigError> {
+        let features = Features::default().expanding_env(true);
+        let stand_in = |name: &str| Some(name.to_owned());
+        let document = Document::parse(path, text, features, &stand_in)?;
+        with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
+            Self::read(&document, features, &stand_in, &|| None)
+        });
+        document.finish_without_variables()
+    }
+
+    /// Remarks on the files that are no reason to refuse them, even with `--config.strict`.
+    #[doc(hidden)]
+    pub fn notes(&self) -> &[String] {
+        &self.defaults.of_file.notes
+    }
+
+    /// `scraping_service.lifecycler`, if nodes can find each other through it.
+    #[doc(hidden)]
+    pub fn ring(&self) -> Option<&RingSettings> {
+        self.defaults.of_file.ring.as_ref()
+    }
+
+    /// The result is valid only if `document` has no problems afterwards.
+    fn read(
+        document: &Document<'_>,
+        features: Features,
+        variable: &dyn Fn(&str) -> Option<String>,
+        host: &dyn Fn() -> Option<String>,
+    ) -> Self {
+        let (path, problems) = (document.path, &document.problems);
+        let translated = is_agent_file(&document.root).then(|| {
+            let host = host().unwrap_or_else(|| "localhost".to_owned());
+            agent_file::translate(&document.root, &host, problems)
+        });
+        let root = translated.as_ref().map_or(&document.root, |one| &one.root);
+        let file = Fields::new(root, &global::FILE, problems);
+        if !features.expands_env {
+            file_checks::check(root, problems);
+        }
         let folder = path.parent().unwrap_or(Path::new(""));
-        let global = global::read(&file, folder, variable, features);
+        let mut global = global::read(&file, folder, variable, features);
         let mut not_done = server::not_done(&file, global.naming.validation);
-        not_done.extend(file_checks::ignored_settings(path, &root));
-        let config = Self {
+        not_done.extend(file_checks::ignored_settings(path, root));
+        not_done.extend(translated.iter().flat_map(|one| one.not_done.clone()));
+        let scraping_service = service::read(&file, folder);
+        let mut notes = document.notes();
+        let service = scraping_service.as_deref();
+        let ring = service.and_then(|service| ring::read(&file, service, folder, &mut notes));
+        global.of_file = Arc::new(global::OfFile { notes, ring });
+        Self {
             scrape_configs: scrape::read(&file, &global, folder, &[]),
             remote_write: remote_write::read(&file, &global, folder),
             external_labels: global.external_labels.clone(),
-            scraping_service: service::read(&file, folder),
+            scraping_service,
             kubernetes_monitors: scrape::monitors(&file, &global, folder),
             not_done,
             scrape_config_files: job_files::patterns(&file, folder),
             defaults: global,
             texts: Vec::new(),
-        };
-        problems.finish().map_err(in_file)?;
-        Ok(config)
+        }
     }
 }

@@ -4,7 +4,7 @@ use super::http_client::{cloud, keys};
 use super::section::Section;
 use super::{
     agent_file, clustering, discovery, features, global, instance, kvstore, relabel, remote_write,
-    scrape, service, storage, web,
+    ring, scrape, service, storage, web,
 };
 use std::fmt::Write as _;
 
@@ -23,7 +23,8 @@ page is made from the tables that the reader checks against.
   small. A size is written `512KB` or `16MB`; 1KB is 1024 bytes.
 - A key without a value has the empty value of its type, as in Prometheus: an empty text, `false`,
   or for the rest the same as no key.
-- Environment variables are replaced in `external_labels` only; a `${VAR}` left in a URL is refused.
+- [Environment variables](variables.md) are replaced with `--config.expand-env`, and otherwise in
+  `external_labels` only.
 - TLS, credentials and proxies are explained in [http-client.md](http-client.md).
 - A limit of 0 in a job takes the value of `global`.
 ";
@@ -81,8 +82,8 @@ const SECTIONS: &[(&Section, &str)] = &[
     (&kvstore::ETCD, "`scraping_service.kvstore.etcd`"),
     (&kvstore::CONSUL, "`scraping_service.kvstore.consul`"),
     (&kvstore::TLS, "TLS: more keys of `etcd` and `consul`"),
-    (&service::LIFECYCLER, "`scraping_service.lifecycler`"),
-    (&service::RING, "`scraping_service.lifecycler.ring`"),
+    (&ring::LIFECYCLER, "`scraping_service.lifecycler`"),
+    (&ring::RING, "`scraping_service.lifecycler.ring`"),
     (&service::LIMITS, "`scraping_service.limits`"),
     (
         &instance::INSTANCE,
@@ -90,10 +91,11 @@ const SECTIONS: &[(&Section, &str)] = &[
     ),
     (
         &agent_file::AGENT_FILE,
-        "A file in the layout of Grafana Agent's scraping service mode",
+        "A file in the layout of Grafana Agent's static mode",
     ),
     (&agent_file::SERVER, "`server` in that layout"),
     (&agent_file::METRICS, "`metrics` in that layout"),
+    (&agent_file::INSTANCE, "`metrics.configs[]` in that layout"),
     (&web::WEB, "The file that `--web.config.file` names"),
     (&web::TLS_SERVER, "`tls_server_config` in it"),
     (&web::HTTP_SERVER, "`http_server_config` in it"),

@@ -3,8 +3,9 @@
 //!
 //! The key names are those of "scraping_service_config" in Grafana Agent's static mode.
 
-use super::section::{Fields, Section, key, texts};
+use super::section::{Fields, Section, key, texts, unused};
 use crate::kvstore;
+use crate::ring::{LIFECYCLER, RING};
 use crate::scraping_service::{InstanceLimits, Network, Networks, ServiceSettings};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,6 +21,7 @@ pub(crate) const SERVICE: Section = Section::new(
             .doc("How often the whole store is listed. Changes are also detected immediately."),
         key("reshard_timeout", "duration", "30s; 0 = none")
             .doc("How long such a listing may take."),
+        unused("cluster_reshard_event_timeout", "duration"),
         key("lifecycler", "mapping", "none").doc("Grafana Agent's hash ring settings."),
         key("limits", "mapping", "none").doc("Limits for stored configurations."),
         key("secrets", "mapping of names to files", "none").doc(
@@ -43,72 +45,7 @@ pub(crate) const SERVICE: Section = Section::new(
         key("dangerous_allow_reading_files", "`false`", "false")
             .doc("Only `false` is supported; list readable files under `secrets`."),
     ],
-)
-.hints(SERVICE_HINTS);
-
-/// Grafana Agent's `scraping_service` keys that do not apply here, each with advice.
-const SERVICE_HINTS: &[(&str, &str)] = &[(
-    "cluster_reshard_event_timeout",
-    "changes propagate through the store and gossip; leave it out",
-)];
-
-pub(crate) const LIFECYCLER: Section = Section::new(
-    "scraping_service.lifecycler",
-    &[
-        key("ring", "mapping", "none").doc(
-            "Asks for a cluster, which needs `--cluster.enabled`. Without that flag one node runs \
-             with a warning, and a second one on the same store refuses to start.",
-        ),
-        key("num_tokens", "`128`", "128").doc(
-            "Tokens on the ring for each unit of a node's weight. Only the default is supported, \
-             because all nodes must have equal rings.",
-        ),
-    ],
-)
-.hints(LIFECYCLER_HINTS);
-
-const BY_GOSSIP: &str = "nodes find each other by gossip: see `--cluster.*`";
-
-const LIFECYCLER_HINTS: &[(&str, &str)] = &[
-    ("heartbeat_period", "give `--cluster.detection-time`"),
-    ("observe_period", BY_GOSSIP),
-    ("join_after", BY_GOSSIP),
-    ("min_ready_duration", BY_GOSSIP),
-    (
-        "final_sleep",
-        "a node that stops hands its targets over; leave it out",
-    ),
-    ("interface_names", "give `--cluster.advertise-address`"),
-    (
-        "tokens_file_path",
-        "tokens come from the node's name; leave it out",
-    ),
-    ("availability_zone", "give `--cluster.zone`"),
-    ("address", "give `--cluster.advertise-address`"),
-    ("port", "give `--cluster.listen-address`"),
-    ("id", "give `--cluster.node-name`"),
-    (
-        "unregister_on_shutdown",
-        "a stopping node always leaves the cluster; remove this key",
-    ),
-    ("readiness_check_ring_health", BY_GOSSIP),
-    ("enable_inet6", BY_GOSSIP),
-];
-
-pub(crate) const RING: Section = Section::new(
-    "scraping_service.lifecycler.ring",
-    &[
-        key("kvstore", "mapping", "none").doc("No effect: membership is tracked by gossip."),
-        key("replication_factor", "`1`", "1").doc("Only 1 is supported."),
-    ],
-)
-.hints(RING_HINTS);
-
-const RING_HINTS: &[(&str, &str)] = &[
-    ("heartbeat_timeout", "give `--cluster.detection-time`"),
-    ("zone_awareness_enabled", BY_GOSSIP),
-    ("excluded_zones", BY_GOSSIP),
-];
+);
 
 pub(crate) const LIMITS: Section = Section::new(
     "scraping_service.limits",

@@ -34,6 +34,39 @@ pub(super) fn advertise_address(
     Ok(address)
 }
 
+/// Like [`advertise_address`], for a node that was not given `--cluster.enabled` and so must start
+/// on any host. After the default interfaces it tries that of the default route, then all, and then
+/// takes loopback.
+pub(super) fn guess_advertise_address(
+    options: &ClusterOptions,
+    bound: SocketAddr,
+) -> Result<SocketAddr, GossipError> {
+    let is_chosen = options.advertise_address.is_some()
+        || options.advertise_interfaces != ClusterOptions::default().advertise_interfaces;
+    match advertise_address(options, bound) {
+        Err(_) if !is_chosen => {}
+        result => return result,
+    }
+    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let there = interfaces().unwrap_or_default();
+    let mut names = default_route(&routes).into_iter().chain(["all"]);
+    let ip = names.find_map(|name| of_interfaces(&[name.to_owned()], bound, &there).ok());
+    let ip = ip.unwrap_or_else(|| {
+        tracing::warn!("this host has no address, so nodes on other hosts cannot reach this one");
+        IpAddr::from([127, 0, 0, 1])
+    });
+    Ok(SocketAddr::new(ip, bound.port()))
+}
+
+/// The interface of the default route, given the text of `/proc/net/route`.
+fn default_route(routes: &str) -> Option<&str> {
+    routes.lines().find_map(|line| {
+        let mut columns = line.split_whitespace();
+        let name = columns.next()?;
+        (columns.next()? == "00000000").then_some(name)
+    })
+}
+
 /// Refuses to run without an encryption key if other hosts can reach the gossip port.
 ///
 /// # Errors
@@ -173,6 +206,14 @@ mod tests {
             let error = best(names, ANY).unwrap_err().to_string();
             assert!(error.contains("eth2 10.0.0.2"), "{error}");
         }
+    }
+
+    #[test]
+    fn the_default_route_is_found() {
+        let routes = "Iface\tDestination\tGateway\ndocker0\t000011AC\t00000000\n\
+                      ens3\t00000000\t0100000A\n";
+        assert_eq!(default_route(routes), Some("ens3"));
+        assert_eq!(default_route(""), None);
     }
 
     #[test]

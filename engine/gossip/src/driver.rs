@@ -1,6 +1,7 @@
 //! The gossip thread's event loop: passes datagrams, messages and the time to the protocol's state
 //! machine (`Node`), and sends its output.
 
+use super::directory::Listing;
 use super::founding::Founding;
 use super::incarnation::Incarnation;
 use super::join::{self, Found, JoinAddress};
@@ -39,6 +40,7 @@ pub(super) struct Driver {
     pub(super) incarnation: Incarnation,
     pub(super) founding: Founding,
     pub(super) join: Vec<JoinAddress>,
+    pub(super) listing: Option<Listing>,
 }
 
 impl Driver {
@@ -90,6 +92,7 @@ impl Driver {
             lookup_errors: Vec::new(),
             has_said_why: false,
             join_addresses: self.join.into(),
+            listing: self.listing,
             control,
             waiting: Waiting::default(),
             rounds: 0,
@@ -121,6 +124,7 @@ struct GossipLoop {
     /// Whether this node has logged why it waits before starting a new cluster.
     has_said_why: bool,
     join_addresses: Rc<[JoinAddress]>,
+    listing: Option<Listing>,
     control: mpsc::Sender<FromGossip>,
     /// Messages that did not fit in the control loop's mailbox.
     waiting: Waiting,
@@ -170,6 +174,7 @@ impl GossipLoop {
                     None => {}
                 },
                 () = self.shared.changed.notified() => {}
+                () = Listing::changed(&mut self.listing) => self.follow_listing(),
                 permit = control.reserve(), if !self.waiting.is_empty() => match permit {
                     Ok(permit) => {
                         if let Some(message) = self.waiting.pop() {
@@ -325,6 +330,16 @@ impl GossipLoop {
         Ok(())
     }
 
+    /// Contacts the listed nodes at once if this node is alone or has a new key.
+    fn follow_listing(&mut self) {
+        let core = &mut *self.shared.core.borrow_mut();
+        let update = |one: &mut Listing| one.update_key(&mut core.node, &self.options.cluster_name);
+        let has_new_key = self.listing.as_mut().is_some_and(update);
+        if (has_new_key || core.node.alive_count() == 0) && self.next_join_ms.is_some() {
+            self.next_join_ms = Some(0);
+        }
+    }
+
     /// Starts an attempt to join the cluster, by contacting the resolved join addresses.
     fn join(&mut self, found: Found) {
         let Found {
@@ -342,8 +357,16 @@ impl GossipLoop {
         self.founding
             .set_unresolved(addresses.is_empty() && !errors.is_empty());
         self.lookup_errors = errors;
+        if let Some(listing) = &mut self.listing {
+            let listed = listing.addresses();
+            listing.update_key(&mut core.node, &self.options.cluster_name);
+            self.founding.set_listed(listed.as_ref().map(Vec::len));
+            addresses.extend(listed.unwrap_or_default());
+        }
         addresses.shuffle(&mut core.rng);
         match self.options.max_join_peers {
+            // Most of the listed nodes may be dead.
+            _ if self.listing.is_some() && core.node.alive_count() == 0 => {}
             0 => {}
             max => addresses.truncate(max),
         }
@@ -379,7 +402,9 @@ impl GossipLoop {
             return Ok(());
         };
         let is_first = !std::mem::replace(&mut self.has_tried, true);
-        let in_vain = round.answered == 0 && round.refusals.is_empty();
+        // The address of a dead node that is still listed may now belong to another cluster.
+        let is_refused = !round.refusals.is_empty() && self.listing.is_none();
+        let in_vain = round.answered == 0 && !is_refused;
         let waited_ms = clock::monotonic_ms() - self.started_ms;
         let delay_ms = self.founding.delay_ms();
         if is_first && in_vain && waited_ms < delay_ms && core.node.alive_count() == 0 {
@@ -400,10 +425,10 @@ impl GossipLoop {
             self.shared.changed.notify_one();
             return Ok(());
         }
-        if round.answered == 0 && !self.join_addresses.is_empty() {
+        if round.answered == 0 && self.founding.knows_addresses() {
             core.streams.join_rounds_failed += 1;
             if let Some(refusal) = round.refusals.first() {
-                if is_first {
+                if is_first && is_refused {
                     // Exit instead of founding a second cluster that would scrape the same targets.
                     return Err(format!("cannot join the cluster: {refusal}"));
                 }
@@ -415,7 +440,7 @@ impl GossipLoop {
         core.node.join_round_over(now(), &mut core.out);
         let is_lonely = core.node.alive_count() == 0;
         let interval_ms = match self.options.rejoin_interval_ms {
-            _ if self.join_addresses.is_empty() => None,
+            _ if self.join_addresses.is_empty() && self.listing.is_none() => None,
             0 => None,
             interval_ms if is_lonely => Some(interval_ms.min(LONELY_REJOIN_MS)),
             interval_ms => Some(interval_ms),

@@ -26,6 +26,8 @@ pub(super) struct Founding {
     has_join_addresses: bool,
     /// Whether the last look-up of the join addresses gave errors and no address.
     is_unresolved: bool,
+    /// How many other nodes the store lists; `None` while it has not answered.
+    listed: Option<usize>,
 }
 
 impl Founding {
@@ -38,6 +40,7 @@ impl Founding {
             is_marked: had_peers,
             has_join_addresses,
             is_unresolved: false,
+            listed: Some(0),
         }
     }
 
@@ -45,9 +48,18 @@ impl Founding {
         self.is_unresolved = is_unresolved;
     }
 
+    pub(super) fn set_listed(&mut self, listed: Option<usize>) {
+        self.listed = listed;
+    }
+
+    /// Whether there is any address at which another node may be.
+    pub(super) fn knows_addresses(&self) -> bool {
+        self.has_join_addresses || self.listed.is_some_and(|count| count > 0)
+    }
+
     /// How long after its start the node may found a cluster if nobody answers.
     pub(super) fn delay_ms(&self) -> u64 {
-        match (self.reason_to_wait(), self.has_join_addresses) {
+        match (self.reason_to_wait(), self.knows_addresses()) {
             (Some(_), _) => CAREFUL_MS,
             (None, true) => FIRST_NODE_MS,
             (None, false) => 0,
@@ -59,6 +71,7 @@ impl Founding {
         match (self.had_peers, self.is_unresolved) {
             (true, _) => Some("this node had peers before its restart"),
             (_, true) => Some("no join address resolves"),
+            _ if self.listed.is_none() => Some("the store of `lifecycler.ring` has not answered"),
             _ => None,
         }
     }
@@ -87,6 +100,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = |has_join_addresses| Founding::open(dir.path(), has_join_addresses);
         assert_eq!(open(false).delay_ms(), 0);
+        for (listed, delay_ms) in [(None, CAREFUL_MS), (Some(0), 0), (Some(1), FIRST_NODE_MS)] {
+            let mut founding = open(false);
+            founding.set_listed(listed);
+            assert_eq!(founding.delay_ms(), delay_ms);
+        }
         let mut first = open(true);
         assert_eq!(first.delay_ms(), FIRST_NODE_MS);
         first.set_unresolved(true);

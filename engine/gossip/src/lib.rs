@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod directory;
 mod driver;
 mod founding;
 mod incarnation;
@@ -24,6 +25,8 @@ mod streams;
 mod thread;
 mod waiting;
 
+#[doc(hidden)]
+pub use directory::{Directory, DirectoryLink, new_key};
 pub use options::{ClusterOptions, GOSSIP_PORT, GossipError};
 
 pub use mailbox::{

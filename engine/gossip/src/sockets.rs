@@ -1,6 +1,6 @@
 //! Binds a UDP and a TCP socket to the same port.
 
-use super::options::GossipError;
+use super::options::{GOSSIP_PORT, GossipError};
 use std::net::SocketAddr;
 
 /// The UDP and TCP sockets, bound to one port but not yet registered with a runtime.
@@ -13,6 +13,12 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
+    /// Binds the default port on all interfaces, or any port if that one is taken.
+    pub(super) fn bind_everywhere() -> Result<Self, GossipError> {
+        let bind = |port| Self::bind(SocketAddr::from(([0, 0, 0, 0], port)));
+        bind(GOSSIP_PORT).or_else(|_| bind(0))
+    }
+
     /// Binds both sockets. Port 0 picks a port that is free for both UDP and TCP.
     pub(super) fn bind(address: SocketAddr) -> Result<Self, GossipError> {
         let failed = |source| GossipError::Listen { address, source };

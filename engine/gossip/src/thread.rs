@@ -1,6 +1,7 @@
 //! Validates the cluster options, binds the sockets, and starts the gossip thread.
 
-use super::address::{advertise_address, check_secrecy, listen_address};
+use super::address::{advertise_address, check_secrecy, guess_advertise_address, listen_address};
+use super::directory::{DirectoryLink, Listing};
 use super::driver::Driver;
 use super::founding::Founding;
 use super::incarnation::Incarnation;
@@ -61,13 +62,39 @@ impl GossipThread {
         place: &Place,
         control: mpsc::Sender<FromGossip>,
     ) -> Result<Self, GossipError> {
+        Self::start_with(options, place, control, None)
+    }
+
+    /// Like [`GossipThread::start`]. With a `link`, the other nodes come from a store, and so does
+    /// the key unless the options say otherwise.
+    ///
+    /// # Errors
+    /// As [`GossipThread::start`].
+    #[doc(hidden)]
+    pub fn start_with(
+        options: ClusterOptions,
+        place: &Place,
+        control: mpsc::Sender<FromGossip>,
+        link: Option<DirectoryLink>,
+    ) -> Result<Self, GossipError> {
         check(&options)?;
-        let sockets = Sockets::bind(listen_address(&options, place.api_address))?;
-        let gossip_address = advertise_address(&options, sockets.address)?;
-        check_secrecy(&options, sockets.address, gossip_address)?;
-        let secrets = match &options.key_file {
-            Some(path) => key_file::load(path)?,
-            None => Vec::new(),
+        let is_implied = link.as_ref().is_some_and(|link| link.is_implied);
+        let sockets = match is_implied && options.listen_address.is_none() {
+            true => Sockets::bind_everywhere()?,
+            false => Sockets::bind(listen_address(&options, place.api_address))?,
+        };
+        let gossip_address = match is_implied {
+            true => guess_advertise_address(&options, sockets.address)?,
+            false => advertise_address(&options, sockets.address)?,
+        };
+        let secrecy = check_secrecy(&options, sockets.address, gossip_address);
+        let wants_key = (is_implied || secrecy.is_err()) && !options.insecure;
+        let stored_key = link.as_ref().map(|link| link.first_key);
+        let stored_key = stored_key.filter(|_| wants_key && options.key_file.is_none());
+        let secrets = match (&options.key_file, stored_key) {
+            (Some(path), _) => key_file::load(path)?,
+            (None, Some(key)) => vec![key],
+            (None, None) => secrecy.map(|()| Vec::new())?,
         };
         let name: Arc<str> = match &options.node_name {
             Some(name) => Arc::from(name.as_str()),
@@ -114,6 +141,7 @@ impl GossipThread {
             incarnation,
             founding: Founding::open(&place.storage_path, !join.is_empty()),
             join,
+            listing: link.map(|link| Listing::new(link.directory, stored_key)),
         };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())
@@ -187,7 +215,7 @@ fn host_name() -> Result<Arc<str>, GossipError> {
     }
 }
 
-fn random<const N: usize>() -> Result<[u8; N], GossipError> {
+pub(super) fn random<const N: usize>() -> Result<[u8; N], GossipError> {
     let mut bytes = [0; N];
     let filled = SysRng.try_fill_bytes(&mut bytes);
     filled.map_err(|error| GossipError::Thread(std::io::Error::other(error.to_string())))?;

@@ -23,6 +23,7 @@ mod lock;
 mod log;
 mod plan;
 mod record;
+mod ring;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -32,6 +33,8 @@ pub use figures::{StoreCounters, StoreFigures};
 pub use gossip::GossipLinks;
 #[doc(hidden)]
 pub use lock::note_storage_lock;
+#[doc(hidden)]
+pub use ring::Ring;
 
 use cache::Cache;
 use driver::Publisher;

@@ -9,6 +9,7 @@ mod print;
 mod style;
 mod targets;
 
+use crate::config_flags::ConfigFlags;
 use crate::http::Http;
 use crate::options::{CheckCommand, Lint};
 use http::Method;
@@ -29,12 +30,13 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
     let result = match what {
         CheckCommand::Config {
             files,
+            reading,
             lint,
             lint_fatal,
             syntax_only,
             print,
             agent: _,
-        } => return check_configs(files, lint, *lint_fatal, *syntax_only, *print),
+        } => return check_configs(files, *reading, lint, *lint_fatal, *syntax_only, *print),
         CheckCommand::WebConfig { file } => match ringscrape_engine::check_web_config(file) {
             Ok(summary) => Ok(summary),
             Err(problems) => return report_problems(&problems),
@@ -47,8 +49,12 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
         CheckCommand::ServiceDiscovery {
             file,
             job,
+            reading,
             timeout_ms,
-        } => return targets::check(file, job.as_deref(), Duration::from_millis(*timeout_ms)),
+        } => {
+            let timeout = Duration::from_millis(*timeout_ms);
+            return targets::check(file, *reading, job.as_deref(), timeout);
+        }
         CheckCommand::Healthy { address, access } => ask(address, access, "/-/healthy"),
         CheckCommand::Ready { address, access } => ask(address, access, "/-/ready"),
     };
@@ -83,8 +89,20 @@ fn ask(address: &str, access: &crate::http::AccessArguments, path: &str) -> Resu
     }
 }
 
+/// Says if a valid configuration would deliver no samples.
+fn idleness(config: &Config) -> Option<&'static str> {
+    let has_jobs = !config.scrape_configs.is_empty() || config.kubernetes_monitors.is_some();
+    match (has_jobs, config.remote_write.is_empty()) {
+        _ if config.scraping_service.is_some() => None,
+        (false, _) => Some("nothing is scraped: there are no `scrape_configs`"),
+        (true, true) => Some("nothing is sent: there is no `remote_write`"),
+        (true, false) => None,
+    }
+}
+
 fn check_configs(
     files: &[impl AsRef<Path>],
+    reading: ConfigFlags,
     lint: &[Lint],
     is_lint_fatal: bool,
     is_syntax_only: bool,
@@ -92,7 +110,7 @@ fn check_configs(
 ) -> ExitCode {
     let (mut is_wrong, mut has_findings) = (false, false);
     for file in files.iter().map(AsRef::as_ref) {
-        let config = match Config::load(file) {
+        let config = match reading.load(file) {
             Ok(config) => config,
             Err(error) => {
                 // The alternate format lists every problem.
@@ -101,7 +119,8 @@ fn check_configs(
                 continue;
             }
         };
-        let mut notes = config.not_done.clone();
+        let mut notes = [&config.not_done[..], config.notes()].concat();
+        notes.extend(idleness(&config).map(str::to_owned));
         for job in config.scrape_configs.iter().filter(|_| !is_syntax_only) {
             for (path, cause) in check_files(job) {
                 notes.push(format!(

@@ -13,6 +13,9 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClusterFlags {
     /// Join a cluster and share the targets with its other nodes.
+    ///
+    /// A configuration with `scraping_service.lifecycler.ring` makes a cluster without this flag,
+    /// unless it is false.
     #[arg(
         long = "cluster.enabled", value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true"
@@ -120,21 +123,32 @@ pub(crate) struct ClusterFlags {
     drop_exchanges: Option<f64>,
 }
 
+/// The options of a cluster. At most one of the two is set.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Clustering {
+    /// With `--cluster.enabled`.
+    pub(crate) enabled: Option<ClusterOptions>,
+    /// Without that flag: they apply if the configuration has `lifecycler.ring`.
+    pub(crate) implied: Option<ClusterOptions>,
+}
+
 impl ClusterFlags {
-    /// Returns `None` if clustering is disabled. `given` names all flags on the command line.
+    /// `given` names all flags on the command line.
     ///
     /// # Errors
     /// A flag was given without the flag that it depends on, such as `--cluster.enabled`.
     pub(crate) fn into_options(
         self,
         mut given: Vec<String>,
-    ) -> Result<Option<ClusterOptions>, String> {
+        has_ring: impl Fn() -> bool,
+    ) -> Result<Clustering, String> {
         given.retain(|flag| flag.starts_with("--cluster."));
         match (self.enabled, given.first()) {
-            (Some(true), _) => {}
+            (Some(true), _) | (None, None) => {}
+            (None, Some(_)) if has_ring() => {}
             // With clustering turned off explicitly, other `--cluster.*` flags are not an error,
             // because a deployment template may pass them together with `--cluster.enabled=false`.
-            (Some(false), _) | (None, None) => return Ok(None),
+            (Some(false), _) => return Ok(Clustering::default()),
             (None, Some(first)) => {
                 return Err(format!(
                     "{first} has no effect without --cluster.enabled: add that flag to join a \
@@ -156,7 +170,7 @@ impl ClusterFlags {
             let words = words.map(|word| word.trim().to_owned());
             words.filter(|word| !word.is_empty()).collect()
         };
-        Ok(Some(ClusterOptions {
+        let options = Some(ClusterOptions {
             cluster_name: self.name.unwrap_or(default.cluster_name),
             node_name: self.node_name.or(default.node_name),
             listen_address: self.gossip_address.or(default.listen_address),
@@ -178,7 +192,12 @@ impl ClusterFlags {
             key_file: self.key_file.or(default.key_file),
             insecure: self.insecure,
             drop_exchanges: self.drop_exchanges.unwrap_or(default.drop_exchanges),
-        }))
+        });
+        let (enabled, implied) = match self.enabled {
+            Some(_) => (options, None),
+            None => (None, options),
+        };
+        Ok(Clustering { enabled, implied })
     }
 }
 
@@ -201,11 +220,15 @@ mod tests {
     use clap::{CommandFactory, FromArgMatches};
 
     fn options(words: &[&str]) -> Result<Option<ClusterOptions>, String> {
+        clustering(words, false).map(|clustering| clustering.enabled)
+    }
+
+    fn clustering(words: &[&str], has_ring: bool) -> Result<Clustering, String> {
         let matches = Cli::command().try_get_matches_from([&["ringscrape", "run"], words].concat());
         let matches = matches.map_err(|error| error.to_string())?;
         let given = crate::flag_values::of_run(&matches).given;
         match Cli::from_arg_matches(&matches).unwrap().command {
-            Command::Run(arguments) => arguments.cluster.into_options(given),
+            Command::Run(arguments) => arguments.cluster.into_options(given, || has_ring),
             other => panic!("{other:?}"),
         }
     }
@@ -217,6 +240,14 @@ mod tests {
             options(&["--cluster.enabled=false", "--cluster.weight=2"]),
             Ok(None)
         );
+    }
+
+    #[test]
+    fn flags_adjust_the_cluster_of_a_ring_or_turn_it_off() {
+        let implied = |words| clustering(words, true).unwrap().implied;
+        assert_eq!(implied(&[]), Some(ClusterOptions::default()));
+        assert_eq!(implied(&["--cluster.weight=2"]).unwrap().weight, 2);
+        assert_eq!(implied(&["--cluster.enabled=false"]), None);
     }
 
     #[test]

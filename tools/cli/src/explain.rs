@@ -65,6 +65,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     let mut monitors = monitors(&client, arguments)?;
     let may_be_metric = series::is_name(given) && arguments.state.is_none() && monitors.is_empty();
     if may_be_metric && list(&data["targets"]).is_empty() {
+        client.check_job(arguments.job.as_deref())?;
         say!("ringscrape: discovery has found no such target; looking for a metric of that name");
         return series::run(&client, arguments);
     }
@@ -84,6 +85,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
         _ => print(&Vec::from_iter(of_monitors.chain(of_targets)).join("\n")),
     }
     if targets.is_empty() && monitors.is_empty() {
+        client.check_job(arguments.job.as_deref())?;
         say!(
             "ringscrape: discovery has found no such target; the page /service-discovery shows \
              the state of each source"

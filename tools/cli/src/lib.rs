@@ -7,9 +7,11 @@
 #[macro_use]
 mod terminal;
 
+mod advice;
 mod check;
 mod cluster;
 mod cluster_flags;
+mod config_flags;
 mod config_sync;
 mod convert;
 mod explain;
@@ -30,11 +32,12 @@ mod text;
 mod top;
 mod wal;
 
-use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use http::Failure;
 use options::{Cli, Command, LoadCommand};
 use ringscrape_engine::RunError;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Parses the process's arguments and runs the chosen subcommand.
@@ -43,7 +46,7 @@ pub fn main() -> ExitCode {
     ringscrape_engine::discovery::register_kinds();
     let filtered = flags::filter(std::env::args_os())
         .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));
-    let matches = Cli::command().get_matches_from(&filtered.arguments);
+    let matches = parse(&filtered.arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match cli.command {
         Command::Run(arguments) => {
@@ -55,11 +58,14 @@ pub fn main() -> ExitCode {
                 ringscrape_engine::set_memory_limit(bytes);
             }
             let flags = flag_values::of_run(&matches);
-            let (options, more) = arguments
+            let (options, more, implied) = arguments
                 .more_options(filtered.features, flags.values)
-                .and_then(|more| Ok((arguments.into_options(flags.given)?, more)))
+                .and_then(|more| {
+                    let (options, implied) = arguments.into_options(flags.given)?;
+                    Ok((options, more, implied))
+                })
                 .unwrap_or_else(|text| usage_error(ErrorKind::ArgumentConflict, text));
-            ringscrape_engine::run_with(options, more)
+            ringscrape_engine::run_or_join_ring(options, more, implied)
                 .map_or_else(fail_to_run, |()| ExitCode::SUCCESS)
         }
         Command::Check { what } => check::check(&what),
@@ -73,6 +79,29 @@ pub fn main() -> ExitCode {
         Command::Load { what } => load(what).unwrap_or_else(fail),
         Command::Demo(arguments) => ringscrape_load::demo::run(arguments).unwrap_or_else(fail),
     }
+}
+
+/// Exits if the arguments are wrong, or ask for help or the version.
+fn parse(arguments: &[OsString]) -> ArgMatches {
+    let parsed = with_own_name(Cli::command()).try_get_matches_from(arguments);
+    parsed.unwrap_or_else(|error| {
+        let unknown = match error.kind() {
+            ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
+            ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
+            _ => None,
+        };
+        match unknown.and_then(|word| advice::on_arguments(arguments, &word.to_string())) {
+            Some(advice) => usage_error(error.kind(), advice),
+            None => error.exit(),
+        }
+    })
+}
+
+/// Makes `--version` of each subcommand name the program.
+fn with_own_name(command: clap::Command) -> clap::Command {
+    command
+        .display_name("ringscrape")
+        .mut_subcommands(with_own_name)
 }
 
 fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {

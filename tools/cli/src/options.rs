@@ -1,7 +1,8 @@
 //! Defines all commands and flags, and turns those of `run` into the engine's options.
 
 use crate::cluster::ClusterArguments;
-use crate::cluster_flags::ClusterFlags;
+use crate::cluster_flags::{ClusterFlags, Clustering};
+use crate::config_flags::ConfigFlags;
 use crate::config_sync::ConfigSyncArguments;
 use crate::convert::ConvertCommand;
 use crate::flag_parsers::{
@@ -11,7 +12,7 @@ use crate::http::AccessArguments;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ringscrape_engine::config::Features;
-use ringscrape_engine::{Io, MoreOptions, Mount, RunOptions, SyncPolicy};
+use ringscrape_engine::{ClusterOptions, Io, MoreOptions, Mount, RunOptions, SyncPolicy};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,7 +49,7 @@ pub(crate) enum Command {
     Top(crate::top::TopArguments),
     /// Sync a directory of configurations to the scraping service's store.
     ConfigSync(ConfigSyncArguments),
-    /// Convert a vmagent or Alloy configuration and print the result.
+    /// Convert a configuration of vmagent, Alloy or Grafana Agent and print the result.
     ///
     /// Anything that cannot be converted is listed on standard error, and the exit code is then 3.
     Convert {
@@ -82,6 +83,8 @@ pub(crate) enum CheckCommand {
         /// Configuration files to check.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
+        #[command(flatten)]
+        reading: ConfigFlags,
         /// Comma-separated lint checks to run.
         #[arg(long, value_enum, value_delimiter = ',', default_value = "none")]
         lint: Vec<Lint>,
@@ -103,12 +106,14 @@ pub(crate) enum CheckCommand {
     /// Run service discovery once and print the targets as JSON.
     ///
     /// Each target is shown with its labels before and after relabelling, or with the rule that
-    /// drops it.
+    /// drops it. Exits with 1 if a source fails or does not answer.
     ServiceDiscovery {
         /// Configuration file to read.
         file: PathBuf,
         /// Name of a job, or of an object of `kubernetes_monitors`. Defaults to all jobs.
         job: Option<String>,
+        #[command(flatten)]
+        reading: ConfigFlags,
         /// Maximum time to wait for discovery results.
         #[arg(long = "timeout", value_name = "DURATION", default_value = "30s", value_parser = duration_ms)]
         timeout_ms: u64,
@@ -245,6 +250,8 @@ pub(crate) struct RunArguments {
         default_value = "ringscrape.yml"
     )]
     config_file: PathBuf,
+    #[command(flatten)]
+    reading: ConfigFlags,
     /// Reload the configuration automatically when it changes.
     #[arg(long = "config.auto-reload")]
     auto_reload: bool,
@@ -403,7 +410,7 @@ impl RunArguments {
             io: self.io.io(),
             strict: self.strict,
             forget_after_ms: self.cluster.forget_after_ms,
-            features,
+            features: features.expanding_env(self.reading.expands_env),
             flags,
             stops_early: self.flush_deadline_ms.is_none(),
             reload_interval_ms: self
@@ -412,10 +419,18 @@ impl RunArguments {
         })
     }
 
+    /// Also returns the cluster options for a file with `lifecycler.ring`, unless
+    /// `--cluster.enabled` has decided.
+    ///
     /// # Errors
     /// The flags conflict with each other.
-    pub(crate) fn into_options(self, given_flags: Vec<String>) -> Result<RunOptions, String> {
-        Ok(RunOptions {
+    pub(crate) fn into_options(
+        self,
+        given_flags: Vec<String>,
+    ) -> Result<(RunOptions, Option<ClusterOptions>), String> {
+        let has_ring = || self.reading.has_ring(&self.config_file);
+        let Clustering { enabled, implied } = self.cluster.into_options(given_flags, has_ring)?;
+        let options = RunOptions {
             config_file: self.config_file,
             storage_path: self.storage_path,
             retention_bytes_max: self.retention_bytes,
@@ -430,7 +445,8 @@ impl RunArguments {
             config_tokens_file: self.config_tokens_file,
             flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),
             shards: self.shards.map(usize::from),
-            cluster: self.cluster.into_options(given_flags)?,
-        })
+            cluster: enabled,
+        };
+        Ok((options, implied))
     }
 }

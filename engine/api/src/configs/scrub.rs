@@ -55,7 +55,8 @@ pub(super) fn scrubbed(name: &str, text: &str) -> Result<String, String> {
 /// # Errors
 /// The text is not valid YAML.
 pub fn without_secrets(text: &str) -> Result<String, String> {
-    let mut tree = yaml::parse(text).map_err(|(_, message)| message)?;
+    let tree = ringscrape_config::parse_with_references(text);
+    let mut tree = tree.map_err(|(_, message)| message)?;
     hide(&mut tree, false);
     hide_users_and_queries(&mut tree);
     Ok(yaml_text::text(&tree))

@@ -1,16 +1,15 @@
-server: {log_level: debug, http_listen_port: 12345}
+server: {log_level: debug, http_port: 12345}
 global: {}
-integrations: {}
+agent_management: {}
 metrics:
-  configs: []
-  instance_mode: shared
+  configs:
+  - {name: a, host_filter: true, host_filter_relabel_configs: [{target_label: job}]}
+  - {name: a, scrape_configs: [{job_name: b}, {job_name: b}]}
   global: {scrape_interval: 1x}
   scraping_service:
     enabled: true
-    cluster_reshard_event_timeout: 30s
     dangerous_allow_reading_files: true
     kvstore: {store: memberlist, consul: {acltoken: a}}
     lifecycler:
       num_tokens: 64
-      heartbeat_period: 5s
-      ring: {replication_factor: 3, heartbeat_timeout: 1m}
+      ring: {replication_factor: 3, excluded_zones: a}

@@ -5,7 +5,8 @@
 //! - `changed` is written with each change, so that a check notices deletions too;
 //! - `pending` names a batch that is committed but not yet copied into place;
 //! - `batch/ID/N` are the parts of a batch;
-//! - `unclustered` lets nodes that are in no cluster notice each other.
+//! - `unclustered` lets nodes that are in no cluster notice each other;
+//! - `ring/CLUSTER` lists the nodes of a cluster, with their key.
 
 /// No configuration's name may begin with this.
 pub(super) const RESERVED: &str = ".ringscrape/";
@@ -49,6 +50,10 @@ impl Keys {
 
     pub(super) fn unclustered(&self) -> String {
         self.reserved() + "unclustered"
+    }
+
+    pub(crate) fn ring(&self, cluster: &str) -> String {
+        format!("{}ring/{}", self.reserved(), cluster.trim_matches('/'))
     }
 
     /// The common prefix of the temporary keys that hold one large batch.
@@ -95,6 +100,7 @@ mod tests {
         assert_eq!(keys.read(keys.changed().as_bytes()), Key::Changed);
         assert_eq!(keys.read(keys.part("1", 2).as_bytes()), Key::Part("1"));
         assert_eq!(keys.read(keys.unclustered().as_bytes()), Key::Other);
+        assert_eq!(keys.read(keys.ring("a/").as_bytes()), Key::Other);
         assert_eq!(keys.read(b"configurations/"), Key::Other);
         assert_eq!(keys.read(b"configurations/\xff"), Key::Other);
         assert_eq!(keys.read(b"collectors/a"), Key::Other);

@@ -1,6 +1,7 @@
 //! `ringscrape check service-discovery`: runs discovery once and prints the targets in promtool's
 //! JSON format.
 
+use crate::config_flags::ConfigFlags;
 use ringscrape_engine::config::sd::MONITORS;
 use ringscrape_engine::config::{Config, ScrapeConfig};
 use ringscrape_engine::discovery::{SourceStatus, State, find_all_once};
@@ -15,16 +16,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Prints the targets to standard output and any errors to standard error.
-pub(super) fn check(file: &Path, job: Option<&str>, timeout: Duration) -> ExitCode {
-    let config = match Config::load(file) {
+pub(super) fn check(
+    file: &Path,
+    reading: ConfigFlags,
+    job: Option<&str>,
+    timeout: Duration,
+) -> ExitCode {
+    let config = match reading.load(file) {
         Ok(config) => config,
         Err(error) => return super::report_problems(&error.to_string()),
     };
-    let written = discover(file, &config, job, timeout).and_then(|list| {
+    let mut failures = 0;
+    let written = discover(file, &config, job, timeout, &mut failures).and_then(|list| {
         crate::terminal::write(&format!("{:#}\n", Value::Array(list)))
             .map_err(|error| format!("cannot write: {error}"))
     });
-    written.map_or_else(|error| super::report(Err(error)), |()| ExitCode::SUCCESS)
+    match written {
+        Err(error) => super::report(Err(error)),
+        Ok(()) if failures > 0 => ExitCode::FAILURE,
+        Ok(()) => ExitCode::SUCCESS,
+    }
 }
 
 fn discover(
@@ -32,13 +43,14 @@ fn discover(
     config: &Config,
     name: Option<&str>,
     timeout: Duration,
+    failures: &mut usize,
 ) -> Result<Vec<Value>, String> {
     let mut jobs = config.scrape_configs.clone();
     let is_in_file = |name: &str| config.scrape_configs.iter().any(|job| job.job_name == name);
     let mut of_object = Vec::new();
     if config.kubernetes_monitors.is_some() && !name.is_some_and(is_in_file) {
         let mut found;
-        (found, of_object) = read_monitors(config, name, timeout)?;
+        (found, of_object) = read_monitors(config, name, timeout, failures)?;
         found.retain(|job| !is_in_file(&job.job_name));
         jobs.extend(found);
     }
@@ -51,7 +63,7 @@ fn discover(
         }
     }
     let (found, sources) = find_all_once(&jobs, timeout).map_err(|error| error.to_string())?;
-    report_failures(sources, timeout);
+    *failures += report_failures(sources, timeout);
     Ok(jobs
         .iter()
         .zip(&found)
@@ -65,6 +77,7 @@ fn read_monitors(
     config: &Config,
     name: Option<&str>,
     timeout: Duration,
+    failures: &mut usize,
 ) -> Result<(Vec<Arc<ScrapeConfig>>, Vec<String>), String> {
     let (jobs, status) = read_monitors_once(config, timeout).map_err(|error| error.to_string())?;
     let monitors = status.monitors().unwrap_or_default();
@@ -75,7 +88,7 @@ fn read_monitors(
             .iter()
             .any(|one| source.last_error.starts_with(&one.name))
     });
-    report_failures(sources, timeout);
+    *failures += report_failures(sources, timeout);
     let mut of_object = Vec::new();
     for one in monitors.iter() {
         if name.is_some_and(|name| !name.split('/').take(3).eq(one.name.split('/'))) {
@@ -96,13 +109,16 @@ fn read_monitors(
     Ok((jobs, of_object))
 }
 
-fn report_failures(sources: Vec<SourceStatus>, timeout: Duration) {
+/// Returns how many sources have failed or not answered.
+fn report_failures(sources: Vec<SourceStatus>, timeout: Duration) -> usize {
+    let mut failures = 0;
     for source in sources {
         let cause = match source.state {
             State::Up => continue,
             State::Starting => format!("no answer within {timeout:?}"),
             State::Failing => source.last_error,
         };
+        failures += 1;
         if source.kind == MONITORS {
             say!("ringscrape: {MONITORS}: {cause}");
             continue;
@@ -113,6 +129,7 @@ fn report_failures(sources: Vec<SourceStatus>, timeout: Duration) {
             source.description
         );
     }
+    failures
 }
 
 fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {

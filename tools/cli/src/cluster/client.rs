@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// The request timeout. The node may have to query its peers, and waits up to two seconds for them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const JOBS_SHOWN_MAX: usize = 20;
 
 /// One node's API.
 pub(crate) struct Client(Http);
@@ -19,6 +20,27 @@ impl Client {
 
     pub(crate) fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
         self.send(Method::GET, path, query)
+    }
+
+    /// Fails if the node has no job of this name. Call it to explain an empty answer.
+    pub(crate) fn check_job(&self, job: Option<&str>) -> Result<(), Failure> {
+        let Some(job) = job else { return Ok(()) };
+        let data = self.get("/api/v1/scrape_pools", &[])?;
+        let all = data["scrapePools"].as_array().into_iter().flatten();
+        let names = Vec::from_iter(all.filter_map(Value::as_str));
+        if names.contains(&job) {
+            return Ok(());
+        }
+        let shown = names[..names.len().min(JOBS_SHOWN_MAX)].join(", ");
+        let jobs = match names.len() {
+            0 => "it has none".to_owned(),
+            1..=JOBS_SHOWN_MAX => format!("its jobs are: {shown}"),
+            count => format!("its {count} jobs include: {shown}"),
+        };
+        let address = self.0.address();
+        Err(Failure::Refused(format!(
+            "{address} has no job {job:?}; {jobs}"
+        )))
     }
 
     pub(super) fn post(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {

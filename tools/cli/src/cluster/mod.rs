@@ -223,6 +223,9 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
             let data = client.get("/api/v1/cluster/targets", &given.collect::<Vec<_>>())?;
             let view: TargetsView = read(&client, &data)?;
             print(&data, &|out| render::targets(out, &view));
+            if view.targets.is_empty() {
+                client.check_job(job.as_deref())?;
+            }
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -1,9 +1,10 @@
-//! `ringscrape convert`: converts the settings of vmagent or Alloy to a configuration file, and
-//! lists everything that was not carried over.
+//! `ringscrape convert`: converts the settings of vmagent, Alloy or Grafana Agent to a
+//! configuration file, and lists everything that was not carried over.
 //!
 //! Unknown keys are copied unchanged. The normal configuration parser then validates the result, so
 //! there is no second list of supported keys.
 
+mod agent;
 mod alloy;
 #[allow(dead_code)]
 mod exporters;
@@ -11,9 +12,10 @@ mod report;
 mod tree;
 mod vmagent;
 
+use crate::advice::Format;
 use clap::Subcommand;
 use report::Report;
-use ringscrape_config::text;
+use ringscrape_config::{has_references, text};
 use ringscrape_engine::api::configs::yaml_text;
 use ringscrape_engine::config::Config;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use tree::Mapping;
 /// The exit code when the printed configuration lacks features of the input, or must be edited
 /// before use.
 const INCOMPLETE: u8 = 3;
+const EXPAND_ENV: &str = "--config.expand-env";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConvertCommand {
@@ -38,13 +41,25 @@ pub(crate) enum ConvertCommand {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
+    /// Convert a file of Grafana Agent's static mode, with its integrations.
+    Agent {
+        /// The agent's configuration file.
+        file: PathBuf,
+        /// Read `$$` as `$`, as the agent does with this flag. A `${VAR}` in the file implies it.
+        #[arg(long = "config.expand-env")]
+        expands_env: bool,
+    },
 }
 
 /// Writes the file to standard output, and the notes to standard error.
 pub(crate) fn run(command: &ConvertCommand) -> ExitCode {
     let mut report = Report::default();
     let printed = convert(command, &mut report).and_then(|config| {
-        let text = report.header() + &yaml_text(&config.into_node());
+        let config = config.into_node();
+        if has_references(&config) {
+            report.run_flag(EXPAND_ENV);
+        }
+        let text = report.header() + &yaml_text(&config);
         let written = crate::terminal::write(&text);
         written.map_err(|error| format!("cannot write: {error}"))?;
         Ok(text)
@@ -59,7 +74,12 @@ pub(crate) fn run(command: &ConvertCommand) -> ExitCode {
     for note in report.notes() {
         say!("{note}");
     }
-    if let Err(problems) = Config::parse(Path::new("output"), &text, &|_| None) {
+    let output = Path::new("output");
+    let checked = match report.has_run_flag(EXPAND_ENV) {
+        true => Config::check_without_variables(output, &text),
+        false => Config::parse(output, &text, &|_| None).map(drop),
+    };
+    if let Err(problems) = checked {
         say!("edit these lines, or the file will be refused:");
         crate::terminal::say_lines(&format!("{problems:#}"));
         return ExitCode::from(INCOMPLETE);
@@ -73,7 +93,17 @@ pub(crate) fn run(command: &ConvertCommand) -> ExitCode {
 fn convert(command: &ConvertCommand, report: &mut Report) -> Result<Mapping, String> {
     match command {
         ConvertCommand::Vmagent { flags } => vmagent::convert(flags, report),
-        ConvertCommand::Alloy { files } => alloy::convert(files, report),
+        ConvertCommand::Alloy { files } => {
+            let other = |file: &PathBuf| {
+                let format = Format::of(file).filter(|format| *format != Format::Alloy)?;
+                Some(format.advice(file))
+            };
+            files
+                .iter()
+                .find_map(other)
+                .map_or_else(|| alloy::convert(files, report), Err)
+        }
+        ConvertCommand::Agent { file, expands_env } => agent::convert(file, *expands_env, report),
     }
 }
 

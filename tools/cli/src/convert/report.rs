@@ -28,10 +28,15 @@ impl Report {
     /// Adds a flag to the suggested `ringscrape run`, quoted for a shell.
     pub(super) fn run_flag(&mut self, flag: &str) {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,".contains(c);
-        self.run_flags.push(match flag.chars().all(is_plain) {
+        let quoted = match flag.chars().all(is_plain) {
             true => format!(" {flag}"),
             false => format!(" '{}'", flag.replace('\'', r"'\''")),
-        });
+        };
+        add_once(&mut self.run_flags, quoted);
+    }
+
+    pub(super) fn has_run_flag(&self, flag: &str) -> bool {
+        self.run_flags.iter().any(|have| have.trim_start() == flag)
     }
 
     /// Looks up an environment variable whose value is written into the converted configuration.

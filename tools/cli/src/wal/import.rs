@@ -5,6 +5,7 @@ use super::directory::{lock_holder, process_using};
 use super::progress::Progress;
 use super::{EXIT_DAMAGE, Failure, OutputFormat, moment, print};
 use crate::cluster::client::Client;
+use crate::config_flags::ConfigFlags;
 use crate::http::AccessArguments;
 use crate::text::{Text, or_dash};
 use clap::Args;
@@ -35,6 +36,8 @@ pub(super) struct ImportArguments {
     dir: PathBuf,
     #[command(flatten)]
     to: Destination,
+    #[command(flatten)]
+    reading: ConfigFlags,
     /// Send only to the endpoint with this name or URL in --config.file. May be repeated.
     #[arg(long = "endpoint", value_name = "NAME", conflicts_with = "url")]
     endpoints: Vec<String>,
@@ -234,7 +237,7 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
 
 fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure> {
     let config = match (&arguments.to.config_file, &arguments.to.url) {
-        (Some(file), _) => Config::load(file)?,
+        (Some(file), _) => arguments.reading.load(file)?,
         (None, url) => {
             // Build the endpoint by parsing a minimal configuration, so that it gets the default
             // settings. JSON is valid YAML.

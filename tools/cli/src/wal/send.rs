@@ -2,9 +2,9 @@
 
 use super::import::duration_ms;
 use super::{EXIT_DAMAGE, Failure, OutputFormat, print};
+use crate::config_flags::ConfigFlags;
 use crate::text::Text;
 use clap::Args;
-use ringscrape_engine::config::Config;
 use ringscrape_wal::storage::FsStorage;
 use ringscrape_wal::tools::cursors;
 use serde::Serialize;
@@ -20,6 +20,8 @@ pub(super) struct SendArguments {
     /// The node's configuration file. Samples go to its remote_write endpoints.
     #[arg(long = "config.file", value_name = "FILE")]
     config_file: PathBuf,
+    #[command(flatten)]
+    reading: ConfigFlags,
     /// Give up if no receiver answers for this long.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration_ms)]
     timeout: u64,
@@ -44,7 +46,7 @@ struct EndpointView {
 
 pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8, Failure> {
     let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
-    let config = Config::load(&arguments.config_file)?;
+    let config = arguments.reading.load(&arguments.config_file)?;
     if config.remote_write.is_empty() {
         return Err(other(&"the configuration file has no remote_write"));
     }

@@ -1,11 +1,13 @@
 //! Runs the stores of several nodes on a real etcd or Consul that is killed, paused and wiped.
 
+mod ring;
 mod server;
 
 use super::{PREFIX, open, settings};
 use crate::kv::protocol::{Operation, Retry};
 use crate::testing::{assert_fails, delete, put, put_if};
 use crate::*;
+use ring::nodes_that_start_together_agree_on_a_key;
 use ringscrape_config::scraping_service::{ConsulSettings, EtcdSettings, EtcdTls};
 use ringscrape_model::http_client::Secret;
 use server::{Kind, Proxy, Server};
@@ -46,6 +48,7 @@ on_both_servers!(
     the_server_is_killed_restarted_paused_and_wiped,
     values_of_grafana_agent_are_read_and_replaced,
     ten_thousand_configurations_are_stored_and_listed,
+    nodes_that_start_together_agree_on_a_key,
 );
 
 fn etcd_settings(ports: &[u16]) -> EtcdSettings {

@@ -1,0 +1,75 @@
+//! Defines what a node learns about its cluster from a store that all nodes share, in place of
+//! `--cluster.join-addresses` and `--cluster.key-file`.
+
+use super::options::GossipError;
+use ringscrape_cluster::Node;
+use ringscrape_cluster::packet::{Key, Keys};
+use std::net::SocketAddr;
+use tokio::sync::watch;
+
+/// The cluster's key and its other nodes. It has no `Debug`, so that the key cannot be logged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Directory {
+    /// The key that the nodes have agreed on.
+    pub key: Key,
+    /// Nodes that were alive recently.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// A gossip thread's link to the store.
+pub struct DirectoryLink {
+    /// `None` until this node is listed in the store, or has given up waiting for it.
+    pub directory: watch::Receiver<Option<Directory>>,
+    /// The key until then.
+    pub first_key: Key,
+    /// Whether the cluster was asked for by the configuration file, and not by
+    /// `--cluster.enabled`. Then the node listens on all interfaces, and always has a key.
+    pub is_implied: bool,
+}
+
+/// A new random key.
+///
+/// # Errors
+/// The operating system gives no random bytes.
+pub fn new_key() -> Result<Key, GossipError> {
+    super::thread::random()
+}
+
+/// Follows the directory for the gossip loop.
+pub(super) struct Listing {
+    directory: watch::Receiver<Option<Directory>>,
+    /// The key in use, if it is the store's.
+    key: Option<Key>,
+}
+
+impl Listing {
+    pub(super) fn new(directory: watch::Receiver<Option<Directory>>, key: Option<Key>) -> Self {
+        Self { directory, key }
+    }
+
+    /// Waits for a change; for ever if there is no store. Cancel safe.
+    pub(super) async fn changed(listing: &mut Option<Self>) {
+        if let Some(listing) = listing
+            && listing.directory.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
+    /// The other nodes; `None` while the store has not answered.
+    pub(super) fn addresses(&self) -> Option<Vec<SocketAddr>> {
+        Some(self.directory.borrow().as_ref()?.addresses.clone())
+    }
+
+    /// Gives `node` the store's key if that has changed, and returns whether it has.
+    pub(super) fn update_key(&mut self, node: &mut Node, cluster_name: &str) -> bool {
+        let stored = self.directory.borrow().as_ref().map(|one| one.key);
+        let Some(key) = stored.filter(|key| self.key.is_some_and(|own| own != *key)) else {
+            return false;
+        };
+        self.key = Some(key);
+        node.set_keys(Keys::new(cluster_name, &[key]));
+        true
+    }
+}

@@ -1,0 +1,138 @@
+//! Converts a file of Grafana Agent's static mode.
+//!
+//! `ringscrape run` reads that layout too, and its translation is used here. This adds jobs for
+//! `integrations`, and notes.
+
+mod instance_label;
+mod integrations;
+
+use super::read_file;
+use super::report::Report;
+use super::tree::{Mapping, as_text};
+use crate::advice::Format;
+use ringscrape_config::{
+    has_references, is_agent_file, parse_with_references, translate_agent_file,
+};
+use ringscrape_engine::config::yaml::{Node, Value};
+use std::path::Path;
+
+/// Stands for the name of the host on which the converted file runs.
+const HOST: &str = "${HOSTNAME}";
+/// The default port of the agent's HTTP server, which is a part of some `instance` labels.
+const PORT_DEFAULT: &str = "12345";
+
+/// `expands_env` says that the agent ran with `-config.expand-env`, which a file with variables
+/// implies.
+pub(super) fn convert(
+    path: &Path,
+    expands_env: bool,
+    report: &mut Report,
+) -> Result<Mapping, String> {
+    if let Some(format) = Format::of(path).filter(|format| *format != Format::Agent) {
+        return Err(format.advice(path));
+    }
+    let shown = path.display();
+    let mut root = parse_with_references(&read_file(path)?).map_err(|(at, message)| {
+        format!("{shown}:{}:{}: not YAML: {message}", at.line, at.column)
+    })?;
+    if !is_agent_file(&root) {
+        return Err(format!(
+            "{shown} has no `metrics`, `integrations` or `server`, so it is not a file of Grafana \
+             Agent's static mode; if it is a Kubernetes manifest, give the file that it holds"
+        ));
+    }
+    if expands_env || has_references(&root) {
+        halve_dollars(&mut root);
+    }
+    let mut file = Mapping::of(&root).unwrap_or_default();
+    let others = ["logs", "loki", "traces", "tempo"].into_iter();
+    let mut staying = Vec::from_iter(
+        others
+            .filter(|key| file.take(key).is_some())
+            .map(String::from),
+    );
+    let port = server(&file, report);
+    staying.extend(integrations::convert(&mut file, &port, report));
+    if !staying.is_empty() {
+        report.note(
+            &staying.join(", "),
+            "stays in Grafana Agent, as ringscrape handles only metrics",
+        );
+    }
+    let translated = translate_agent_file(path, &file.into_node(), HOST);
+    let translated = translated.map_err(|problems| format!("{problems:#}"))?;
+    for phrase in &translated.not_done {
+        report.lost("setting", phrase);
+    }
+    remark(&translated.root, "", &port, report);
+    Ok(Mapping::of(&translated.root).unwrap_or_default())
+}
+
+/// Turns `server` into flags. Returns the port of the agent.
+fn server(file: &Mapping, report: &mut Report) -> String {
+    let server = file.get("server").and_then(Mapping::of).unwrap_or_default();
+    for (key, flag, values) in [
+        ("log_level", "--log.level", &["debug", "warn", "error"][..]),
+        ("log_format", "--log.format", &["logfmt", "json"]),
+    ] {
+        if let Some(value) = server.text(key).filter(|value| values.contains(value)) {
+            report.run_flag(&format!("{flag}={value}"));
+        }
+    }
+    server
+        .text("http_listen_port")
+        .unwrap_or(PORT_DEFAULT)
+        .to_owned()
+}
+
+/// The agent reads every `$$` as `$`. ringscrape does so only before `{`, and in external labels.
+fn halve_dollars(node: &mut Node) {
+    match &mut node.value {
+        Value::Null => {}
+        Value::Text(text) => {
+            let mut parts = text.split("$$");
+            let mut halved = parts.next().unwrap_or_default().to_owned();
+            for part in parts {
+                halved += if part.starts_with('{') { "$$" } else { "$" };
+                halved += part;
+            }
+            *text = halved;
+        }
+        Value::List(items) => items.iter_mut().for_each(halve_dollars),
+        Value::Map(entries) => {
+            let others = entries
+                .iter_mut()
+                .filter(|one| one.key != "external_labels");
+            others.for_each(|entry| halve_dollars(&mut entry.node));
+        }
+    }
+}
+
+/// Names the values below `node` that mean something else here.
+fn remark(node: &Node, key: &str, port: &str, report: &mut Report) {
+    match &node.value {
+        Value::List(items) => items
+            .iter()
+            .for_each(|item| remark(item, key, port, report)),
+        Value::Map(entries) => {
+            for entry in entries {
+                remark(&entry.node, &entry.key, port, report);
+            }
+        }
+        _ => {
+            let text = as_text(node).unwrap_or_default();
+            let is_local = |host| text == format!("{host}:{port}");
+            if key == "targets" && ["localhost", "127.0.0.1"].into_iter().any(is_local) {
+                let advice = "this is the agent itself; ringscrape's own metrics have other names, \
+                              and are at --web.listen-address";
+                report.note(&format!("target {text}"), advice);
+            }
+            let is_path = key == "files" || key.ends_with("_file");
+            if is_path && !text.is_empty() && !text.starts_with(['/', '$']) {
+                let advice = "a relative path now starts at the new file's directory, not at the \
+                              working directory";
+                report.note(key, advice);
+            }
+        }
+    }
+}
