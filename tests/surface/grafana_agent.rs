@@ -13,6 +13,8 @@ use ringscrape_tests::recorder::Recorder;
 /// It would add a key if it were pasted into the file.
 const PASSWORD: &str = "hush-hush'\nremote_timeout: x";
 
+const HISTOGRAM: &str = "# TYPE m histogram\nm_bucket{le=\"1\"} 1\n";
+
 const STATIC_MODE: &str = "
 server: {log_level: warn}
 metrics:
@@ -56,7 +58,7 @@ fn static_mode_runs_as_it_is_and_converted() {
     assert_contains(&converted.stderr, "--log.level=warn --config.expand-env");
     assert!(!converted.text().contains("hush"));
     for file in [STATIC_MODE, &converted.stdout] {
-        let exporter = Exporter::start(|_| Page::text("m 1\n").typed("text/html"));
+        let exporter = Exporter::start(|_| Page::text(HISTOGRAM).typed("text/html"));
         let receiver = Recorder::start();
         let mut command = Engine::Ringscrape.command();
         command.arg("--config.expand-env").env("PASSWORD", PASSWORD);
@@ -64,7 +66,7 @@ fn static_mode_runs_as_it_is_and_converted() {
         command.env("RECEIVER", format!("http://{}", receiver.address()));
         let running = Running::start_command(Engine::Ringscrape, command, file).ready();
         for (path, side) in [("shared", Some("till-till")), ("south", None)] {
-            receiver.wait_for(path, 3, |sample| sample.name() == "m");
+            receiver.wait_for(path, 3, |sample| sample.label("le") == Some("1"));
             let samples = receiver.samples(path);
             let labels = samples
                 .iter()

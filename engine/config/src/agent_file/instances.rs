@@ -93,6 +93,15 @@ pub(super) fn merge(metrics: &Fields<'_>, host: &str, file: &mut Node) -> Vec<St
     let jobs = jobs(instances, is_routed);
     let endpoints = shared.into_iter().map(|one| endpoint(one, is_routed));
     let at = metrics.at("configs");
+    let global = tree::take(file, "global").filter(|one| !matches!(one.value, Value::Null));
+    let mut global = global.unwrap_or_else(|| tree::mapping(at, []));
+    // These keep the names that series had with Prometheus 2.
+    tree::set_default(&mut global, "bounds_as_exposed", "true");
+    tree::set_default(&mut global, "instance_default_port", "true");
+    if metrics.flag("http_disable_keepalives") == Some(true) {
+        tree::set_default(&mut global, "disable_keepalive", "true");
+    }
+    tree::set(file, "global", global);
     tree::set(file, "scrape_configs", tree::list(at, jobs));
     tree::set(file, "remote_write", tree::list(at, endpoints.collect()));
     not_done

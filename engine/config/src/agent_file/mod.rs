@@ -82,7 +82,8 @@ pub(crate) const METRICS: Section = Section::new(
         unused("scraping_service_client", "mapping"),
         unused("instance_mode", "text"),
         unused("instance_restart_backoff", "duration"),
-        unused("http_disable_keepalives", "true or false"),
+        key("http_disable_keepalives", "true or false", "false")
+            .doc("`disable_keepalive` for the jobs of `configs`."),
         unused("http_idle_conn_timeout", "duration"),
     ],
 );
