@@ -192,6 +192,14 @@ mod tests {
                 "`kinds` may name",
             ),
             (monitors("label_selector: a b"), "label selector"),
+            (
+                monitors("kind_selectors: [{kind: Probe, label_selector: a b}]"),
+                "label selector",
+            ),
+            (
+                monitors("kind_selectors: [kind: Probe, kind: Probe]"),
+                "this kind twice",
+            ),
             (monitors("namespace_selector: a b"), "label selector"),
             (monitors("allowed_files: [token]"), "absolute path"),
             (monitors("allowed_files: [/a/../b]"), "absolute path"),

@@ -145,6 +145,33 @@ fn service_and_pod_monitors_give_the_operators_labels() {
 }
 
 #[test]
+fn a_kind_may_have_its_own_selector_and_namespaces() {
+    let api = ApiServer::start(&cluster());
+    let probe = |name| object("Probe", name, json!({}));
+    let mut objects = [
+        scrape_config(&api, "usual", json!({})),
+        in_namespace("far", probe("wanted")),
+        probe("elsewhere"),
+        in_namespace("far", probe("unlabelled")),
+    ];
+    for one in &mut objects[1..3] {
+        one["metadata"]["labels"] = json!({"for": "probes"});
+    }
+    objects.iter().for_each(|one| api.state().put(one));
+    let keys = "kind_selectors: [{kind: Probe, label_selector: for=probes, namespaces: [far]}]";
+    let agent = Agent::start(&section_with(&api, keys));
+    let names = || {
+        let all = agent.list("/api/v1/discovery", "monitors");
+        let mut names = Vec::from_iter(all.iter().filter_map(|one| one["name"].as_str()));
+        names.sort_unstable();
+        names.join(" ")
+    };
+    agent.until("each kind is selected", &names, &|found| {
+        found == "probe/far/wanted scrapeConfig/shop/usual"
+    });
+}
+
+#[test]
 fn probes_and_scrape_configs_give_the_operators_labels() {
     let api = ApiServer::start(&cluster());
     let prober = json!({"url": "192.0.2.7:9115", "proxyUrl": api.url()});

@@ -5,6 +5,7 @@ use crate::keys::{COMMON, check_common};
 use crate::objects::resource::Resource;
 use crate::selector::{LABEL_EXAMPLE, is_label_selector, is_name};
 use ringscrape_discovery::prelude::*;
+use std::collections::BTreeSet;
 
 const OWN: &[Key] = &[
     key("enabled", Type::Flag, "true").doc("Whether objects are read."),
@@ -13,6 +14,8 @@ const OWN: &[Key] = &[
     key("label_selector", Type::Text, "").doc("Only objects that this label selector matches."),
     key("namespace_selector", Type::Text, "")
         .doc("Only objects in the namespaces that this label selector matches."),
+    key("kind_selectors", Type::List(OF_KIND), "")
+        .doc("Other values of `label_selector` and `namespaces` for single kinds."),
     key(
         "service_discovery_role",
         Type::Choice(&["endpoints", "endpointslice"]),
@@ -31,6 +34,17 @@ const OWN: &[Key] = &[
         .doc("Settings that an object takes by naming them in `scrapeClass`."),
     key("yielding_jobs", Type::List(YIELDING), "")
         .doc("Jobs that leave out a target while an object's job has the same one."),
+];
+
+const OF_KIND: &[Key] = &[
+    key(
+        "kind",
+        Type::Choice(&["ServiceMonitor", "PodMonitor", "Probe", "ScrapeConfig"]),
+        REQUIRED,
+    )
+    .doc("The kind of object."),
+    key("label_selector", Type::Text, "").doc("If set, used for this kind."),
+    key("namespaces", Type::Texts, "").doc("If set, where to look for this kind."),
 ];
 
 const YIELDING: &[Key] = &[
@@ -64,6 +78,24 @@ pub(super) fn kinds(settings: &Settings) -> Vec<Resource> {
     kinds
 }
 
+/// The label selector for `kind`, and the namespaces in which to look, given those for all kinds.
+pub(super) fn selection<'a>(
+    settings: &'a Settings,
+    kind: Resource,
+    namespaces: &'a [String],
+) -> (&'a str, BTreeSet<&'a String>) {
+    let mut all = settings.list("kind_selectors").iter();
+    let own = all.find(|own| own.text("kind").eq_ignore_ascii_case(kind.name()));
+    let labels = own
+        .filter(|own| own.has("label_selector"))
+        .unwrap_or(settings);
+    let names = own.map(|own| own.texts("namespaces"));
+    let names = names
+        .filter(|names| !names.is_empty())
+        .unwrap_or(namespaces);
+    (labels.text("label_selector"), names.iter().collect())
+}
+
 fn check(entry: &Check<'_>) {
     check_common(entry);
     if kinds(entry).len() < entry.texts("kinds").len() {
@@ -76,7 +108,17 @@ fn check(entry: &Check<'_>) {
             entry.refuse(key, &format!("`{key}` {LABEL_EXAMPLE}"));
         }
     }
-    for key in ["allowed_files", "scrape_classes"] {
+    let mut kinds = BTreeSet::new();
+    for (index, own) in entry.list("kind_selectors").iter().enumerate() {
+        let path = format!("kind_selectors.{index}");
+        if !kinds.insert(own.text("kind")) {
+            entry.refuse(&path, "`kind_selectors` has this kind twice");
+        }
+        if !is_label_selector(own.text("label_selector")) {
+            entry.refuse(&path, &format!("`label_selector` {LABEL_EXAMPLE}"));
+        }
+    }
+    for key in ["allowed_files", "scrape_classes", "kind_selectors"] {
         for (index, item) in entry.list(key).iter().enumerate() {
             let (path, names) = (
                 format!("{key}.{index}.namespaces"),

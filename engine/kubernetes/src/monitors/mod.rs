@@ -140,22 +140,23 @@ struct Objects {
 
 impl Objects {
     async fn subscribe(source: &Source, changed: &Arc<Notify>) -> Self {
-        let subscribe = |resource, namespace: &str, selector| {
+        let subscribe = |resource, namespace: &str, selector: &str| {
             let query = Query {
                 resource,
                 namespace: namespace.to_owned(),
-                labels: source.text(selector).to_owned(),
+                labels: selector.to_owned(),
                 fields: String::new(),
             };
             registry::subscribe(source, query, changed)
         };
         let mut monitors = Vec::new();
-        for namespace in Scope::of(source).await.namespaces {
-            let kinds = keys::kinds(source).into_iter();
-            monitors.extend(kinds.map(|kind| subscribe(kind, &namespace, "label_selector")));
+        let scope = Scope::of(source).await;
+        for kind in keys::kinds(source) {
+            let (selector, names) = keys::selection(source, kind, &scope.namespaces);
+            monitors.extend(names.iter().map(|name| subscribe(kind, name, selector)));
         }
         let namespaces = (source.has("namespace_selector"))
-            .then(|| subscribe(Resource::Namespace, "", "namespace_selector"));
+            .then(|| subscribe(Resource::Namespace, "", source.text("namespace_selector")));
         Self {
             monitors,
             namespaces,
