@@ -1,5 +1,7 @@
 //! Converts vmagent and Alloy configurations, runs the results, and checks the samples received.
 
+mod alloy;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -167,82 +169,4 @@ fn the_role_endpointslices_of_vmagent_is_renamed() {
     let line = "vmagent -promscrape.config=s.yml -remoteWrite.url=http://RECEIVER/a";
     let (file, _) = setup.convert(line, 0);
     assert_eq!(file.matches("role: endpointslice\n").count(), 2, "{file}");
-}
-
-#[test]
-fn converted_alloy_pipelines_keep_their_labels_and_receivers() {
-    let files = [
-        ("c.alloy", include_str!("convert/pipelines.alloy")),
-        ("targets.json", r#"[{"targets": ["TARGET"]}]"#),
-        ("token", "hush"),
-    ];
-    let setup = Setup::new("m_a 1\nm_b 1\n", &files);
-    let (file, _) = setup.convert("alloy c.alloy", 0);
-    assert_names(&file, &["bearer_token_file: ", "--log.level=warn"]);
-    let _running = Running::start(Engine::Ringscrape, setup.dir.path(), &file, &[]);
-    setup.expect(
-        "some",
-        &[
-            "m_a from=literal ä job=prometheus.scrape.apps site=a$b",
-            "m_a from=targets job=prometheus.scrape.apps site=a$b",
-        ],
-    );
-    let all = [
-        "m_a from=literal ä job=prometheus.scrape.apps",
-        "m_a from=targets job=prometheus.scrape.apps",
-        "m_a job=other",
-        "m_b from=literal ä job=prometheus.scrape.apps",
-        "m_b from=targets job=prometheus.scrape.apps",
-        "m_b job=other",
-    ];
-    setup.expect("all", &all);
-    assert_eq!(
-        setup.exporter.count(setup.exporter.address().ip(), "/"),
-        0,
-        "the path is the job's"
-    );
-}
-
-#[test]
-fn what_only_alloy_can_do_is_named() {
-    let text = include_str!("convert/pipelines.alloy")
-        .replace("sys.env(\"SITE\")", "constants.hostname")
-        .replace(
-            "[{\"__address__\" = \"TARGET\"}]",
-            "prometheus.exporter.unix.host.targets",
-        )
-        .replace("  files =", "  novel = \"hush\"\n  files =");
-    let more = "prometheus.exporter.unix \"host\" {}\nloki.write \"logs\" { x = -a[0].b * 2 }\n";
-    let setup = Setup::new("", &[("a.alloy", &text), ("b.alloy", more)]);
-    let wanted = [
-        "constants.hostname",
-        "unconverted_external_labels",
-        "unknown key `novel`",
-        "prometheus.scrape.other: it is left without targets",
-        "b.alloy:1: prometheus.exporter.unix.host",
-        "b.alloy:2: loki.write.logs",
-    ];
-    assert_names(&setup.convert("alloy a.alloy b.alloy", 3).1, &wanted);
-}
-
-#[test]
-fn broken_alloy_files_are_refused_with_their_line() {
-    let circle = include_str!("convert/pipelines.alloy").replace(
-        "= discovery.file.listed.targets",
-        "= discovery.relabel.listed.output",
-    );
-    let deep = format!("a {{ b = {}", "[".repeat(100_000));
-    for (text, wanted) in [
-        ("a {\n b = \"hush\n}", "c:2: expected a closing quote"),
-        ("a { b = \"\\d\" }", "c:1: expected an escape"),
-        ("a { b = [1 2] }", "expected `,` or `]`"),
-        ("a {", "found the end of the file"),
-        ("a {}\na {}", "c:2: a: it is defined twice"),
-        (&circle, "leads in a circle"),
-        (&deep, "less nesting"),
-    ] {
-        let (file, notes) = Setup::new("", &[("c", text)]).convert("alloy c", 1);
-        assert_eq!(file, "");
-        assert_names(&notes, &[wanted]);
-    }
 }

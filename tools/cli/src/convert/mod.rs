@@ -6,7 +6,6 @@
 
 mod agent;
 mod alloy;
-#[allow(dead_code)]
 mod exporters;
 mod report;
 mod tree;
@@ -37,9 +36,12 @@ pub(crate) enum ConvertCommand {
     },
     /// Convert the prometheus.* and discovery.* blocks of Alloy or Grafana Agent Flow.
     Alloy {
-        /// Configuration files to convert. They are treated as one configuration.
+        /// Configuration files, or folders of *.alloy files. They are treated as one configuration.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
+        /// A clone of a repository that an import.git names. May be repeated.
+        #[arg(long, value_name = "FOLDER")]
+        repository: Vec<PathBuf>,
     },
     /// Convert a file of Grafana Agent's static mode, with its integrations.
     Agent {
@@ -93,7 +95,7 @@ pub(crate) fn run(command: &ConvertCommand) -> ExitCode {
 fn convert(command: &ConvertCommand, report: &mut Report) -> Result<Mapping, String> {
     match command {
         ConvertCommand::Vmagent { flags } => vmagent::convert(flags, report),
-        ConvertCommand::Alloy { files } => {
+        ConvertCommand::Alloy { files, repository } => {
             let other = |file: &PathBuf| {
                 let format = Format::of(file).filter(|format| *format != Format::Alloy)?;
                 Some(format.advice(file))
@@ -101,7 +103,7 @@ fn convert(command: &ConvertCommand, report: &mut Report) -> Result<Mapping, Str
             files
                 .iter()
                 .find_map(other)
-                .map_or_else(|| alloy::convert(files, report), Err)
+                .map_or_else(|| alloy::convert(files, repository, report), Err)
         }
         ConvertCommand::Agent { file, expands_env } => agent::convert(file, *expands_env, report),
     }

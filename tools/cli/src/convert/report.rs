@@ -20,6 +20,11 @@ impl Report {
         add_once(&mut self.notes, format!("not needed: {what}"));
     }
 
+    /// Records data other than scraped metrics, for which the old agent has to keep running.
+    pub(super) fn stays(&mut self, agent: &str, what: &str) {
+        add_once(&mut self.notes, format!("stays in {agent}: {what}"));
+    }
+
     /// Records that a converted setting behaves differently than it did in the input.
     pub(super) fn note(&mut self, what: &str, text: &str) {
         add_once(&mut self.notes, format!("note: {what}: {text}"));

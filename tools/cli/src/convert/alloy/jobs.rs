@@ -3,9 +3,10 @@
 //! A job has one list of rules, so sources that are relabelled differently become separate jobs
 //! with the same `job` label.
 
+use super::built_in;
 use super::pipeline::{self, Chain};
 use super::settings::Components;
-use super::syntax::{Block, Expression};
+use super::value::{Component, Value};
 use crate::convert::tree::{Mapping, as_text, list, matching, set_label, text};
 use ringscrape_engine::config::yaml::Node;
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ const JOB_LABELS: [(&str, &str, &str); 4] = [
     ("__scrape_timeout__", "scrape_timeout", "10s"),
 ];
 /// Kinds of discovery that Prometheus does not have.
-const ALLOY_ONLY: [&str; 3] = ["consulagent", "kubelet", "process"];
+const ALLOY_ONLY: [&str; 2] = ["consulagent", "process"];
 /// The blocks of `discovery.azure`, each with its `authentication_method`.
 const AZURE_METHODS: [(&str, &str); 4] = [
     ("oauth", "OAuth"),
@@ -31,20 +32,22 @@ const AZURE_METHODS: [(&str, &str); 4] = [
 /// added to it.
 pub(super) fn convert<'a>(
     components: &mut Components<'a>,
-    scrape: &'a Block,
+    scrape: &'a Component,
     names: &mut BTreeSet<String>,
 ) -> Result<Vec<Mapping>, String> {
     let mut template = Mapping::default().with("job_name", text(&scrape.id));
     for entry in components.settings(scrape).entries() {
-        if as_text(&entry.node) != Some("") {
-            template.set(&entry.key, entry.node.clone());
-        }
+        template.set(&entry.key, entry.node.clone());
     }
     template.set_default("fallback_scrape_protocol", "PrometheusText0.0.4");
     template.set_default("metric_name_validation_scheme", "legacy");
     let mut groups: Vec<(Chain, Mapping)> = Vec::new();
-    for (expression, chain) in pipeline::sources(components, scrape)? {
-        match source(components, expression) {
+    let sources = pipeline::sources(components, scrape)?;
+    if sources.is_empty() {
+        (components.report).not_needed(&format!("{}, which has no targets", scrape.place));
+    }
+    for (value, chain) in sources {
+        match source(components, value, &chain) {
             Ok((key, node)) => match groups.iter_mut().find(|(known, _)| *known == chain) {
                 Some((_, job)) => job.append(&key, vec![node]),
                 None => groups.push((chain, template.clone().with(&key, list(vec![node])))),
@@ -53,11 +56,6 @@ pub(super) fn convert<'a>(
                 .report
                 .lost(&format!("{}: `targets`", scrape.place), &reason),
         }
-    }
-    if groups.is_empty() {
-        components
-            .report
-            .lost(&scrape.place, "it is left without targets");
     }
     let label = template.text("job_name").unwrap_or(&scrape.id);
     let mut jobs = Vec::new();
@@ -82,34 +80,59 @@ pub(super) fn convert<'a>(
 
 /// Converts one target source. Returns the job key that it belongs under, such as `static_configs`,
 /// and its entry.
-fn source(
-    components: &mut Components<'_>,
-    expression: &Expression,
+fn source<'a>(
+    components: &mut Components<'a>,
+    value: &Value,
+    chain: &Chain<'a>,
 ) -> Result<(String, Node), String> {
-    if let Some(block) = components.referenced(expression)
-        && let Some(kind) = block.name.strip_prefix("discovery.")
-        && !ALLOY_ONLY.contains(&kind)
-    {
-        let mut settings = components.settings(block);
-        for (name, method) in AZURE_METHODS.iter().filter(|_| kind == "azure") {
-            if let Some(inner) = settings.take(name).as_ref().and_then(Mapping::of) {
-                settings.set("authentication_method", text(method));
-                for entry in inner.entries() {
-                    settings.set(&entry.key, entry.node.clone());
-                }
-            }
+    let mut labels = match (value, components.referenced(value)) {
+        (_, Some(exporter)) if built_in::is_exporter(exporter) => {
+            built_in::target(components, exporter, chain.sets("instance"))?
         }
-        return Ok((format!("{kind}_sd_configs"), settings.into_node()));
-    }
-    let mut labels = Mapping::of(&components.evaluate(expression)?).unwrap_or_default();
-    let address = labels
-        .take("__address__")
-        .ok_or("a target has no `__address__`")?;
+        (_, Some(other)) => return discovery(components, other),
+        (Value::Object(_), _) => Mapping::of(&value.to_node()?).unwrap_or_default(),
+        (Value::Unknown(reason), _) => return Err(reason.clone()),
+        _ => return Err("they are read at run time: list them in `file_sd_configs`".to_owned()),
+    };
+    let address = labels.take("__address__");
+    // Targets of a probe may have `address` instead.
+    let address = address.or_else(|| labels.get("address").filter(|_| chain.probes()).cloned());
+    let address = address.ok_or("a target has no `__address__`")?;
     let mut group = Mapping::default().with("targets", list(vec![address]));
     if !labels.entries().is_empty() {
         group.set("labels", labels.into_node());
     }
     Ok(("static_configs".to_owned(), group.into_node()))
+}
+
+fn discovery<'a>(
+    components: &mut Components<'a>,
+    block: &'a Component,
+) -> Result<(String, Node), String> {
+    let kind = block.name.strip_prefix("discovery.");
+    let kind = kind.filter(|kind| !ALLOY_ONLY.contains(kind));
+    let kind = kind.ok_or_else(|| format!("only Alloy has the targets of {}", block.id))?;
+    let mut settings = components.settings(block);
+    if kind == "kubelet" {
+        let note = "the node's pods are read from the API server: set NODE_NAME, and allow the \
+                    service account to list and watch pods";
+        components.report.note(&block.place, note);
+        let mut pods = Mapping::default().with("role", text("pod"));
+        pods.set("own_node", text("true"));
+        if let Some(names) = settings.take("namespaces") {
+            pods.set_path(&["namespaces", "names"], names);
+        }
+        return Ok(("kubernetes_sd_configs".to_owned(), pods.into_node()));
+    }
+    for (name, method) in AZURE_METHODS.iter().filter(|_| kind == "azure") {
+        if let Some(inner) = settings.take(name).as_ref().and_then(Mapping::of) {
+            settings.set("authentication_method", text(method));
+            for entry in inner.entries() {
+                settings.set(&entry.key, entry.node.clone());
+            }
+        }
+    }
+    Ok((format!("{kind}_sd_configs"), settings.into_node()))
 }
 
 /// Prometheus sets `label` to `preset` before relabelling, whereas Alloy sets it to `wanted` after

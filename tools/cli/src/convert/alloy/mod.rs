@@ -1,113 +1,135 @@
 //! Converts the Prometheus pipelines in Alloy's configuration files to one configuration.
 
+mod built_in;
+mod evaluate;
+mod functions;
+mod guards;
 mod jobs;
+mod modules;
+mod monitors;
 mod pipeline;
+mod remaining;
 mod routing;
 mod settings;
 mod syntax;
+mod value;
+mod variables;
 
 use super::report::Report;
 use super::tree::{Mapping, text};
-use crate::convert::read_file;
-use routing::Scrape;
+use monitors::Monitors;
+use routing::{Route, Sender};
 use settings::Components;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use syntax::Block;
+use value::Component;
 
-const UNUSED: &str = "no converted prometheus.scrape is linked to it";
-
-/// Advice for blocks that were not converted, by name prefix. The first match wins.
-#[rustfmt::skip]
-const ADVICE: &[(&str, &str)] = &[
-    ("prometheus.exporter.", "run the exporter as a separate process and scrape it"),
-    ("prometheus.operator.", "add `kubernetes_monitors: {enabled: true}` to the file"),
-    ("prometheus.receive_http", "pushed metrics are not supported"),
-    ("prometheus.scrape", "it does not forward to any prometheus.remote_write"),
-    ("prometheus.relabel", UNUSED),
-    ("prometheus.remote_write", UNUSED),
-    ("discovery.", UNUSED),
-    ("declare", "modules are not expanded"),
-    ("import.", "modules are not expanded"),
-    ("http", "configure certificates and users in --web.config.file"),
-];
-
-pub(super) fn convert(files: &[PathBuf], report: &mut Report) -> Result<Mapping, String> {
-    let mut blocks = Vec::new();
-    for file in files {
-        blocks.extend(syntax::parse(&file.to_string_lossy(), &read_file(file)?)?);
+pub(super) fn convert(
+    paths: &[PathBuf],
+    repositories: &[PathBuf],
+    report: &mut Report,
+) -> Result<Mapping, String> {
+    let (mut all, variables) = evaluate::components(paths, repositories)?;
+    all.iter_mut().for_each(built_in::list_probed_targets);
+    let components = &mut Components::new(&all, variables, report);
+    let mut senders = scrapes(components)?;
+    let monitors = monitors(components)?;
+    convert_clustering(&mut senders, monitors.as_ref(), components.report);
+    senders.extend(monitors.as_ref().map(|monitors| Sender {
+        mark: "",
+        jobs: Vec::new(),
+        routes: monitors.routes.clone(),
+    }));
+    let has_jobs = !senders.is_empty();
+    let mut config = routing::assemble(components, senders);
+    if let Some(monitors) = monitors {
+        monitors.write(&mut config, components);
     }
-    let mut ids = BTreeSet::new();
-    if let Some(block) = blocks.iter().find(|block| !ids.insert(&block.id)) {
-        return Err(format!("{}: it is defined twice", block.place));
+    let (has_rest, nothing) = (remaining::report(components), "nothing is scraped and sent");
+    match (has_jobs, has_rest) {
+        (true, _) => components.report.note(
+            "Alloy before 1.11",
+            "for its spelling of `le`, `quantile` and `instance`, set `bounds_as_exposed` and \
+             `instance_default_port` in `global`; `ringscrape diff FILE` shows what changes",
+        ),
+        (false, true) => components.report.note("scrape_configs", nothing),
+        (false, false) => components.report.lost("scrape_configs", nothing),
     }
-    let mut components = Components {
-        blocks: &blocks,
-        used: BTreeSet::new(),
-        report,
-    };
-    let mut scrapes = scrapes(&mut components)?;
-    if scrapes.is_empty() {
-        components.report.lost(
-            "scrape_configs",
-            "no prometheus.scrape with targets reaches a prometheus.remote_write",
-        );
-    }
-    convert_clustering(&mut scrapes, components.report);
-    let config = routing::assemble(&mut components, scrapes);
-    for block in &blocks {
-        convert_remaining(&mut components, block);
-    }
-    Ok(config)
+    let mut config = config.into_node();
+    (components.variables).write_into(&mut config, components.report);
+    Ok(Mapping::of(&config).unwrap_or_default())
 }
 
-fn scrapes<'a>(components: &mut Components<'a>) -> Result<Vec<Scrape<'a>>, String> {
-    let (mut scrapes, mut job_names) = (Vec::new(), BTreeSet::new());
-    for block in components
-        .blocks
-        .iter()
-        .filter(|block| block.name == "prometheus.scrape")
-    {
-        let mut routes = Vec::new();
-        for (receiver, chain) in pipeline::receivers(components, block)? {
-            match components.referenced(receiver) {
-                Some(writer) if writer.name == "prometheus.remote_write" => {
-                    routes.push((writer, chain))
-                }
-                other => {
-                    let name =
-                        other.map_or("a receiver that is not in these files", |other| &other.id);
-                    components
-                        .report
-                        .lost(&block.place, &format!("nothing is forwarded to {name}"));
-                }
-            }
-        }
+fn scrapes<'a>(components: &mut Components<'a>) -> Result<Vec<Sender<'a>>, String> {
+    let (mut senders, mut job_names) = (Vec::new(), BTreeSet::new());
+    for block in (components.all.iter()).filter(|block| block.name == "prometheus.scrape") {
+        let routes = routes(components, block)?;
         if !routes.is_empty() {
-            let jobs = jobs::convert(components, block, &mut job_names)?;
-            scrapes.push(Scrape {
-                block,
-                jobs,
+            senders.push(Sender {
+                mark: &block.id,
+                jobs: jobs::convert(components, block, &mut job_names)?,
                 routes,
             });
         }
     }
-    scrapes.retain(|scrape| !scrape.jobs.is_empty());
-    Ok(scrapes)
+    senders.retain(|sender| !sender.jobs.is_empty());
+    Ok(senders)
+}
+
+fn monitors<'a>(components: &mut Components<'a>) -> Result<Option<Monitors<'a>>, String> {
+    let mut merged: Option<Monitors> = None;
+    for block in (components.all.iter()).filter(|block| monitors::kind(block).is_some()) {
+        let routes = routes(components, block)?;
+        if routes.is_empty() {
+            continue;
+        }
+        let own = Monitors::of(components, block, routes);
+        match &mut merged {
+            None => merged = Some(own),
+            Some(merged) => {
+                if let Err(reason) = merged.merge(own) {
+                    components.report.lost(&block.place, &reason);
+                }
+            }
+        }
+    }
+    Ok(merged)
+}
+
+/// The ways from a component that scrapes to a `prometheus.remote_write`. Reports all others.
+fn routes<'a>(
+    components: &mut Components<'a>,
+    block: &'a Component,
+) -> Result<Vec<Route<'a>>, String> {
+    components.used.insert(&block.id);
+    let (mut routes, receivers) = (Vec::new(), pipeline::receivers(components, block)?);
+    if receivers.is_empty() {
+        (components.report).not_needed(&format!("{}, which forwards nowhere", block.place));
+    }
+    for (receiver, chain) in receivers {
+        let reason = match components.referenced(receiver) {
+            Some(writer) if routing::is_writer(writer) => {
+                routes.push((writer, chain));
+                continue;
+            }
+            Some(other) if other.name == "prometheus.echo" => continue,
+            Some(other) => format!("only Alloy can forward to {}", other.id),
+            None => (receiver.scalar().err()).unwrap_or_else(|| "a receiver is a text".to_owned()),
+        };
+        components.report.lost(&block.place, &reason);
+    }
+    Ok(routes)
 }
 
 /// Alloy distributes a job over the cluster only if the job opts in. In ringscrape that is the
 /// default, so the other jobs must opt out.
-fn convert_clustering(scrapes: &mut [Scrape<'_>], report: &mut Report) {
+fn convert_clustering(senders: &mut [Sender], monitors: Option<&Monitors>, report: &mut Report) {
     let is_shared = |job: &Mapping| {
         let clustering = job.get("clustering").and_then(Mapping::of);
         clustering.is_some_and(|clustering| clustering.text("enabled") == Some("true"))
     };
-    if !scrapes
-        .iter()
-        .flat_map(|scrape| &scrape.jobs)
-        .any(is_shared)
-    {
+    let mut jobs = senders.iter().flat_map(|sender| &sender.jobs);
+    if !jobs.any(is_shared) && !monitors.is_some_and(|monitors| monitors.is_clustered) {
         return;
     }
     report.run_flag("--cluster.enabled");
@@ -115,38 +137,13 @@ fn convert_clustering(scrapes: &mut [Scrape<'_>], report: &mut Report) {
         "clustering",
         "add --cluster.listen-address, --cluster.join-addresses and --cluster.key-file",
     );
-    for job in scrapes.iter_mut().flat_map(|scrape| &mut scrape.jobs) {
+    if let Some(monitors) = monitors.filter(|monitors| !monitors.is_clustered) {
+        let note = "each of its targets is scraped by one node of the cluster, not by all";
+        report.note(&monitors.first.place, note);
+    }
+    for job in senders.iter_mut().flat_map(|sender| &mut sender.jobs) {
         if !is_shared(job) {
             job.set_path(&["clustering", "enabled"], text("false"));
-        }
-    }
-}
-
-/// Handles a block that is not part of a converted pipeline: suggests flags for it, or reports that
-/// it is left out.
-fn convert_remaining<'a>(components: &mut Components<'a>, block: &'a Block) {
-    match block.name.as_str() {
-        _ if components.used.contains(block.id.as_str()) => {}
-        "livedebugging" => components.report.not_needed(&block.place),
-        "logging" => {
-            let settings = components.settings(block);
-            for key in settings.entries().iter().map(|entry| entry.key.as_str()) {
-                match (key, settings.text(key)) {
-                    ("level" | "format", Some(value)) => {
-                        components.report.run_flag(&format!("--log.{key}={value}"))
-                    }
-                    _ => components
-                        .report
-                        .lost(&block.place, "only `level` and `format` have flags"),
-                }
-            }
-        }
-        name => {
-            let advice = ADVICE.iter().find(|(start, _)| name.starts_with(start));
-            components.report.lost(
-                &block.place,
-                advice.map_or("there is no equivalent", |(_, advice)| advice),
-            );
         }
     }
 }

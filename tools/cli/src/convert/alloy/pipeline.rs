@@ -1,13 +1,18 @@
 //! Follows the links of a `prometheus.scrape` block to its target sources and its receivers.
 
-use super::settings::{Components, is_concat};
-use super::syntax::{Block, Expression};
+use super::built_in;
+use super::settings::Components;
+use super::value::{Component, Value};
 use ringscrape_engine::config::yaml::Node;
 
-/// The `discovery.relabel` or `prometheus.relabel` components between a scrape block and one of its
-/// target sources or receivers, in the order in which they apply.
+/// The most links that are followed from one component, on all paths together.
+const LINKS_MAX: usize = 1_000_000;
+const CHAIN_MAX: usize = 100;
+
+/// The components that relabel between a scrape block and one of its target sources or receivers,
+/// in the order in which they apply.
 #[derive(Clone, Default)]
-pub(super) struct Chain<'a>(Vec<&'a Block>);
+pub(super) struct Chain<'a>(pub(super) Vec<&'a Component>);
 
 impl PartialEq for Chain<'_> {
     fn eq(&self, other: &Self) -> bool {
@@ -19,35 +24,58 @@ impl PartialEq for Chain<'_> {
 }
 
 impl<'a> Chain<'a> {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(super) fn rules(&self, components: &mut Components<'a>) -> Vec<Node> {
+        let rules = self.0.iter().flat_map(|block| rules(components, block));
+        rules.collect()
     }
 
-    pub(super) fn rules(&self, components: &mut Components<'a>) -> Vec<Node> {
-        let mut rules = Vec::new();
-        for block in &self.0 {
-            let mut settings = components.settings(block);
-            rules.extend(settings.take_list("rules"));
-            for entry in settings.entries() {
-                components
-                    .report
-                    .lost(&block.place, &format!("`{}` has no equivalent", entry.key));
-            }
-        }
-        rules
+    /// Whether an exporter in it probes the targets.
+    pub(super) fn probes(&self) -> bool {
+        self.0.iter().any(|block| built_in::is_prober(block))
+    }
+
+    /// Whether a rule sets `label` for every target.
+    pub(super) fn sets(&self, label: &str) -> bool {
+        let is = |rule: &Component, key, text: &str| match rule.attribute(key) {
+            Some(Value::Text(given)) => given == text,
+            given => given.is_none() && key != "target_label",
+        };
+        let mut rules = self.0.iter().flat_map(|block| &block.blocks);
+        rules.any(|rule| {
+            is(rule, "target_label", label)
+                && is(rule, "action", "replace")
+                && is(rule, "regex", "(.*)")
+                && rule.attribute("source_labels").is_none()
+        })
     }
 }
 
-/// A target source or receiver, and the relabelling components between it and the scrape block.
-pub(super) type Path<'a> = (&'a Expression, Chain<'a>);
+/// The rules of one component of a chain.
+pub(super) fn rules<'a>(components: &mut Components<'a>, block: &'a Component) -> Vec<Node> {
+    if built_in::is_prober(block) {
+        return built_in::probe_rules(components, block);
+    }
+    let mut settings = components.settings(block);
+    let rules = settings.take_list("rules");
+    for entry in settings.entries() {
+        let reason = format!("`{}` has no equivalent", entry.key);
+        components.report.lost(&block.place, &reason);
+    }
+    rules
+}
 
-/// The target sources of `scrape` (literal targets and discovery components), each with the
-/// relabelling components in between.
+/// A target source or receiver, and the relabelling components between it and the scrape block.
+pub(super) type Path<'a> = (&'a Value, Chain<'a>);
+
+/// The target sources of `scrape` (literal targets, discovery components and exporters), each with
+/// the relabelling components in between.
 pub(super) fn sources<'a>(
     components: &Components<'a>,
-    scrape: &'a Block,
+    scrape: &'a Component,
 ) -> Result<Vec<Path<'a>>, String> {
-    let mut paths = follow(components, scrape, "targets", "discovery.relabel")?;
+    let relabels =
+        |block: &Component| block.name == "discovery.relabel" || built_in::is_prober(block);
+    let mut paths = follow(components, scrape, "targets", relabels)?;
     for (_, chain) in &mut paths {
         chain.0.reverse();
     }
@@ -57,31 +85,33 @@ pub(super) fn sources<'a>(
 /// The receivers that `scrape` forwards to, each with the relabelling components in between.
 pub(super) fn receivers<'a>(
     components: &Components<'a>,
-    scrape: &'a Block,
+    scrape: &'a Component,
 ) -> Result<Vec<Path<'a>>, String> {
-    follow(components, scrape, "forward_to", "prometheus.relabel")
+    follow(components, scrape, "forward_to", |block| {
+        block.name == "prometheus.relabel"
+    })
 }
 
-/// Follows the references in the attribute named by `link`, through lists and through components of
-/// the kind named by `relabel`.
+/// Follows the references in the attribute named by `link`, through lists and through the
+/// components for which `relabels` holds.
 fn follow<'a>(
     components: &Components<'a>,
-    start: &'a Block,
+    start: &'a Component,
     link: &str,
-    relabel: &str,
+    relabels: fn(&Component) -> bool,
 ) -> Result<Vec<Path<'a>>, String> {
-    let link_of = |block: &'a Block| {
-        block
-            .attribute(link)
-            .ok_or_else(|| format!("{}: `{link}` is missing", block.place))
+    let link_of = |block: &'a Component| {
+        let found = block.attributes.iter().find(|(name, _)| name == link);
+        let found = found.map(|(_, value)| value);
+        found.ok_or_else(|| format!("{}: `{link}` is missing", block.place))
     };
     let mut open = vec![(link_of(start)?, Chain::default())];
-    let mut paths = Vec::new();
-    while let Some((expression, mut chain)) = open.pop() {
-        let parts = match (expression, components.referenced(expression)) {
-            (Expression::List(parts), _) => &parts[..],
-            (Expression::Call(function, parts), _) if is_concat(function) => parts,
-            (_, Some(block)) if block.name == relabel => {
+    let (mut paths, mut links) = (Vec::new(), 0);
+    while let Some((value, mut chain)) = open.pop() {
+        let parts = match (value, components.referenced(value)) {
+            (Value::Null, _) => continue,
+            (Value::List(parts), _) => &parts[..],
+            (_, Some(block)) if relabels(block) => {
                 if chain.0.iter().any(|passed| passed.id == block.id) {
                     return Err(format!("{}: `{link}` leads in a circle", block.place));
                 }
@@ -89,10 +119,17 @@ fn follow<'a>(
                 std::slice::from_ref(link_of(block)?)
             }
             _ => {
-                paths.push((expression, chain));
+                paths.push((value, chain));
                 continue;
             }
         };
+        links += parts.len() * (1 + chain.0.len());
+        if links > LINKS_MAX || chain.0.len() > CHAIN_MAX {
+            let place = &start.place;
+            return Err(format!(
+                "{place}: `{link}` leads through too many components"
+            ));
+        }
         open.extend(parts.iter().rev().map(|part| (part, chain.clone())));
     }
     Ok(paths)

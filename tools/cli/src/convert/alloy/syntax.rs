@@ -2,6 +2,8 @@
 //!
 //! Source: <https://grafana.com/docs/alloy/latest/get-started/syntax/>.
 
+use std::rc::Rc;
+
 /// How deep blocks and expressions may nest, which bounds the recursion.
 const DEPTH_MAX: usize = 100;
 /// Longer operators come before their prefixes.
@@ -13,26 +15,30 @@ const OPERATORS: [&str; 14] = [
 #[derive(Default)]
 pub(super) struct Block {
     pub(super) name: String,
+    pub(super) label: String,
     /// `name.label`, by which expressions refer to a component.
     pub(super) id: String,
     /// File, line and id, for messages.
     pub(super) place: String,
     pub(super) attributes: Vec<(String, Expression)>,
-    pub(super) blocks: Vec<Block>,
+    pub(super) blocks: Vec<Rc<Block>>,
 }
 
 pub(super) enum Expression {
     String(String),
-    /// A number, `true` or `false`.
+    /// A number, `true`, `false` or `null`.
     Literal(String),
     /// A dotted name, such as `discovery.dns.all.targets`.
     Reference(String),
     List(Vec<Expression>),
     Object(Vec<(String, Expression)>),
     Call(String, Vec<Expression>),
-    Sum(Vec<Expression>),
-    /// An expression that is not evaluated: one with an unsupported operator, or with an index.
-    Computed,
+    /// Operands with an operator between each two, without regard to precedence.
+    Operation(Vec<Expression>, Vec<&'static str>),
+    /// `-` or `!`, and its operand.
+    Negation(&'static str, Box<Expression>),
+    /// A value followed by indexes and names of fields.
+    Access(Box<Expression>, Vec<Expression>),
 }
 
 impl Block {
@@ -42,7 +48,7 @@ impl Block {
 }
 
 /// Parses the top-level blocks. Error messages begin with `file` and the line number.
-pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Block>, String> {
+pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Rc<Block>>, String> {
     let mut parser = Parser {
         file,
         rest: text,
@@ -51,7 +57,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Block>, String> {
     let mut blocks = Vec::new();
     while parser.peek().is_some() {
         let name = parser.name("a block such as prometheus.scrape \"name\" { ... }")?;
-        blocks.push(parser.block(name, 0)?);
+        blocks.push(Rc::new(parser.block(name, 0)?));
     }
     Ok(blocks)
 }
@@ -135,13 +141,18 @@ impl<'a> Parser<'a> {
 
     fn block(&mut self, name: String, depth: usize) -> Result<Block, String> {
         let depth = self.deeper(depth)?;
-        let id = match self.peek() {
-            Some('"') => format!("{name}.{}", self.string()?),
-            _ => name.clone(),
+        let label = match self.peek() {
+            Some('"') => self.string()?,
+            _ => String::new(),
+        };
+        let id = match label.is_empty() {
+            true => name.clone(),
+            false => format!("{name}.{label}"),
         };
         let place = format!("{}:{}: {id}", self.file, self.line);
         let mut block = Block {
             name,
+            label,
             id,
             place,
             ..Block::default()
@@ -150,7 +161,7 @@ impl<'a> Parser<'a> {
         while !self.eat("}") {
             let name = self.name("an attribute, a block or `}`")?;
             if !self.eat("=") {
-                block.blocks.push(self.block(name, depth)?);
+                block.blocks.push(Rc::new(self.block(name, depth)?));
             } else if block.attribute(&name).is_some() {
                 return Err(format!("{}: `{name}` is given twice", block.place));
             } else {
@@ -162,30 +173,32 @@ impl<'a> Parser<'a> {
 
     fn expression(&mut self, depth: usize) -> Result<Expression, String> {
         let mut operands = vec![self.operand(depth)?];
-        let mut is_sum = true;
+        let mut operators = Vec::new();
         while let Some(operator) = OPERATORS.into_iter().find(|operator| self.eat(operator)) {
-            is_sum &= operator == "+";
+            operators.push(operator);
             operands.push(self.operand(depth)?);
         }
-        Ok(match (operands.len(), is_sum) {
-            (1, _) => operands.remove(0),
-            (_, true) => Expression::Sum(operands),
-            (_, false) => Expression::Computed,
+        Ok(match operators.is_empty() {
+            true => operands.remove(0),
+            false => Expression::Operation(operands, operators),
         })
     }
 
     fn operand(&mut self, depth: usize) -> Result<Expression, String> {
         let depth = self.deeper(depth)?;
-        let mut operand = self.primary(depth)?;
+        let (operand, mut keys) = (self.primary(depth)?, Vec::new());
         loop {
             if self.eat("[") {
-                self.sequence("]", depth)?;
+                keys.push(self.expression(depth)?);
+                self.expect("]")?;
             } else if self.eat(".") {
-                self.name("a field")?;
-            } else {
+                let fields = self.name("a field")?;
+                keys.extend(fields.split('.').map(|key| Expression::String(key.into())));
+            } else if keys.is_empty() {
                 return Ok(operand);
+            } else {
+                return Ok(Expression::Access(Box::new(operand), keys));
             }
-            operand = Expression::Computed;
         }
     }
 
@@ -202,11 +215,12 @@ impl<'a> Parser<'a> {
         } else if self.eat("(") {
             let inner = self.expression(depth)?;
             self.expect(")").map(|()| inner)
-        } else if self.eat("-") || self.eat("!") {
-            self.operand(depth).map(|_| Expression::Computed)
+        } else if let Some(sign) = ["-", "!"].into_iter().find(|sign| self.eat(sign)) {
+            Ok(Expression::Negation(sign, Box::new(self.operand(depth)?)))
         } else {
             let name = self.name("a value")?;
-            if name.starts_with(|c: char| c.is_ascii_digit()) || name == "true" || name == "false" {
+            let is_word = matches!(name.as_str(), "true" | "false" | "null");
+            if is_word || name.starts_with(|c: char| c.is_ascii_digit()) {
                 Ok(Expression::Literal(name))
             } else if self.eat("(") {
                 Ok(Expression::Call(name, self.sequence(")", depth)?))

@@ -1,0 +1,112 @@
+//! Reports the components that are not part of a converted pipeline.
+
+use super::settings::Components;
+use super::value::{Component, Value};
+use super::variables::has_placeholder;
+use std::collections::BTreeSet;
+
+/// What is no business of a scraper, by the beginning of its components' names.
+const OTHER_SIGNALS: [(&str, &str); 9] = [
+    ("loki.", "logs"),
+    ("database_observability.", "logs"),
+    ("otelcol.", "traces and other OpenTelemetry data"),
+    ("beyla.", "traces and other OpenTelemetry data"),
+    ("tracing", "traces and other OpenTelemetry data"),
+    ("pyroscope.", "profiles"),
+    ("faro.", "data from browsers"),
+    ("mimir.", "the upload of rules"),
+    ("livedebugging", ""),
+];
+/// Components that do nothing unless another one uses them. That one reports what it lacks.
+const PASSIVE: [&str; 8] = [
+    "discovery.",
+    "local.",
+    "remote.",
+    "import.",
+    "prometheus.relabel",
+    "prometheus.exporter.",
+    "prometheus.echo",
+    "prometheus.enrich",
+];
+/// Advice for the other components, by the beginning of their names.
+#[rustfmt::skip]
+const ADVICE: [(&str, &str); 5] = [
+    ("prometheus.receive_http", "pushed metrics are not supported"),
+    ("prometheus.write.queue", "write its endpoints as prometheus.remote_write, and convert again"),
+    ("remotecfg", "pipelines from a server are not fetched: save them as files, and convert those"),
+    ("foreach", "loops are not expanded: write the pipeline as a module, and use that"),
+    ("http", "configure certificates and users in --web.config.file"),
+];
+
+/// Returns whether anything stays in Alloy.
+pub(super) fn report(components: &mut Components<'_>) -> bool {
+    let referenced = BTreeSet::from_iter(components.all.iter().flat_map(Component::references));
+    let (mut signals, mut unused) = (BTreeSet::new(), Vec::new());
+    for block in components.all {
+        let starts = |start: &str| block.name.starts_with(start);
+        if components.used.contains(block.id.as_str()) {
+            continue;
+        } else if let Some((_, signal)) = OTHER_SIGNALS.iter().find(|(start, _)| starts(start)) {
+            // A pipeline's end that nothing feeds carries no data.
+            let is_idle = starts("otelcol.exporter.") && !referenced.contains(block.id.as_str());
+            signals.extend(Some(*signal).filter(|signal| !signal.is_empty() && !is_idle));
+        } else if PASSIVE.into_iter().any(starts) {
+            unused.extend(Some(block).filter(|_| starts("prometheus.") || starts("discovery.")));
+        } else if block.name == "logging" {
+            convert_logging(components, block);
+        } else {
+            let reason = advice(components, block);
+            components.report.lost(&block.place, reason);
+        }
+    }
+    unused.retain(|block| !referenced.contains(block.id.as_str()));
+    for block in unused {
+        (components.report).not_needed(&format!("{}, which nothing uses", block.place));
+    }
+    if !signals.is_empty() {
+        let signals = Vec::from_iter(signals.iter().copied()).join("; ");
+        components.report.stays("Alloy", &signals);
+    }
+    note_pushed_metrics(components, &referenced);
+    !signals.is_empty()
+}
+
+fn advice(components: &Components<'_>, block: &Component) -> &'static str {
+    let namespace = block.name.split('.').next().unwrap_or_default();
+    let mut imports = (components.all.iter()).filter(|one| one.name.starts_with("import."));
+    match imports.find(|import| import.label == namespace) {
+        Some(import) if import.name == "import.file" => {
+            "the file of its module is not there, or does not declare it"
+        }
+        Some(import) if import.name == "import.git" => {
+            "its module is not fetched: clone the repository, and give --repository=FOLDER"
+        }
+        Some(_) => "its module is not fetched: save it, and name it in an import.file",
+        None => (ADVICE
+            .iter()
+            .find(|(start, _)| block.name.starts_with(start)))
+        .map_or("there is no equivalent", |(_, advice)| advice),
+    }
+}
+
+/// OpenTelemetry metrics may share a `prometheus.remote_write` with the scrapes.
+fn note_pushed_metrics(components: &mut Components<'_>, referenced: &BTreeSet<&str>) {
+    for block in components.all {
+        if block.name == "otelcol.exporter.prometheus" && referenced.contains(block.id.as_str()) {
+            let note = "its series are not scraped: keep it and its receivers in Alloy";
+            components.report.note(&block.place, note);
+        }
+    }
+}
+
+fn convert_logging(components: &mut Components<'_>, block: &Component) {
+    for key in ["level", "format"] {
+        match block.attribute(key) {
+            None => {}
+            Some(Value::Text(value)) if !has_placeholder(value) => {
+                components.report.run_flag(&format!("--log.{key}={value}"));
+            }
+            Some(_) => (components.report).note(&block.place, &format!("set --log.{key} yourself")),
+        }
+    }
+}
