@@ -77,6 +77,8 @@ pub use ringscrape_shard::budget::set_limit as set_memory_limit;
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
 #[doc(hidden)]
+pub use ringscrape_shard::scrape_once;
+#[doc(hidden)]
 pub use run::run_or_join_ring;
 pub use run::{run, run_with};
 #[doc(hidden)]

@@ -9,6 +9,7 @@ mod configuration;
 mod conformance;
 mod convert;
 mod deploy;
+mod diff;
 mod discovery;
 mod faults;
 mod forms;

@@ -58,10 +58,13 @@ mod sending;
 #[doc(hidden)]
 pub mod cardinality;
 mod fetch_now;
+mod fetch_once;
 #[doc(hidden)]
 pub mod inspect;
 mod noting;
 mod recent;
+#[doc(hidden)]
+pub mod scrape_once;
 mod slices;
 
 // Reporting.

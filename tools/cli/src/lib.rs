@@ -14,6 +14,7 @@ mod cluster_flags;
 mod config_flags;
 mod config_sync;
 mod convert;
+mod diff;
 mod explain;
 #[cfg(test)]
 mod flag_page;
@@ -74,6 +75,7 @@ pub fn main() -> ExitCode {
         Command::Explain(arguments) => explain::run(&arguments).unwrap_or_else(Failure::report),
         Command::Top(arguments) => top::run(&arguments).unwrap_or_else(Failure::report),
         Command::Convert { from } => convert::run(&from),
+        Command::Diff(arguments) => diff::run(&arguments),
         Command::Wal(arguments) => wal::run(&arguments),
         Command::Generate(what) => generate::run(&what, Cli::command()),
         Command::Load { what } => load(what).unwrap_or_else(fail),

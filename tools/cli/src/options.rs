@@ -56,6 +56,10 @@ pub(crate) enum Command {
         #[command(subcommand)]
         from: ConvertCommand,
     },
+    /// Compare the series of a configuration with those that a receiver gets today.
+    ///
+    /// Scrapes each target once and sends nothing. Run it while the old agent still runs.
+    Diff(Box<crate::diff::DiffArguments>),
     /// Inspect, verify, trim or import a write-ahead log.
     Wal(WalArguments),
     /// Generate load, verify delivery and benchmark agents.
