@@ -96,6 +96,27 @@ fn assert_names(notes: &str, wanted: &[&str]) {
 }
 
 #[test]
+fn sharding_and_rate_limits_of_vmagent_are_converted() {
+    let jobs = "scrape_configs: [{job_name: j, scrape_interval: 1s, static_configs: \
+                [{targets: ['TARGET']}]}]";
+    let setup = Setup::new("m_a 1\nm_b 1\n", &[("scrape.yml", jobs)]);
+    let line = "vmagent -promscrape.config=scrape.yml -remoteWrite.flushInterval=100ms \
+                -remoteWrite.url=http://RECEIVER/a,http://RECEIVER/b -remoteWrite.shardByURL";
+    let more = "-remoteWrite.shardByURLReplicas=3 -remoteWrite.rateLimit=50000";
+    let (config, _) = setup.convert(&format!("{line} {more}"), 0);
+    assert_names(
+        &config,
+        &["without: []", "copies: 2", "bytes_per_second: 50000B"],
+    );
+    let _running = Running::start_temp(Engine::Ringscrape, &config, &[]).ready();
+    for path in ["a", "b"] {
+        setup.expect(path, &["m_a job=j", "m_b job=j"]);
+    }
+    let (_, notes) = setup.convert(&format!("{line} -remoteWrite.rateLimit=1,2"), 3);
+    assert_names(&notes, &["not converted: -remoteWrite.shardByURL"]);
+}
+
+#[test]
 fn a_converted_vmagent_sends_the_series_that_vmagent_sends() {
     let Some(vmagent) = debian::program("vmagent", "victoria-metrics") else {
         return;

@@ -26,6 +26,7 @@ mod operating;
 mod real_pages;
 mod receivers;
 mod routes;
+mod routing;
 mod scrape_client;
 mod scrape_keys;
 mod series;

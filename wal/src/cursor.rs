@@ -4,9 +4,12 @@ use crate::moved::{Rewrite, Rewrites};
 use crate::scrape::Position;
 
 mod marks;
+mod parts;
 mod slots;
 
 use marks::is_mark;
+#[doc(hidden)]
+pub use parts::Part;
 pub use slots::{CursorFile, SlotWrite, decode};
 
 /// One endpoint's progress in the log.

@@ -4,7 +4,7 @@ use super::http_client::{cloud, keys};
 use super::section::Section;
 use super::{
     agent_file, clustering, discovery, features, global, instance, kvstore, relabel, remote_write,
-    ring, scrape, service, storage, web,
+    ring, routing, scrape, service, storage, web,
 };
 use std::fmt::Write as _;
 
@@ -53,6 +53,10 @@ const SECTIONS: &[(&Section, &str)] = &[
     ),
     (&remote_write::QUEUE, "`remote_write[].queue_config`"),
     (&remote_write::METADATA, "`remote_write[].metadata_config`"),
+    (&routing::TENANT, "`remote_write[].tenant`"),
+    (&routing::SPREAD, "`remote_write[].spread`"),
+    (&routing::RATE_LIMIT, "`remote_write[].rate_limit`"),
+    (&routing::FRESH_FIRST, "`remote_write[].fresh_first`"),
     (
         &keys::CLIENT,
         "HTTP client: more keys of a job, of most `*_sd_configs[]` and of `remote_write[]`",

@@ -6,15 +6,21 @@ use super::http_client::headers::{RESERVED_HEADERS, name_problem};
 use super::http_client::{self, Reader};
 use super::section::{Fields, Section, key};
 use super::yaml::At;
-use super::{CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt, relabel};
-use ringscrape_model::http_client::without_user;
+use super::{CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt, relabel, routing};
 use std::path::Path;
 use std::sync::Arc;
+
+pub use super::endpoint_identity::identity;
 
 pub(crate) const REMOTE_WRITE: Section = Section::new(
     "remote_write[]",
     &[
         key("url", "URL", "required").doc("Receives the samples."),
+        routing::URLS_KEY,
+        routing::SPREAD_KEY,
+        routing::TENANT_KEY,
+        routing::RATE_LIMIT_KEY,
+        routing::FRESH_FIRST_KEY,
         key("name", "text", "none").doc(
             "Identifies the endpoint in metrics and its position in the log, which it then keeps \
              when the URL changes. Must be unique. An unnamed endpoint is identified by its URL \
@@ -130,25 +136,27 @@ const COMPRESSIONS: [(CompressionChoice, &str); 3] = [
     (CompressionChoice::Zstd, "zstd"),
 ];
 
-/// The header that tells a receiver's tenants apart (Mimir, Cortex, Loki).
-const TENANT_HEADER: &str = "X-Scope-OrgID";
-
 /// Reads all endpoints, merging identical entries.
 pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc<Endpoint>> {
     let mut endpoints = Vec::<(Arc<Endpoint>, At)>::new();
-    for node in file.items("remote_write") {
+    let of_entry = |node| {
         let fields = Fields::new(node, &REMOTE_WRITE, file.problems);
-        let endpoint = endpoint(&fields, global, folder);
-        match endpoints
-            .iter()
-            .find(|(have, _)| have.identity == endpoint.identity)
-        {
+        let urls = routing::urls(&fields, global.is_stored);
+        let entry = endpoint(&fields, urls[0].clone(), global, folder);
+        let endpoints = routing::endpoints(&fields, entry, &urls);
+        endpoints.into_iter().map(move |endpoint| (node, endpoint))
+    };
+    for (node, endpoint) in file.items("remote_write").into_iter().flat_map(of_entry) {
+        let is_namesake =
+            |have: &Endpoint| have.identity == endpoint.identity || routing::clash(have, &endpoint);
+        match endpoints.iter().find(|(have, _)| is_namesake(have)) {
             Some((have, _)) if **have == endpoint => {}
             Some((_, at)) => {
                 let message = format!(
                     "this endpoint and the one at line {} are both {:?} but differ in settings: \
                      give each its own `name`",
-                    at.line, endpoint.identity
+                    at.line,
+                    routing::name(&endpoint)
                 );
                 file.refuse_at(node.at, message);
             }
@@ -161,8 +169,7 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
         .collect()
 }
 
-fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
-    let url = fields.http_url("url");
+fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) -> Endpoint {
     let headers = headers(fields);
     let metadata = fields.subsection("metadata_config", &METADATA);
     metadata.count("max_samples_per_send");
@@ -205,29 +212,15 @@ fn endpoint(fields: &Fields<'_>, global: &Global, folder: &Path) -> Endpoint {
     }
 }
 
-/// Returns the identity of an unnamed endpoint: its URL without credentials, and its tenant if any.
-pub fn identity(url: &str, headers: &[(String, String)]) -> String {
-    let mut identity = url
-        .parse()
-        .map_or_else(|_| url.to_owned(), |url| without_user(url).into());
-    let tenant = headers
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(TENANT_HEADER));
-    if let Some((_, tenant)) = tenant {
-        identity.push_str(&format!(" {TENANT_HEADER}={tenant}"));
-    }
-    identity
-}
-
 /// Lets unnamed endpoints keep their positions in the write-ahead log when their URLs change. If a
 /// reload adds as many unnamed endpoints as it removes, the new ones take over the removed ones'
-/// positions in order.
+/// positions in order. So do the entries of `urls`.
 pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
     let missing = |from: &[Arc<Endpoint>], there: &[Arc<Endpoint>]| -> Vec<Arc<Endpoint>> {
         let is_there = |one: &Endpoint| there.iter().any(|other| other.identity == one.identity);
-        let are_unnamed = from
-            .iter()
-            .filter(|one| identity(&one.url, &one.headers) == one.identity);
+        let are_unnamed = from.iter().filter(|one| {
+            identity(&one.url, &one.headers) == one.identity || one.routing().spread.is_some()
+        });
         are_unnamed.filter(|one| !is_there(one)).cloned().collect()
     };
     let (gone, new) = (missing(before, now), missing(now, before));

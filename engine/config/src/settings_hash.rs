@@ -17,6 +17,7 @@ use ringscrape_model::job_options::JobOptions;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::{Escaping, Validation};
 use ringscrape_model::relabel::{Extension, RuleConfig, Rules};
+use ringscrape_model::routing::Routing;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Hashes the settings on which nodes must agree in order to share a job's targets.
@@ -106,6 +107,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     if endpoint.failed_request_logging {
         hash.text("failed_request_logging");
     }
+    hash.routing(endpoint.routing());
     hash.client("http_client", &endpoint.http_client);
     hash.0.digest()
 }
@@ -126,6 +128,29 @@ struct StableHasher(Xxh3);
 impl StableHasher {
     fn number(&mut self, number: u64) {
         self.0.update(&number.to_le_bytes());
+    }
+
+    fn routing(&mut self, routing: &Routing) {
+        if let Some(tenants) = &routing.tenants {
+            self.names("tenant", &[tenants.label.clone(), tenants.header.clone()]);
+            self.text(tenants.default.as_deref().unwrap_or_default());
+            self.number(tenants.count_max.into());
+        }
+        // The other URLs are left out: each record names those that it was logged for.
+        if let Some(spread) = &routing.spread {
+            self.names("spread", &spread.labels);
+            self.flag(spread.is_without);
+            self.number(spread.copies.into());
+        }
+        if let Some(limit) = routing.rate_limit {
+            self.text("rate_limit");
+            self.number(limit.samples_per_s);
+            self.number(limit.bytes_per_s);
+        }
+        if let Some(window_ms) = routing.fresh_first_window_ms {
+            self.text("fresh_first");
+            self.number(window_ms);
+        }
     }
 
     fn names(&mut self, of: &str, names: &[String]) {

@@ -9,6 +9,8 @@ pub mod endpoints;
 mod exposition;
 mod process;
 #[doc(hidden)]
+pub mod routing;
+#[doc(hidden)]
 pub mod series_limits;
 pub mod shards;
 pub mod table;

@@ -274,7 +274,7 @@ metrics! {
     RW_ANSWER = Gauge "ringscrape_remote_storage_last_answer" ["remote_name", "url"]
         "HTTP status of the endpoint's latest response, or 0 if the request got no response.";
     RW_DROPPED = Counter "prometheus_remote_storage_samples_dropped_total" ["remote_name", "url", "cause"]
-        "Samples deliberately not sent, by cause: write relabelling, sample_age_limit, max_disk_usage, histograms with custom buckets in remote write 1.0.";
+        "Samples deliberately not sent, by cause: write relabelling, sample_age_limit, max_disk_usage, histograms with custom buckets in remote write 1.0, no usable tenant.";
     RW_RETRIED = Counter "prometheus_remote_storage_samples_retried_total" ["remote_name", "url"]
         "Samples in requests that were retried.";
     RW_RESENT = Counter "ringscrape_remote_storage_samples_resent_total" ["remote_name", "url"]
@@ -295,6 +295,27 @@ metrics! {
         "Timestamp of the newest acknowledged sample, seconds since the Unix epoch.";
     RW_LAG = Gauge "ringscrape_remote_storage_lag_seconds" ["remote_name", "url"]
         "Age of the oldest sample that the endpoint has not acknowledged, in seconds.";
+    #[doc(hidden)]
+    RW_TENANTS = Gauge "ringscrape_remote_storage_tenants" ["remote_name", "url"]
+        "Tenants that count towards tenant.max_tenants.";
+    #[doc(hidden)]
+    RW_TENANTS_LATE = Gauge "ringscrape_remote_storage_tenants_late" ["remote_name", "url"]
+        "Tenants whose requests fail or hang, or that are catching up.";
+    #[doc(hidden)]
+    RW_TENANT_LAG = Gauge "ringscrape_remote_storage_tenant_lag_seconds" ["remote_name", "url", "tenant"]
+        "Age of a late tenant's oldest unacknowledged sample, in seconds. Only the 20 greatest are shown.";
+    #[doc(hidden)]
+    RW_RATE_LIMIT = Gauge "ringscrape_remote_storage_rate_limit" ["remote_name", "url", "unit"]
+        "The endpoint's rate_limit, in samples or bytes per second.";
+    #[doc(hidden)]
+    RW_RATE_LIMIT_REACHED = Counter "ringscrape_remote_storage_rate_limit_reached_total" ["remote_name", "url"]
+        "Requests after which a shard had to wait for rate_limit.";
+    #[doc(hidden)]
+    RW_FRESH_FIRST = Gauge "ringscrape_remote_storage_fresh_first" ["remote_name", "url"]
+        "Number of shards that send new samples ahead of a backlog.";
+    #[doc(hidden)]
+    RW_WINDOW_TOO_SMALL = Gauge "ringscrape_remote_storage_window_too_small" ["remote_name", "url"]
+        "Number of shards on which new samples wait despite fresh_first, because the backlog would not arrive within the out-of-order window.";
     RW_COMPRESSION = Gauge "ringscrape_remote_storage_compression" ["remote_name", "url", "compression"]
         "Number of shards that use this compression. zstd is used if the endpoint accepts it.";
     RW_MESSAGE = Gauge "ringscrape_remote_storage_message" ["remote_name", "url", "message"]

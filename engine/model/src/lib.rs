@@ -9,6 +9,8 @@ pub mod labels;
 pub mod names;
 pub mod networks;
 pub mod relabel;
+#[doc(hidden)]
+pub mod routing;
 mod secret;
 #[doc(hidden)]
 pub mod selector;

@@ -6,6 +6,7 @@ use crate::labels::Labels;
 use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
 use crate::relabel::Rules;
+use crate::routing::Routing;
 use crate::series_limits::SeriesLimits;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -279,6 +280,19 @@ pub struct QueueConfig {
 }
 
 impl Endpoint {
+    /// Where the samples go and how fast. This type is released and can get no field, so that is
+    /// stored with `write_relabel_configs`.
+    #[doc(hidden)]
+    pub fn routing(&self) -> &Routing {
+        static NONE: Routing = Routing {
+            tenants: None,
+            spread: None,
+            rate_limit: None,
+            fresh_first_window_ms: None,
+        };
+        (self.write_relabel_configs.routing.as_deref()).unwrap_or(&NONE)
+    }
+
     /// The URL as it may be shown: without user name, password and query.
     pub fn display_url(&self) -> String {
         let Ok(mut url) = self.url.parse().map(without_user) else {

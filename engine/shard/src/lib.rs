@@ -51,6 +51,8 @@ pub mod series_limits;
 // Logging and sending.
 pub mod log;
 mod old_logs;
+#[doc(hidden)]
+pub mod routing;
 mod sender;
 mod sending;
 
@@ -317,7 +319,7 @@ impl Shard {
             self.sweep();
             more |= self.work_a_slice();
             if let Some(deadline_ms) = self.stop_deadline_ms
-                && (self.sending.is_drained() || clock::now_ms() >= deadline_ms)
+                && (self.sending.may_stop() || clock::now_ms() >= deadline_ms)
             {
                 break;
             }

@@ -27,6 +27,7 @@ use dir::{Dir, Marks, RETRY_MS};
 use maintenance::Maintained;
 use ringscrape_remote_write::progress::Left;
 use ringscrape_wal::backlog::Backlog;
+use ringscrape_wal::cursor::Part;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::segments::Segments;
 use std::cell::RefCell;
@@ -319,6 +320,18 @@ impl OldShardLogs {
     pub(super) fn advance(&mut self, dir: usize, endpoint: &str, marks: (Position, Position)) {
         if let Some(log) = &mut self.dirs[dir].log {
             log.cursors_mut().advance(endpoint, marks.0, marks.1);
+        }
+    }
+
+    /// The parts of an endpoint's cursor in an open directory.
+    pub(super) fn parts(&self, dir: usize, endpoint: &str) -> Vec<Part> {
+        let log = self.dirs[dir].log.as_ref();
+        log.map_or_else(Vec::new, |log| log.cursors().parts(endpoint))
+    }
+
+    pub(super) fn set_parts(&mut self, dir: usize, endpoint: &str, parts: &[Part]) {
+        if let Some(log) = &mut self.dirs[dir].log {
+            log.cursors_mut().set_parts(endpoint, parts);
         }
     }
 

@@ -40,6 +40,8 @@ pub enum Order {
     Post(ShardPoster),
     /// A message about the limits on series.
     SeriesLimits(crate::series_limits::Message),
+    /// Asks for the state of the endpoints with `tenant`, `rate_limit` or `fresh_first`.
+    Routing(oneshot::Sender<Vec<crate::routing::Figures>>),
 }
 
 /// A shard's health counters, by which a node compares itself with its peers.
@@ -69,6 +71,7 @@ impl Shard {
                 Order::TrustCursors => self.sending.trusts_cursors = true,
                 // Ignore the error: the requester may have stopped waiting.
                 Order::Condition(answer) => drop(answer.send(self.condition())),
+                Order::Routing(answer) => drop(answer.send(self.routing_figures())),
                 Order::Inspect(task) => self.slices.add(task),
                 Order::SeriesLimits(message) => {
                     let scrapes = &mut self.scrapes;

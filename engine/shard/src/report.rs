@@ -1,8 +1,10 @@
 //! Collects a shard's counters and gauges from its components.
 
 use crate::figures::{Inflow, ShardFigures};
-use crate::{Shard, clock};
+use crate::sender::Sender;
+use crate::{Shard, clock, routing, sending};
 use ahash::AHashMap;
+use ringscrape_model::routing::Routing;
 use std::collections::BTreeMap;
 
 impl Shard {
@@ -20,6 +22,16 @@ impl Shard {
         figures.segment = self.log.borrow().end().segment;
         self.add_inflow(&mut figures);
         figures
+    }
+
+    pub(crate) fn routing_figures(&self) -> Vec<routing::Figures> {
+        let is_routed = |one: &&Sender| *one.endpoint.routing() != Routing::default();
+        let figures = |sender: &Sender| routing::Figures {
+            endpoint: sender.endpoint.clone(),
+            stats: sender.queue.routing_stats(sending::now()),
+            limit_reached: sender.throttle.reached,
+        };
+        (self.sending.senders().filter(is_routed).map(figures)).collect()
     }
 
     /// Adds the number of active series, and each endpoint's incoming sample rate, from the

@@ -4,11 +4,13 @@
 
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
 use crate::mailbox::EndpointChannel;
+use crate::routing::Throttle;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::from_log::EndpointReader;
 use ringscrape_remote_write::post::{PosterReply, ShardRequest};
 use ringscrape_remote_write::progress::{self, Left, Progress};
-use ringscrape_remote_write::{Now, Polled, Request, ShardQueue};
+use ringscrape_remote_write::queue::routed::EndpointQueue;
+use ringscrape_remote_write::{Now, Polled, Request};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
@@ -24,7 +26,8 @@ use tracing::{error, warn};
 /// One endpoint's queue, log reader and channels.
 pub(super) struct Sender {
     pub(super) endpoint: Arc<Endpoint>,
-    pub(super) queue: ShardQueue,
+    pub(super) queue: EndpointQueue,
+    pub(super) throttle: Throttle,
     pub(super) reader: EndpointReader,
     /// Which log the endpoint is reading or waiting for: one written with an earlier shard count,
     /// or this run's.
@@ -54,13 +57,14 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) fn new(
         endpoint: Arc<Endpoint>,
-        queue: ShardQueue,
+        queue: EndpointQueue,
         stage: Stage,
         dir: &Path,
         channel: EndpointChannel,
     ) -> Self {
         Self {
             queue,
+            throttle: Throttle::default(),
             reader: reader(&endpoint.identity, dir),
             stage,
             requests: channel.requests,
@@ -112,6 +116,12 @@ impl Sender {
         self.stage == Stage::Live && self.at_end && self.queue.is_drained()
     }
 
+    /// Whether a stop need not wait for this endpoint any longer.
+    pub(super) fn may_stop(&self, now: Now) -> bool {
+        let is_read = self.stage == Stage::Live && self.at_end;
+        self.is_drained() || (is_read && self.queue.has_only_failing_tenants(now))
+    }
+
     /// Polls the queue with the log that is being sent: an old one or the live one.
     pub(super) fn read(
         &mut self,
@@ -148,6 +158,13 @@ impl Sender {
     pub(super) fn move_cursor(&mut self, log: &mut ShardLog, old_logs: &mut OldShardLogs) {
         let (low_water, highest_sent) = self.queue.cursor();
         let endpoint = &self.endpoint.identity;
+        if let Some(parts) = self.queue.take_parts() {
+            match self.stage {
+                Stage::Live => log.cursors_mut().set_parts(endpoint, &parts),
+                Stage::Reading(dir) => old_logs.set_parts(dir, endpoint, &parts),
+                Stage::Opening(_) | Stage::Waiting(_) => {}
+            }
+        }
         match self.stage {
             Stage::Live => {
                 log.cursors_mut().advance(endpoint, low_water, highest_sent);
@@ -170,6 +187,7 @@ impl Sender {
         old_logs: &mut OldShardLogs,
         run_start: Position,
         live_dir: &Path,
+        now: Now,
     ) -> bool {
         let is_read = match self.stage {
             Stage::Reading(dir) => self.at_end || old_logs.is_deleted(dir),
@@ -200,7 +218,11 @@ impl Sender {
             Stage::Opening(_) | Stage::Waiting(_) => (None, run_start, live_dir),
         };
         if let Some(cursor) = cursor {
-            self.queue.go_on_in(cursor, run_start);
+            let parts = match stage {
+                Stage::Reading(dir) => old_logs.parts(dir, endpoint),
+                _ => log.cursors().parts(endpoint),
+            };
+            self.queue.go_on_in(cursor, &parts, run_start, now);
             self.reader = reader(endpoint, dir);
         }
         self.stage = stage;

@@ -4,12 +4,13 @@
 use super::notices::report;
 use super::old_logs::{Identities, OldShardLogs, Stage};
 use super::sender::{Sender, reader};
-use crate::clock;
 use crate::figures::EndpointFigures;
 use crate::mailbox::EndpointLink;
+use crate::{clock, routing};
 use ringscrape_config::StartAt;
 use ringscrape_remote_write::post::ShardRequest;
-use ringscrape_remote_write::{DropCause, Now, QueueOptions, Request, ShardQueue};
+use ringscrape_remote_write::queue::routed::EndpointQueue;
+use ringscrape_remote_write::{DropCause, Now, QueueOptions, Request};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::Position;
@@ -109,7 +110,9 @@ impl Sending {
                 let have = sender.endpoint.identity.as_str();
                 have == identity || renamed.as_deref() == Some(have)
             });
-            let mut sender = match known.map(|index| before.swap_remove(index)) {
+            let mut known = known.map(|index| before.swap_remove(index));
+            known.take_if(|one| !EndpointQueue::can_change(&one.endpoint, &link.endpoint));
+            let mut sender = match known {
                 Some(mut sender) => {
                     if renamed.is_some() {
                         let dir = match sender.stage {
@@ -147,7 +150,12 @@ impl Sending {
                         isolation_requests_per_s: ISOLATION_REQUESTS_PER_S
                             / self.shard_count as f64,
                     };
-                    let mut queue = ShardQueue::new(options, now);
+                    let sharing = (routing::seats(&link.endpoint), self.shard_count);
+                    let parts = log.cursors().parts(identity);
+                    let mut queue = EndpointQueue::new(options, &parts, sharing, now);
+                    if !queue.has_parts() {
+                        log.cursors_mut().set_parts(identity, &[]);
+                    }
                     if let Some(form) = link.form {
                         queue.know_form(form);
                     }
@@ -171,6 +179,7 @@ impl Sending {
             sender.former = former;
             sender.backfill_until = log.cursors().backfill_until(identity);
             sender.set_wanted(&logs);
+            sender.throttle.configure(&sender.endpoint);
             self.queues.push(sender);
         }
         log.set_endpoint_caps(self.endpoint_caps());
@@ -240,14 +249,15 @@ impl Sending {
             sender.take_answers(now);
             sender.send_unsent();
             sender.queue.expect_none_before(next_record_ms);
-            let in_flight = sender.queue.stats().requests_in_flight;
             let free = match sender.unsent.is_empty() {
-                true => sender.allowance.saturating_sub(in_flight),
+                true => sender.queue.requests_free(sender.allowance),
                 false => 0,
             };
+            let free = sender.throttle.allows(free, now.monotonic_ms);
             let polled = sender.read(log, old_logs, now, free, &mut self.polled);
+            wake_at_ms = wake_at_ms.min(sender.throttle.spend(&self.polled, now.monotonic_ms));
             for request in self.polled.drain(..) {
-                let backlog_samples = sender.queue.stats().samples_pending;
+                let backlog_samples = sender.queue.backlog_samples();
                 sender.unsent.push(ShardRequest {
                     shard: self.shard,
                     request,
@@ -272,13 +282,19 @@ impl Sending {
             for notice in sender.queue.take_notices() {
                 report(&sender.endpoint, &notice);
             }
+            for event in sender.queue.take_events() {
+                routing::report(&sender.endpoint, self.shard, &event);
+            }
             sender.at_end = polled.at_end;
             if sender.progress.is_due(now.monotonic_ms) {
                 let left = sender.left(log, old_logs);
                 sender.progress.read(now.monotonic_ms, left.samples);
+                if sender.stage == Stage::Live {
+                    sender.queue.review(left.samples, log.end(), now);
+                }
             }
             let missing = sender.reader.segments_missing();
-            if sender.advance_stage(log, old_logs, self.run_start, &self.dir) {
+            if sender.advance_stage(log, old_logs, self.run_start, &self.dir, now) {
                 self.skipped += missing;
                 wake_at_ms = now.monotonic_ms;
             }
@@ -335,8 +351,8 @@ impl Sending {
     /// which still lack the previous owner's samples.
     pub(crate) fn let_go(&mut self, handover: u64, lacking: &[String]) {
         for sender in &mut self.queues {
-            if !lacking.contains(&sender.endpoint.identity) {
-                sender.queue.let_go(handover);
+            if let Some(tenants) = routing::lacking_tenants(&sender.endpoint.identity, lacking) {
+                sender.queue.let_go(handover, &tenants);
             }
         }
         if lacking.is_empty() {
@@ -344,8 +360,8 @@ impl Sending {
         }
     }
 
-    /// The endpoints with unsent records before `end`. Held-back records of targets that this shard
-    /// now scrapes do not count.
+    /// The endpoints or tenants with unsent records before `end`. Held-back records of targets that
+    /// this shard now scrapes do not count.
     pub(crate) fn lacking(
         &self,
         log: &ShardLog,
@@ -353,19 +369,17 @@ impl Sending {
         is_here: &dyn Fn(u64) -> bool,
     ) -> Vec<String> {
         let end = log.place_of(end);
-        let lacks = |sender: &&Sender| {
-            let is_live = sender.stage == Stage::Live;
-            !is_live || !sender.queue.has_sent(end, sender.at_end, is_here)
+        let entries = |sender: &Sender| {
+            let tenants = sender.queue.lacking(end, sender.at_end, is_here);
+            let tenants = tenants.filter(|_| sender.stage == Stage::Live);
+            routing::lacking_entries(&sender.endpoint.identity, tenants)
         };
-        let lacking = self.queues.iter().filter(lacks);
-        lacking
-            .map(|sender| sender.endpoint.identity.clone())
-            .collect()
+        self.queues.iter().flat_map(entries).collect()
     }
 
-    /// Whether everything logged has been acknowledged.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.queues.iter().all(Sender::is_drained)
+    /// Whether everything logged has been acknowledged, except by tenants that keep failing.
+    pub(crate) fn may_stop(&self) -> bool {
+        self.queues.iter().all(|sender| sender.may_stop(now()))
     }
 
     pub(crate) fn figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
@@ -403,7 +417,7 @@ impl Sending {
         let mut any = false;
         for sender in &mut self.queues {
             if sender.reader.take_caught_up() {
-                sender.queue.forget_derived();
+                sender.queue.sweep_derived();
                 any = true;
             }
         }

@@ -76,6 +76,7 @@ impl Control {
         let limits = self
             .shards
             .ask_by_order(|answer| Order::SeriesLimits(Message::Figures(answer)));
+        let routing = self.shards.ask_by_order(Order::Routing);
         task::spawn(async move {
             if let Some((figures, fleet)) = cluster
                 && let Some(mut figures) = figures.await
@@ -90,6 +91,7 @@ impl Control {
             }
             if let Some(mut shards) = collect(asked).await
                 && let Some(limits) = collect(limits).await
+                && let Some(routing) = collect(routing).await
             {
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,6 +101,7 @@ impl Control {
                     first.endpoints.extend(condition.adopted);
                 }
                 metrics::endpoints::write(&mut out, &shards, &mut speeds);
+                ringscrape_metrics::routing::write(&mut out, &routing);
                 out.sample(&HANDOVER_TARGETS, &[("result", "failed")], failed as f64);
                 let _ = answer.send(out.into_text());
             }

@@ -8,8 +8,8 @@ use crate::scrape::Position;
 /// The name prefix of entries in the cursor list that are not real cursors. An entry named
 /// `\0ENDPOINT` means that the endpoint is sent all records before the entry's `low_water`
 /// position, even those addressed to others (a backfill). `\0ENDPOINT\0OLD` means that the endpoint
-/// was previously called `OLD`.
-const MARK: char = '\0';
+/// was previously called `OLD`. `\0ENDPOINT\0\0NAME` is one of its `parts`.
+pub(super) const MARK: char = '\0';
 impl CursorSet {
     /// Moves a cursor to an endpoint's new identity and remembers the old one. Returns false if
     /// `from` has no cursor or `to` already has one.
@@ -26,7 +26,9 @@ impl CursorSet {
         let until = self.backfill_until(from);
         let mut former = self.former(from);
         former.push(from.into());
+        let parts = self.parts(from);
         self.end_marks(from);
+        self.set_parts(to, &parts);
         if let Some(until) = until {
             self.begin_backfill(to, until);
         }
@@ -44,11 +46,12 @@ impl CursorSet {
         let prefix = format!("{MARK}{endpoint}{MARK}");
         let marks = self.cursors.iter().map(|mark| &*mark.endpoint);
         let former = marks.filter_map(|mark| mark.strip_prefix(&*prefix));
+        let former = former.filter(|former| !former.starts_with(MARK));
         former.map(Box::from).collect()
     }
 
-    /// Forgets an endpoint's previous identities and its backfill (the sending of older records
-    /// that were not addressed to it).
+    /// Forgets an endpoint's previous identities, its parts and its backfill (the sending of older
+    /// records that were not addressed to it).
     pub(super) fn end_marks(&mut self, endpoint: &str) {
         self.end_backfill(endpoint);
         let prefix = format!("{MARK}{endpoint}{MARK}");
@@ -84,7 +87,8 @@ impl CursorSet {
     /// A pair of current and previous identity for every recorded rename of an endpoint.
     pub(crate) fn all_former(&self) -> impl Iterator<Item = (&str, &str)> {
         let marks = self.cursors.iter();
-        marks.filter_map(|mark| mark.endpoint.strip_prefix(MARK)?.split_once(MARK))
+        let pairs = marks.filter_map(|mark| mark.endpoint.strip_prefix(MARK)?.split_once(MARK));
+        pairs.filter(|(_, former)| !former.starts_with(MARK))
     }
 
     /// Stops sending an endpoint older records that were not addressed to it (a backfill), because

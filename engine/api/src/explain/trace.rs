@@ -342,7 +342,14 @@ fn send(labels: &Labels, receiver: &Receiver) -> Value {
     let (state, reason) = match &result {
         Err(reason) => ("dropped", format!("not sent: {reason}")),
         Ok(None) => ("dropped", dropped_by(&steps, "write_relabel_configs")),
-        Ok(Some(labels)) => at_receiver(labels, receiver),
+        Ok(Some(labels)) if receiver.leaves_to_others(labels) => {
+            ("elsewhere", "`spread` gives it to another URL".to_owned())
+        }
+        Ok(Some(labels)) => match (&receiver.tenant, at_receiver(labels, receiver)) {
+            (None, fate) => fate,
+            (Some(Ok(id)), (state, reason)) => (state, format!("{reason} (tenant {id})")),
+            (Some(Err(cause)), _) => ("dropped", format!("not sent: {cause}")),
+        },
     };
     json!({
         "name": endpoint.identity,

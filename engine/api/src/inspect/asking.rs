@@ -170,3 +170,13 @@ pub(super) async fn history(
     })
     .await
 }
+
+/// `/api/v1/routing`, which is about this node alone.
+pub(super) async fn routing(State(context): State<Context>) -> Response {
+    let unavailable = |text: &str| failure(StatusCode::SERVICE_UNAVAILABLE, "unavailable", text);
+    match tokio::time::timeout(LONG, context.inspector.routing()).await {
+        Ok(Ok(endpoints)) => success(&json!({"endpoints": endpoints})),
+        Ok(Err(error)) => unavailable(&error.to_string()),
+        Err(_) => unavailable(&Refusal::Busy.to_string()),
+    }
+}

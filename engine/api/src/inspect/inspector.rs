@@ -7,6 +7,7 @@ use crate::cluster::Selector;
 use ringscrape_runtime::{clock, task};
 use ringscrape_shard::cardinality::{By, Question, Stage, Tally};
 use ringscrape_shard::inspect::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
+use ringscrape_shard::routing::Summary;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -216,6 +217,11 @@ impl Inspector {
             let memory_bytes = ringscrape_shard::budget::resident_bytes();
             (self.history()).record(at_ms, readings, rate as u64, memory_bytes);
         }
+    }
+
+    /// How this node's endpoints route their samples.
+    pub(super) async fn routing(&self) -> Result<Vec<Summary>, InspectError> {
+        self.shards.routing().await
     }
 
     fn history(&self) -> MutexGuard<'_, History> {

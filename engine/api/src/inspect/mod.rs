@@ -32,6 +32,7 @@ pub(crate) fn routes() -> Router<Context> {
         )
         .route("/api/v1/explain/targets", post(why::try_targets))
         .route("/api/v1/history", get(asking::history))
+        .route("/api/v1/routing", get(asking::routing))
         .route("/api/v1/target", get(target::show))
         .route("/api/v1/target/series", get(target::series))
         .route("/api/v1/target/error-body", post(target::error_body))

@@ -110,7 +110,8 @@ function selector({ __name__: name = "", ...others }) {
 }
 
 function series(one, isOpen) {
-  const worst = one.endpoints.find((endpoint) => endpoint.state !== "sent") ?? one.endpoints[0] ?? one;
+  const own = one.endpoints.filter((endpoint) => endpoint.state !== "elsewhere");
+  const worst = own.find((endpoint) => endpoint.state !== "sent") ?? own[0] ?? one;
   const name = selector(one.steps[0]?.changes ? one.input : one.labels ?? one.input);
   return make("details", { class: "explanation", open: isOpen },
     make("summary", {}, make("code", {}, name), " ", state(worst), " ",

@@ -20,6 +20,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("cardinality.js", include_str!("cardinality.js")),
     ("explain.js", include_str!("explain.js")),
     ("refused.js", include_str!("refused.js")),
+    ("routing.js", include_str!("routing.js")),
     ("graphs.js", include_str!("graphs.js")),
     ("target.js", include_str!("target.js")),
     ("discovery.js", include_str!("discovery.js")),

@@ -8,6 +8,7 @@ import { changes } from "./cardinality.js";
 import { problemNotices } from "./cluster.js";
 import { graphs } from "./graphs.js";
 import { refusedSeries } from "./refused.js";
+import { routing } from "./routing.js";
 import { reloadNotice } from "./status.js";
 
 const DOWN_SHOWN = 10;
@@ -41,10 +42,11 @@ export function overview(main, refreshNow) {
   const moreDown = make("p");
   let now = 0;
   const [lastHour, changed, leftOut] = [graphs("self"), changes(refreshNow), refusedSeries()];
+  const routes = routing();
   const scope = make("p", { class: "quiet", hidden: true }, "Figures and remote write of this "
     + "node; the tables of series and targets cover the whole ", make("a", { href: "cluster" }, "cluster"), ".");
-  main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, refusals,
-    leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
+  main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, routes,
+    refusals, leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
     make("h2", {}, "Targets that are down"), down, moreDown);
 
   async function refresh() {
@@ -52,7 +54,7 @@ export function overview(main, refreshNow) {
       ask("/api/v1/overview"),
       ask(`/api/v1/cluster/targets?state=down&scope=all&limit=${DOWN_SHOWN}`),
       ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"), ask("/api/v1/cluster/fitness"),
-      lastHour.refresh(), changed.refresh(), leftOut.refresh(),
+      lastHour.refresh(), changed.refresh(), leftOut.refresh(), routes.refresh(),
     ]);
     scope.hidden = nodes.length <= 1;
     now = view.nowMs;

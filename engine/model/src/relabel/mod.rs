@@ -28,6 +28,7 @@ pub use rule::{Action, RuleConfig};
 use crate::job_options::JobOptions;
 use crate::labels::LabelsBuilder;
 use crate::names::Validation;
+use crate::routing::Routing;
 use crate::series_limits::SeriesLimits;
 use limit::Room;
 use rule::Rule;
@@ -46,6 +47,8 @@ pub struct Rules {
     series_limits: Option<Arc<SeriesLimits>>,
     /// See [`Rules::job_options`].
     job_options: Option<Arc<JobOptions>>,
+    /// See [`Rules::with_routing`].
+    pub(crate) routing: Option<Arc<Routing>>,
 }
 
 #[derive(Debug)]
@@ -122,6 +125,7 @@ impl Rules {
             room_halvings: 0,
             series_limits: None,
             job_options: None,
+            routing: None,
         }
     }
 
@@ -166,6 +170,16 @@ impl Rules {
         Self {
             job_options: (options != *JobOptions::NONE).then(|| Arc::new(options)),
             ..self
+        }
+    }
+
+    /// For `write_relabel_configs`: the same rules, with the settings that say where the series go.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_routing(&self, routing: Routing) -> Self {
+        Self {
+            routing: (routing != Routing::default()).then(|| Arc::new(routing)),
+            ..self.clone()
         }
     }
 
@@ -269,7 +283,7 @@ impl PartialEq for Rules {
         if self.room_halvings != other.room_halvings || self.series_limits != other.series_limits {
             return false;
         }
-        if self.job_options != other.job_options {
+        if self.job_options != other.job_options || self.routing != other.routing {
             return false;
         }
         match (&self.inner, &other.inner) {
@@ -291,5 +305,6 @@ impl Eq for Rules {}
 impl Hash for Rules {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.inner.as_ref().map_or(0, |inner| inner.hash));
+        self.routing.hash(state);
     }
 }

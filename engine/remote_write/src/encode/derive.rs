@@ -19,6 +19,7 @@ use super::generations::Generations;
 use super::metadata::Metadata;
 use super::oversized::{Oversized, OversizedBlocks};
 use super::references::References;
+use super::spread::Spreader;
 use super::wire::{Malformed, get_label, put_label};
 use super::{TargetLabels, clip};
 use ahash::{AHashMap, AHashSet};
@@ -73,6 +74,9 @@ pub struct Deriver {
     sources: AHashMap<Id, Weak<Block>>,
     malformed_blocks: u64,
     pub(crate) oversized: OversizedBlocks,
+    /// Set if the endpoint is one of several URLs.
+    spreader: Option<Box<Spreader>>,
+    spread_out: u64,
 }
 
 impl Deriver {
@@ -90,6 +94,8 @@ impl Deriver {
             sources: AHashMap::new(),
             malformed_blocks: 0,
             oversized: OversizedBlocks::new(),
+            spreader: Spreader::new(endpoint).map(Box::new),
+            spread_out: 0,
         }
     }
 
@@ -101,7 +107,11 @@ impl Deriver {
         target: &KnownTarget,
         known: Option<&Metadata>,
     ) -> Option<Arc<References>> {
-        let key = (block.id, target.shape);
+        // Which series are left for one of several URLs can differ from target to target.
+        let share = self.spreader.is_some().then(|| self.block(block, target));
+        let share = share.flatten().filter(|share| share.id != block.id);
+        let source = share.as_ref().unwrap_or(block);
+        let key = (source.id, target.shape);
         if let Some(references) = self.references.get(&key) {
             return Some(references);
         }
@@ -111,7 +121,7 @@ impl Deriver {
             Ok(references) => {
                 let references = Arc::new(references);
                 let cost = references.cost();
-                self.sources.insert(block.id, Arc::downgrade(block));
+                self.sources.insert(source.id, Arc::downgrade(source));
                 self.references.insert(key, references.clone(), cost);
                 Some(references)
             }
@@ -146,7 +156,7 @@ impl Deriver {
 
     /// Whether blocks pass through unchanged, because there are no external labels or rules.
     pub fn is_identity(&self) -> bool {
-        self.external_labels.is_empty() && self.rules.is_empty()
+        self.external_labels.is_empty() && self.rules.is_empty() && self.spreader.is_none()
     }
 
     /// The number of malformed blocks encountered. All their series are dropped.
@@ -167,6 +177,45 @@ impl Deriver {
         known.unwrap_or_else(|| self.add_target(target, Some(Arc::downgrade(target))))
     }
 
+    /// Like `shared_target`. Call it before asking about the record's blocks.
+    pub(crate) fn target_of(&mut self, scrape: &Scrape) -> Arc<KnownTarget> {
+        if let Some(spreader) = &mut self.spreader {
+            spreader.follow(&scrape.route);
+        }
+        self.shared_target(&scrape.target)
+    }
+
+    /// How many of the `unsent` samples in `range` of a scrape were dropped by the rules. The rest
+    /// went to other URLs.
+    pub(crate) fn by_rules(
+        &mut self,
+        scrape: &Scrape,
+        target: &KnownTarget,
+        range: Range<u32>,
+        unsent: u32,
+    ) -> u32 {
+        if self.spreader.is_none() || unsent == 0 {
+            return unsent;
+        }
+        let (mut at, mut dropped) = (0, 0);
+        for run in scrape.layout.runs.iter().chain(&scrape.stale) {
+            if let Some((first, from, to)) = clip(run, &mut at, &range)
+                && let Some(block) = self.relabelled(&run.block, target)
+                && let Some(spreader) = &mut self.spreader
+            {
+                let (block, series) = ((&*block, target.shape), first..first + (to - from));
+                dropped += spreader.dropped_by_rules(block, &target.labels, series);
+            }
+        }
+        self.spread_out += u64::from(unsent.saturating_sub(dropped));
+        dropped.min(unsent)
+    }
+
+    /// The number of samples that were left to other URLs.
+    pub(crate) fn spread_out(&self) -> u64 {
+        self.spread_out
+    }
+
     fn add_target(&mut self, target: &Target, source: Option<Weak<Target>>) -> Arc<KnownTarget> {
         let (names, shape) = (!self.is_identity()).then(|| self.shape(target)).unzip();
         let known = Arc::new(KnownTarget {
@@ -182,6 +231,18 @@ impl Deriver {
     /// Returns `block` with external labels and write relabelling applied, or `None` if the
     /// endpoint has neither.
     pub fn block(&mut self, block: &Arc<Block>, target: &KnownTarget) -> Option<Arc<Block>> {
+        let block = self.relabelled(block, target)?;
+        let Some(spreader) = &mut self.spreader else {
+            return Some(block);
+        };
+        Some(spreader.share(
+            (block, target.shape),
+            &target.labels,
+            target.source.as_ref(),
+        ))
+    }
+
+    fn relabelled(&mut self, block: &Arc<Block>, target: &KnownTarget) -> Option<Arc<Block>> {
         if self.is_identity() {
             return None;
         }
@@ -235,6 +296,9 @@ impl Deriver {
         };
         self.references.retain(&|key, _| lives(key));
         self.oversized.retain(&lives);
+        if let Some(spreader) = &mut self.spreader {
+            spreader.retain(&lives);
+        }
         self.blocks.retain(&|key, block| {
             if block.labels.is_compressed() {
                 block.labels.compress(Prefer::Size);
@@ -245,7 +309,8 @@ impl Deriver {
 
     /// Approximate memory used by the caches, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.targets.cost() * TARGET_BYTES + self.blocks.cost() + self.references.cost()
+        let shares = self.spreader.as_ref().map_or(0, |one| one.memory_bytes());
+        self.targets.cost() * TARGET_BYTES + self.blocks.cost() + self.references.cost() + shares
     }
 
     /// Clears the caches, for when the IDs of blocks and targets are no longer valid.
@@ -254,6 +319,9 @@ impl Deriver {
         self.blocks.clear();
         self.references.clear();
         self.oversized.retain(&|_| false);
+        if let Some(spreader) = &mut self.spreader {
+            spreader.retain(&|_| false);
+        }
     }
 
     fn shape(&mut self, target: &Target) -> (Arc<Shape>, u32) {

@@ -24,12 +24,14 @@ mod shared;
 use crate::compress::request::{Compression, Form, Message};
 use crate::queue::Request;
 use crate::queue::RequestId;
+use crate::queue::envelope;
 use crate::queue::retry::{SendResult, Written, retry_after_ms};
 use http::header::{
     CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
 use pace::Pace;
 use ringscrape_client::{Client, explain, reach};
+use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::Endpoint;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -131,6 +133,8 @@ struct Call {
     timeout: Duration,
     /// The URL to show in logs, set only with `failed_request_logging`.
     logged_as: Option<String>,
+    /// Set with `tenant`. Each body then begins with the value, see `envelope`.
+    tenant_header: Option<HeaderName>,
 }
 
 impl Poster {
@@ -170,21 +174,31 @@ impl Poster {
         if let Ok(agent) = HeaderValue::from_str(&format!("ringscrape/{version}")) {
             headers.insert(USER_AGENT, agent);
         }
+        let tenants = endpoint.routing().tenants.as_ref();
+        let tenant_header = tenants.map(|Tenants { header, .. }| {
+            HeaderName::from_bytes(header.as_bytes()).map_err(|_| PostError::Header {
+                identity: endpoint.identity.clone(),
+                name: header.clone(),
+            })
+        });
+        let queue = &endpoint.queue;
+        let requests_min = match tenants {
+            Some(_) => queue.requests_in_flight_max,
+            None => queue.requests_in_flight_min,
+        };
         let client = Client::new(endpoint.http_client.clone(), endpoint.networks.clone());
         Ok(Self {
             call: Arc::new(Call {
                 client,
                 url,
                 headers,
+                tenant_header: tenant_header.transpose()?,
                 timeout: Duration::from_millis(endpoint.remote_timeout_ms.max(1)),
                 logged_as: endpoint
                     .failed_request_logging
                     .then(|| endpoint.display_url()),
             }),
-            pace: Pace::new(
-                endpoint.queue.requests_in_flight_min,
-                endpoint.queue.requests_in_flight_max,
-            ),
+            pace: Pace::new(requests_min, queue.requests_in_flight_max),
             reporter: None,
             route: None,
         })
@@ -217,8 +231,17 @@ impl Poster {
 }
 
 impl Call {
-    async fn post(&self, request: Request) -> SendResult {
-        let result = self.exchange(&request).await;
+    async fn post(&self, mut request: Request) -> SendResult {
+        let mut headers = self.headers.clone();
+        // Only the empty request that tests the connection has no tenant.
+        if let Some(name) = &self.tenant_header
+            && let Some((tenant, body)) = envelope::unwrap(&request.body)
+            && let Ok(value) = HeaderValue::from_str(tenant)
+        {
+            headers.insert(name, value);
+            request.body = body;
+        }
+        let result = self.exchange(&request, headers).await;
         if let Some(url) = &self.logged_as
             && failed::is_failure(&result)
         {
@@ -227,8 +250,7 @@ impl Call {
         result
     }
 
-    async fn exchange(&self, to_send: &Request) -> SendResult {
-        let mut headers = self.headers.clone();
+    async fn exchange(&self, to_send: &Request, mut headers: HeaderMap) -> SendResult {
         let form = to_send.form;
         let (version_name, version) = match (form.message, form.compression) {
             (Message::V2, _) => ("x-prometheus-remote-write-version", "2.0.0"),

@@ -19,6 +19,8 @@ pub struct SharedPoster(Arc<Shared>);
 struct Shared {
     route: Arc<dyn Route>,
     limit: Arc<Limit>,
+    /// One tenant's responses must not slow the others down, so their queue has its own limits.
+    has_tenants: bool,
     shards: Vec<mpsc::UnboundedSender<PosterReply>>,
     reporter: Option<Mutex<FormReporter>>,
 }
@@ -35,6 +37,7 @@ impl Poster {
     #[doc(hidden)]
     pub fn share(self, shards: Vec<mpsc::UnboundedSender<PosterReply>>) -> SharedPoster {
         SharedPoster(Arc::new(Shared {
+            has_tenants: self.call.tenant_header.is_some(),
             route: self.route.unwrap_or(self.call),
             limit: Limit::new(self.pace, shards.clone()),
             shards,
@@ -72,11 +75,16 @@ async fn post(shared: Arc<Shared>, next: ShardRequest) {
     };
     let bytes = request.body.len() as u64;
     let known_form = Some(request.form).filter(|_| request.is_form_known);
-    let permit = shared.limit.permit(next.shard, next.backlog_samples).await;
+    let permit = match shared.has_tenants {
+        true => None,
+        false => Some(shared.limit.permit(next.shard, next.backlog_samples).await),
+    };
     let started = Instant::now();
     let result = shared.route.clone().post(request).await;
     let load = load(&result);
-    permit.end(bytes, load, asked_pause_us(load, &result));
+    if let Some(permit) = permit {
+        permit.end(bytes, load, asked_pause_us(load, &result));
+    }
     if let (Load::Fine, Some(form), Some(reporter)) = (load, known_form, &shared.reporter) {
         let mut reporter = reporter.lock().unwrap_or_else(PoisonError::into_inner);
         if reporter.last.replace(form) != Some(form) {

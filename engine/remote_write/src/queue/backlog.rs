@@ -96,7 +96,7 @@ impl ShardQueue {
         {
             return None;
         }
-        let target = self.deriver.shared_target(&scrape.target);
+        let target = self.deriver.target_of(scrape);
         if self.open.is_empty() {
             self.open.request.set_form(self.negotiation.form());
         } else if self.open.samples + samples > self.size.samples() {
@@ -129,7 +129,7 @@ impl ShardQueue {
                     now_ms: now.monotonic_ms,
                 });
             }
-            let mut dropped = len - series;
+            let mut dropped = self.deriver.by_rules(scrape, &target, 0..len, len - series);
             dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, now);
             (self.stats).drop_samples(DropCause::Relabelled, dropped.into());
         }

@@ -115,7 +115,7 @@ impl ShardQueue {
         let samples_max = self.size.samples();
         let fits = |samples: u32| samples <= samples_max;
         let was_empty = self.open.is_empty();
-        let target = self.deriver.shared_target(&scrape.target);
+        let target = self.deriver.target_of(scrape);
         if !was_empty && !fits(self.open.samples + (to - from)) {
             // These samples may still fit once write relabelling has dropped some series.
             let kept = self.deriver.kept(scrape, &target, from..to);
@@ -187,7 +187,8 @@ impl ShardQueue {
             });
             self.open.full = self.is_open_full();
         }
-        let mut relabelled = counts.relabel_dropped - left_out;
+        let unsent = counts.relabel_dropped - left_out;
+        let mut relabelled = (self.deriver).by_rules(scrape, &target, from..counts.end, unsent);
         relabelled -= self.drop_oversized(scrape, &target, from..counts.end, relabelled, now);
         let stats = &mut self.stats;
         stats.histograms += u64::from(counts.histograms);
@@ -373,17 +374,18 @@ impl ShardQueue {
         !self.open.is_empty() && (self.open.full || is_due)
     }
 
-    /// Closes the open batch and sends it. Returns false if it has to wait.
-    pub(super) fn close(&mut self, now: Now, free: &mut u32, out: &mut Vec<Request>) -> bool {
+    /// Whether the number and size of the unfinished batches allow another.
+    pub(super) fn has_room_for_batch(&self) -> bool {
         let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
         if self.reports.is_retrying() {
             batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
         }
-        if *free == 0
-            || self.window.active().len() - self.window.apart() >= batches_max
-            || self.is_apart_full()
-            || self.window.conflicts(&self.open)
-        {
+        self.window.active().len() - self.window.apart() < batches_max && !self.is_apart_full()
+    }
+
+    /// Closes the open batch and sends it. Returns false if it has to wait.
+    pub(super) fn close(&mut self, now: Now, free: &mut u32, out: &mut Vec<Request>) -> bool {
+        if *free == 0 || !self.has_room_for_batch() || self.window.conflicts(&self.open) {
             return false;
         }
         let raw_len = self.open.request.raw_len();

@@ -11,7 +11,7 @@ const BATCH_BYTES_WORTH: usize = 64 << 10;
 const WORTH_DEADLINE_MS: u64 = 200;
 /// How long batches are sent early, even if small, after targets are handed over to another node.
 /// That node waits for the targets' last records, which may not have been read from the log yet.
-const HURRY_MS: u64 = 2_000;
+pub(super) const HURRY_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Timing {

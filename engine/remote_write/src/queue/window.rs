@@ -29,6 +29,11 @@ impl RequestIds {
         RequestId(self.0 - 1)
     }
 
+    /// Numbers for a second queue, which this one never reaches.
+    pub(super) fn far_after(&self) -> Self {
+        Self(self.0 + (1 << 40))
+    }
+
     /// How many numbers have been taken.
     pub(super) fn count(&self) -> u64 {
         self.0
@@ -244,13 +249,16 @@ impl Window {
     /// Whether `open` must wait because one of its targets is in an unfinished batch. Targets that
     /// have a separate batch because of refused series do not count.
     pub(super) fn conflicts(&mut self, open: &OpenBatch) -> bool {
-        self.blocked = self.blocked
-            || open.targets.iter().any(|(key, span)| {
-                let there = self.targets.get(key);
-                there.is_some_and(|(_, there)| !there.may_overlap(*span))
-                    && !self.aside.contains_key(key)
-            });
+        self.blocked =
+            self.blocked || (open.targets.iter()).any(|(key, span)| self.blocks(*key, *span));
         self.blocked
+    }
+
+    /// Whether a batch with these records of a target must wait.
+    pub(super) fn blocks(&self, target: u64, span: Span) -> bool {
+        let there = self.targets.get(&target);
+        there.is_some_and(|(_, there)| !there.may_overlap(span))
+            && !self.aside.contains_key(&target)
     }
 
     /// Whether a batch that isolates or retries refused series must wait to send its first payload,

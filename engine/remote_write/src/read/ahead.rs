@@ -178,10 +178,11 @@ impl ReadAhead {
 fn follows(last: &Scrape, next: &Scrape) -> bool {
     Arc::ptr_eq(&last.layout, &next.layout)
         && last.target.labels == next.target.labels
+        && last.route.endpoints == next.route.endpoints
         && last.timestamp_ms < next.timestamp_ms
 }
 
-fn record_bytes(scrape: &Scrape) -> usize {
+pub(crate) fn record_bytes(scrape: &Scrape) -> usize {
     let sides = scrape.sides.as_deref().map_or(0, |sides| {
         let histograms = sides.histograms.iter().map(|side| 32 + side.bytes.len());
         16 * (sides.timestamps.len() + sides.start_timestamps.len())

@@ -46,6 +46,9 @@ pub struct EndpointReader {
     /// The number of the segment whose unreadable parts are skipped instead of being retried.
     given_up: Option<u64>,
     passed_over: Vec<Damage>,
+    /// The readers of `LogSource::next_by`, and what it takes to make them.
+    others: Vec<LogReader>,
+    place: (Arc<dyn Storage>, PathBuf),
 }
 
 impl EndpointReader {
@@ -54,6 +57,8 @@ impl EndpointReader {
         Self {
             identities: vec![endpoint.into()],
             all_until: Position::default(),
+            others: Vec::new(),
+            place: (storage.clone(), dir.clone()),
             files: LogReader::with_cache(storage, dir, CACHE_BYTES),
             behind: false,
             has_caught_up: false,
@@ -145,6 +150,19 @@ pub struct FromLog<'a> {
 }
 
 impl LogSource for FromLog<'_> {
+    fn next_by(&mut self, other: usize, from: Position) -> Next {
+        let log = self.log;
+        (self.reader).read_by(other, |reader| reader.over(log).next(from))
+    }
+
+    fn close_others(&mut self) {
+        self.reader.close_others();
+    }
+
+    fn place_of(&self, position: Position) -> Position {
+        self.log.place_of(position)
+    }
+
     fn next(&mut self, from: Position) -> Next {
         let reader = &mut *self.reader;
         let from = self.log.place_of(from);
@@ -182,6 +200,11 @@ pub struct FromFiles<'a> {
 }
 
 impl LogSource for FromFiles<'_> {
+    fn next_by(&mut self, other: usize, from: Position) -> Next {
+        let segments = self.segments;
+        (self.reader).read_by(other, |reader| reader.over_files(segments).next(from))
+    }
+
     fn next(&mut self, from: Position) -> Next {
         match self.segments.readable_from(from) {
             DiskRead::Segment(readable) => self.reader.read(&readable, from, readable.next, false),
@@ -237,6 +260,26 @@ impl EndpointReader {
                 Next::Pending
             }
         }
+    }
+
+    /// Runs `read` with one of the other file readers in place of the usual one.
+    fn read_by(&mut self, other: usize, read: impl FnOnce(&mut Self) -> Next) -> Next {
+        while self.others.len() <= other {
+            let (storage, dir) = self.place.clone();
+            (self.others).push(LogReader::with_cache(storage, dir, CACHE_BYTES));
+        }
+        let behind = std::mem::take(&mut self.behind);
+        std::mem::swap(&mut self.files, &mut self.others[other]);
+        let next = read(self);
+        self.passed_over.append(&mut self.files.take_damage());
+        std::mem::swap(&mut self.files, &mut self.others[other]);
+        self.behind = behind;
+        next
+    }
+
+    fn close_others(&mut self) {
+        self.has_caught_up |= !self.others.is_empty();
+        self.others.clear();
     }
 
     /// Records an unreadable range of a file as damage and returns the position after it.

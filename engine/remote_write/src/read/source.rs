@@ -11,6 +11,22 @@ use ringscrape_wal::tail::Entry;
 pub trait LogSource {
     /// Reads the log at `from`. Reading the same position twice returns the same record.
     fn next(&mut self, from: Position) -> Next;
+
+    /// Like `next`, for a queue that reads at several places: each `reader` has its own open file.
+    #[doc(hidden)]
+    fn next_by(&mut self, _reader: usize, from: Position) -> Next {
+        self.next(from)
+    }
+
+    /// Frees what `next_by` keeps.
+    #[doc(hidden)]
+    fn close_others(&mut self) {}
+
+    /// Where the record at `position` is now, if it was written again after a disk failure.
+    #[doc(hidden)]
+    fn place_of(&self, position: Position) -> Position {
+        position
+    }
 }
 
 /// The result of reading the log at a position.

@@ -2,8 +2,10 @@
 
 use super::{InspectError, Shards, find, quotable};
 use crate::series_limits::Usage;
-use crate::{Shard, clock};
+use crate::{Shard, clock, routing, sending};
+use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::Endpoint;
+use ringscrape_remote_write::queue::routed::is_for;
 use ringscrape_remote_write::{LastAnswer, RefusedSeries};
 use ringscrape_target::Target;
 use std::sync::Arc;
@@ -25,6 +27,15 @@ pub struct Receiver {
     pub lag_ms: u64,
     /// The target's series that it refuses.
     pub refused: Vec<RefusedSeries>,
+    /// With `tenant`: the target's tenant, or why it has none. `answer` and `lag_ms` are its own.
+    pub tenant: Option<Result<String, String>>,
+}
+
+impl Receiver {
+    /// Whether a series with these final labels goes only to other URLs of the endpoint's entry.
+    pub fn leaves_to_others(&self, labels: &Labels) -> bool {
+        !is_for(&self.endpoint, labels.iter())
+    }
 }
 
 impl Shards {
@@ -39,7 +50,11 @@ impl Shards {
                     .any(|identity| **identity == sender.endpoint.identity)
             });
             Ok(Vec::from_iter(senders.map(|sender| {
-                Receiver {
+                let tenants = sender.endpoint.routing().tenants.as_ref();
+                let value = tenants.map_or("", |one| entry.target.labels.get(&one.label));
+                let tenant = sender.queue.tenant(value, sending::now());
+                let mut receiver = Receiver {
+                    tenant: None,
                     endpoint: sender.endpoint.clone(),
                     answer: sender.queue.answers().0.cloned(),
                     error: sender
@@ -51,11 +66,25 @@ impl Shards {
                         .cloned(),
                     lag_ms: sender.queue.stats().lag_ms(clock::now_ms()),
                     refused: sender.queue.refused_series_of(key, REFUSED_MAX),
-                }
+                };
+                receiver.tenant = tenant.map(|tenant| {
+                    let tenant = tenant.map_err(|cause| cause.advice())?;
+                    (receiver.answer, receiver.lag_ms) = (tenant.answer, tenant.lag_ms);
+                    let own = format!("tenant {}: ", tenant.id);
+                    (receiver.error).take_if(|error| !error.text.starts_with(&own));
+                    Ok(tenant.id)
+                });
+                receiver
             })))
         };
         let step = move |shard: &Shard| Some(receivers(shard));
         self.ask(self.shard_of(key), move || step).await?
+    }
+
+    /// The endpoints with `tenant`, `urls`, `rate_limit` or `fresh_first`.
+    pub async fn routing(&self) -> Result<Vec<routing::Summary>, InspectError> {
+        let step = |shard: &Shard| Some(shard.routing_figures());
+        Ok(routing::summarize(&self.ask_all(move || step).await?))
     }
 
     /// The targets whose last successful scrape left series out because of a limit.

@@ -4,7 +4,8 @@ use super::*;
 use crate::mailbox::EndpointChannel;
 use crate::sender::Sender;
 use ringscrape_config::{Config, Endpoint};
-use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};
+use ringscrape_remote_write::queue::routed::EndpointQueue;
+use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::definition::{Layout, Route, Target};
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use std::os::unix::fs::symlink;
@@ -197,7 +198,7 @@ fn sender(old_logs: &OldShardLogs) -> Sender {
         run_start: low_water,
         isolation_requests_per_s: 1.0,
     };
-    let queue = ShardQueue::new(options, Now::default());
+    let queue = EndpointQueue::new(options, &[], (Arc::default(), 1), Now::default());
     let channel = EndpointChannel {
         requests: mpsc::channel(1).0,
         answers: mpsc::unbounded_channel().1,

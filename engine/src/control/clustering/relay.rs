@@ -59,6 +59,7 @@ pub(super) struct Link {
     pub(super) identity: String,
     /// The hash of the endpoint's settings.
     pub(super) hash: u64,
+    has_tenants: bool,
     direct: Arc<dyn Route>,
     relay: Arc<Relay>,
     state: Mutex<LinkState>,
@@ -129,6 +130,7 @@ impl Links {
         let link = Arc::new(Link {
             identity: endpoint.identity.clone(),
             hash: endpoint_hash(endpoint),
+            has_tenants: endpoint.routing().tenants.is_some(),
             direct: poster.direct_route(),
             relay: self.relay.clone(),
             state: Mutex::default(),
@@ -262,7 +264,10 @@ impl Link {
         let (began, is_probe) = (Instant::now(), request.body == EMPTY_REQUEST);
         let result = self.direct.clone().post(request).await;
         let mut state = lock(&self.state);
-        if !is_outage(&result) {
+        // One tenant's wrong credentials say nothing about this node's way to the receiver.
+        let is_of_tenant =
+            self.has_tenants && matches!(result, SendResult::Status { code: ..500, .. });
+        if is_of_tenant || !is_outage(&result) {
             state.note_success(is_probe, Instant::now());
             if state.through.take().is_some() {
                 info!(

@@ -258,6 +258,13 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
     if !arguments.endpoints.is_empty() {
         chosen.retain(|one| arguments.endpoints.contains(&one.identity));
     }
+    if let Some(one) = chosen.iter().find(|one| one.routing().tenants.is_some()) {
+        return Err(Failure::Other(format!(
+            "endpoint {:?} has `tenant`, but an imported log does not tell a target's labels from \
+             exposed ones: import with a fixed header instead",
+            one.identity
+        )));
+    }
     if chosen.is_empty() {
         return Err(Failure::Other(
             "the configuration file has no remote_write".to_owned(),

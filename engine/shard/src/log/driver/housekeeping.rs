@@ -3,13 +3,17 @@
 use super::Shared;
 use crate::log::SyncPolicy;
 use crate::log::disk::{Disk, Failed};
+use ringscrape_remote_write::queue::routed::is_unsent;
 use ringscrape_wal::caps::{Cap, CapAlarm};
+use ringscrape_wal::cursor::Part;
 use ringscrape_wal::format::CURSOR_FILE;
 use ringscrape_wal::log::Cut;
 use ringscrape_wal::recovery;
 use ringscrape_wal::segments::{Deletion, DeletionCause};
 use ringscrape_wal::share::samples_for;
 use ringscrape_wal::storage::Storage;
+use ringscrape_wal::tools::walk::{RecordHead, walk};
+use std::path::Path;
 use std::rc::Rc;
 use tracing::{error, info, warn};
 
@@ -83,10 +87,9 @@ impl<D: Disk> Shared<D> {
 
     async fn count_cut(&self, cut: Cut) {
         let dir = self.options.dir.clone();
+        let parts = self.log.borrow().cursors().parts(&cut.endpoint);
         let count = move |storage: &dyn Storage| {
-            let owners = std::slice::from_ref(&cut.owner);
-            let counted = samples_for(storage, &dir, cut.segment, cut.from, owners);
-            let samples = counted.ok().and_then(|all| all.first().copied());
+            let samples = unsent_samples(storage, &dir, &cut, &parts);
             (samples.unwrap_or(cut.samples_max), cut)
         };
         let (samples, cut) = self.disk.blocking(count).await;
@@ -191,6 +194,27 @@ impl<D: Disk> Shared<D> {
             self.disk.close(file).await;
         }
     }
+}
+
+/// The samples that an endpoint loses by `cut`, if its cursor has these `parts`. `None` if the
+/// segment cannot be read.
+fn unsent_samples(storage: &dyn Storage, dir: &Path, cut: &Cut, parts: &[Part]) -> Option<u64> {
+    if parts.is_empty() {
+        let owners = std::slice::from_ref(&cut.owner);
+        let counted = samples_for(storage, dir, cut.segment, cut.from, owners);
+        return counted.ok()?.first().copied();
+    }
+    let mut samples = 0;
+    let mut count = |head: &RecordHead| {
+        let is_named = |name| head.route.endpoints.contains(name);
+        let is_own = head.position < cut.owner.all_until || cut.owner.names.iter().any(is_named);
+        let by_cursor = head.position.offset >= cut.from;
+        if is_own && is_unsent(parts, &head.target, head.position, by_cursor) {
+            samples += u64::from(head.samples);
+        }
+    };
+    walk(storage, dir, cut.segment, &mut count).ok()?;
+    Some(samples)
 }
 
 /// Logs that an endpoint's backlog is close to a size or age limit, or has fallen well below it.

@@ -1,7 +1,7 @@
 //! Converts vmagent's `-remoteWrite.*` flags to `remote_write` entries.
 
 use super::flags::{Flags, is_true, size};
-use super::{files, relabel};
+use super::{files, relabel, routing};
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, absolute, items, list, set_label, text};
 use ringscrape_engine::config::yaml::{self, Node};
@@ -82,6 +82,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node
         }
     }
     add_rules(&mut endpoints, flags, report)?;
+    let endpoints = routing::convert(endpoints, flags, report)?;
     Ok(endpoints.into_iter().map(Mapping::into_node).collect())
 }
 

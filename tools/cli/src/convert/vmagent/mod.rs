@@ -7,6 +7,7 @@ mod files;
 mod flags;
 mod jobs;
 mod relabel;
+mod routing;
 
 use super::report::Report;
 use super::tree::Mapping;
@@ -37,7 +38,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("cluster.replicationFactor", "give jobs `clustering: {replication_factor: N, replica_label: NAME}`"),
     ("promscrape.cluster.", "start all nodes with --cluster.enabled and --cluster.join-addresses, or each scrapes every target"),
     ("streamAggr.", "samples are neither aggregated nor deduplicated"),
-    ("shardByURL", "every endpoint gets all series, unless `hashmod` in `write_relabel_configs` splits them"),
+    ("inmemoryQueues", "give the endpoint `fresh_first` with the receiver's out-of-order window"),
     ("ListenAddr", "pushed metrics are not supported"),
     ("-httpAuth.", "configure users in --web.config.file"),
     ("AuthKey", "configure users in --web.config.file"),

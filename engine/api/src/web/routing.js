@@ -1,0 +1,63 @@
+// Takes the state of tenants, spreading, rate limits and fresh_first, and shows it.
+
+import { ask, badge, compact, count, counted, make, span, table } from "./dom.js";
+
+const CAUSES = {
+  no_tenant: "without a tenant", invalid_tenant: "with an invalid tenant id",
+  too_many_tenants: "beyond max_tenants",
+};
+
+/** A section that is hidden unless an endpoint has one of these keys. */
+export function routing() {
+  const endpoints = table("How samples are routed", [
+    { head: "Endpoint", class: "break", show: (one) => one.name },
+    { head: "Routing", show: (one) => facts(one).map((fact) => make("div", {}, fact)) },
+  ]);
+  const late = table("Tenants that do not keep up", [
+    { head: "Tenant", class: "break", show: (one) => one.id },
+    { head: "Endpoint", class: "break", show: (one) => one.name },
+    { head: "Lag", number: true, show: (one) => span(one.lagMs) },
+    { head: "Status", show: (one) => one.status === null ? "–"
+      : badge(one.status || "no answer", one.status >= 200 && one.status < 300 ? "good" : "bad") },
+    { head: "Answer", class: "error", show: (one) => one.text },
+  ]);
+  const tenants = make("div", {}, make("h2", {}, "Tenants that do not keep up"), late);
+  const node = make("div", { hidden: true, id: "routing" },
+    make("h2", {}, "Routing"), endpoints, tenants);
+  node.refresh = async () => {
+    const view = await ask("/api/v1/routing");
+    const rows = view.endpoints.flatMap(({ name, tenants: own }) =>
+      (own?.late ?? []).map((one) => ({ name, ...one })));
+    node.hidden = view.endpoints.length === 0;
+    tenants.hidden = rows.length === 0;
+    endpoints.show(view.endpoints, (one) => one.name, "");
+    late.show(rows, (one) => `${one.name}\n${one.id}`, "");
+  };
+  return node;
+}
+
+function facts({ spread, tenants, rateLimit, freshFirst }) {
+  const dropped = Object.entries(tenants?.dropped ?? {}).filter(([, samples]) => samples > 0);
+  return [
+    spread && `one of ${counted(spread.urls, "URL")}; each series goes to ${spread.copies}`,
+    tenants && `${counted(tenants.count, "tenant")}, ${count(tenants.lateCount)} late`,
+    ...dropped.map(([cause, samples]) =>
+      [badge(compact(samples), "bad"), ` samples dropped ${CAUSES[cause] ?? cause}`]),
+    rateLimit && limit(rateLimit),
+    freshFirst && order(freshFirst),
+  ].filter(Boolean);
+}
+
+function limit({ samplesPerSecond, bytesPerSecond, reached }) {
+  const units = [[samplesPerSecond, "samples"], [bytesPerSecond, "bytes"]]
+    .filter(([most]) => most > 0).map(([most, unit]) => `${compact(most)} ${unit}`);
+  return `at most ${units.join(" and ")} a second; reached ${counted(reached, "time")}`;
+}
+
+function order({ windowMs, shardsAhead, shardsWaiting }) {
+  if (shardsWaiting > 0) {
+    return [badge("oldest first", "warn"), ` the backlog would not arrive within ${span(windowMs)}`];
+  }
+  return shardsAhead > 0 ? [badge("fresh first", "good"), " the backlog follows"]
+    : `fresh samples first, for a backlog that arrives within ${span(windowMs)}`;
+}

@@ -1,0 +1,316 @@
+//! Leaves out the series that belong to the other URLs of an entry with `urls`.
+//!
+//! A series' *key* is the sum of the hashes of its labels that count, so it does not matter whether
+//! a label comes from the target. Each URL scores the key, and the highest scores win (rendezvous
+//! hashing). The hashes must never change, because all nodes have to agree.
+//!
+//! The URLs that compete for a record are those that it was logged for. So when the list changes,
+//! all of them still divide a backlog in the same way, however far each has got.
+
+use super::TargetLabels;
+use super::generations::Generations;
+use super::wire::get_label;
+use ringscrape_model::routing::{Spread, split_member};
+use ringscrape_model::settings::Endpoint;
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Route, Target};
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Approximate size limits of the two caches.
+const KEYS_BYTES_MAX: usize = 64 << 20;
+const SHARES_BYTES_MAX: usize = 256 << 20;
+
+/// A block's id, and the shape of the targets for which it was relabelled.
+type Relabelled = (Id, u32);
+
+/// The URLs that compete for a series, each as its hash.
+#[derive(Debug, Default, Hash)]
+struct Contest {
+    own: u64,
+    others: Vec<u64>,
+    copies: u32,
+}
+
+/// The keys of a relabelled block's series, without what the target's labels add.
+#[derive(Debug)]
+struct Keys {
+    /// For each series that the rules keep, the sum of its own labels and an index into `holes`.
+    /// Only one entry if all are equal.
+    series: Box<[(u64, u32)]>,
+    /// The different sets of target labels that count.
+    holes: Vec<Vec<u16>>,
+    /// The series that the rules drop, ascending.
+    dropped: Box<[u32]>,
+}
+
+/// A block with only this URL's series, and the target for which it was made, if it matters.
+type Share = (Arc<Block>, Option<Weak<Target>>);
+
+/// One URL's filter.
+#[derive(Debug)]
+pub(crate) struct Spreader {
+    settings: Spread,
+    /// The endpoint's identity, followed by its former ones.
+    identities: Vec<String>,
+    route: Option<Id>,
+    contest: Contest,
+    keys: Generations<Relabelled, Arc<Keys>>,
+    shares: Generations<(Relabelled, Option<u64>), Share>,
+}
+
+impl Spreader {
+    /// Returns `None` unless the endpoint is one of several URLs.
+    pub(crate) fn new(endpoint: &Endpoint) -> Option<Self> {
+        let settings = endpoint.routing().spread.clone()?;
+        let mut identities = vec![endpoint.identity.clone()];
+        identities.extend_from_slice(&endpoint.former_identities);
+        Some(Self {
+            contest: Contest::among(&endpoint.identity, &settings.members, settings.copies),
+            settings,
+            identities,
+            route: None,
+            keys: Generations::new(KEYS_BYTES_MAX),
+            shares: Generations::new(SHARES_BYTES_MAX),
+        })
+    }
+
+    /// Prepares for records that were logged for these endpoints.
+    pub(crate) fn follow(&mut self, route: &Route) {
+        if self.route.replace(route.id) == Some(route.id) {
+            return;
+        }
+        let is_named = |own: &&String| route.endpoints.iter().any(|one| **one == ***own);
+        let Spread {
+            members, copies, ..
+        } = &self.settings;
+        self.contest = match self.identities.iter().find(is_named) {
+            Some(own) => Contest::among(own, &route.endpoints, *copies),
+            // The record is sent because of `start_at: oldest`, or is imported.
+            None => Contest::among(&self.identities[0], members, *copies),
+        };
+    }
+
+    /// Returns the relabelled `block` without the series of other URLs. A changed one has a new id.
+    pub(crate) fn share(
+        &mut self,
+        (block, shape): (Arc<Block>, u32),
+        target: &TargetLabels,
+        source: Option<&Weak<Target>>,
+    ) -> Arc<Block> {
+        let keys = self.keys(&block, shape, target);
+        let sum = |holes: &Vec<u16>| {
+            let labels = holes.iter().filter_map(|hole| label_of(target, *hole));
+            labels.map(hash).fold(0, u64::wrapping_add)
+        };
+        let (sums, variant) = match &*keys.series {
+            [] => return block,
+            [(own, _)] if self.contest.wins(own.wrapping_add(sum(&keys.holes[0]))) => return block,
+            [_] => (Vec::new(), None),
+            _ => {
+                let sums = Vec::from_iter(keys.holes.iter().map(sum));
+                let hasher = ahash::RandomState::with_seeds(1, 2, 3, 4);
+                let variant = hasher.hash_one((&sums, &self.contest));
+                (sums, Some(variant))
+            }
+        };
+        let cached = ((block.id, shape), variant);
+        if let Some((share, _)) = self.shares.get(&cached) {
+            return share;
+        }
+        let mut series = keys.series.iter().filter(|_| variant.is_some());
+        let wins =
+            |(own, holes): &(u64, u32)| self.contest.wins(own.wrapping_add(sums[*holes as usize]));
+        let share = only(&block.labels.get(), || series.next().is_some_and(wins));
+        if block.labels.is_compressed() {
+            share.labels.compress(Prefer::Speed);
+        }
+        let source = source.filter(|_| variant.is_some()).cloned();
+        let bytes = size_of::<Block>() + share.labels.memory_bytes();
+        self.shares.insert(cached, (share.clone(), source), bytes);
+        share
+    }
+
+    /// How many of the relabelled `block`'s series in `range` the rules have dropped.
+    pub(crate) fn dropped_by_rules(
+        &mut self,
+        (block, shape): (&Block, u32),
+        target: &TargetLabels,
+        range: Range<u32>,
+    ) -> u32 {
+        let keys = self.keys(block, shape, target);
+        let before = |end: u32| keys.dropped.partition_point(|index| *index < end);
+        (before(range.end) - before(range.start)) as u32
+    }
+
+    fn keys(&mut self, block: &Block, shape: u32, target: &TargetLabels) -> Arc<Keys> {
+        self.keys.get(&(block.id, shape)).unwrap_or_else(|| {
+            let keys = Arc::new(Keys::new(&block.labels.get(), target, &self.settings));
+            let bytes = 128 + size_of_val(&*keys.series) + size_of_val(&*keys.dropped);
+            self.keys.insert((block.id, shape), keys.clone(), bytes);
+            keys
+        })
+    }
+
+    /// Keeps what is cached for the blocks that `lives` accepts and for targets that still exist.
+    pub(crate) fn retain(&mut self, lives: &dyn Fn(&Relabelled) -> bool) {
+        self.keys.retain(&|key, _| lives(key));
+        self.shares.retain(&|(key, _), (share, source)| {
+            if share.labels.is_compressed() {
+                share.labels.compress(Prefer::Size);
+            }
+            lives(key) && source.as_ref().is_none_or(|one| one.strong_count() > 0)
+        });
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.keys.cost() + self.shares.cost()
+    }
+}
+
+/// Whether a series with these final labels goes to `endpoint` rather than only to other URLs.
+pub fn is_for<'a>(endpoint: &Endpoint, labels: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
+    endpoint.routing().spread.as_ref().is_none_or(|spread| {
+        let counting = labels.filter(|(name, _)| spread.counts(name));
+        let key = counting.map(hash).fold(0, u64::wrapping_add);
+        Contest::among(&endpoint.identity, &spread.members, spread.copies).wins(key)
+    })
+}
+
+impl Contest {
+    /// The contest of the endpoint `own` with those of `all` that belong to the same entry. An
+    /// identity from the time when the entry had a single `url` has no competitors.
+    fn among(own: &str, all: &[impl AsRef<str>], copies: u32) -> Self {
+        let (name, url) = split_member(own).unwrap_or_default();
+        let members = all.iter().filter_map(|one| split_member(one.as_ref()));
+        let others = members.filter(|other| other.0 == name && other.1 != url);
+        Self {
+            own: xxh3_64(url.as_bytes()),
+            others: others.map(|(_, url)| xxh3_64(url.as_bytes())).collect(),
+            copies,
+        }
+    }
+
+    fn wins(&self, key: u64) -> bool {
+        let score = |url: u64| xxh3_64_with_seed(&key.to_le_bytes(), url);
+        let own = score(self.own);
+        let better = self.others.iter().filter(|other| score(**other) > own);
+        better.count() < self.copies as usize
+    }
+}
+
+impl Keys {
+    fn new(block: &BlockLabels, target: &TargetLabels, settings: &Spread) -> Self {
+        let (mut series, mut sets, mut dropped) = (Vec::new(), Vec::<Vec<u16>>::new(), Vec::new());
+        let counts = |hole: &u16| label_of(target, *hole).is_some_and(|one| settings.counts(one.0));
+        let counting = Vec::from_iter((0..target.ends.len() as u16).filter(counts));
+        let mut set = Vec::new();
+        for index in 0..block.entries.len() as u32 {
+            let (range, holes) = block.entry(index);
+            if range.is_empty() && holes.is_empty() {
+                dropped.push(index);
+                continue;
+            }
+            let (bytes, mut at) = (&block.bytes[range], 0);
+            let labels = std::iter::from_fn(|| get_label(bytes, &mut at).ok());
+            let labels = labels.filter(|(name, _)| settings.counts(name));
+            let own = labels.map(hash).fold(0, u64::wrapping_add);
+            set.clear();
+            set.extend(holes.iter().map(|hole| hole.target_label));
+            set.retain(|hole| counting.contains(hole));
+            let known = sets.iter().position(|known| *known == set);
+            series.push((own, known.unwrap_or(sets.len()) as u32));
+            if known.is_none() {
+                sets.push(set.clone());
+            }
+        }
+        if series.iter().all(|one| *one == series[0]) {
+            series.truncate(1);
+        }
+        Self {
+            series: series.into(),
+            holes: sets,
+            dropped: dropped.into(),
+        }
+    }
+}
+
+fn label_of(target: &TargetLabels, index: u16) -> Option<(&str, &str)> {
+    get_label(&target.bytes[target.range(index)], &mut 0).ok()
+}
+
+/// The series of a histogram or summary count as having the name of their family.
+fn hash((name, value): (&str, &str)) -> u64 {
+    let mut family = value;
+    let suffixes = [
+        "_bucket", "_sum", "_count", "_created", "_total", "_gsum", "_gcount",
+    ];
+    // A family's own name may end like this too, so all such endings are removed.
+    while name == "__name__"
+        && let Some(rest) = suffixes.iter().find_map(|end| family.strip_suffix(end))
+    {
+        family = rest;
+    }
+    xxh3_64_with_seed(family.as_bytes(), xxh3_64(name.as_bytes()))
+}
+
+/// A copy of `block` in which series are dropped. `is_kept` is asked for each that has labels.
+fn only(block: &BlockLabels, mut is_kept: impl FnMut() -> bool) -> Arc<Block> {
+    let (mut bytes, mut holes) = (Vec::new(), Vec::new());
+    let mut entries = Vec::with_capacity(block.entries.len());
+    for index in 0..block.entries.len() as u32 {
+        let (range, own) = block.entry(index);
+        if !(range.is_empty() && own.is_empty()) && is_kept() {
+            holes.extend(own.iter().map(|hole| Hole {
+                offset: hole.offset - range.start as u32 + bytes.len() as u32,
+                ..*hole
+            }));
+            bytes.extend_from_slice(&block.bytes[range]);
+        }
+        entries.push(BlockEntry {
+            bytes_end: bytes.len() as u32,
+            holes_end: holes.len() as u32,
+        });
+    }
+    let labels = BlockLabels {
+        bytes: bytes.into(),
+        entries: entries.into(),
+        holes: holes.into(),
+    };
+    Block::new(labels, Box::default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn winners(urls: &[u32], copies: u32, key: u64) -> Vec<u32> {
+        let identity = |url: &u32| format!("n http://{url}/");
+        let all = Vec::from_iter(urls.iter().map(identity));
+        let wins = |url: &u32| Contest::among(&identity(url), &all, copies).wins(key);
+        urls.iter().copied().filter(wins).collect()
+    }
+
+    #[test]
+    fn shares_are_even_and_only_those_of_a_removed_url_move() {
+        let mut counts = [0; 5];
+        for pod in 0..5_000 {
+            let key = hash(("pod", &pod.to_string()));
+            let before = winners(&[0, 1, 2, 3, 4], 2, key);
+            let after = winners(&[4, 3, 1, 0], 2, key);
+            assert_eq!((before.len(), after.len()), (2, 2));
+            assert!(before.iter().all(|url| *url == 2 || after.contains(url)));
+            before.iter().for_each(|url| counts[*url as usize] += 1);
+        }
+        assert!(counts.iter().all(|count| (1_850..2_150).contains(count)));
+    }
+
+    #[test]
+    fn the_choice_never_changes() {
+        let of_pod = |pod| winners(&[0, 1, 2, 3, 4], 1, hash(("pod", pod)))[0];
+        assert_eq!(
+            ["a", "b", "c", "d", "e", "f"].map(of_pod),
+            [4, 2, 3, 2, 1, 0]
+        );
+    }
+}

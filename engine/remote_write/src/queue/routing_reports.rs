@@ -1,0 +1,99 @@
+//! Defines what the queues for `tenant` and `fresh_first` tell the operator.
+
+use super::stats::LastAnswer;
+use ringscrape_model::routing::TENANT_ID_RULE;
+use ringscrape_wal::definition::Target;
+use std::sync::Arc;
+
+/// Why a target's samples go to no tenant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unroutable {
+    /// The target lacks the label, and there is no `default`.
+    NoLabel,
+    /// The label's value is no valid id.
+    InvalidId,
+    /// The tenant would be one more than `max_tenants`.
+    TooMany,
+}
+
+impl Unroutable {
+    /// All causes, in the order of their numbers.
+    pub const ALL: [Self; 3] = [Self::NoLabel, Self::InvalidId, Self::TooMany];
+
+    /// The cause in words, and what to do.
+    pub fn advice(self) -> String {
+        match self {
+            Self::NoLabel => "the target lacks `tenant.label`, and there is no `default`".into(),
+            Self::InvalidId => format!("a tenant id must be {TENANT_ID_RULE}"),
+            Self::TooMany => "there are `tenant.max_tenants` other tenants".into(),
+        }
+    }
+
+    /// The value of a metric's `cause` label.
+    pub fn name(self) -> &'static str {
+        ["no_tenant", "invalid_tenant", "too_many_tenants"][self as usize]
+    }
+}
+
+/// In which order an endpoint with `fresh_first` sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// There is no backlog, or it has not been judged yet.
+    OldestFirst,
+    /// A restart has found a backlog, whose age is not known yet.
+    Unknown,
+    /// New samples go before the backlog.
+    FreshFirst,
+    /// New samples wait, because the backlog would not arrive within the out-of-order window.
+    WindowTooSmall,
+}
+
+/// Something to log for the operator.
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// Samples were dropped.
+    Unroutable {
+        /// Why they have no tenant.
+        cause: Unroutable,
+        /// One of their targets.
+        target: Arc<Target>,
+    },
+    /// New samples now go first.
+    FreshFirst {
+        /// The backlog's age.
+        lag_ms: u64,
+    },
+    /// New samples wait for the backlog.
+    WindowTooSmall {
+        /// The backlog's age.
+        lag_ms: u64,
+        /// The window that would do; `None` if the backlog does not shrink.
+        needed_ms: Option<u64>,
+    },
+    /// The backlog that new samples went ahead of has been sent.
+    BacklogSent,
+}
+
+/// How far a tenant has got.
+#[derive(Debug, Clone)]
+pub struct TenantStats {
+    /// As in the header.
+    pub id: String,
+    /// The age of its oldest unacknowledged sample.
+    pub lag_ms: u64,
+    /// The latest response to its samples.
+    pub answer: Option<LastAnswer>,
+}
+
+/// What `QueueStats`, which is released, has no fields for.
+#[derive(Debug, Clone, Default)]
+pub struct RoutingStats {
+    /// With `tenant`, the number of tenants in the whole process.
+    pub tenants: usize,
+    /// Those of this shard that fail, hang or are behind.
+    pub late_tenants: Vec<TenantStats>,
+    /// The dropped samples, indexed by `Unroutable`.
+    pub unroutable: [u64; Unroutable::ALL.len()],
+    /// Set with `fresh_first`.
+    pub order: Option<Order>,
+}

@@ -1,0 +1,493 @@
+//! Runs the queues for `tenant` and `fresh_first` against a simulated receiver, log and clock.
+
+use super::bench::status;
+use super::decode::decode_body;
+use super::log::Log;
+use super::model::{block, endpoint, layout, map, scrape, whole};
+use crate::queue::envelope;
+use crate::queue::routed::{EndpointQueue, Event, Order, is_unsent};
+use crate::read::source::{LogSource, Next};
+use crate::{Now, QueueOptions, Request};
+use proptest::prelude::*;
+use ringscrape_model::routing::{Routing, Tenants};
+use ringscrape_model::settings::Endpoint;
+use ringscrape_wal::cursor::Part;
+use ringscrape_wal::definition::Family;
+use ringscrape_wal::scrape::{Exemplar, OptionalColumns, Position, Scrape};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The status with which a tenant is answered; `None` leaves its request in flight.
+type Answers<'a> = &'a dyn Fn(&str) -> Option<u16>;
+const ACCEPTING: Answers<'static> = &|_| Some(204);
+
+struct Counted(Log, u64);
+
+impl LogSource for Counted {
+    fn next(&mut self, from: Position) -> Next {
+        let next = self.0.next(from);
+        self.1 += u64::from(matches!(next, Next::Record(_)));
+        next
+    }
+}
+
+/// Each target has one series, whose value is the number of its scrape, from 0.
+struct World {
+    endpoint: Arc<Endpoint>,
+    queue: EndpointQueue,
+    log: Counted,
+    targets: Vec<(Scrape, u64)>,
+    now_ms: u64,
+    in_flight: Vec<Request>,
+    saved: ((Position, Position), Vec<Part>),
+    /// By target, in the order of arrival: the number and the age of each sample.
+    stored: BTreeMap<usize, Vec<(u64, u64)>>,
+    metadata: BTreeSet<(String, String)>,
+}
+
+fn tenants(count_max: u32) -> Routing {
+    let tenants = Tenants {
+        label: "team".into(),
+        header: "X-Scope-OrgID".into(),
+        default: None,
+        count_max,
+    };
+    Routing {
+        tenants: Some(tenants),
+        ..Routing::default()
+    }
+}
+
+impl World {
+    /// There is a target for each of `teams`.
+    fn new(routing: Routing, teams: impl Iterator<Item = String>) -> Self {
+        let mut endpoint = endpoint();
+        endpoint.write_relabel_configs = endpoint.write_relabel_configs.with_routing(routing);
+        (endpoint.send_exemplars, endpoint.send_metadata) = (false, true);
+        (
+            endpoint.queue.requests_in_flight_max,
+            endpoint.queue.samples_per_send_max,
+        ) = (8, 10);
+        let target = |(key, team): (u64, String)| {
+            let family = Family {
+                name: format!("of_{team}").into(),
+                ..Family::default()
+            };
+            let names = ["i".to_owned(), "team".to_owned()];
+            let block = block(&names, &[map(&[("__name__", "x")])], &[family]);
+            let labels = [("i", &*key.to_string()), ("team", &team)];
+            (scrape(key, &labels, &layout(&[whole(&block)])), 0)
+        };
+        let (endpoint, log) = (Arc::new(endpoint), Log::new());
+        let saved = ((log.end(), log.end()), Vec::new());
+        Self {
+            queue: Self::start(&endpoint, &saved, log.end(), 0),
+            endpoint,
+            log: Counted(log, 0),
+            targets: (0..).zip(teams).map(target).collect(),
+            now_ms: 0,
+            in_flight: Vec::new(),
+            saved,
+            stored: BTreeMap::new(),
+            metadata: BTreeSet::new(),
+        }
+    }
+
+    fn start(
+        endpoint: &Arc<Endpoint>,
+        (cursor, parts): &((Position, Position), Vec<Part>),
+        run_start: Position,
+        now_ms: u64,
+    ) -> EndpointQueue {
+        let options = QueueOptions {
+            endpoint: endpoint.clone(),
+            low_water: cursor.0,
+            highest_sent: cursor.1,
+            run_start,
+            isolation_requests_per_s: 100.0,
+        };
+        EndpointQueue::new(options, parts, (Arc::default(), 1), at(now_ms))
+    }
+
+    fn crash(&mut self) {
+        self.in_flight.clear();
+        self.log.0.segment += 1;
+        self.queue = Self::start(&self.endpoint, &self.saved, self.log.0.end(), self.now_ms);
+    }
+
+    /// A heavy record takes 256 KB in an inbox, with exemplars that are not sent.
+    fn scrape(&mut self, target: usize, is_heavy: bool) {
+        let (scrape, number) = &mut self.targets[target];
+        let exemplar = Exemplar {
+            index: 0,
+            timestamp_ms: 0,
+            value: 0.0,
+            labels: Box::default(),
+        };
+        let sides = || OptionalColumns {
+            exemplars: vec![exemplar; 2_000],
+            ..OptionalColumns::default()
+        };
+        self.log.0.append(Scrape {
+            values: vec![*number as f64],
+            timestamp_ms: at(self.now_ms).unix_ms,
+            sides: is_heavy.then(sides).map(Box::new),
+            ..scrape.clone()
+        });
+        *number += 1;
+    }
+
+    /// Polls once, and answers what is in flight. Returns whether there is more to do at once.
+    fn step(&mut self, answers: Answers<'_>, allowance: u32) -> bool {
+        let (now, free) = (at(self.now_ms), self.queue.requests_free(allowance));
+        let polled = (self.queue).poll(&mut self.log, now, free, &mut self.in_flight);
+        assert!(
+            self.queue.cursor().0 >= self.saved.0.0,
+            "the cursor went back"
+        );
+        self.saved.0 = self.queue.cursor();
+        if let Some(parts) = self.queue.take_parts() {
+            self.saved.1 = parts;
+        }
+        let count = self.in_flight.len();
+        for request in std::mem::take(&mut self.in_flight) {
+            let (tenant, body) = match self.endpoint.routing().tenants {
+                Some(_) => envelope::unwrap(&request.body).expect("each request has a tenant"),
+                None => ("t0", request.body.clone()),
+            };
+            let Some(code) = answers(tenant) else {
+                self.in_flight.push(request);
+                continue;
+            };
+            if code == 204 {
+                self.store(tenant, &body);
+            }
+            self.queue.on_result(request.id, &status(code, ""), 1, now);
+        }
+        polled.more || self.in_flight.len() < count
+    }
+
+    fn store(&mut self, tenant: &str, body: &[u8]) {
+        let request = decode_body(body);
+        let families = request.metadata.into_iter();
+        (self.metadata).extend(families.map(|one| (tenant.to_owned(), one.name)));
+        for series in request.series {
+            assert_eq!(series.labels[2].1, tenant);
+            let (value, at_ms) = series.samples[0];
+            let age_ms = (at(self.now_ms).unix_ms - at_ms) as u64;
+            let target = series.labels[1].1.parse().expect("a number");
+            let stored = self.stored.entry(target).or_default();
+            stored.push((f64::from_bits(value) as u64, age_ms));
+        }
+    }
+
+    /// Lets `ms` pass, and works until nothing is left to do at that time.
+    fn pass(&mut self, ms: u64, answers: Answers<'_>) {
+        self.now_ms += ms;
+        assert!(
+            (0..10_000).any(|_| !self.step(answers, 8)),
+            "it never rests"
+        );
+    }
+
+    fn numbers(&self, target: usize) -> Vec<u64> {
+        let stored = self.stored.get(&target).into_iter().flatten();
+        stored.map(|(number, _)| *number).collect()
+    }
+
+    fn finish(&mut self) {
+        (0..3).for_each(|_| self.pass(31_000, ACCEPTING));
+        self.pass(1_000, ACCEPTING);
+        assert!(self.queue.is_drained());
+        assert_eq!(self.saved.1, []);
+    }
+
+    /// Every scrape has arrived once, in order.
+    fn assert_exact(&self) {
+        for (target, (_, scrapes)) in self.targets.iter().enumerate() {
+            assert_eq!(
+                self.numbers(target),
+                Vec::from_iter(0..*scrapes),
+                "{target}"
+            );
+        }
+    }
+}
+
+fn at(now_ms: u64) -> Now {
+    Now {
+        monotonic_ms: now_ms,
+        unix_ms: 1_700_000_000_000 + now_ms as i64,
+    }
+}
+
+fn teams(count: usize, of: usize) -> impl Iterator<Item = String> {
+    (0..count).map(move |target| format!("t{}", target % of))
+}
+
+#[test]
+fn refusing_and_hanging_tenants_hold_up_no_other_and_alone_have_positions() {
+    let mut world = World::new(tenants(1_000), teams(100, 100));
+    let faults: Answers<'_> = &|tenant| match tenant {
+        "t0" => Some(401),
+        "t1" => Some(429),
+        "t2" | "t3" | "t4" | "t5" | "t6" | "t7" | "t8" | "t9" | "t10" | "t11" => None,
+        _ => Some(204),
+    };
+    for half_second in 0..40 {
+        if half_second % 4 == 0 && half_second < 26 {
+            (0..100).for_each(|target| world.scrape(target, target == 0));
+        }
+        world.pass(500, faults);
+    }
+    let deadline_ms = world.endpoint.queue.batch_send_deadline_ms;
+    let ages = world.stored.values().flatten().map(|(_, age_ms)| *age_ms);
+    assert!(ages.max() < Some(deadline_ms + 2_000));
+    assert_eq!((world.stored.len(), world.saved.1.len()), (88, 12 + 1));
+    assert_eq!(world.log.1, 700, "the log is read once");
+    assert_eq!(world.metadata.len(), 88);
+    let is_own = |(tenant, family): &(String, String)| *family == format!("of_{tenant}");
+    assert!(world.metadata.iter().all(is_own));
+
+    let mut parts = world.saved.1.clone();
+    parts.sort_by(|a, b| a.name.cmp(&b.name));
+    let last = world.log.0.entries.iter().rev().take(100);
+    let unsent = last.filter(|one| is_unsent(&parts, &one.scrape.target, one.position, false));
+    assert_eq!(unsent.count(), 12);
+    world.crash();
+    world.finish();
+    world.assert_exact();
+}
+
+#[test]
+fn after_an_outage_the_log_is_not_read_once_for_each_tenant() {
+    let mut world = World::new(tenants(1_000), teams(100, 100));
+    for _ in 0..30 {
+        (0..100).for_each(|target| world.scrape(target, false));
+        world.pass(3_000, &|_| Some(503));
+    }
+    world.crash();
+    world.log.1 = 0;
+    world.finish();
+    world.assert_exact();
+    assert!(world.log.1 <= 2 * 3_000, "{} reads", world.log.1);
+}
+
+#[test]
+fn samples_without_a_usable_tenant_are_counted_by_cause() {
+    let teams = ["a", "", "a|b", "a|b", "b", "c", "d", "e"].map(str::to_owned);
+    let mut world = World::new(tenants(2), teams.into_iter());
+    (0..8).for_each(|target| world.scrape(target, false));
+    world.finish();
+    assert_eq!(Vec::from_iter(world.stored.keys()), [&0, &4]);
+    assert_eq!(world.queue.routing_stats(at(0)).unroutable, [1, 2, 3]);
+    assert_eq!(world.queue.take_events().len(), 3);
+    // Tenants that have gone make room.
+    world.pass(20 * 60_000, ACCEPTING);
+    world.pass(1_000, ACCEPTING);
+    world.scrape(5, false);
+    world.finish();
+    assert_eq!(world.numbers(5), [1]);
+}
+
+#[test]
+fn a_handover_waits_only_for_the_tenant_that_lacks_samples() {
+    let mut world = World::new(tenants(10), teams(4, 2));
+    world.queue.hold(1, &[0, 1], world.log.0.end());
+    (0..4).for_each(|target| world.scrape(target, false));
+    (0..2).for_each(|_| world.pass(6_000, ACCEPTING));
+    assert_eq!(Vec::from_iter(world.stored.keys()), [&2, &3]);
+    let end = world.log.0.end();
+    assert_eq!(world.queue.lacking(end, true, &|_| true), Some(vec![]));
+    assert_eq!(
+        world.queue.lacking(end, true, &|key| key != 1),
+        Some(vec!["t1"])
+    );
+    world.queue.let_go(1, &["t0"]);
+    world.pass(1, ACCEPTING);
+    assert_eq!(Vec::from_iter(world.stored.keys()), [&1, &2, &3]);
+    world.queue.let_go(1, &[]);
+    world.finish();
+    world.assert_exact();
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Scrape {
+        targets: u16,
+        is_heavy: bool,
+    },
+    /// Each tenant's two bits choose its answer.
+    Poll {
+        ms: u64,
+        answers: u16,
+    },
+    Hold(u16),
+    LetGo {
+        oldest: bool,
+        lacking: bool,
+    },
+    Crash,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let ms = prop::sample::select(vec![0, 300, 1_500, 6_000]);
+    let scrape = |(targets, is_heavy)| Step::Scrape { targets, is_heavy };
+    prop_oneof![
+        8 => any::<(u16, bool)>().prop_map(scrape),
+        10 => (ms, any::<u16>()).prop_map(|(ms, answers)| Step::Poll { ms, answers }),
+        1 => any::<u16>().prop_map(Step::Hold),
+        2 => any::<(bool, bool)>().prop_map(|(oldest, lacking)| Step::LetGo { oldest, lacking }),
+        1 => Just(Step::Crash),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+
+    #[test]
+    fn each_tenant_gets_its_scrapes_in_order_whatever_happens(
+        steps in prop::collection::vec(step(), 1..120),
+        may_crash: bool,
+        pending_every in prop::sample::select(vec![0, 7]),
+    ) {
+        let mut world = World::new(tenants(10), teams(12, 6));
+        world.log.0.pending_every = pending_every;
+        let chosen = |bits: u16| Vec::from_iter((0..12).filter(|target| bits >> target & 1 == 1));
+        let mut holds = BTreeMap::<u64, (Vec<u64>, Position)>::new();
+        for (number, step) in (0..).zip(steps) {
+            match step {
+                Step::Scrape { targets, is_heavy } => {
+                    chosen(targets).iter().for_each(|one| world.scrape(*one as usize, is_heavy));
+                }
+                Step::Poll { ms, answers } => {
+                    world.now_ms += ms;
+                    let bits = |tenant: &str| answers >> (2 * (tenant.as_bytes()[1] - b'0')) & 3;
+                    let codes = [Some(204), Some(204), Some(503), None];
+                    world.step(&|tenant| codes[usize::from(bits(tenant))], 8);
+                }
+                Step::Hold(targets) => {
+                    world.queue.hold(number, &chosen(targets), world.log.0.end());
+                    holds.insert(number, (chosen(targets), world.log.0.end()));
+                }
+                Step::LetGo { oldest, lacking } => {
+                    let ends = [holds.keys().next_back(), holds.keys().next()];
+                    let Some(handover) = ends[usize::from(oldest)].copied() else { continue };
+                    world.queue.let_go(handover, &["t0", "t3"][..2 * usize::from(lacking)]);
+                    holds.retain(|other, _| lacking || *other != handover);
+                }
+                Step::Crash if may_crash => {
+                    world.crash();
+                    for (handover, (targets, from)) in &holds {
+                        world.queue.hold(*handover, targets, *from);
+                    }
+                }
+                Step::Crash => {}
+            }
+        }
+        world.log.0.pending_every = 0;
+        holds.keys().for_each(|handover| world.queue.let_go(*handover, &[]));
+        world.finish();
+        if !may_crash {
+            world.assert_exact();
+        }
+        for (target, (_, scrapes)) in world.targets.iter().enumerate() {
+            let mut next = 0;
+            for number in world.numbers(target) {
+                prop_assert!(number <= next, "{number} of target {target} came early");
+                next = next.max(number + 1);
+            }
+            prop_assert_eq!(next, *scrapes);
+        }
+    }
+}
+
+/// Ten samples a second, an outage of `outage_s`, and then a receiver that takes `speed(second)`
+/// requests of ten samples each second. `watch` sees the world after each such second.
+fn catch_up(
+    (window_s, outage_s): (u64, u64),
+    speed: impl Fn(u64) -> u32,
+    mut watch: impl FnMut(u64, &mut World),
+) -> World {
+    let routing = Routing {
+        fresh_first_window_ms: Some(window_s * 1_000),
+        ..Routing::default()
+    };
+    let mut world = World::new(routing, teams(10, 1));
+    for second in 0..outage_s + 300 {
+        (0..10).for_each(|target| world.scrape(target, false));
+        match second.checked_sub(outage_s) {
+            None => drop(world.step(&|_| Some(503), 1)),
+            Some(second) => {
+                (0..speed(second)).for_each(|_| _ = world.step(ACCEPTING, 1));
+                watch(second, &mut world);
+            }
+        }
+        let log = &world.log.0;
+        let left = log
+            .entries
+            .iter()
+            .filter(|one| one.position >= world.saved.0.0);
+        (world.queue).review(left.count() as u64, log.end(), at(world.now_ms));
+        world.now_ms += 1_000;
+    }
+    world.finish();
+    // A receiver takes a sample that comes after a newer one only within its window.
+    for (target, stored) in &world.stored {
+        let mut newest = 0;
+        for (number, _) in stored {
+            newest = newest.max(*number);
+            assert!(newest - number <= window_s, "{number} after {newest}");
+        }
+        let numbers = BTreeSet::from_iter(world.numbers(*target));
+        assert_eq!(numbers.len() as u64, outage_s + 300);
+    }
+    world
+}
+
+fn order(world: &World) -> Option<Order> {
+    world.queue.routing_stats(at(0)).order
+}
+
+#[test]
+fn fresh_samples_go_first_and_both_positions_survive_a_crash() {
+    let watch = |second, world: &mut World| {
+        if second == 20 {
+            assert_eq!(order(world), Some(Order::FreshFirst));
+            world.crash();
+        } else if second == 25 {
+            let (numbers, scrapes) = (world.numbers(0), world.targets[0].1);
+            assert!(numbers.iter().max() >= Some(&(scrapes - 2)));
+            assert!(!numbers.contains(&190), "the backlog is still under way");
+        }
+    };
+    let mut world = catch_up((600, 200), |_| 4, watch);
+    assert!(world.numbers(0).len() <= 500 + 40, "little is sent twice");
+    assert!(matches!(
+        world.queue.take_events()[..],
+        [Event::BacklogSent]
+    ));
+}
+
+#[test]
+fn fresh_samples_wait_while_the_window_is_too_small() {
+    let watch = |second, world: &mut World| match second {
+        10 => assert_eq!(order(world), Some(Order::WindowTooSmall)),
+        60 => assert_eq!(order(world), Some(Order::FreshFirst)),
+        _ => {}
+    };
+    let mut world = catch_up((100, 200), |_| 4, watch);
+    let events = world.queue.take_events();
+    assert!(matches!(events[0], Event::WindowTooSmall { .. }));
+}
+
+#[test]
+fn fresh_samples_wait_again_when_the_receiver_slows_down() {
+    let watch = |second, world: &mut World| match second {
+        9 => assert_eq!(order(world), Some(Order::FreshFirst)),
+        150 => assert_eq!(order(world), Some(Order::WindowTooSmall)),
+        _ => {}
+    };
+    let speed = |second| if (10..200).contains(&second) { 1 } else { 4 };
+    catch_up((150, 100), speed, watch);
+}

@@ -1,0 +1,132 @@
+//! Checks that the URLs of one entry together get each series as often as `copies` says.
+
+use super::decode::decode_body;
+use super::log::Log;
+use super::model::{Plain, block, endpoint, layout, map, plain, scrape, whole};
+use crate::queue::routed::is_for;
+use crate::{DropCause, Now, QueueOptions, ShardQueue};
+use proptest::prelude::*;
+use ringscrape_model::routing::{Routing, Spread};
+use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_wal::definition::Route;
+use ringscrape_wal::scrape::{Position, Scrape};
+use std::sync::Arc;
+
+type Series = Vec<(String, String)>;
+
+fn identity(url: usize) -> String {
+    format!("n http://{url}/")
+}
+
+fn member(url: usize, urls: usize, (labels, is_without): (&[&str], bool), copies: u32) -> Endpoint {
+    let spread = Spread {
+        members: (0..urls).map(identity).collect(),
+        labels: labels.iter().map(|name| (*name).to_owned()).collect(),
+        is_without,
+        copies,
+    };
+    let routing = Routing {
+        spread: Some(spread),
+        ..Routing::default()
+    };
+    let mut endpoint = endpoint();
+    endpoint.identity = identity(url);
+    endpoint.write_relabel_configs = endpoint.write_relabel_configs.with_routing(routing);
+    endpoint
+}
+
+/// The series that `endpoint` sends of scrapes that were logged for so many URLs.
+fn sent(endpoint: &Endpoint, scrapes: &[Scrape], urls: usize) -> Vec<Series> {
+    let members = Vec::from_iter((0..urls).map(identity));
+    let route = Route::new(["test"].into_iter().chain(members.iter().map(|one| &**one)));
+    let mut log = Log::new();
+    for scrape in scrapes {
+        let route = route.clone();
+        log.append(Scrape {
+            route,
+            ..scrape.clone()
+        });
+    }
+    let options = QueueOptions {
+        endpoint: Arc::new(endpoint.clone()),
+        low_water: Position::default(),
+        highest_sent: Position::default(),
+        run_start: Position::default(),
+        isolation_requests_per_s: 1.0,
+    };
+    let (mut queue, mut out) = (ShardQueue::new(options, Now::default()), Vec::new());
+    queue.flush();
+    queue.poll(&mut log, Now::default(), 10, &mut out);
+    let dropped = queue.stats().samples_dropped;
+    assert_eq!(dropped[DropCause::Relabelled as usize], 0);
+    let series = out.iter().flat_map(|one| decode_body(&one.body).series);
+    series.map(|one| one.labels).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn each_series_goes_where_its_final_labels_say(
+        Plain { mut scrape, labels } in plain(),
+        names in prop::sample::subsequence(vec!["__name__", "a", "instance", "job"], 0..4),
+        is_without: bool,
+        is_version_2: bool,
+        copies in 1_u32..3,
+    ) {
+        scrape.sides = None;
+        let mut count = 0;
+        for url in 0..3 {
+            let mut endpoint = member(url, 3, (&names, is_without), copies);
+            if is_version_2 {
+                endpoint.protobuf_message = ProtobufMessage::Version2;
+            }
+            let all = labels.iter().map(|one| Series::from_iter(one.clone()));
+            let is_own = |one: &Series| is_for(&endpoint, one.iter().map(|(a, b)| (&**a, &**b)));
+            let got = sent(&endpoint, std::slice::from_ref(&scrape), 3);
+            prop_assert_eq!(&got, &Vec::from_iter(all.filter(is_own)));
+            count += got.len();
+        }
+        prop_assert_eq!(count, labels.len() * copies as usize);
+    }
+}
+
+/// Twenty targets that share one histogram's text.
+fn histograms() -> Vec<Scrape> {
+    let series = [
+        map(&[("__name__", "h_bucket"), ("le", "1")]),
+        map(&[("__name__", "h_bucket"), ("le", "+Inf")]),
+        map(&[("__name__", "h_sum")]),
+        map(&[("__name__", "h_count")]),
+        map(&[("__name__", "other")]),
+    ];
+    let layout = layout(&[whole(&block(&["instance".to_owned()], &series, &[]))]);
+    let of = |key: u64| scrape(key, &[("instance", &key.to_string())], &layout);
+    (0..20).map(of).collect()
+}
+
+#[test]
+fn a_histogram_stays_together() {
+    for url in 0..3 {
+        let got = sent(&member(url, 3, (&[], true), 1), &histograms(), 3);
+        let instances = |name: &str| {
+            let own = got.iter().filter(|one| one[0].1 == name && one.len() == 2);
+            Vec::from_iter(own.map(|one| &one[1].1))
+        };
+        let buckets = got.iter().filter(|one| one.len() == 3).count();
+        assert!((1..20).contains(&instances("h_sum").len()));
+        assert_eq!(instances("h_sum"), instances("h_count"));
+        assert_eq!(buckets, 2 * instances("h_sum").len());
+        assert_ne!(instances("h_sum"), instances("other"));
+    }
+}
+
+#[test]
+fn a_backlog_is_divided_among_the_urls_that_it_was_logged_for() {
+    for url in 0..2 {
+        let [before, added] = [2, 5].map(|urls| member(url, urls, (&["instance"], false), 1));
+        let backlog = sent(&added, &histograms(), 2);
+        assert_eq!(backlog, sent(&before, &histograms(), 2));
+        assert!(sent(&added, &histograms(), 5).len() < backlog.len());
+    }
+}
