@@ -139,7 +139,9 @@ fn a_converted_vmagent_sends_the_series_that_vmagent_sends() {
     };
     let _theirs = Process::spawn("vmagent", &mut setup.command(&vmagent, &flags("theirs")));
     let (file, _) = setup.convert(&format!("vmagent {}", flags("ours")), 0);
-    let _ours = Running::start(Engine::Ringscrape, setup.dir.path(), &file, &[]);
+    let mut command = Engine::Ringscrape.command();
+    command.arg("--config.expand-env").env("SITE", SITE);
+    let _ours = Running::start_command(Engine::Ringscrape, command, &file);
     let both = ["m_a dc=$1 job=apps site=a$b", "m_b dc=$1 job=apps site=a$b"];
     for who in ["theirs", "ours"] {
         setup.expect(&format!("{who}1"), &both[..1]);
@@ -163,6 +165,7 @@ fn credentials_of_vmagent_go_to_their_url_and_losses_are_named() {
         3,
     );
     assert_contains(&file, "series_limit: 5\n");
+    assert_contains(&file, "replacement: \"{{b}}\"\n    dialect: vmagent\n");
     assert_contains(&file, "series_limit: 700\n");
     assert_contains(&file, "/b\n  authorization:\n    credentials: hush\n");
     assert_eq!(
@@ -171,8 +174,6 @@ fn credentials_of_vmagent_go_to_their_url_and_losses_are_named() {
     );
     let wanted = [
         "`series_limit`",
-        "unknown key `if`",
-        "unconverted_replacement",
         "-httpAuth.password",
         "--cluster.enabled",
         "not converted: -novel",

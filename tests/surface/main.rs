@@ -39,6 +39,7 @@ mod terminal;
 mod tutorial;
 mod version2;
 mod victoria;
+mod vmagent;
 mod web_flags;
 
 use std::time::Duration;

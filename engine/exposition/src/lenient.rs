@@ -78,7 +78,7 @@ impl<'a> Row<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim_start_matches(BLANKS);
         let mut row = Row::default();
-        // vmagent takes the first brace for the start of the labels, also that of an exemplar.
+        // The brace of an exemplar does not start the labels, although vmagent takes it for that.
         let own = line.split_once(" #").map_or(line, |(own, _)| own);
         let rest = match line.split_once('{').filter(|_| own.contains('{')) {
             Some((metric, rest)) => {

@@ -50,6 +50,16 @@ scrape_configs:
   convert_classic_histograms_to_nhcb: false
   native_histogram_bucket_limit: 160
   native_histogram_min_bucket_factor: 1.1
+  bounds_as_exposed: true
+  lenient_parsing: true
+  lenient_targets: true
+  instance_default_port: true
+  drop_reserved_labels: true
+  rename_conflicts: true
+  no_stale_markers: true
+  disable_keepalive: true
+  scrape_align_interval: 1h
+  scrape_offset: 1s
   clustering:
     enabled: true
     key_labels: [instance, team]

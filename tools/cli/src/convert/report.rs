@@ -44,16 +44,6 @@ impl Report {
         self.run_flags.iter().any(|have| have.trim_start() == flag)
     }
 
-    /// Looks up an environment variable whose value is written into the converted configuration.
-    pub(super) fn variable(&mut self, name: &str) -> Option<String> {
-        let value = std::env::var(name).ok()?;
-        self.note(
-            &format!("environment variable {name}"),
-            "its current value is written into the file",
-        );
-        Some(value)
-    }
-
     pub(super) fn is_complete(&self) -> bool {
         self.losses.is_empty()
     }

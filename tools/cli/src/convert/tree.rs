@@ -120,6 +120,21 @@ impl Mapping {
         }
     }
 
+    /// Changes each mapping in the list under `key`.
+    pub(super) fn change_each(&mut self, key: &str, change: impl Fn(&mut Self)) {
+        let changed = |node: Node| match Self::of(&node) {
+            Some(mut item) => {
+                change(&mut item);
+                item.into_node()
+            }
+            None => node,
+        };
+        let items = Vec::from_iter(self.list(key).into_iter().map(changed));
+        if !items.is_empty() {
+            self.set(key, list(items));
+        }
+    }
+
     /// Renames `key` to `unconverted_KEY`, so that the configuration parser rejects the file.
     /// Dropping the key instead would select its default, which might send samples without their
     /// tenant, or apply half a relabelling rule.

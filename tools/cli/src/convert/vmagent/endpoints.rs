@@ -1,6 +1,6 @@
 //! Converts vmagent's `-remoteWrite.*` flags to `remote_write` entries.
 
-use super::flags::{Flags, is_true, size};
+use super::flags::{Flags, duration, is_true, size};
 use super::{files, relabel, routing};
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, absolute, items, list, set_label, text};
@@ -11,6 +11,7 @@ use std::path::Path;
 type ToValue = fn(&str) -> Option<Node>;
 
 const TEXT: ToValue = |value| Some(text(value));
+const DURATION: ToValue = |value| Some(text(&duration(value)));
 const PATH: ToValue = |value| Some(absolute(text(value)));
 
 /// The `-remoteWrite.*` flags without their prefix, each with its configuration key and value
@@ -40,16 +41,16 @@ const KEYS: &[(&str, &str, ToValue)] = &[
     ("tlsServerName", "tls_config.server_name", TEXT),
     ("tlsInsecureSkipVerify", "tls_config.insecure_skip_verify", |on| is_true(on).then(|| text("true"))),
     ("proxyURL", "proxy_url", TEXT),
-    ("sendTimeout", "remote_timeout", TEXT),
+    ("sendTimeout", "remote_timeout", DURATION),
     ("forcePromProto", "compression", |on| is_true(on).then(|| text("snappy"))),
     ("forceVMProto", "compression", |on| is_true(on).then(|| text("zstd"))),
     ("disableMetadata", "metadata_config.send", |on| is_true(on).then(|| text("false"))),
     ("queues", "queue_config.max_shards", TEXT),
     ("maxRowsPerBlock", "queue_config.max_samples_per_send", TEXT),
-    ("flushInterval", "queue_config.batch_send_deadline", TEXT),
-    ("retryMinInterval", "queue_config.min_backoff", TEXT),
-    ("retryMaxTime", "queue_config.max_backoff", TEXT),
-    ("retryMaxInterval", "queue_config.max_backoff", TEXT),
+    ("flushInterval", "queue_config.batch_send_deadline", DURATION),
+    ("retryMinInterval", "queue_config.min_backoff", DURATION),
+    ("retryMaxTime", "queue_config.max_backoff", DURATION),
+    ("retryMaxInterval", "queue_config.max_backoff", DURATION),
     ("maxDiskUsagePerURL", "queue_config.max_disk_usage", |value| TEXT(&size(value))),
 ];
 
@@ -68,7 +69,11 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node
         }
     }
     let signed = flags.take_per_url("aws.useSigv4", urls.len());
+    let metadata = flags.take("enableMetadata");
     for (index, endpoint) in endpoints.iter_mut().enumerate() {
+        if metadata.as_deref().is_some_and(|on| !is_true(on)) {
+            endpoint.set_path(&["metadata_config", "send"], text("false"));
+        }
         let settings = endpoint
             .take("sigv4")
             .unwrap_or(Mapping::default().into_node());
@@ -112,7 +117,10 @@ fn add_rules(
     // If `-remoteWrite.urlRelabelConfig` has a single value, it applies only to the first URL. For
     // the other `-remoteWrite.*` flags, a single value applies to all URLs.
     let own = flags.take_array("remoteWrite.urlRelabelConfig");
-    let mut labels = Vec::new();
+    let mut last = match flags.take_switch("usePromCompatibleNaming") {
+        true => relabel::compatible_naming(),
+        false => Vec::new(),
+    };
     for label in flags
         .take_array("remoteWrite.label")
         .iter()
@@ -121,7 +129,7 @@ fn add_rules(
         let (name, value) = label
             .split_once('=')
             .ok_or("-remoteWrite.label: expected `name=value`")?;
-        labels.push(set_label(Mapping::default(), name, value));
+        last.push(set_label(Mapping::default(), name, value));
     }
     for (index, endpoint) in endpoints.iter_mut().enumerate() {
         for path in common
@@ -130,9 +138,9 @@ fn add_rules(
             .filter(|path| !path.is_empty())
         {
             let rules = items(files::read(Path::new(path), report)?);
-            endpoint.append("write_relabel_configs", relabel::convert(rules, report));
+            endpoint.append("write_relabel_configs", relabel::convert_for_sending(rules));
         }
-        endpoint.append("write_relabel_configs", labels.clone());
+        endpoint.append("write_relabel_configs", last.clone());
     }
     Ok(())
 }

@@ -2,6 +2,8 @@
 //!
 //! A flag is removed when it is converted, so those that remain can be reported.
 
+use ringscrape_engine::config::{format_duration, parse_duration_ms};
+
 pub(super) struct Flags(Vec<(String, String)>);
 
 impl Flags {
@@ -62,6 +64,22 @@ impl Flags {
             .collect()
     }
 
+    /// Like [`Flags::take_array`], but leaves the flag.
+    pub(super) fn array(&self, name: &str) -> Vec<String> {
+        let given = self.0.iter().filter(|(given, _)| given == name);
+        given.flat_map(|(_, value)| split_array(value)).collect()
+    }
+
+    pub(super) fn push(&mut self, name: String, value: String) {
+        self.0.push((name, value));
+    }
+
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = (&str, &mut String)> {
+        self.0
+            .iter_mut()
+            .map(|(name, value)| (name.as_str(), value))
+    }
+
     pub(super) fn remaining(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| name.as_str())
     }
@@ -73,7 +91,7 @@ pub(super) fn is_true(value: &str) -> bool {
 }
 
 /// Splits at commas outside quotes and brackets, and unquotes the parts.
-fn split_array(value: &str) -> Vec<String> {
+pub(super) fn split_array(value: &str) -> Vec<String> {
     let mut closers = Vec::new();
     let mut is_escaped = false;
     let parts = value.split(|next| {
@@ -115,9 +133,26 @@ pub(super) fn size(value: &str) -> String {
     }
 }
 
+/// Converts a duration that only vmagent accepts, such as `30` or `1.5m`.
+pub(super) fn duration(value: &str) -> String {
+    let number = value.trim_end_matches(char::is_alphabetic);
+    let unit = Some(&value[number.len()..]).filter(|unit| !unit.is_empty());
+    let unit_ms = parse_duration_ms(&format!("1{}", unit.unwrap_or("s").to_ascii_lowercase()));
+    match (parse_duration_ms(value), number.parse::<f64>(), unit_ms) {
+        (None, Ok(count @ 0.0..), Some(ms)) => format_duration((count * ms as f64) as u64),
+        _ => value.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_get_whole_numbers_and_units() {
+        let converted = ["30", "1.5m", "1m0s", "0", "soon"].map(duration);
+        assert_eq!(converted, ["30s", "1m30s", "1m0s", "0", "soon"]);
+    }
 
     #[test]
     fn commas_in_quotes_and_brackets_do_not_split() {

@@ -1,9 +1,9 @@
 //! Converts vmagent's `-promscrape.*` flags and scrape file to `global` and `scrape_configs`.
 
-use super::flags::{Flags, is_true, size};
-use super::{files, relabel};
+use super::flags::{Flags, duration, is_true, size};
+use super::{files, relabel, variables};
 use crate::convert::report::Report;
-use crate::convert::tree::{Mapping, as_text, items, text, without_expansion};
+use crate::convert::tree::{Mapping, as_text, items, list, text, without_expansion};
 use ringscrape_engine::api::configs::yaml_text;
 use ringscrape_engine::config::yaml::Node;
 use ringscrape_engine::config::{files_matching, parse_duration_ms};
@@ -13,23 +13,33 @@ use std::path::Path;
 /// rules before a job's own.
 const RULE_KEYS: [&str; 2] = ["relabel_configs", "metric_relabel_configs"];
 
-/// The keys of a scrape job that cannot be converted and are removed, each with the reason shown to
-/// the user.
-const LOST_KEYS: [(&str, &str); 4] = [
-    ("no_stale_markers", "staleness markers are always sent"),
-    ("disable_keepalive", "connections are always kept alive"),
-    (
-        "scrape_align_interval",
-        "scrapes are always spread over the interval",
-    ),
-    (
-        "scrape_offset",
-        "scrapes are always spread over the interval",
-    ),
+/// The keys of `global` with which targets and series are those of vmagent.
+const SAME_SERIES: [&str; 6] = [
+    "bounds_as_exposed",
+    "lenient_parsing",
+    "lenient_targets",
+    "instance_default_port",
+    "drop_reserved_labels",
+    "rename_conflicts",
 ];
 
+const DURATION_KEYS: [&str; 4] = [
+    "scrape_interval",
+    "scrape_timeout",
+    "scrape_align_interval",
+    "scrape_offset",
+];
+
+/// The only format that vmagent asks for. Client libraries expose other series in OpenMetrics.
+const TEXT_FORMAT: &str = "PrometheusText0.0.4";
+
 /// Target labels that only vmagent acts on.
-const LOST_LABELS: [&str; 3] = ["__label_limit__", "__sample_limit__", "__tenant_id__"];
+const LOST_LABELS: [&str; 4] = [
+    "__label_limit__",
+    "__max_scrape_size__",
+    "__sample_limit__",
+    "__tenant_id__",
+];
 
 /// The service discovery kinds for which vmagent's flag `-promscrape.<kind>SDCheckInterval`
 /// converts to `refresh_interval`.
@@ -47,6 +57,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
         Some(node) => Mapping::of(&node).ok_or_else(|| not_mapping("`global`"))?,
         None => Mapping::default(),
     };
+    convert_durations(&mut global);
     let folder = Path::new(&path).parent().unwrap_or(Path::new(""));
     let mut nodes = file.take_list("scrape_configs");
     // vmagent's included files hold a bare list of jobs, which Prometheus' format does not allow,
@@ -63,10 +74,11 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
         }
     }
     for entry in file.entries() {
-        report.lost(
-            &format!("{path}:{}: `{}`", entry.key_at.line, entry.key),
-            "this key is ignored, as it is by vmagent",
-        );
+        let line = entry.key_at.line;
+        report.not_needed(&format!(
+            "{path}:{line}: `{}`, which vmagent ignores",
+            entry.key
+        ));
     }
     if !folder.as_os_str().is_empty() {
         report.note(
@@ -103,6 +115,19 @@ fn convert_global(global: &mut Mapping, flags: &mut Flags, report: &mut Report) 
             global.set_path(&["external_labels", &label.key], without_expansion(value));
         }
     }
+    global.set("scrape_protocols", list(vec![text(TEXT_FORMAT)]));
+    for key in SAME_SERIES {
+        global.set(key, text("true"));
+    }
+    if flags.take_switch("promscrape.noStaleMarkers") {
+        global.set("no_stale_markers", text("true"));
+    }
+    report.note(
+        "scrape_response_size_bytes, scrape_timeout_seconds",
+        "these series of each target end; `extra_scrape_metrics: true` gives \
+         scrape_body_size_bytes and scrape_timeout_seconds",
+    );
+    note_own_series(global, report);
     let limit = flags.take("promscrape.maxScrapeSize");
     global.set_default(
         "body_size_limit",
@@ -119,20 +144,18 @@ fn convert_global(global: &mut Mapping, flags: &mut Flags, report: &mut Report) 
 }
 
 fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mapping {
-    let name = job.text("job_name").unwrap_or_default().to_owned();
+    let name = variables::shown(job.text("job_name").unwrap_or_default());
     let place = |key: &str| format!("`{key}` of job {name:?}");
     job.set_default("honor_timestamps", "false");
     // vmagent ignores the `Content-Type` of a response, so set a fallback protocol to accept the
     // same targets.
-    job.set_default("fallback_scrape_protocol", "PrometheusText0.0.4");
+    job.set_default("fallback_scrape_protocol", TEXT_FORMAT);
+    convert_durations(&mut job);
+    inherit_timeout(&mut job, global);
     cap_timeout(&mut job, global);
-    for (key, reason) in LOST_KEYS {
-        if job
-            .take(key)
-            .is_some_and(|node| !matches!(as_text(&node), Some("false" | "0")))
-        {
-            report.lost(&place(key), reason);
-        }
+    note_own_series(&job, report);
+    if let Some(scheme) = job.text("scheme").map(str::to_ascii_lowercase) {
+        job.set("scheme", text(&scheme));
     }
     convert_series_limit(&mut job, &place("series_limit"), report);
     if job.take("stream_parse").is_some() {
@@ -144,11 +167,14 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     }
     if let Some(is_disabled) = job.text("disable_compression").map(is_true) {
         job.take("disable_compression");
-        job.set("enable_compression", text(&(!is_disabled).to_string()));
+        job.set_default("enable_compression", &(!is_disabled).to_string());
     }
     let mut headers = Mapping::default();
     for header in job.take_list("headers") {
         match as_text(&header).and_then(|header| header.split_once(':')) {
+            Some((name, value)) if name.trim().eq_ignore_ascii_case("authorization") => {
+                convert_authorization(&mut job, value.trim(), &mut headers);
+            }
             Some((name, value)) => headers.append(name.trim(), vec![text(value.trim())]),
             None => report.lost(&place("headers"), "a header is not `Name: value`"),
         }
@@ -161,7 +187,7 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     }
     for key in RULE_KEYS {
         let rules = [global.list(key), job.take_list(key)].concat();
-        job.append(key, relabel::convert(rules, report));
+        job.append(key, relabel::convert(rules));
     }
     for source in job.take_list("kubernetes_sd_configs") {
         job.append("kubernetes_sd_configs", vec![convert_roles(source)]);
@@ -170,7 +196,72 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     for label in LOST_LABELS.iter().filter(|label| written.contains(**label)) {
         report.lost(&place(label), "this target label has no effect");
     }
+    if written.contains("__meta_filepath") {
+        report.note(
+            &place("__meta_filepath"),
+            "the path is not cut to the file's folder",
+        );
+    }
     job
+}
+
+/// Converts a header `Authorization`, over which the job's other credentials win. One without a
+/// type stays in `headers`, where it is refused.
+fn convert_authorization(job: &mut Mapping, value: &str, headers: &mut Mapping) {
+    let keys = [
+        "authorization",
+        "basic_auth",
+        "bearer_token",
+        "bearer_token_file",
+        "oauth2",
+    ];
+    match value.split_once(' ') {
+        _ if keys.iter().any(|key| job.get(key).is_some()) => {}
+        Some((kind, credentials)) => {
+            job.set_path(&["authorization", "type"], text(kind));
+            job.set_path(&["authorization", "credentials"], text(credentials));
+        }
+        None => headers.append("Authorization", vec![text(value)]),
+    }
+}
+
+/// Names the series that vmagent adds for a limit.
+fn note_own_series(section: &Mapping, report: &mut Report) {
+    for (key, series) in [
+        ("sample_limit", "scrape_samples_limit"),
+        ("label_limit", "scrape_labels_limit"),
+    ] {
+        if section.text(key).is_some_and(|limit| limit != "0") {
+            report.note(series, &format!("this series of targets with `{key}` ends"));
+        }
+    }
+}
+
+fn convert_durations(section: &mut Mapping) {
+    for key in DURATION_KEYS {
+        if let Some(converted) = section.text(key).map(duration) {
+            section.set(key, text(&converted));
+        }
+    }
+}
+
+/// In vmagent the global timeout is not capped at the global interval, only at that of a job.
+fn inherit_timeout(job: &mut Mapping, global: &Mapping) {
+    let timeout = global.text("scrape_timeout").unwrap_or("10s");
+    let interval = global.text("scrape_interval").unwrap_or("1m");
+    if is_longer(timeout, interval)
+        && job
+            .text("scrape_interval")
+            .and_then(parse_duration_ms)
+            .is_some()
+    {
+        job.set_default("scrape_timeout", timeout);
+    }
+}
+
+fn is_longer(duration: &str, other: &str) -> bool {
+    let both = parse_duration_ms(duration).zip(parse_duration_ms(other));
+    both.is_some_and(|(ms, other_ms)| ms > other_ms)
 }
 
 /// Renames `role: endpointslices`, which only vmagent accepts, in a `kubernetes_sd_configs` entry
@@ -209,7 +300,10 @@ fn cap_timeout(section: &mut Mapping, global: &Mapping) {
         .text("scrape_interval")
         .or(global.text("scrape_interval"))
         .unwrap_or("1m");
-    if section.text("scrape_timeout").and_then(parse_duration_ms) > parse_duration_ms(interval) {
+    if section
+        .text("scrape_timeout")
+        .is_some_and(|timeout| is_longer(timeout, interval))
+    {
         section.set("scrape_timeout", text(interval));
     }
 }
@@ -220,17 +314,40 @@ fn apply_flags(jobs: &mut [Mapping], flags: &mut Flags) {
             job.set("enable_compression", text("false"));
         }
     }
+    if flags.take_switch("promscrape.disableKeepAlive") {
+        for job in &mut *jobs {
+            job.set("disable_keepalive", text("true"));
+        }
+    }
+    for (flag, key, roles) in [("Node", "node", 3), ("Namespace", "namespace", 5)] {
+        if flags.take_switch(&format!("promscrape.kubernetes.attach{flag}MetadataAll")) {
+            let roles = &["pod", "endpoints", "endpointslice", "service", "ingress"][..roles];
+            change_sources(jobs, "kubernetes", |source| {
+                let has_role = roles.contains(&source.text("role").unwrap_or_default());
+                if has_role
+                    && source
+                        .get("attach_metadata")
+                        .and_then(|own| own.child(key))
+                        .is_none()
+                {
+                    source.set_path(&["attach_metadata", key], text("true"));
+                }
+            });
+        }
+    }
     for kind in POLLED_KINDS.split(' ') {
         let Some(interval) = flags.take(&format!("promscrape.{kind}SDCheckInterval")) else {
             continue;
         };
-        let key = format!("{kind}_sd_configs");
-        for job in &mut *jobs {
-            for node in job.take_list(&key) {
-                let source = Mapping::of(&node)
-                    .map(|source| source.with("refresh_interval", text(&interval)));
-                job.append(&key, vec![source.map_or(node, Mapping::into_node)]);
-            }
-        }
+        let interval = text(&duration(&interval));
+        change_sources(jobs, kind, |source| {
+            source.set("refresh_interval", interval.clone())
+        });
+    }
+}
+
+fn change_sources(jobs: &mut [Mapping], kind: &str, change: impl Fn(&mut Mapping)) {
+    for job in jobs {
+        job.change_each(&format!("{kind}_sd_configs"), &change);
     }
 }

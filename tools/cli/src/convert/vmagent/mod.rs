@@ -2,72 +2,32 @@
 //!
 //! Source of names and defaults: `vmagent -help`, version 1.145.
 
+mod cluster;
 mod endpoints;
+mod environment;
 mod files;
 mod flags;
 mod jobs;
+mod leftovers;
 mod relabel;
 mod routing;
+mod variables;
 
 use super::report::Report;
 use super::tree::Mapping;
 use flags::Flags;
 
-/// Prefixes of vmagent flags that affect neither targets nor receivers, so they need no conversion.
-const NOT_NEEDED: &[&str] = &[
-    "enableTCP6",
-    "fs.",
-    "internString",
-    "logger",
-    "memory.",
-    "promscrape.config.strictParse",
-    "promscrape.discovery.",
-    "promscrape.dropOriginalLabels",
-    "promscrape.kubernetesSDCheckInterval",
-    "promscrape.minResponseSizeForStreamParse",
-    "promscrape.streamParse",
-    "promscrape.suppress",
-    "remoteWrite.showURL",
-    "remoteWrite.vmProtoCompressLevel",
-    "sortLabels",
-];
-
-/// Advice for flags that are not converted, by a substring of the name. The first match wins.
-#[rustfmt::skip]
-const ADVICE: &[(&str, &str)] = &[
-    ("cluster.replicationFactor", "give jobs `clustering: {replication_factor: N, replica_label: NAME}`"),
-    ("promscrape.cluster.", "start all nodes with --cluster.enabled and --cluster.join-addresses, or each scrapes every target"),
-    ("streamAggr.", "samples are neither aggregated nor deduplicated"),
-    ("inmemoryQueues", "give the endpoint `fresh_first` with the receiver's out-of-order window"),
-    ("ListenAddr", "pushed metrics are not supported"),
-    ("-httpAuth.", "configure users in --web.config.file"),
-    ("AuthKey", "configure users in --web.config.file"),
-    ("-tls", "configure certificates in --web.config.file"),
-    ("-envflag.", "add the flags that come from the environment, and convert again"),
-];
-
 pub(super) fn convert(words: &[String], report: &mut Report) -> Result<Mapping, String> {
-    let words: Vec<String> = words
-        .iter()
-        .map(|word| files::expand(word, report))
-        .collect();
+    let words: Vec<String> = words.iter().map(|word| variables::mark(word)).collect();
     let mut flags = Flags::parse(&words)?;
+    environment::apply(&mut flags, report);
+    leftovers::drop_empty_aggregations(&mut flags, report);
     let mut config = jobs::convert(&mut flags, report)?;
     config.append("remote_write", endpoints::convert(&mut flags, report)?);
+    cluster::convert(&mut config, &mut flags, report);
     convert_process_flags(&mut flags, report);
-    for name in flags.remaining() {
-        let flag = format!("-{name}");
-        if NOT_NEEDED.iter().any(|start| name.starts_with(start)) {
-            report.not_needed(&flag);
-        } else {
-            let advice = ADVICE.iter().find(|(part, _)| flag.contains(part));
-            report.lost(
-                &flag,
-                advice.map_or("there is no equivalent", |(_, advice)| advice),
-            );
-        }
-    }
-    Ok(config)
+    leftovers::report(&flags, report);
+    Ok(variables::finish(config, report))
 }
 
 fn convert_process_flags(flags: &mut Flags, report: &mut Report) {
