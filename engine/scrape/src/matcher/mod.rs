@@ -15,9 +15,10 @@
 //! Protobuf, and text that is converted, are first written as lines. `origins` saves that work for
 //! bytes that were there last time.
 //!
-//! **Memory.** Blocks that targets do not share are compacted (`usage`, `sweep`): hashes replace
-//! their text (`hashed`) and their labels are compressed. The series of a large body are first
-//! sorted by the object that they describe, such as a pod (`regroup`).
+//! **Memory.** Similar bodies use the same blocks (`sharing`). Blocks that targets do not share are
+//! compacted (`usage`, `sweep`): hashes replace their text (`hashed`) and their labels are
+//! compressed. The series of a large body are first sorted by the object that they describe, such
+//! as a pod (`regroup`).
 //!
 //! Failures are handled in `body_reader`. See also `staleness`, `limits` and `timestamps`.
 
@@ -37,6 +38,7 @@ mod regroup;
 mod resync;
 mod scratch;
 mod shape;
+mod sharing;
 mod sweep;
 mod tables;
 pub(crate) mod template;

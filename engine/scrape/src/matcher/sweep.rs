@@ -57,6 +57,7 @@ impl Tables {
             let mut blocks = derivation.blocks.borrow_mut();
             blocks.retain(|_, derived| Rc::strong_count(derived) > 1);
         }
+        self.index.sweep();
         self.syntaxes.sweep();
         StoredLabels::clear_cache();
         self.derivations
@@ -68,17 +69,18 @@ impl Tables {
             // more target.
             let targets = (Rc::strong_count(layout) - 1) as u32;
             for run in &layout.runs {
-                run.block.usage.count(layout.id(), targets);
-                run.derived.usage.count(layout.id(), targets);
+                run.block.usage.count(run.to - run.from, targets);
+                run.derived.usage.count(run.to - run.from, targets);
             }
         }
         for layout in self.layouts.values().flatten() {
             for TextRun { block, derived, .. } in &layout.runs {
-                if block.usage.take_unshared(layout.len()) && block.may_drop_text() {
+                let lens = (block.len(), layout.len());
+                if block.usage.take_unshared(lens) && block.may_drop_text() {
                     self.texts_to_drop
                         .push((Rc::downgrade(block), Rc::downgrade(derived)));
                 }
-                if derived.usage.take_unshared(layout.len()) {
+                if derived.usage.take_unshared(lens) {
                     self.labels_to_compress.push(Rc::downgrade(derived));
                 }
             }
@@ -225,6 +227,7 @@ impl Tables {
             memory.text_bytes += text;
             memory.hashed_bytes += hashed;
         }
+        memory.hashed_bytes += self.index.memory_bytes();
         memory.hashed_bytes += self.syntaxes.memory_bytes(Syntax::memory_bytes);
         for derivation in self.derivations.values() {
             for derived in derivation.blocks.borrow().values() {

@@ -10,12 +10,13 @@ use super::layout::Layout;
 use super::regroup::Regrouping;
 use super::scratch::{Scratch, Segment, Source};
 use super::shape::Shape;
+use super::sharing::{self, BlockIndex, Placed};
 use super::text_block::{Fresh, TextBlock, TextRun};
 use super::usage::SERIES_PER_TARGET_MIN;
 use ahash::RandomState;
 use ringscrape_exposition::Dialect;
 use ringscrape_model::settings::ScrapeRules;
-use ringscrape_wal::definition::{self as wal, next_id};
+use ringscrape_wal::definition::{self as wal, Id, next_id};
 use ringscrape_wal::pool::ScrapePool;
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -35,6 +36,7 @@ pub struct Tables {
     pub(super) texts: HashMap<u64, Vec<Rc<TextBlock>>, RandomState>,
     pub(super) derivations: HashMap<(SeriesRules, Shape), Rc<Derivation>, RandomState>,
     pub(super) layouts: HashMap<u64, Vec<Rc<Layout>>, RandomState>,
+    pub(super) index: BlockIndex,
     pub(super) syntaxes: Interner<Syntax>,
     pub(super) scratch: Vec<Scratch>,
     pool: Rc<ScrapePool>,
@@ -54,6 +56,13 @@ pub(crate) type Recent = Rc<RefCell<Vec<Rc<Layout>>>>;
 
 /// The maximum number of layouts in `Recent`.
 pub(super) const RECENT_MAX: usize = 8;
+
+/// What new lines may use of the blocks that exist.
+#[derive(Debug, Clone, Copy)]
+enum Reuse {
+    Lines,
+    WholeBlocks,
+}
 
 /// The inputs for building a layout.
 pub(crate) struct Parts<'a> {
@@ -152,15 +161,27 @@ impl Tables {
         segments: &[Segment],
         fresh: &Fresh,
     ) -> Vec<TextRun> {
-        let blocks = self.intern_fresh(dialect, old, fresh);
+        let blocks = self.place_fresh((derivation.id, dialect), old, fresh, Reuse::Lines);
+        self.join(derivation, old, segments, &blocks)
+    }
+
+    /// Joins the known lines of `segments` with the new ones, which are in `blocks`.
+    fn join(
+        &self,
+        derivation: &Derivation,
+        old: Option<&Layout>,
+        segments: &[Segment],
+        blocks: &[Placed],
+    ) -> Vec<TextRun> {
+        let fresh_len = blocks.last().map_or(0, |last| last.start + last.len);
         let mut runs: Vec<TextRun> = Vec::new();
         let derive = |block: &Rc<TextBlock>| derivation.derived(block, &self.hasher);
         let known = old.is_some_and(|old| old.derivation.id == derivation.id);
-        if !known || fresh.len() >= self.regrouping.series_min {
+        if !known || fresh_len >= self.regrouping.series_min {
             let old = old.filter(|_| !known).into_iter().flat_map(|old| &old.runs);
             let texts = old
                 .map(|run| &run.block)
-                .chain(blocks.iter().map(|new| &new.1));
+                .chain(blocks.iter().map(|new| &new.block));
             self.derive_together(derivation, texts.collect());
         }
         let mut push =
@@ -193,14 +214,14 @@ impl Tables {
                 (Source::Old(_), None) => debug_assert!(false, "BUG: matched lines lack a layout"),
                 (Source::New(from), _) => {
                     let end = from + segment.len;
-                    let first =
-                        blocks.partition_point(|(start, block)| start + block.len() <= from);
-                    for (start, block) in &blocks[first..] {
-                        let (low, high) = (from.max(*start), end.min(start + block.len()));
+                    let first = blocks.partition_point(|new| new.start + new.len <= from);
+                    for new in &blocks[first..] {
+                        let (low, high) = (from.max(new.start), end.min(new.start + new.len));
                         if low >= high {
                             break;
                         }
-                        push(block, None, low - start, high - start);
+                        let entry = new.from + (low - new.start);
+                        push(&new.block, None, entry, entry + (high - low));
                     }
                 }
             }
@@ -228,22 +249,56 @@ impl Tables {
         }
     }
 
-    /// Stores the new lines in `fresh` as blocks, reusing equal blocks that already exist. Returns
-    /// each block with the index of its first line. A block that this layout already uses is not
-    /// reused, because no line of a block may occur twice in a layout.
-    fn intern_fresh(
+    /// Finds a place in a block for each new line: in those of other targets if they have most of
+    /// their lines in common with `fresh`, or else in new ones. A block that `old` already uses is
+    /// not used, because no line of a block may occur twice in a layout.
+    fn place_fresh(
         &mut self,
-        dialect: Dialect,
+        (derivation, dialect): (Id, Dialect),
         old: Option<&Layout>,
         fresh: &Fresh,
-    ) -> Vec<(u32, Rc<TextBlock>)> {
-        let mut blocks: Vec<(u32, Rc<TextBlock>)> = Vec::new();
-        let pass = Some(next_id());
-        if fresh.len() > 0 {
-            for run in old.into_iter().flat_map(|old| &old.runs) {
-                run.block.taken.set(pass);
-            }
+        reuse: Reuse,
+    ) -> Vec<Placed> {
+        if fresh.len() == 0 {
+            return Vec::new();
         }
+        let pass = next_id();
+        for run in old.into_iter().flat_map(|old| &old.runs) {
+            run.block.taken.set(Some(pass));
+        }
+        // Another target that uses a block gets its text back, which is faster to compare.
+        let wants_text = old.is_none() && fresh.len() < SERIES_PER_TARGET_MIN;
+        let is_small = fresh.len() < self.regrouping.series_min;
+        let places = match reuse {
+            Reuse::Lines if is_small => self.index.find((derivation, dialect), fresh, pass),
+            _ => None,
+        };
+        let indexed = is_small.then_some(derivation);
+        let Some(places) = places else {
+            return self.intern(dialect, fresh, pass, wants_text, indexed);
+        };
+        let mut rest = Fresh::default();
+        for (line, _) in (0..).zip(&places).filter(|(_, place)| place.is_none()) {
+            rest.push_from(fresh, line);
+        }
+        let own = self.intern(dialect, &rest, pass, wants_text, indexed);
+        let lines = |own: Placed| (0..own.len).map(move |entry| (own.block.clone(), entry));
+        let mut own = own.into_iter().flat_map(lines);
+        let place = |place: Option<_>| place.or_else(|| own.next()).expect("BUG: a line is lost");
+        sharing::join(places.into_iter().map(place))
+    }
+
+    /// Stores the lines of `fresh` as blocks, reusing equal blocks that `pass` has not taken. The
+    /// blocks are added to the index for the derivation `indexed`.
+    fn intern(
+        &mut self,
+        dialect: Dialect,
+        fresh: &Fresh,
+        pass: Id,
+        wants_text: bool,
+        indexed: Option<Id>,
+    ) -> Vec<Placed> {
+        let (mut blocks, pass) = (Vec::new(), Some(pass));
         for (from, to) in fresh.cuts() {
             let hash = fresh.hash(&self.hasher, from, to);
             let known = self.texts.entry(hash).or_default();
@@ -254,9 +309,7 @@ impl Tables {
             });
             let block = match found {
                 Some(block) => {
-                    if old.is_none() && fresh.len() < SERIES_PER_TARGET_MIN {
-                        // A second target uses this block. If its text was replaced by hashes,
-                        // restore the text, which is faster to compare.
+                    if wants_text {
                         block.lines();
                     }
                     block.clone()
@@ -268,7 +321,15 @@ impl Tables {
                 }
             };
             block.taken.set(pass);
-            blocks.push((from, block));
+            if let Some(derivation) = indexed {
+                self.index.add(derivation, &block);
+            }
+            blocks.push(Placed {
+                start: from,
+                block,
+                from: 0,
+                len: to - from,
+            });
         }
         blocks
     }
@@ -343,6 +404,7 @@ impl Tables {
             len: fresh.len(),
             source: Source::New(0),
         };
-        self.runs(derivation, dialect, None, &[all], &fresh)
+        let blocks = self.place_fresh((derivation.id, dialect), None, &fresh, Reuse::WholeBlocks);
+        self.join(derivation, None, &[all], &blocks)
     }
 }

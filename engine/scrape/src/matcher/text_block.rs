@@ -340,6 +340,18 @@ impl Fresh {
         &self.prefix(index)[entry.series_start as usize..][..entry.series_len as usize]
     }
 
+    /// The comments before sample line `index`.
+    pub(super) fn comments(&self, index: u32) -> &[u8] {
+        &self.prefix(index)[..self.entries[index as usize].series_start as usize]
+    }
+
+    /// Whether sample line `index` equals line `entry` of `block`.
+    pub(super) fn is_line(&self, index: u32, block: &TextBlock, entry: u32) -> bool {
+        let own = &self.entries[index as usize];
+        own.kind == block.kinds[entry as usize]
+            && block.is_prefix(entry, own.hash, self.prefix(index))
+    }
+
     fn push_parts(&mut self, prefix: &[u8], entry: Entry) {
         let count = self.entries.len() - self.cuts.last().map_or(0, |&cut| cut as usize);
         let family = prefix[..entry.series_start as usize].contains(&b'#');

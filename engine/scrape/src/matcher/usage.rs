@@ -1,40 +1,36 @@
 //! Counts the targets that use a block of exposed text. A block that few targets share is compacted
 //! to save memory.
 
-use ringscrape_wal::definition::Id;
 use std::cell::Cell;
 
 /// A block that several targets use is still compacted, like an unshared one, if their common body
 /// has at least this many series for each of these targets.
 pub(super) const SERIES_PER_TARGET_MIN: u32 = 5_000;
 
-/// The number of targets that use one block, recounted in each `Tables::sweep`.
+/// How much one block is used, recounted in each `Tables::sweep`.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
-    /// The ID of the layout (cached body) that was counted last, so that one that uses several
-    /// ranges of this block is counted once.
-    counted: Cell<Option<Id>>,
-    targets: Cell<u32>,
+    /// The sum over all targets of the block's lines that each exposes.
+    lines: Cell<u32>,
     was_unshared: Cell<bool>,
 }
 
 impl Usage {
-    /// Adds `targets`, the number of targets that use `layout`, unless that layout was just
-    /// counted.
-    pub(super) fn count(&self, layout: Id, targets: u32) {
-        if self.counted.replace(Some(layout)) != Some(layout) {
-            self.targets.set(self.targets.get() + targets);
-        }
+    /// Adds a run of `lines` lines in a layout that `targets` targets use.
+    pub(super) fn count(&self, lines: u32, targets: u32) {
+        let more = lines.saturating_mul(targets);
+        self.lines.set(self.lines.get().saturating_add(more));
     }
 
-    /// Finishes counting the block's targets for this call of `Tables::sweep`. Returns whether the
-    /// block was unshared in both this sweep and the previous one. Further calls in the same sweep
-    /// return false.
-    pub(super) fn take_unshared(&self, layout_len: u32) -> bool {
-        if self.counted.take().is_none() {
+    /// Finishes counting for this call of `Tables::sweep`. Returns whether the block was unshared
+    /// in both this sweep and the previous one. Further calls in the same sweep return false.
+    pub(super) fn take_unshared(&self, (block_len, layout_len): (u32, u32)) -> bool {
+        let lines = self.lines.take();
+        if lines == 0 {
             return false;
         }
-        let targets = self.targets.take();
+        // A target that exposes half of the lines counts as half a target.
+        let targets = lines / block_len;
         let is_unshared = targets <= 1 || layout_len / targets >= SERIES_PER_TARGET_MIN;
         self.was_unshared.replace(is_unshared) && is_unshared
     }

@@ -17,6 +17,7 @@ mod protobuf;
 mod protobuf_random;
 mod recognised;
 mod semantics;
+mod sharing;
 
 use super::model::Record;
 use super::*;

@@ -1,0 +1,93 @@
+//! Scrapes similar bodies of several targets, which use each other's text blocks.
+
+use super::*;
+use crate::model::Model;
+use proptest::prelude::*;
+use std::fmt::Write;
+
+const FAMILIES: usize = 8;
+const DEVICES: usize = 12;
+
+/// A host's body. `copies` says how often it has each line, and `help` whether a family has HELP.
+fn body(host: u64, copies: impl Fn(usize, usize) -> usize, help: impl Fn(usize) -> bool) -> String {
+    let mut body = String::new();
+    for family in 0..FAMILIES {
+        let lines = (0..DEVICES).flat_map(|device| vec![device; copies(family, device)]);
+        for (index, device) in lines.enumerate() {
+            if index == 0 && help(family) {
+                writeln!(body, "# HELP f{family} Family {family}.").ok();
+            }
+            writeln!(body, "f{family}{{device=\"{device}\"}} {host}{device}").ok();
+        }
+    }
+    body + &format!("info{{host=\"{host}\"}} 1\n")
+}
+
+fn host(key: u64) -> TargetState {
+    let labels = [("instance", &*key.to_string()), ("job", "j")];
+    TargetState::new(target(key, &labels), Arc::default())
+}
+
+/// The names of the families whose metadata is sent with the latest scrape.
+fn described(h: &Harness) -> BTreeSet<String> {
+    let runs = h.last.iter().flat_map(|last| &last.layout.runs);
+    let families = runs.flat_map(|run| &run.block.families);
+    families.map(|family| family.name.to_string()).collect()
+}
+
+#[test]
+fn hosts_that_each_lack_another_line_keep_only_their_own() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());
+    for key in 0..DEVICES as u64 {
+        states.push(std::mem::replace(&mut h.state, host(key)));
+        let copies = |_, device| usize::from(device == 0 || device != key as usize);
+        h.scrape(&body(key, copies, |_| true));
+        let runs = &h.last.as_ref().unwrap().layout.runs;
+        blocks.extend((runs.iter()).map(|run| (run.block.id, run.block.labels.count())));
+    }
+    // Which lines are indexed depends on a random key, so now and then a block is not found.
+    let kept: u32 = blocks.iter().map(|(_, len)| len).sum();
+    let exposed = DEVICES * FAMILIES * DEVICES;
+    assert!((kept as usize) < exposed / 3, "{kept} of {exposed}");
+}
+
+proptest! {
+    #[test]
+    fn shared_lines_change_no_sample_marker_or_metadata(
+        steps in prop::collection::vec(
+            (0..4_usize, prop::collection::vec((0..FAMILIES, 0..=DEVICES, 0..3_usize), 0..12),
+                0..2 * FAMILIES, 0..8_u8),
+            1..12,
+        ),
+    ) {
+        let mut h = Harness::new(ScrapeRules::default());
+        let mut states: Vec<_> = (0..4).map(host).collect();
+        let model = |state: &TargetState| Model::new(state.target().clone(), Arc::default());
+        let mut models: Vec<_> = states.iter().map(model).collect();
+        let mut ever = vec![BTreeSet::new(); 4];
+        for (key, changes, without_help, chore) in steps {
+            let copies = |family, device| {
+                let mut found = changes.iter().filter(|it| it.0 == family);
+                found.find(|it| [device, DEVICES].contains(&it.1)).map_or(1, |it| it.2)
+            };
+            let body = body(key as u64, copies, |family| family != without_help);
+            let report = report_at(h.now_ms + STEP_MS, body.as_bytes());
+            let want = models[key].scrape(Dialect::Text, body.as_bytes(), &report);
+            std::mem::swap(&mut h.state, &mut states[key]);
+            let have = h.scrape(&body);
+            std::mem::swap(&mut h.state, &mut states[key]);
+            prop_assert_eq!(have, want);
+            let helped = body.lines().filter_map(|line| line.strip_prefix("# HELP "));
+            let helped: BTreeSet<_> = helped.map(|rest| rest[..2].to_owned()).collect();
+            prop_assert!(described(&h).is_superset(&helped));
+            ever[key].extend(helped);
+            prop_assert!(described(&h).is_subset(&ever[key]));
+            match chore {
+                0 => h.tables.sweep(),
+                1 => h.tables.compact_all(),
+                _ => {}
+            }
+        }
+    }
+}
