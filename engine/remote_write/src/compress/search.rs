@@ -6,7 +6,7 @@
 
 use super::sink::Sink;
 
-const HASH_LOG: u32 = 14;
+const HASH_LOG: u32 = 13;
 /// The number of bytes at a position that are hashed.
 const HASH_LEN: u32 = 6;
 /// The shortest match that is worth its sequence, at a repeated offset and at a new one.
@@ -41,8 +41,9 @@ pub(super) struct Search {
     /// The window up to here has been written to the sink.
     done: usize,
     stretches: Vec<Stretch>,
-    /// For each hash, the latest position with it. Entries are checked before use, so those of
-    /// earlier requests do no harm.
+    /// For each hash, the low 24 bits of the latest position with it, and a byte more of the hash,
+    /// which saves most reads of the window. Entries are checked before use, so those of earlier
+    /// requests do no harm.
     table: Vec<u32>,
     /// The offsets of the latest two matches within the current stretch.
     repeats: [usize; 2],
@@ -96,7 +97,9 @@ impl Search {
         let (mut written, mut at) = (start, start);
         (held.start, held.end) = (start, start);
         while let Some(word) = word_at(window, at) {
-            let source = std::mem::replace(&mut table[hash(word)], at as u32) as usize;
+            let (slot, tag) = hash(word);
+            let entry = std::mem::replace(&mut table[slot], (at as u32) << 8 | u32::from(tag));
+            let source = (entry >> 8) as usize;
             let equal = |source: usize| {
                 word_at(window, source).map_or(0, |old| (old ^ word).trailing_zeros() as usize / 8)
             };
@@ -110,7 +113,8 @@ impl Search {
                     break;
                 }
             }
-            if source < at && source != from && equal(source) >= MATCH_LEN_MIN {
+            let is_likely = (entry as u8 == tag) & (source < at) & (source != from);
+            if is_likely && equal(source) >= MATCH_LEN_MIN {
                 let (of, end) = stretch_of(&self.stretches, source, window.len());
                 let own = common_len(&window[source..end], &window[at..]);
                 if own >= MATCH_LEN_MIN && own > len + OFFSET_BYTES {
@@ -166,10 +170,12 @@ fn stretch_of(stretches: &[Stretch], at: usize, window_len: usize) -> (Stretch, 
     (stretches[next - 1], stretches[next].start)
 }
 
+/// A slot of the table, and more bits of the hash.
 #[inline(always)]
-fn hash(word: u64) -> usize {
+fn hash(word: u64) -> (usize, u8) {
     let product = (word << (64 - 8 * HASH_LEN)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (product >> (64 - HASH_LOG)) as usize
+    let bits = product >> (64 - HASH_LOG - 8);
+    ((bits >> 8) as usize, bits as u8)
 }
 
 #[inline(always)]

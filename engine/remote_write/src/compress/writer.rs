@@ -176,12 +176,16 @@ impl<S: Output> Writer<S> {
                 let Some((first, from, to)) = clip(run, &mut at, &range) else {
                     continue;
                 };
-                let block = blocks
-                    .get(index)
-                    .cloned()
-                    .unwrap_or_else(|| block_of(&run.block));
+                let own;
+                let block = match blocks.get(index) {
+                    Some(block) => block,
+                    None => {
+                        own = block_of(&run.block);
+                        &own
+                    }
+                };
                 let room = len_end.saturating_sub(self.len());
-                let reached = self.run(&mut encoder, &block, first, from..to, room);
+                let reached = self.run(&mut encoder, block, first, from..to, room);
                 if reached < to {
                     end = reached;
                     break;
@@ -286,7 +290,10 @@ impl<S: Output> Writer<S> {
                     (self.dictionary).write(&mut self.sink, &ids[at..], &values[at..], target);
                 encoder.count_plain((done - dropped) as u32, dropped as u32);
                 at += done;
-                unknown = usize::from(at < ids.len());
+                if at == ids.len() {
+                    break;
+                }
+                unknown = 1;
             }
             let positions = position + at as u32..position + (at + unknown) as u32;
             encoder.run(

@@ -34,6 +34,8 @@ struct KnownBlock {
     block: Weak<Block>,
     /// `None` if no series has a number.
     ids: Option<BlockIds>,
+    /// The key of the target that used it first.
+    key: u64,
     uses: u32,
     /// The use at which the series are looked up again, because some had no number.
     again_at: u32,
@@ -45,7 +47,7 @@ pub(super) struct Index {
     symbols: Vec<u16>,
     ends: Vec<u32>,
     by_hash: AHashMap<u64, SeriesId>,
-    /// For each slot, a part of a series' hash and of its target's key.
+    /// For each slot, a part of a series' hash and of its target's key, or zeros.
     candidates: Vec<(u16, u16)>,
     label_lists: Vec<(u8, u16)>,
     /// By address, because relabelled copies of a block share its ID.
@@ -100,14 +102,14 @@ impl Index {
 
     /// See `Dictionary::look_up`.
     pub(super) fn look_up(&mut self, block: &Arc<Block>, key: u64) -> Option<BlockIds> {
-        let (address, mut uses) = (Arc::as_ptr(block) as usize, 1);
+        let (address, mut uses, mut first_key) = (Arc::as_ptr(block) as usize, 1, key);
         if let Some(known) = self.blocks.get_mut(&address) {
             known.uses = known.uses.wrapping_add(1);
             if known.uses != known.again_at {
                 return known.ids.clone();
             }
             self.ids_bytes -= known.ids_bytes();
-            uses = known.uses;
+            (uses, first_key) = (known.uses, known.key);
         }
         let labels = block.labels.get_for(block.labels.count());
         let mut symbols = Vec::new();
@@ -125,11 +127,13 @@ impl Index {
                 lens,
                 is_mostly_known,
             }),
+            key: first_key,
             uses,
-            again_at: if is_final {
-                0
-            } else {
-                uses.wrapping_mul(uses).wrapping_add(1)
+            again_at: match (is_final, key == first_key) {
+                (true, _) => 0,
+                // A target's own series rarely turn out to be common.
+                (false, true) => uses.wrapping_mul(uses).wrapping_add(1),
+                (false, false) => uses.wrapping_mul(2),
             },
         };
         // Sweep before the table grows, so that its size does not depend on regular sweeps.
@@ -169,12 +173,18 @@ impl Index {
             return (self.symbols(*id) == &symbols[..]).then_some(*id);
         }
         self.candidates.resize(CANDIDATES, (0, 0));
-        let own = ((hash >> 48) as u16, (key ^ key >> 32) as u16);
-        let other = std::mem::replace(&mut self.candidates[hash as usize % CANDIDATES], own);
+        let own = ((hash >> 48) as u16, ((key ^ key >> 32) as u16).max(1));
         let is_full = self.len() >= SERIES_MAX || self.symbols.len() >= SYMBOLS_MAX;
-        if other.0 != own.0 || other.1 == own.1 || is_full {
+        let slot = &mut self.candidates[hash as usize % CANDIDATES];
+        // If a target could overwrite its own entry, two series with one slot would do so in turns
+        // for ever.
+        if slot.1 == own.1 || is_full {
             return None;
         }
+        if std::mem::replace(slot, own).0 != own.0 {
+            return None;
+        }
+        *slot = (0, 0);
         let mut list = 0;
         for hole in holes {
             list = self.add_list(list, hole.target_label)?;

@@ -61,9 +61,10 @@ impl Fse {
     fn of_shares(shares: [u16; SYMBOLS_MAX], log: u32, description: Vec<u8>) -> Self {
         let size = 1_usize << log;
         let mut changes = [Change::default(); SYMBOLS_MAX];
-        let mut places = [0_usize; SYMBOLS_MAX];
-        let mut symbols = vec![0_u8; size];
+        let mut places = [0_u16; SYMBOLS_MAX];
+        let mut symbols = [0_u8; STATES_MAX];
         let (mut first, mut at) = (0, 0);
+        let step = size / 2 + size / 8 + 3;
         for (symbol, share) in shares
             .into_iter()
             .enumerate()
@@ -74,19 +75,19 @@ impl Fse {
             let bits_max = log - u32::from(share).ilog2();
             changes[symbol] = Change {
                 bits: (bits_max << 16).wrapping_sub(u32::from(share) << bits_max),
-                place: first as i32 - i32::from(share),
+                place: i32::from(first) - i32::from(share),
             };
             places[symbol] = first;
-            first += usize::from(share);
+            first += share;
             for _ in 0..share {
-                symbols[at] = symbol as u8;
-                at = (at + size / 2 + size / 8 + 3) & (size - 1);
+                symbols[(at & (size - 1)) % STATES_MAX] = symbol as u8;
+                at += step;
             }
         }
         let mut states = [0; STATES_MAX];
-        for (state, symbol) in symbols.into_iter().enumerate() {
-            let place = &mut places[usize::from(symbol)];
-            states[*place] = (size + state) as u16;
+        for (state, symbol) in (size as u16..).zip(&symbols[..size]) {
+            let place = &mut places[usize::from(*symbol) % SYMBOLS_MAX];
+            states[usize::from(*place) % STATES_MAX] = state;
             *place += 1;
         }
         Self {

@@ -184,8 +184,9 @@ impl Slot {
     }
 }
 
-/// The maximum accuracy logs of the FSE tables for literal lengths, offsets and match lengths.
-const LOGS_MAX: [u32; 3] = [9, 8, 9];
+/// The maximum accuracy logs of the FSE tables for literal lengths, offsets and match lengths. The
+/// format allows 9 for lengths, but nearly every block gets new tables, and those take twice as long.
+const LOGS_MAX: [u32; 3] = [8, 8, 8];
 
 /// Writes the sequences sections of successive blocks.
 #[derive(Debug, Default)]
