@@ -15,7 +15,7 @@ mod held;
 mod lag;
 mod log;
 mod metadata;
-mod model;
+pub(crate) mod model;
 mod pace;
 mod partial;
 mod post;

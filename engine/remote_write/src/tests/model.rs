@@ -15,9 +15,9 @@ use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(super) type LabelMap = BTreeMap<String, String>;
+pub(crate) type LabelMap = BTreeMap<String, String>;
 
-pub(super) fn map(pairs: &[(&str, &str)]) -> LabelMap {
+pub(crate) fn map(pairs: &[(&str, &str)]) -> LabelMap {
     pairs
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -94,7 +94,7 @@ fn field(tag: u8, content: &[u8]) -> Vec<u8> {
 
 /// Builds a log block (`Block`) from the labels of `series`. Each of `target_names` becomes a
 /// placeholder for that target label, unless the series has its own label of that name.
-pub(super) fn block(
+pub(crate) fn block(
     target_names: &[String],
     series: &[LabelMap],
     families: &[Family],

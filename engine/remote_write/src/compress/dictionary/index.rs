@@ -219,3 +219,19 @@ impl KnownBlock {
         self.ids.as_ref().map_or(0, |ids| size_of_val(&*ids.ids))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::model::{block, map};
+
+    #[test]
+    fn every_series_of_a_shared_block_gets_a_number_although_slots_collide() {
+        let series = (0..4_000).map(|n| map(&[("__name__", "a"), ("n", &n.to_string())]));
+        let block = block(&[], &Vec::from_iter(series), &[]);
+        let mut index = Index::default();
+        let known = (1..=1_000).filter_map(|key| index.look_up(&block, key));
+        assert!(!known.last().unwrap().ids.contains(&UNKNOWN));
+        assert_eq!(index.len(), 4_001);
+    }
+}
