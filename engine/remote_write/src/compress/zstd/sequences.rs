@@ -185,7 +185,7 @@ impl Slot {
 }
 
 /// The maximum accuracy logs of the FSE tables for literal lengths, offsets and match lengths. The
-/// format allows 9 for lengths, but nearly every block gets new tables, and those take twice as long.
+/// format allows 9 for lengths, but most blocks need new tables, and those take twice as long.
 const LOGS_MAX: [u32; 3] = [8, 8, 8];
 
 /// Writes the sequences sections of successive blocks.
