@@ -2,6 +2,7 @@
 
 use crate::config::{Config, Features, files_matching};
 use ringscrape_config::{environment_variable, text};
+use std::hash::Hash;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::info;
@@ -28,13 +29,17 @@ pub(crate) async fn reload_on_change(file: PathBuf, features: Features, interval
     }
 }
 
-/// Hashes the configuration file and the files that its `scrape_config_files` match.
+/// Hashes the configuration file, its aggregation rules and the files that its
+/// `scrape_config_files` match.
 fn hash(file: &Path, features: Features) -> Option<u64> {
     let bytes = text::read_bytes(file, text::DOCUMENT_BYTES_MAX).ok()?;
     let mut hash = Xxh3::new();
     hash.update(&bytes);
     let text = text::decode(&bytes).ok()?;
     if let Ok(config) = Config::parse_with(file, &text, features, &environment_variable) {
+        for endpoint in &config.remote_write {
+            endpoint.write_relabel_configs.shaping().hash(&mut hash);
+        }
         let patterns = config.scrape_config_files.iter();
         for path in patterns.flat_map(|pattern| files_matching(pattern)) {
             let bytes = text::read_bytes(&path, text::DOCUMENT_BYTES_MAX);

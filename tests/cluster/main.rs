@@ -1,6 +1,7 @@
 //! Cluster tests: real nodes scrape a fleet of synthetic targets and write to a verifying receiver.
 //! Membership changes must not miss or double a scrape, or lose a sample.
 
+mod aggregation;
 mod cardinality;
 mod clock_steps;
 mod clocks;

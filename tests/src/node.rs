@@ -77,7 +77,10 @@ impl Node {
         command.current_dir(&self.dir);
         command.args(["run", "--config.file=config.yml", "--storage.path=data"]);
         command.arg(format!("--web.listen-address={}", self.web));
-        command.args(["--web.enable-lifecycle", "--shards=1", "--cluster.enabled"]);
+        command.args(["--web.enable-lifecycle", "--cluster.enabled"]);
+        if !self.flags.iter().any(|flag| flag.starts_with("--shards")) {
+            command.arg("--shards=1");
+        }
         command.arg(format!("--cluster.node-name={}", self.name));
         command.arg(format!("--cluster.listen-address={}", self.gossip));
         command.arg(format!("--cluster.join-addresses={join}"));

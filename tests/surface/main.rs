@@ -30,6 +30,7 @@ mod routing;
 mod scrape_client;
 mod scrape_keys;
 mod series;
+mod shaping;
 mod slow_clients;
 mod storage;
 mod storage_watch;

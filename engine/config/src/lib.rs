@@ -41,6 +41,7 @@ mod series_limits;
 mod server;
 mod service;
 mod settings_hash;
+mod shaping;
 mod storage;
 mod suggest;
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::http_client::{cloud, keys};
 use super::section::Section;
 use super::{
     agent_file, clustering, discovery, features, global, instance, kvstore, relabel, remote_write,
-    ring, routing, scrape, service, storage, web,
+    ring, routing, scrape, service, shaping, storage, web,
 };
 use std::fmt::Write as _;
 
@@ -57,6 +57,8 @@ const SECTIONS: &[(&Section, &str)] = &[
     (&routing::SPREAD, "`remote_write[].spread`"),
     (&routing::RATE_LIMIT, "`remote_write[].rate_limit`"),
     (&routing::FRESH_FIRST, "`remote_write[].fresh_first`"),
+    (&shaping::AGGREGATION, "`remote_write[].aggregation`"),
+    (&shaping::RULE, "`aggregation.rules[]`: one rule"),
     (
         &keys::CLIENT,
         "HTTP client: more keys of a job, of most `*_sd_configs[]` and of `remote_write[]`",

@@ -39,6 +39,14 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
         key("headers", "mapping of texts", "none").doc("Added to each request."),
         key("write_relabel_configs", "list of rules", "none")
             .doc("Change or drop series when sending."),
+        key(
+            "downsampling_interval",
+            "duration",
+            "0 = none (not in Prometheus)",
+        )
+        .doc("Sends one scrape of each target per interval; see [shaping.md](shaping.md)."),
+        key("aggregation", "mapping", "none (not in Prometheus)")
+            .doc("Sends sums and other results instead of their inputs."),
         key("send_exemplars", "true or false", "false").doc("Whether exemplars are sent."),
         key("send_native_histograms", "true or false", "false")
             .doc("Whether native histograms are sent. In remote write 2.0 they always are."),
@@ -188,7 +196,8 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
             fields,
             "write_relabel_configs",
             global.naming.validation,
-        ),
+        )
+        .with_shaping(super::shaping::read(fields, global, folder)),
         external_labels: global.external_labels.clone(),
         protobuf_message: match fields.text("protobuf_message") {
             Some("") => ProtobufMessage::default(),

@@ -101,6 +101,13 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
         hash.text("max_disk_usage");
         hash.number(queue.disk_usage_bytes_max);
     }
+    if let Some(shaping) = endpoint.write_relabel_configs.shaping() {
+        hash.text("shaping");
+        hash.number(shaping.downsampling_ms);
+        hash.list(&shaping.rules, |hash, rule| hash.number(rule.fingerprint));
+        hash.flag(shaping.keep_input);
+        hash.flag(shaping.drop_input);
+    }
     if endpoint.send_native_histograms {
         hash.text("send_native_histograms");
     }

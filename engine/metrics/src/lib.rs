@@ -3,6 +3,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod aggregation;
 pub mod cluster;
 mod discovery;
 pub mod endpoints;

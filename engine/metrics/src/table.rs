@@ -182,6 +182,33 @@ metrics! {
     #[doc(hidden)]
     SERIES_BUDGET_WANTED = Gauge "ringscrape_series_budget_wanted" ["scrape_job", "scope"]
         "Series that the targets under that budget would have without it, on all nodes together.";
+    #[doc(hidden)]
+    AGGREGATION_INPUT_SAMPLES = Counter "ringscrape_aggregation_input_samples_total" ["remote_name", "rule"]
+        "Samples that an aggregation rule has matched.";
+    #[doc(hidden)]
+    AGGREGATION_IGNORED_SAMPLES = Counter "ringscrape_aggregation_ignored_samples_total" ["remote_name", "rule", "cause"]
+        "Matched samples that are in no result, by cause: nan, too_old, or histogram if the rule has no output for native histograms or their buckets differ.";
+    #[doc(hidden)]
+    AGGREGATION_LATE_SAMPLES = Counter "ringscrape_aggregation_late_samples_total" ["remote_name", "rule"]
+        "Matched samples that count in a later interval, because theirs was already closed.";
+    #[doc(hidden)]
+    AGGREGATION_COUNTER_RESETS = Counter "ringscrape_aggregation_counter_resets_total" ["remote_name", "rule"]
+        "Times that an input counter fell. If it rises with every scrape, the rule takes a gauge for a counter.";
+    #[doc(hidden)]
+    AGGREGATION_OUTPUT_SAMPLES = Counter "ringscrape_aggregation_output_samples_total" ["remote_name", "rule"]
+        "Samples and staleness markers of results.";
+    #[doc(hidden)]
+    AGGREGATION_INPUTS = Gauge "ringscrape_aggregation_input_series" ["remote_name", "rule"]
+        "Series that are inputs of an aggregation rule.";
+    #[doc(hidden)]
+    AGGREGATION_OUTPUTS = Gauge "ringscrape_aggregation_output_series" ["remote_name", "rule"]
+        "Series that an aggregation rule makes of its inputs.";
+    #[doc(hidden)]
+    AGGREGATION_LAG = Gauge "ringscrape_aggregation_lag_seconds" ["remote_name", "rule"]
+        "How long ago the interval ended whose results are awaited. Up to a scrape timeout is normal.";
+    #[doc(hidden)]
+    AGGREGATION_SAVES_FAILED = Counter "ringscrape_aggregation_checkpoints_failed_total" ["remote_name", "rule"]
+        "Checkpoints that could not be written. After one, a restart starts the totals again at 0; check the disk.";
     FAILURE_LOG_LINES_LOST = Counter "ringscrape_scrape_failure_log_lines_lost_total" []
         "Failed scrapes missing from a scrape_failure_log_file because the file was too slow or not writable.";
     EXCEEDED_SAMPLE_LIMIT = Counter "prometheus_target_scrapes_exceeded_sample_limit_total" []

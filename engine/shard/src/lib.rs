@@ -49,7 +49,12 @@ mod scrapes;
 pub mod series_limits;
 
 // Logging and sending.
+#[doc(hidden)]
+pub mod aggregating;
+mod filtered;
 pub mod log;
+mod move_notes;
+mod moves;
 mod old_logs;
 #[doc(hidden)]
 pub mod routing;
@@ -150,6 +155,7 @@ struct Shard {
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     fetcher: Fetcher,
     scrapes: Scrapes,
+    aggregating: aggregating::Aggregating,
     sending: Sending,
     old_logs: Rc<RefCell<OldShardLogs>>,
     log: Rc<RefCell<ShardLog>>,
@@ -241,6 +247,7 @@ impl Shard {
         let sending = Sending::new(shard, options.shard_count, run_start, dir, old_logs.clone());
         Ok(Self {
             scrapes: Scrapes::new(shard, log.clone(), reports.clone(), options.standstill_ms),
+            aggregating: aggregating::Aggregating::default(),
             sending,
             old_logs,
             sleeper,
@@ -307,6 +314,7 @@ impl Shard {
             }
             self.keep_budget();
             more |= self.scrapes.hand_over_some();
+            more |= self.aggregate();
             // While the log cannot be written, a crash would lose all that is unsent.
             if self.scrapes.handovers.take_needs_flush() || self.log.borrow().suspended() {
                 self.sending.hurry();
@@ -319,6 +327,7 @@ impl Shard {
             self.sweep();
             more |= self.work_a_slice();
             if let Some(deadline_ms) = self.stop_deadline_ms
+                && !self.aggregating.is_ending()
                 && (self.sending.may_stop() || clock::now_ms() >= deadline_ms)
             {
                 break;
@@ -388,6 +397,7 @@ impl Shard {
     /// Frees the series that no target has any more.
     fn sweep_series(&mut self) {
         self.scrapes.tables.sweep();
+        self.aggregating.sweep();
         self.sending.sweep();
         self.scrapes.charges.note_sweep();
     }

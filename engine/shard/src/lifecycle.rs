@@ -104,6 +104,7 @@ impl Scrapes {
             self.wheel.cancel(timer);
         }
         self.hand_over_if_leaving(index);
+        self.note_departure(index, true);
         let entry = &mut self.targets.slab[index];
         self.log
             .borrow_mut()
@@ -141,7 +142,7 @@ impl Scrapes {
             .outgoing
             .iter()
             .map(|(_, scrapes)| scrapes.len());
-        ending + waiting.sum::<usize>()
+        ending + waiting.sum::<usize>() + self.moves.waiting()
     }
 
     fn hand_over_if_leaving(&mut self, index: usize) {
@@ -168,7 +169,7 @@ impl Scrapes {
         };
         if let Some(scrape) = known {
             self.figures.handovers_sent += 1;
-            self.handovers.push(to, scrape);
+            self.push_handover(to, scrape);
         }
     }
 
@@ -207,13 +208,15 @@ impl Scrapes {
             let entry = self
                 .targets
                 .find(key)
-                .map(|index| &mut self.targets.slab[index])
-                .filter(|entry| entry.last_scrape_ms.is_some());
+                .and_then(|index| Some((index, self.targets.slab[index].last_scrape_ms?)));
             match entry {
                 // A handover that arrives while the target's first scrape is still running is in
                 // time.
-                Some(entry) => match entry.state().take_over(&scrape) {
-                    true => self.figures.handovers_used += 1,
+                Some((index, at_ms)) => match self.targets.slab[index].state().take_over(&scrape) {
+                    true => {
+                        self.figures.handovers_used += 1;
+                        self.note_arrival(index, Some(&scrape), at_ms);
+                    }
                     false => self.figures.handovers_late += 1,
                 },
                 None => {

@@ -26,6 +26,7 @@ impl Shard {
             ToShard::Add(assignments) => {
                 for assignment in assignments {
                     self.scrapes.limits.note(&assignment.target);
+                    self.scrapes.moves.note_assignment(&assignment, now_ms);
                     let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
                     let idle = self.scrapes.targets.slab[index].running.is_none();
                     if to_schedule && idle {
@@ -125,6 +126,7 @@ impl Shard {
                 self.stop_deadline_ms = Some(deadline_ms);
                 self.scrapes.cancel_running(&mut self.fetcher);
                 self.scrapes.end_removed(&mut self.fetcher);
+                self.stop_aggregating();
                 self.sending.flush();
             }
         }

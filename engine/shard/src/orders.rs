@@ -42,6 +42,8 @@ pub enum Order {
     SeriesLimits(crate::series_limits::Message),
     /// Asks for the state of the endpoints with `tenant`, `rate_limit` or `fresh_first`.
     Routing(oneshot::Sender<Vec<crate::routing::Figures>>),
+    /// A message about aggregation.
+    Aggregation(crate::aggregating::Message),
 }
 
 /// A shard's health counters, by which a node compares itself with its peers.
@@ -77,6 +79,7 @@ impl Shard {
                     let scrapes = &mut self.scrapes;
                     (scrapes.limits).handle(message, &scrapes.targets, &scrapes.handovers);
                 }
+                Order::Aggregation(message) => self.take_aggregation_message(message),
                 Order::WatchLog(folder) => self.driver.watch(folder),
                 Order::Post(poster) => drop(task::spawn(poster.run())),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),

@@ -13,6 +13,7 @@ use crate::clock;
 use crate::failure_log::FailureLog;
 use crate::figures::ShardFigures;
 use crate::mailbox::{FromShard, HostPort, ShardIndex};
+use crate::moves::Moves;
 use crate::outcome::outcome;
 use crate::recent::{BodyStart, ErrorBodies};
 use crate::schedule::{Due, Wheel};
@@ -37,6 +38,7 @@ pub(super) struct Scrapes {
     pub(super) log: Rc<RefCell<ShardLog>>,
     pub(super) figures: ShardFigures,
     pub(super) handovers: Handovers,
+    pub(super) moves: Moves,
     pub(super) names: Lookups,
     pub(super) failure_log: FailureLog,
     pub(super) changes: Changes,
@@ -73,6 +75,7 @@ impl Scrapes {
             failure_log: FailureLog::default(),
             changes: Changes::default(),
             error_bodies: ErrorBodies::default(),
+            moves: Moves::default(),
             names: Lookups::new(),
             shard,
             reports,
@@ -200,6 +203,7 @@ impl Scrapes {
             self.note_end(index, &outcome);
             self.log_outcome(index, outcome, end_ms);
         }
+        self.note_departure(index, stale_at_ms.is_none());
         let id = self.targets.slab[index].state().target().id;
         self.log.borrow_mut().forget_target(id);
         self.targets.remove(index);
@@ -237,12 +241,17 @@ impl Scrapes {
         }
         if entry.last_scrape_ms.is_none() {
             let last = self.handovers.last_scrape(entry.target.key.0).cloned();
+            let mut handover = self.handovers.inherited(entry.target.key.0).cloned();
             if self.handovers.restore(entry.state()) {
                 self.figures.handovers_used += 1;
                 entry.recent.was_there = last.is_none();
                 entry.recent.layout = last.map(|last| last.layout.clone());
+            } else {
+                handover = None;
             }
+            self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
         }
+        let entry = &mut self.targets.slab[index];
         if let previous_us @ 1.. = std::mem::replace(&mut entry.last_start_us, started_us) {
             let intervals = &mut self.figures.intervals;
             intervals.record(entry.slots.interval_ms(), started_us - previous_us);

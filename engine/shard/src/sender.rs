@@ -3,6 +3,7 @@
 //! that posts them.
 
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
+use crate::filtered::Filter;
 use crate::mailbox::EndpointChannel;
 use crate::routing::Throttle;
 use ringscrape_config::Endpoint;
@@ -29,6 +30,7 @@ pub(super) struct Sender {
     pub(super) queue: EndpointQueue,
     pub(super) throttle: Throttle,
     pub(super) reader: EndpointReader,
+    pub(super) filter: Filter,
     /// Which log the endpoint is reading or waiting for: one written with an earlier shard count,
     /// or this run's.
     pub(super) stage: Stage,
@@ -66,6 +68,7 @@ impl Sender {
             queue,
             throttle: Throttle::default(),
             reader: reader(&endpoint.identity, dir),
+            filter: Filter::default(),
             stage,
             requests: channel.requests,
             answers: vec![channel.answers],
@@ -139,17 +142,22 @@ impl Sender {
                     self.backfill_until = log.cursors().backfill_until(&self.endpoint.identity);
                     self.set_wanted(old_logs);
                 }
-                self.queue.poll(&mut self.reader.over(log), now, free, out)
+                let source = &mut self.filter.over(&self.endpoint, self.reader.over(log));
+                self.queue.poll(source, now, free, out)
             }
             Stage::Reading(dir) if let Some(segments) = old_logs.segments(dir) => {
-                self.queue
-                    .poll(&mut self.reader.over_files(segments), now, free, out)
+                let source = &mut self
+                    .filter
+                    .over(&self.endpoint, self.reader.over_files(segments));
+                self.queue.poll(source, now, free, out)
             }
             // The directory is gone, but batches that were already read must be sent.
             Stage::Reading(dir) if old_logs.is_deleted(dir) => {
                 let nothing = Segments::default();
-                self.queue
-                    .poll(&mut self.reader.over_files(&nothing), now, free, out)
+                let source = &mut self
+                    .filter
+                    .over(&self.endpoint, self.reader.over_files(&nothing));
+                self.queue.poll(source, now, free, out)
             }
             _ => Polled::default(),
         }

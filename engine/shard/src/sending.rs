@@ -427,6 +427,7 @@ impl Sending {
     /// Frees the queues' cached data for `Block`s (shared series definitions) that no longer exist.
     pub(crate) fn sweep(&mut self) {
         for sender in &mut self.queues {
+            sender.filter.sweep();
             sender.queue.sweep_derived();
         }
     }

@@ -440,7 +440,7 @@ impl Clustering {
     /// A shard did not stop cleanly.
     pub(super) async fn stop(
         self,
-        (shards, jobs): (Shards, &Jobs),
+        (shards, kept_keys): (Shards, Vec<u64>),
         mut flush: Flush,
         signal: impl Future<Output = ()>,
     ) -> Result<(), RunError> {
@@ -454,7 +454,7 @@ impl Clustering {
             storage_path: self.storage_path,
             shard_count: shards.len(),
             predecessors: self.serving.predecessors.clone(),
-            kept_keys: jobs.assigned_keys().collect(),
+            kept_keys,
         };
         let node = (self.gossip, self.serving);
         let result = if has_left {

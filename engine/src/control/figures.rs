@@ -67,6 +67,7 @@ impl Control {
         web_figures::write(&mut out, &self.sites.figures_now());
         self.folder.write_metrics(&mut out);
         write_jobs(&mut out, &self.jobs.figures());
+        ringscrape_metrics::aggregation::write(&mut out, &self.aggregation, clock::now_ms());
         let clustering = self.clustering.as_ref();
         let failed = clustering.map_or(0, |one| one.outgoing.failed());
         let cluster = clustering.map(|one| (one.figures(&self.jobs), one.fleet(&self.jobs)));

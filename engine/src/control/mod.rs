@@ -60,6 +60,7 @@ use relabelling::Relabelling;
 use reloading::{Loaded, Reloader};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
+use ringscrape_shard::aggregating::Aggregation;
 use ringscrape_shard::mailbox::ToShard;
 use routes::Routes;
 use series_budgets::SeriesBudgets;
@@ -110,6 +111,7 @@ pub(crate) struct Control {
     jobs: Jobs,
     routes: Routes,
     endpoints: Endpoints,
+    aggregation: Aggregation,
     shards: Shards,
     clock_steps: ClockSteps,
     series_budgets: SeriesBudgets,
@@ -161,6 +163,8 @@ impl Control {
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
+        let node = gossip.as_ref().map(|gossip| gossip.thread.name.clone());
+        let aggregation = Aggregation::new(&options.storage_path, node, shards.for_aggregation());
         let clustering = gossip.map(|gossip| {
             let on_network = network.enter();
             let handle = tokio::runtime::Handle::current();
@@ -181,6 +185,7 @@ impl Control {
             jobs: Jobs::new(shards.len()),
             routes: Routes::open(&options.storage_path),
             endpoints,
+            aggregation,
             clock_steps: ClockSteps::new(),
             series_budgets: SeriesBudgets::new(),
             folder,
@@ -272,9 +277,10 @@ impl Control {
         };
         let stopped = match self.clustering {
             Some(clustering) => {
-                clustering
-                    .stop((self.shards, &self.jobs), flush, signal)
-                    .await
+                // The series of these go on from here if the node starts again.
+                let kept = (self.jobs.assigned_keys()).chain(self.aggregation.result_keys());
+                let shards = (self.shards, kept.collect());
+                clustering.stop(shards, flush, signal).await
             }
             None => self.shards.stop(flush.deadline_ms, flush.stops_early).await,
         };

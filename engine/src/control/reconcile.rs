@@ -164,6 +164,7 @@ impl Control {
             &self.shards.orders(),
             now_ms,
         )?;
+        (self.aggregation).apply(&self.config.remote_write, &desired.scrape_configs, now_ms);
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
             clustering.set_endpoints(self.endpoints.in_force());
         }

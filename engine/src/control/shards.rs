@@ -10,6 +10,7 @@ use ringscrape_assignment::shard_of;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::access::AccessReader;
+use ringscrape_shard::aggregating;
 use ringscrape_shard::mailbox::{FromShard, ShardIndex, TARGETS_PER_MESSAGE_MAX, ToShard};
 use ringscrape_shard::orders::Order;
 use ringscrape_shard::status::TargetStatus;
@@ -85,6 +86,14 @@ impl Shards {
     pub(super) fn orders(&self) -> Vec<mpsc::UnboundedSender<Order>> {
         let threads = self.threads.iter();
         threads.map(|one| one.orders().clone()).collect()
+    }
+
+    pub(super) fn for_aggregation(&self) -> Vec<aggregating::Mailbox> {
+        let mailbox = |orders: mpsc::UnboundedSender<Order>| -> aggregating::Mailbox {
+            // Ignore the error: a shard that has ended reports that itself.
+            Arc::new(move |message| drop(orders.send(Order::Aggregation(message))))
+        };
+        self.orders().into_iter().map(mailbox).collect()
     }
 
     pub(super) fn len(&self) -> usize {

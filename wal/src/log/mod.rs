@@ -62,6 +62,8 @@ pub struct ShardLog {
     segments: Segments,
     cursors: CursorSet,
     low_water: Position,
+    /// See `keep_from`.
+    kept_from: Option<Position>,
     written: Position,
     synced: Position,
     stats: LogStats,
@@ -106,6 +108,7 @@ impl ShardLog {
             segments: Segments::unknown_below(next_segment),
             cursors: CursorSet::default(),
             low_water: Position::default(),
+            kept_from: None,
             written: start,
             synced: start,
             stats: LogStats::default(),
@@ -430,6 +433,7 @@ impl ShardLog {
     pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
         self.low_water = self.low_water.max(low_water);
         self.tail.drop_before(low_water, &self.pool);
+        let low_water = self.kept_from.map_or(low_water, |kept| kept.min(low_water));
         self.cursors.forget_moves(low_water);
         let deletions = self.segments.release(low_water);
         self.stats.segments_released += deletions.len() as u64;

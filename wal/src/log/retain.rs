@@ -3,9 +3,17 @@
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
+use crate::scrape::Position;
 use crate::segments::{Deletion, DeletionCause};
 
 impl ShardLog {
+    /// Keeps all records from a position on, for a reader without a cursor, even if the endpoints
+    /// have acknowledged them. Only a size or age limit deletes them. A restart forgets it.
+    #[doc(hidden)]
+    pub fn keep_from(&mut self, from: Option<Position>) {
+        self.kept_from = from.map(|from| self.place_of(from));
+    }
+
     /// How close each endpoint's backlog is to the whole log's size and age limits, and to the
     /// endpoint's own.
     pub fn cap_uses(&self, now_ms: i64) -> Vec<CapUse> {

@@ -146,11 +146,12 @@ impl ShardLog {
     }
 
     /// Whether an endpoint that is being backfilled (sent older records, whatever endpoints they
-    /// were for) still needs all records of a segment.
+    /// were for) still needs all records of a segment, or `keep_from` does.
     fn is_needed_whole(&self, info: &SegmentInfo) -> bool {
         let (begin, end) = (start_of(info.segment), end_of(info));
         let mut backfills = self.cursors.backfills();
-        backfills.any(|(low_water, until)| low_water < end && until > begin)
+        self.kept_from.is_some_and(|from| from < end)
+            || backfills.any(|(low_water, until)| low_water < end && until > begin)
     }
 
     /// The endpoint names whose records before `end` are no longer needed.

@@ -22,6 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the receiver is polled. This is also the resolution of the startup timings.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// With an aggregation rule: a target's series that arrive raw, and those that a scrape adds.
+const RAW_SERIES: u64 = 2;
+const AUTOMATIC_SERIES: u64 = 5;
+
 /// The load that an agent is run with.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Load {
@@ -33,6 +37,8 @@ pub(super) struct Load {
     pub(super) second_endpoint: bool,
     /// Core that the agent may use; `None` for all.
     pub(super) core: Option<usize>,
+    /// An aggregation rule that takes all but `RAW_SERIES` of each target's series.
+    pub(super) rule: Option<String>,
 }
 
 /// A running agent with its simulated targets (`Fleet`) and its verifying receiver (`Sink`).
@@ -44,6 +50,8 @@ pub(super) struct Bench {
     pub(super) process: Process,
     started: Instant,
     targets: u64,
+    /// With an aggregation rule, the samples of a scrape, since most never reach the receiver.
+    aggregated: Option<u64>,
     /// How long to wait for the first sample, and then for samples of every target.
     pub(super) timeout: Duration,
 }
@@ -68,9 +76,12 @@ impl Bench {
             listen: ([127, 0, 0, 1], 0).into(),
             expect_targets: u64::from(fleet_args.targets),
             // Recorded answers differ in their numbers of series, and the sink knows them.
-            expect_series: fleet_args
-                .recording()
-                .map_or(fleet_args.series.into(), |_| 0),
+            expect_series: match (fleet_args.recording(), &load.rule) {
+                (Some(_), _) => 0,
+                (None, Some(_)) => RAW_SERIES,
+                (None, None) => fleet_args.series.into(),
+            },
+            allow_foreign: load.sink.allow_foreign || load.rule.is_some(),
             recording: fleet_args.recording().cloned(),
             scrape_interval: fleet_args.scrape_interval,
             ..load.sink.clone()
@@ -88,6 +99,11 @@ impl Bench {
         if load.remote_write_v2 {
             // The remote write endpoint comes last in the configuration, so this line extends it.
             text.push_str("    protobuf_message: io.prometheus.write.v2.Request\n");
+        }
+        let rules = dir.join("rules.yml");
+        if let Some(rule) = &load.rule {
+            fleet::write(&rules, &format!("- {rule}\n"))?;
+            text.push_str("    aggregation: {rule_files: [rules.yml]}\n");
         }
         fleet::write(&config, &text)?;
         // vmagent, which reads this file, scrapes only text and refuses `scrape_protocols`.
@@ -112,6 +128,15 @@ impl Bench {
                 .collect();
             arguments.extend(also);
         }
+        let is_vmagent = arguments
+            .iter()
+            .any(|word| word.starts_with("-remoteWrite.url"));
+        if is_vmagent && load.rule.is_some() {
+            arguments.push(format!(
+                "-remoteWrite.streamAggr.config={}",
+                rules.display()
+            ));
+        }
         let (log, started) = (dir.join("agent.log"), Instant::now());
         let process = Process::start(&agent.name, agent.program(), &arguments, log, load.core)?;
         Ok(Bench {
@@ -121,6 +146,8 @@ impl Bench {
             process,
             started,
             targets: u64::from(fleet_args.targets),
+            aggregated: (load.rule.as_ref())
+                .map(|_| u64::from(fleet_args.series) + AUTOMATIC_SERIES),
             timeout: 2 * fleet_args.scrape_interval + TIMEOUT,
         })
     }
@@ -180,8 +207,14 @@ impl Bench {
         let (before, then) = (self.process.usage(), Instant::now());
         let cores = CoreTimes::of_all();
         let threads = self.process.cpu_of_all_and_shards();
+        let scraped = |bench: &Self| match bench.aggregated {
+            Some(samples) => (bench.fleet.report(None)).map(|own| Some(own.completed * samples)),
+            None => Ok(None),
+        };
+        let scraped_before = scraped(self)?;
         self.pause(length)?;
         let received = self.sink.window()?;
+        let scraped = scraped(self)?.zip(scraped_before);
         let seconds = then.elapsed().as_secs_f64();
         let stolen = cores.stolen_since(CoreTimes::of_all());
         let now = self.process.usage();
@@ -192,7 +225,7 @@ impl Bench {
         Ok(Window {
             outside_shards,
             seconds,
-            samples: received.samples,
+            samples: scraped.map_or(received.samples, |(now, before)| now - before),
             user_seconds: now.user_seconds - before.user_seconds,
             system_seconds: now.system_seconds - before.system_seconds,
             resident_bytes: now.resident_bytes,
@@ -223,6 +256,7 @@ pub(super) fn run(
             ..SinkArgs::default()
         },
         remote_write_v2: args.remote_write_v2,
+        rule: planned.rule.clone(),
         ..Load::default()
     };
     let begun =
@@ -249,6 +283,9 @@ pub(super) fn run(
         .err()
         .map(|error| error.to_string());
     let received = bench.sink.stop()?;
+    let has_results = received.series > bench.targets * (RAW_SERIES + AUTOMATIC_SERIES);
+    let lacks_results = load.rule.is_some() && !has_results;
+    let complaint = complaint.or(lacks_results.then(|| "no results of the rule".to_owned()));
     let served = bench.fleet.stop()?;
     Ok(Run {
         windows,

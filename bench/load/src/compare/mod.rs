@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::fleet::{self, FleetArgs};
 use crate::profile::Profile;
+use crate::scheme::{CYCLE, RESPONSES};
 use crate::sink::Protocol;
 use crate::units::parse_duration;
 use crate::{output, sys};
@@ -86,6 +87,13 @@ pub enum Scenario {
     /// Python client, or those of --pages.
     #[value(name = "real-others")]
     RealOthers,
+    /// Like `1000x1000`, sent as `sum without (instance, pod)` of every second scrape. The rule is
+    /// vmagent's way to say that. Prometheus is left out.
+    #[value(name = "aggregate")]
+    Aggregate,
+    /// Like `aggregate`, with the output `total`, which remembers each series.
+    #[value(name = "aggregate-total")]
+    AggregateTotal,
 }
 
 /// Run several agents under the same load and compare their resource use.
@@ -226,6 +234,8 @@ struct Planned {
     fleet: FleetArgs,
     /// The protocols that the receiver takes.
     accept: Vec<Protocol>,
+    /// The aggregation rule that all agents get.
+    rule: Option<String>,
 }
 
 impl Default for CompareArgs {
@@ -247,12 +257,30 @@ impl Scenario {
         self.name().starts_with("real")
     }
 
+    /// The aggregation rule, if the load has one. It leaves out the series by which the receiver
+    /// tells that no scrape is missing.
+    fn rule(self, args: &CompareArgs) -> Option<String> {
+        let interval = || format!("{}ms", 2 * self.fleet(args).scrape_interval.as_millis());
+        let outputs = match self {
+            Scenario::Aggregate => format!("[sum_samples], dedup_interval: {}", interval()),
+            Scenario::AggregateTotal => "[total]".to_owned(),
+            _ => return None,
+        };
+        Some(format!(
+            "{{match: '{{__name__!~\"up|scrape_.*|{RESPONSES}|{CYCLE}\"}}', interval: {}, \
+             without: [instance, pod], outputs: {outputs}}}",
+            interval()
+        ))
+    }
+
     /// The targets of a generated load.
     fn fleet(self, args: &CompareArgs) -> FleetArgs {
         let (targets, series, seconds, profile) = match self {
-            Scenario::Wide | Scenario::WideHttps | Scenario::Unlike => {
-                (1000, 1000, 10, Profile::Node)
-            }
+            Scenario::Wide
+            | Scenario::WideHttps
+            | Scenario::Unlike
+            | Scenario::Aggregate
+            | Scenario::AggregateTotal => (1000, 1000, 10, Profile::Node),
             Scenario::Busy => (1000, 1000, 10, Profile::Busy),
             Scenario::Many => (5000, 100, 10, Profile::Node),
             Scenario::Small => (100_000, 10, 30, Profile::Node),
@@ -336,8 +364,11 @@ pub fn run(args: CompareArgs) -> Result<ExitCode, Error> {
                 name,
                 fleet: scenario.fleet(&args),
                 accept: args.accept.clone(),
+                rule: scenario.rule(&args),
             },
         };
+        let mut agents = agents.clone();
+        agents.retain(|agent| planned.rule.is_none() || !agent.program().ends_with("prometheus"));
         let measurements = compare(&planned, &agents, &args, &work_dir)?;
         let table = table::markdown(
             &planned.name,

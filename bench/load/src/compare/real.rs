@@ -96,5 +96,6 @@ pub(super) fn plan(
         name,
         fleet,
         accept,
+        rule: None,
     })
 }

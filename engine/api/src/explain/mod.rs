@@ -4,6 +4,7 @@
 //! As everywhere in the API, labels from before the job's rules are shown only by a node that shows
 //! bodies, because the rules may be there to drop a secret.
 
+mod aggregation;
 mod rules;
 mod selector;
 mod trace;

@@ -1,6 +1,7 @@
 //! Follows the series of one target through its job's rules and each endpoint's, and words the
 //! result.
 
+use super::aggregation;
 use super::selector::{SeriesSelector, may_change};
 use crate::discovered::step;
 use crate::json::labels_object;
@@ -247,7 +248,9 @@ impl Tracer {
             }
         }
         let sent = labels.iter().filter(|_| state == "kept");
-        let endpoints = sent.flat_map(|labels| self.receivers.iter().map(|one| send(labels, one)));
+        let replica = self.target.spot.replica.index;
+        let to_each = |labels| (self.receivers.iter()).map(move |one| send(labels, replica, one));
+        let endpoints = sent.flat_map(to_each);
         json!({
             "input": input,
             "state": state,
@@ -334,7 +337,35 @@ fn with_external(labels: &Labels, receiver: &Receiver) -> Labels {
 }
 
 /// What becomes of a series at one endpoint.
-fn send(labels: &Labels, receiver: &Receiver) -> Value {
+fn send(labels: &Labels, replica: u8, receiver: &Receiver) -> Value {
+    let rules = aggregation::aggregate(labels, replica, receiver);
+    let mut shown = match aggregation::withheld(receiver, !rules.is_empty()) {
+        Some((state, reason)) => json!({
+            "name": receiver.endpoint.identity,
+            "url": receiver.endpoint.display_url(),
+            "state": state,
+            "reason": reason,
+            "steps": [],
+            "labels": null,
+        }),
+        None => send_raw(labels, receiver),
+    };
+    let as_sent = |result: &Labels| {
+        let input = with_external(result, receiver);
+        let sent = relabel(&receiver.endpoint.write_relabel_configs, &input);
+        let sent = sent.ok().flatten();
+        json!({"labels": object(sent.as_ref().unwrap_or(&input)), "isSent": sent.is_some()})
+    };
+    let rules = rules.iter().map(|rule| {
+        json!({"text": rule.text, "results": Value::from_iter(rule.results.iter().map(as_sent))})
+    });
+    if rules.len() > 0 {
+        shown["aggregation"] = rules.collect();
+    }
+    shown
+}
+
+fn send_raw(labels: &Labels, receiver: &Receiver) -> Value {
     let endpoint = &receiver.endpoint;
     let input = with_external(labels, receiver);
     let steps = steps(&endpoint.write_relabel_configs, &input);
@@ -346,7 +377,7 @@ fn send(labels: &Labels, receiver: &Receiver) -> Value {
             ("elsewhere", "`spread` gives it to another URL".to_owned())
         }
         Ok(Some(labels)) => match (&receiver.tenant, at_receiver(labels, receiver)) {
-            (None, fate) => fate,
+            (None, (state, reason)) => (state, reason + &aggregation::downsampling(receiver)),
             (Some(Ok(id)), (state, reason)) => (state, format!("{reason} (tenant {id})")),
             (Some(Err(cause)), _) => ("dropped", format!("not sent: {cause}")),
         },

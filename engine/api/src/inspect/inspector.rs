@@ -2,6 +2,7 @@
 //! this node.
 
 use super::history::{History, STEP_MS};
+use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use ringscrape_runtime::{clock, task};
@@ -58,6 +59,8 @@ pub(super) enum Ask {
     Explain(Explain),
     /// Answered with a list of `RefusedRow`.
     Refused,
+    /// Answered with a list of `RuleRow`.
+    Aggregated,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -83,7 +86,7 @@ impl Ask {
         match self {
             Self::ErrorBody { .. } | Self::Fetch { .. } => true,
             Self::Explain(question) => question.rules.is_some(),
-            Self::Refused => false,
+            Self::Refused | Self::Aggregated => false,
             Self::Series { stage, .. } => *stage == Stage::Before,
             Self::Count(question) => question.stage == Stage::Before && question.by == By::Value,
             Self::Target { .. } | Self::Sizes { .. } | Self::AllSizes { .. } | Self::History => {
@@ -303,6 +306,10 @@ impl Inspector {
                 let found = series_owner::explain(&self.shards, question, self.shows_bodies).await;
                 let found = found.map_err(Refusal::Explain)?;
                 encode(|| found).await
+            }
+            Ask::Aggregated => {
+                let rules = self.shards.aggregation_rules().await?;
+                encode(move || Vec::from_iter(rules.iter().map(RuleRow::of))).await
             }
             Ask::Refused => {
                 let rows = series_owner::refused(&self.shards).await?;

@@ -5,11 +5,13 @@
 //! from the shards, without the control loop. To add a question, add a variant to `Ask` and an arm
 //! to `Inspector::find`.
 
+mod aggregated;
 mod asking;
 mod cardinality;
 mod history;
 mod inspector;
 mod rule;
+mod rule_row;
 mod series_owner;
 pub(crate) mod sizes;
 mod target;
@@ -24,6 +26,7 @@ use axum::routing::{get, post};
 pub(crate) fn routes() -> Router<Context> {
     Router::new()
         .route("/api/v1/cardinality", get(cardinality::count))
+        .route("/api/v1/cardinality/aggregated", get(aggregated::rules))
         .route("/api/v1/cardinality/refused", get(why::refused))
         .route("/api/v1/explain/rules", get(why::rules))
         .route(

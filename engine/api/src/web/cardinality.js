@@ -1,6 +1,7 @@
 // Takes the numbers of series in the cluster, and leads from a job to a metric, a label and its
 // values.
 
+import { aggregatedSeries } from "./aggregated.js";
 import {
   ask, button, cards, count, fill, make, missing, notice, pageLink, table,
 } from "./dom.js";
@@ -143,6 +144,7 @@ export function cardinality(main, refreshNow) {
   more.hidden = legend.hidden = true;
   main.append(tabs, chosen, notices, figures, list, make("div", { class: "pager" }, more, legend));
   const refused = main.appendChild(refusedSeries(asked));
+  const aggregated = main.appendChild(aggregatedSeries());
   if (asked.metric || asked.job) {
     const match = asked.metric && `{__name__=${JSON.stringify(asked.metric)}}`;
     const question = Object.entries({ match, job: asked.job, target: asked.target });
@@ -193,7 +195,7 @@ export function cardinality(main, refreshNow) {
     rows.update(view);
     more.hidden = !view.hasMore || limit === ROWS_MAX;
     legend.hidden = !view.hasChanges;
-    await refused.refresh();
+    await Promise.all([refused.refresh(), aggregated.refresh()]);
     return view.thisNode;
   }
   const page = { refresh, pause_ms: PAUSE_MS_MIN };

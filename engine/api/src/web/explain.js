@@ -5,7 +5,7 @@ import { ask, badge, button, count, fill, labels, make, notice, pageLink, prose 
 
 const TONES = {
   kept: "good", sent: "good", active: "good", waiting: "warn", duplicate: "warn", dropped: "warn",
-  refused: "bad", fails: "bad", invalid: "bad",
+  aggregated: "good", refused: "bad", fails: "bad", invalid: "bad",
 };
 const EXAMPLE = "- action: drop\n  source_labels: [__name__]\n  regex: go_.*";
 
@@ -119,7 +119,11 @@ function series(one, isOpen) {
     make("dl", {}, row("Scraped", labels(one.input)), rules(one.steps, "series"),
       row("Job", state(one), " ", prose(one.reason)),
       one.endpoints.flatMap((endpoint) => [
-        ...row("Endpoint", make("strong", {}, endpoint.url)), ...rules(endpoint.steps, "series"),
+        ...row("Endpoint", make("strong", {}, endpoint.url)),
+        ...(endpoint.aggregation ?? []).flatMap((rule) => row("Aggregation", prose(rule.text),
+          rule.results.map((result) => make("div", {}, make("code", {}, selector(result.labels)),
+            result.isSent ? null : prose(", which `write_relabel_configs` drop"))))),
+        ...rules(endpoint.steps, "series"),
         ...row("Result", make("div", {}, state(endpoint), " ",
           endpoint.reason === endpoint.state ? null : prose(endpoint.reason)), labels(endpoint.labels ?? {})),
       ])));

@@ -19,6 +19,7 @@ const STYLE: &str = include_str!("style.css");
 const SCRIPTS: &[(&str, &str)] = &[
     ("cardinality.js", include_str!("cardinality.js")),
     ("explain.js", include_str!("explain.js")),
+    ("aggregated.js", include_str!("aggregated.js")),
     ("refused.js", include_str!("refused.js")),
     ("routing.js", include_str!("routing.js")),
     ("graphs.js", include_str!("graphs.js")),

@@ -10,6 +10,8 @@ mod extension;
 mod graphite;
 mod limit;
 mod rule;
+#[doc(hidden)]
+pub mod shaping;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -45,6 +47,8 @@ pub struct Rules {
     room_halvings: u32,
     /// See [`Rules::series_limits`].
     series_limits: Option<Arc<SeriesLimits>>,
+    /// See [`Rules::shaping`].
+    shaping: Option<Arc<shaping::Shaping>>,
     /// See [`Rules::job_options`].
     job_options: Option<Arc<JobOptions>>,
     /// See [`Rules::with_routing`].
@@ -124,6 +128,7 @@ impl Rules {
             inner: (!rules.is_empty()).then(|| Arc::new(Inner { hash, rules })),
             room_halvings: 0,
             series_limits: None,
+            shaping: None,
             job_options: None,
             routing: None,
         }
@@ -281,6 +286,9 @@ impl Rules {
 impl PartialEq for Rules {
     fn eq(&self, other: &Self) -> bool {
         if self.room_halvings != other.room_halvings || self.series_limits != other.series_limits {
+            return false;
+        }
+        if self.shaping != other.shaping {
             return false;
         }
         if self.job_options != other.job_options || self.routing != other.routing {

@@ -1,6 +1,7 @@
 //! Asks the shards what holds series back after the job's rules: limits and receivers.
 
 use super::{InspectError, Shards, find, quotable};
+use crate::aggregating::RuleView;
 use crate::series_limits::Usage;
 use crate::{Shard, clock, routing, sending};
 use ringscrape_model::labels::Labels;
@@ -27,6 +28,8 @@ pub struct Receiver {
     pub lag_ms: u64,
     /// The target's series that it refuses.
     pub refused: Vec<RefusedSeries>,
+    /// Its aggregation rules.
+    pub rules: Vec<RuleView>,
     /// With `tenant`: the target's tenant, or why it has none. `answer` and `lag_ms` are its own.
     pub tenant: Option<Result<String, String>>,
 }
@@ -50,11 +53,14 @@ impl Shards {
                     .any(|identity| **identity == sender.endpoint.identity)
             });
             Ok(Vec::from_iter(senders.map(|sender| {
+                let mut rules = shard.aggregating.views();
+                rules.retain(|rule| rule.endpoint.identity == sender.endpoint.identity);
                 let tenants = sender.endpoint.routing().tenants.as_ref();
                 let value = tenants.map_or("", |one| entry.target.labels.get(&one.label));
                 let tenant = sender.queue.tenant(value, sending::now());
                 let mut receiver = Receiver {
                     tenant: None,
+                    rules,
                     endpoint: sender.endpoint.clone(),
                     answer: sender.queue.answers().0.cloned(),
                     error: sender
@@ -85,6 +91,13 @@ impl Shards {
     pub async fn routing(&self) -> Result<Vec<routing::Summary>, InspectError> {
         let step = |shard: &Shard| Some(shard.routing_figures());
         Ok(routing::summarize(&self.ask_all(move || step).await?))
+    }
+
+    /// The aggregation rules of the process, which each shard knows.
+    pub async fn aggregation_rules(&self) -> Result<Vec<RuleView>, InspectError> {
+        let step = |shard: &Shard| Some(shard.aggregating.views());
+        let mut all = self.ask_all::<Vec<_>, _>(move || step).await?;
+        Ok(all.pop().unwrap_or_default())
     }
 
     /// The targets whose last successful scrape left series out because of a limit.

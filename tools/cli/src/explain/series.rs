@@ -52,6 +52,16 @@ fn explain(out: &mut Text, target: &Value) {
         writeln!(out, "    {}", text(&series["reason"]));
         for endpoint in list(&series["endpoints"]) {
             writeln!(out, "    to {}", text(&endpoint["url"]));
+            for rule in list(&endpoint["aggregation"]) {
+                writeln!(out, "      {}", text(&rule["text"]));
+                for result in list(&rule["results"]) {
+                    let fate = match result["isSent"] == true {
+                        true => "",
+                        false => ", which `write_relabel_configs` drop",
+                    };
+                    writeln!(out, "        into {}{fate}", line(&result["labels"]));
+                }
+            }
             steps(out, "      ", "series", &endpoint["steps"]);
             if !endpoint["labels"].is_null() {
                 writeln!(out, "      as {}", line(&endpoint["labels"]));

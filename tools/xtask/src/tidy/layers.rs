@@ -22,11 +22,12 @@ const MAY_USE: &[(&str, &str)] = &[
     ("exposition", "base model"),
     ("fetch", "model client exposition"),
     ("scrape", "base wal model exposition"),
+    ("aggregation", "wal model config exposition"),
     ("remote-write", "base wal model client exposition"),
     (
         "shard",
         "wal cluster model runtime dns client config target assignment exposition fetch scrape \
-         remote-write",
+         aggregation remote-write",
     ),
     ("server", "runtime client config"),
     ("store", "cluster model runtime client config gossip"),

@@ -7,6 +7,7 @@ use super::{File, code_end, is_test_file};
 /// The files (`x.rs`) and directories (`x/`) that must not use a runtime, socket, file or clock.
 const PURE: &[&str] = &[
     "cluster/src/",
+    "engine/aggregation/src/",
     "engine/assignment/src/",
     "engine/base/src/",
     "engine/exposition/src/",

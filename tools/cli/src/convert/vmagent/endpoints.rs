@@ -86,6 +86,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node
             add_header(&mut endpoints[index], header)?;
         }
     }
+    super::aggregation::convert(&mut endpoints, flags, report)?;
     add_rules(&mut endpoints, flags, report)?;
     let endpoints = routing::convert(endpoints, flags, report)?;
     Ok(endpoints.into_iter().map(Mapping::into_node).collect())

@@ -31,7 +31,6 @@ const WITHOUT_DISK: [&str; 2] = [
 /// Advice for flags that are not converted, by a substring of the name. The first match wins.
 #[rustfmt::skip]
 const ADVICE: &[(&str, &str)] = &[
-    ("streamAggr.", "samples are neither aggregated nor deduplicated"),
     ("inmemoryQueues", "give the endpoint `fresh_first` with the receiver's out-of-order window"),
     ("ListenAddr", "pushed metrics are not supported"),
     ("-httpAuth.", "configure users in --web.config.file"),

@@ -2,6 +2,7 @@
 //!
 //! Source of names and defaults: `vmagent -help`, version 1.145.
 
+mod aggregation;
 mod cluster;
 mod endpoints;
 mod environment;

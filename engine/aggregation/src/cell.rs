@@ -1,0 +1,249 @@
+//! Sums up one group's inputs for one interval, in a form that can be merged across shards.
+
+use crate::histogram::Histogram;
+use ahash::AHashSet;
+use ringscrape_model::relabel::shaping::{AggregationRule, Output};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Quantiles are taken from at most this many samples, as in vmagent.
+const DRAWN_MAX: usize = 1_000;
+/// VictoriaMetrics' buckets: 18 for each power of ten from 1e-9 to 1e18. Numbers 0 and
+/// `BUCKETS + 1` are for the values below and above.
+const BUCKETS: u16 = 27 * 18;
+
+/// What a rule's outputs need to be kept.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Needs {
+    /// The sum of the inputs' latest values.
+    pub(crate) sum: bool,
+    /// The increase of each input.
+    pub(crate) counters: bool,
+    /// The first value of a new input.
+    pub(crate) firsts: bool,
+    /// The times of each input's samples.
+    pub(crate) spans: bool,
+    /// Each sample, through `Cell::add`.
+    pub(crate) samples: bool,
+    /// The increase of native histograms.
+    pub(crate) histogram_counters: bool,
+    variance: bool,
+    quantiles: bool,
+    unique: bool,
+    buckets: bool,
+}
+
+impl Needs {
+    pub(crate) fn of(rule: &AggregationRule) -> Self {
+        use Output::*;
+        let totals = [Total, Increase, TotalPrometheus, IncreasePrometheus];
+        let others = [Sum, CountSeries, RateSum, RateAvg];
+        let is_of_samples = |one| !totals.contains(one) && !others.contains(one);
+        Self {
+            sum: rule.has(&[Sum]),
+            counters: rule.has(&totals) || rule.has(&[RateSum, RateAvg]),
+            firsts: rule.has(&[Total, Increase]),
+            spans: rule.has(&[CountSeries, RateSum, RateAvg]),
+            samples: rule.outputs.iter().any(is_of_samples),
+            histogram_counters: rule.has(&totals),
+            variance: rule.has(&[Stddev, Stdvar]),
+            quantiles: rule.has(&[Quantiles]),
+            unique: rule.has(&[UniqueSamples]),
+            buckets: rule.has(&[HistogramBucket]),
+        }
+    }
+
+    /// Whether each input's latest value is kept.
+    pub(crate) fn values(self) -> bool {
+        self.sum || self.ended()
+    }
+
+    /// Whether inputs are remembered after they have ended.
+    pub(crate) fn ended(self) -> bool {
+        self.counters || self.spans
+    }
+}
+
+/// One group in one interval.
+#[derive(Debug, Default)]
+pub(crate) struct Cell {
+    /// Whether an input belongs to the group, if only one that has ended.
+    pub(crate) is_known: bool,
+    /// Whether an input has not ended.
+    pub(crate) is_live: bool,
+    pub(crate) samples: u64,
+    /// The inputs that have samples.
+    pub(crate) series: u64,
+    /// The sum of the inputs' latest values, and their number.
+    pub(crate) latest: (f64, u64),
+    /// The inputs' increases, without `firsts`.
+    pub(crate) increase: f64,
+    /// The first values of new inputs.
+    pub(crate) firsts: f64,
+    /// The sum of the inputs' rates, and their number.
+    pub(crate) rates: (f64, u64),
+    pub(crate) sum: f64,
+    pub(crate) min: f64,
+    pub(crate) max: f64,
+    /// The newest sample's timestamp and value.
+    pub(crate) last: (i64, f64),
+    mean: f64,
+    /// The sum of the squared distances from `mean`.
+    pub(crate) squares: f64,
+    pub(crate) rare: Option<Box<Rare>>,
+}
+
+/// The parts of a cell that few rules need.
+#[derive(Debug, Default)]
+pub(crate) struct Rare {
+    /// Samples with random numbers. Those with the lowest are an even draw, also after a merge.
+    drawn: Vec<(u64, f64)>,
+    pub(crate) unique: AHashSet<u64>,
+    pub(crate) buckets: BTreeMap<u16, u64>,
+    /// As `Cell::latest`, `increase` and `firsts`, for native histograms.
+    pub(crate) latest: Option<Histogram>,
+    pub(crate) increase: Option<Histogram>,
+    pub(crate) firsts: Option<Histogram>,
+}
+
+impl Cell {
+    pub(crate) fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    /// Adds a sample that `samples` already counts.
+    pub(crate) fn add(&mut self, value: f64, at_ms: i64, needs: &Needs) {
+        if self.samples == 1 {
+            (self.min, self.max, self.last) = (value, value, (at_ms, value));
+        }
+        self.sum += value;
+        self.min = self.min.min(value);
+        self.max = self.max.max(value);
+        if at_ms >= self.last.0 {
+            self.last = (at_ms, value);
+        }
+        if needs.variance {
+            let mean = self.mean + (value - self.mean) / self.samples as f64;
+            self.squares += (value - self.mean) * (value - mean);
+            self.mean = mean;
+        }
+        if needs.quantiles {
+            let seed = (at_ms as u64).rotate_left(32) ^ self.samples;
+            let lot = xxh3_64_with_seed(&value.to_le_bytes(), seed);
+            self.rare().drawn.push((lot, value));
+            self.rare().thin(2 * DRAWN_MAX);
+        }
+        if needs.unique {
+            // The addition makes -0 equal to 0.
+            self.rare().unique.insert((value + 0.0).to_bits());
+        }
+        if needs.buckets && value >= 0.0 {
+            *self.rare().buckets.entry(bucket_of(value)).or_default() += 1;
+        }
+    }
+
+    /// Adds another shard's cell. Returns the number of histograms whose buckets do not fit.
+    pub(crate) fn merge(&mut self, other: Self) -> u64 {
+        if self.samples == 0 {
+            (self.min, self.max, self.last) = (other.min, other.max, other.last);
+            (self.mean, self.squares) = (other.mean, other.squares);
+        } else if other.samples > 0 {
+            self.min = self.min.min(other.min);
+            self.max = self.max.max(other.max);
+            if other.last.0 >= self.last.0 {
+                self.last = other.last;
+            }
+            let share = other.samples as f64 / (self.samples + other.samples) as f64;
+            let distance = other.mean - self.mean;
+            self.squares += other.squares + distance * distance * self.samples as f64 * share;
+            self.mean += distance * share;
+        }
+        self.is_known |= other.is_known;
+        self.is_live |= other.is_live;
+        self.samples += other.samples;
+        self.series += other.series;
+        self.latest.0 += other.latest.0;
+        self.latest.1 += other.latest.1;
+        self.increase += other.increase;
+        self.firsts += other.firsts;
+        self.rates.0 += other.rates.0;
+        self.rates.1 += other.rates.1;
+        self.sum += other.sum;
+        other.rare.map_or(0, |rare| self.rare().merge(*rare))
+    }
+
+    /// The samples from which quantiles are taken, ascending.
+    pub(crate) fn drawn(&mut self) -> Vec<f64> {
+        self.rare().thin(DRAWN_MAX);
+        let mut values = Vec::from_iter(self.rare().drawn.iter().map(|(_, value)| *value));
+        values.sort_unstable_by(f64::total_cmp);
+        values
+    }
+}
+
+impl Rare {
+    fn thin(&mut self, len_max: usize) {
+        if self.drawn.len() > len_max {
+            (self.drawn).select_nth_unstable_by_key(DRAWN_MAX, |(lot, _)| *lot);
+            self.drawn.truncate(DRAWN_MAX);
+        }
+    }
+
+    fn merge(&mut self, other: Self) -> u64 {
+        self.drawn.extend(other.drawn);
+        self.thin(2 * DRAWN_MAX);
+        self.unique.extend(other.unique);
+        for (bucket, count) in other.buckets {
+            *self.buckets.entry(bucket).or_default() += count;
+        }
+        let pairs = [
+            (&mut self.latest, other.latest),
+            (&mut self.increase, other.increase),
+            (&mut self.firsts, other.firsts),
+        ];
+        let fits = pairs.map(|(sum, more)| more.is_none_or(|more| more.add_to(sum)));
+        fits.iter().filter(|fits| !**fits).count() as u64
+    }
+}
+
+/// Source: VictoriaMetrics/metrics histogram.go. A bucket includes its upper bound.
+fn bucket_of(value: f64) -> u16 {
+    let place = (value.log10() + 9.0) * 18.0;
+    match place {
+        ..0.0 => 0,
+        _ if place >= f64::from(BUCKETS) => BUCKETS + 1,
+        _ => (place.ceil() as u16).max(1),
+    }
+}
+
+/// The value of the label `vmrange`.
+pub(crate) fn bucket_range(bucket: u16) -> String {
+    let bound = |index: u16| {
+        let text = format!("{:.3e}", 10_f64.powf(f64::from(index) / 18.0 - 9.0));
+        let (digits, exponent) = text.split_once('e').unwrap_or_default();
+        format!("{digits}e{:+03}", exponent.parse::<i32>().unwrap_or(0))
+    };
+    match bucket {
+        0 => format!("0...{}", bound(0)),
+        1..=BUCKETS => format!("{}...{}", bound(bucket - 1), bound(bucket)),
+        _ => format!("{}...+Inf", bound(BUCKETS)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_have_the_bounds_of_victoriametrics() {
+        for (value, range) in [
+            (0.0, "0...1.000e-09"),
+            (1.0, "8.799e-01...1.000e+00"),
+            (1.01, "1.000e+00...1.136e+00"),
+            (1e3, "8.799e+02...1.000e+03"),
+            (f64::INFINITY, "1.000e+18...+Inf"),
+        ] {
+            assert_eq!(bucket_range(bucket_of(value)), range);
+        }
+    }
+}

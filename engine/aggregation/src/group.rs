@@ -1,0 +1,227 @@
+//! Works out one group's results from its cell, and keeps its running totals.
+
+use crate::cell::Cell;
+use crate::histogram::Histogram;
+use ringscrape_model::relabel::shaping::{AggregationRule, Output};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// From here on a float no longer holds every whole number, so a running total starts again at 0.
+const TOTAL_MAX: f64 = (1_u64 << 53) as f64;
+
+/// What the last interval has given for a series.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum State {
+    Sample,
+    /// The first sample of a running total. A 0 goes before it, or `increase()` would miss it.
+    First,
+    /// Nothing, though the group goes on.
+    Quiet,
+    /// A staleness marker.
+    Ended,
+}
+
+/// One series of results.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Series {
+    /// The index of its output in the rule, and of its quantile or bucket.
+    pub(crate) slot: (u8, u16),
+    pub(crate) state: State,
+    pub(crate) value: f64,
+    pub(crate) histogram: Option<Box<Histogram>>,
+}
+
+/// The running totals of a group, by the index of their output.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Totals {
+    floats: Vec<(u8, f64)>,
+    histograms: Vec<(u8, Option<Histogram>)>,
+    buckets: BTreeMap<u16, u64>,
+}
+
+/// One group of the whole process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub(crate) labels: Arc<[u8]>,
+    /// The series that the receiver has no staleness marker for, or has just got one; by slot.
+    pub(crate) series: Vec<Series>,
+    /// For how long no shard has known an input.
+    pub(crate) idle_ms: u64,
+    totals: Option<Box<Totals>>,
+}
+
+impl Group {
+    pub(crate) fn new(labels: Arc<[u8]>) -> Self {
+        Self {
+            labels,
+            series: Vec::new(),
+            idle_ms: 0,
+            totals: None,
+        }
+    }
+
+    pub(crate) fn has_totals(&self) -> bool {
+        self.totals.is_some()
+    }
+
+    /// Works out the results of an interval. Returns whether a series has begun or ended.
+    pub(crate) fn update(&mut self, rule: &AggregationRule, mut cell: Cell) -> bool {
+        self.series.retain(|series| series.state != State::Ended);
+        let before = self.series.len();
+        let has_histograms = cell.rare.as_ref().is_some_and(|own| own.increase.is_some());
+        let is_active = cell.is_live || cell.samples > 0 || has_histograms;
+        for series in &mut self.series {
+            // A sum without inputs ends at once, as in PromQL.
+            let is_sum = rule.outputs.get(usize::from(series.slot.0)) == Some(&Output::Sum);
+            series.state = match is_active && !is_sum {
+                true => State::Quiet,
+                false => State::Ended,
+            };
+            series.histogram = None;
+        }
+        for (index, output) in (0..).zip(&rule.outputs).filter(|_| is_active) {
+            self.work_out(rule, (index, *output), &mut cell);
+        }
+        let has_ended = self.series.iter().any(|own| own.state == State::Ended);
+        has_ended || self.series.len() != before
+    }
+
+    fn work_out(&mut self, rule: &AggregationRule, (index, output): (u8, Output), cell: &mut Cell) {
+        let slot = (index, 0);
+        let with_firsts = matches!(output, Output::Total | Output::Increase);
+        let increase = cell.increase + if with_firsts { cell.firsts } else { 0.0 };
+        let samples = cell.samples as f64;
+        let value = match output {
+            Output::Sum => match cell.rare.as_mut().and_then(|rare| rare.latest.take()) {
+                Some(sum) => return self.set_histogram(slot, sum, false),
+                None if cell.latest.1 == 0 => return,
+                None => cell.latest.0,
+            },
+            Output::Total | Output::TotalPrometheus => {
+                return self.add_to_total(index, increase, histogram_increase(cell, with_firsts));
+            }
+            Output::SumSamplesTotal => return self.add_to_total(index, cell.sum, None),
+            Output::Increase | Output::IncreasePrometheus => {
+                match histogram_increase(cell, with_firsts) {
+                    Some(mut increase) => {
+                        increase.is_gauge = true;
+                        return self.set_histogram(slot, increase, false);
+                    }
+                    None if cell.samples == 0 => return,
+                    None => increase,
+                }
+            }
+            Output::HistogramBucket => return self.add_to_buckets(index, cell),
+            Output::SumSamples => cell.sum,
+            Output::RateSum | Output::RateAvg if cell.rates.1 == 0 => return,
+            Output::RateSum => cell.rates.0,
+            Output::RateAvg => cell.rates.0 / cell.rates.1 as f64,
+            Output::CountSeries if cell.series == 0 => return,
+            Output::CountSeries => cell.series as f64,
+            _ if cell.samples == 0 => return,
+            Output::Avg => cell.sum / samples,
+            Output::CountSamples => samples,
+            Output::Last => cell.last.1,
+            Output::Max => cell.max,
+            Output::Min => cell.min,
+            Output::Stddev => (cell.squares / samples).sqrt(),
+            Output::Stdvar => cell.squares / samples,
+            Output::UniqueSamples => cell.rare().unique.len() as f64,
+            Output::Quantiles => return self.set_quantiles(rule, index, cell),
+        };
+        self.set(slot, value, false);
+    }
+
+    /// Source: valyala/histogram histogram.go, which vmagent uses.
+    fn set_quantiles(&mut self, rule: &AggregationRule, index: u8, cell: &mut Cell) {
+        let drawn = cell.drawn();
+        for (number, bits) in (0..).zip(&rule.quantiles) {
+            let value = match f64::from_bits(*bits) {
+                0.0 => cell.min,
+                1.0 => cell.max,
+                phi => drawn[(phi * (drawn.len() - 1) as f64 + 0.5) as usize],
+            };
+            self.set((index, number), value, false);
+        }
+    }
+
+    fn add_to_total(&mut self, index: u8, increase: f64, histogram: Option<Histogram>) {
+        let totals = self.totals.get_or_insert_default();
+        if histogram.is_some() || totals.histograms.iter().any(|(own, _)| *own == index) {
+            let total = entry(&mut totals.histograms, index);
+            let was_zero = total.as_ref().is_none_or(|total| total.count == 0.0);
+            // With other custom buckets, the total starts again.
+            if let Some(more) = histogram.filter(|more| !more.clone().add_to(total)) {
+                *total = Some(more);
+            }
+            if let Some(total) = total.clone() {
+                self.set_histogram((index, 0), total, was_zero);
+            }
+            return;
+        }
+        let total = entry(&mut totals.floats, index);
+        let (was_zero, value) = (*total == 0.0, *total + increase);
+        *total = if value.abs() < TOTAL_MAX { value } else { 0.0 };
+        self.set((index, 0), value, was_zero);
+    }
+
+    fn add_to_buckets(&mut self, index: u8, cell: &mut Cell) {
+        let mut buckets = std::mem::take(&mut self.totals.get_or_insert_default().buckets);
+        let more = &cell.rare().buckets;
+        for (bucket, count) in more {
+            *buckets.entry(*bucket).or_default() += count;
+        }
+        for (bucket, count) in &buckets {
+            let was_zero = more.get(bucket) == Some(count);
+            self.set((index, *bucket), *count as f64, was_zero);
+        }
+        self.totals.get_or_insert_default().buckets = buckets;
+    }
+
+    fn set_histogram(&mut self, slot: (u8, u16), histogram: Histogram, was_zero: bool) {
+        let series = self.set(slot, histogram.count, was_zero);
+        series.histogram = Some(Box::new(histogram));
+    }
+
+    /// `was_zero` says that the value is a running total, which was 0 before this interval.
+    fn set(&mut self, slot: (u8, u16), value: f64, was_zero: bool) -> &mut Series {
+        let found = self.series.binary_search_by_key(&slot, |own| own.slot);
+        let series = Series {
+            slot,
+            state: match found.is_err() && was_zero && value != 0.0 {
+                true => State::First,
+                false => State::Sample,
+            },
+            value,
+            histogram: None,
+        };
+        match found {
+            Ok(at) => self.series[at] = series,
+            Err(at) => {
+                self.series.reserve_exact(1);
+                self.series.insert(at, series);
+            }
+        }
+        &mut self.series[found.unwrap_or_else(|at| at)]
+    }
+}
+
+fn histogram_increase(cell: &Cell, with_firsts: bool) -> Option<Histogram> {
+    let rare = cell.rare.as_ref()?;
+    let mut increase = rare.increase.clone();
+    if let Some(firsts) = rare.firsts.as_ref().filter(|_| with_firsts) {
+        firsts.clone().add_to(&mut increase);
+    }
+    increase
+}
+
+fn entry<T: Default>(list: &mut Vec<(u8, T)>, index: u8) -> &mut T {
+    let at = list.iter().position(|(own, _)| *own == index);
+    let at = at.unwrap_or_else(|| {
+        list.reserve_exact(1);
+        list.push((index, T::default()));
+        list.len() - 1
+    });
+    &mut list[at].1
+}

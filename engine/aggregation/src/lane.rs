@@ -1,0 +1,206 @@
+//! Turns the results of some groups into records for the log.
+//!
+//! A queue keeps the records of one target in order. A lane is such a target for results: a group
+//! is always in the same lane, and the lanes are spread over the shards.
+
+use crate::cell::{Cell, bucket_range};
+use crate::group::{Group, Series, State};
+use crate::histogram::Histogram;
+use crate::labels;
+use crate::record::run_of;
+use ahash::AHashMap;
+use ringscrape_model::labels::LabelsBuilder;
+use ringscrape_model::relabel::Verdict;
+use ringscrape_model::relabel::shaping::{AggregationRule, Output};
+use ringscrape_wal::definition::{BlockEntry, Layout, Route, Run, Target};
+use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The running totals of a group without inputs are kept for this long.
+const IDLE_MS_MAX: u64 = 15 * 60_000;
+const BLOCK_SERIES_MAX: usize = 1_000;
+
+/// What the labels and the addressee of a rule's results depend on.
+#[derive(Debug, Clone)]
+pub struct Naming {
+    /// The rule.
+    pub rule: Arc<AggregationRule>,
+    /// In a cluster, the name and value of the node's label.
+    pub node: Option<(String, String)>,
+    /// The endpoint alone.
+    pub route: Arc<Route>,
+}
+
+impl Naming {
+    /// As `AggregationRule::result`, and adds the node's label.
+    pub fn finish(&self, output: Output, labels: &mut LabelsBuilder) -> Verdict {
+        let verdict = self.rule.result(output, labels);
+        if let Some((name, node)) = &self.node {
+            labels.set_text(name, node);
+        }
+        verdict
+    }
+}
+
+/// The groups of one lane.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Lane {
+    groups: Vec<Group>,
+    #[serde(skip)]
+    target: Option<Arc<Target>>,
+    /// The series that have not ended, and whether `output_relabel_configs` keep each.
+    #[serde(skip)]
+    layout: Option<(Arc<Layout>, Vec<bool>)>,
+}
+
+impl Lane {
+    /// Works out the results of an interval from the cells of the lane's groups. `is_sent` is false
+    /// if only the running totals are wanted.
+    pub(crate) fn update(
+        &mut self,
+        rule: &AggregationRule,
+        mut cells: AHashMap<Arc<[u8]>, Cell>,
+        is_sent: bool,
+    ) {
+        let mut has_changed = false;
+        self.groups.retain_mut(|group| {
+            let cell = cells.remove(&group.labels);
+            group.idle_ms = match cell {
+                Some(_) => 0,
+                None => group.idle_ms + rule.interval_ms,
+            };
+            has_changed |= group.update(rule, cell.unwrap_or_default());
+            !group.series.is_empty() || (group.has_totals() && group.idle_ms <= IDLE_MS_MAX)
+        });
+        let mut new = Vec::from_iter(cells);
+        // Similar labels next to each other compress better.
+        new.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        for (labels, cell) in new {
+            let mut group = Group::new(labels);
+            if group.update(rule, cell) {
+                has_changed = true;
+                self.groups.push(group);
+            }
+        }
+        for group in self.groups.iter_mut().filter(|_| !is_sent) {
+            group.series.clear();
+        }
+        self.layout.take_if(|_| has_changed);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        (self.layout.as_ref()).map_or(0, |(layout, _)| layout.len as usize)
+    }
+
+    fn series(&self, wanted: fn(State) -> bool) -> impl Iterator<Item = (&Group, &Series)> {
+        let all = self.groups.iter();
+        let all = all.flat_map(|group| group.series.iter().map(move |series| (group, series)));
+        all.filter(move |(_, series)| wanted(series.state))
+    }
+
+    /// The records of the last update: zeros at `start_ms`, results and markers at `at_ms`.
+    pub(crate) fn records(
+        &mut self,
+        naming: &Naming,
+        key: u64,
+        (start_ms, at_ms): (i64, i64),
+    ) -> Vec<Scrape> {
+        let target = (self.target).get_or_insert_with(|| Target::new(key, Box::default()));
+        let target = target.clone();
+        let record = |timestamp_ms, layout: Arc<Layout>| Scrape {
+            target: target.clone(),
+            route: naming.route.clone(),
+            timestamp_ms,
+            values: Vec::with_capacity(layout.len as usize),
+            layout,
+            stale: Box::default(),
+            sides: None,
+        };
+        let mut records = Vec::new();
+        let firsts = || self.series(|state| state == State::First);
+        let (runs, kept) = name(naming, firsts());
+        if !runs.is_empty() && start_ms < at_ms {
+            let mut zeros = record(start_ms, Layout::new(runs));
+            for ((_, series), _) in firsts().zip(kept).filter(|(_, is_kept)| *is_kept) {
+                let empty = series.histogram.as_deref().map(Histogram::emptied);
+                push(&mut zeros, 0.0, empty.as_ref());
+            }
+            records.push(zeros);
+        }
+        let is_open: fn(State) -> bool = |state| state != State::Ended;
+        let (layout, kept) = self.layout.take().unwrap_or_else(|| {
+            let (runs, kept) = name(naming, self.series(is_open));
+            (Layout::new(runs), kept)
+        });
+        let mut results = record(at_ms, layout.clone());
+        let mut samples = 0;
+        for ((_, series), _) in self.series(is_open).zip(&kept).filter(|(_, own)| **own) {
+            if series.state == State::Quiet {
+                let index = results.values.len() as u32;
+                sides(&mut results).skipped.push(index);
+            } else {
+                samples += 1;
+            }
+            push(&mut results, series.value, series.histogram.as_deref());
+        }
+        results.stale = name(naming, self.series(|state| state == State::Ended)).0;
+        if samples > 0 || !results.stale.is_empty() {
+            records.push(results);
+        }
+        self.layout = Some((layout, kept));
+        records
+    }
+}
+
+fn sides(record: &mut Scrape) -> &mut OptionalColumns {
+    record.sides.get_or_insert_default()
+}
+
+fn push(record: &mut Scrape, value: f64, histogram: Option<&Histogram>) {
+    if let Some(histogram) = histogram {
+        let (index, bytes) = (record.values.len() as u32, histogram.encode());
+        sides(record).histograms.push(SideBytes { index, bytes });
+    }
+    record.values.push(value);
+}
+
+/// Puts the final labels of these series into blocks. Also returns which series are kept.
+fn name<'a>(
+    naming: &Naming,
+    all: impl Iterator<Item = (&'a Group, &'a Series)>,
+) -> (Box<[Run]>, Vec<bool>) {
+    let rule = &naming.rule;
+    let (mut runs, mut kept) = (Vec::new(), Vec::new());
+    let (mut bytes, mut entries) = (Vec::new(), Vec::new());
+    let (mut read, mut result) = (labels::Series::default(), LabelsBuilder::new());
+    for (group, series) in all {
+        let (index, number) = series.slot;
+        let output = rule.outputs.get(usize::from(index));
+        let output = output.filter(|_| read.decode(&group.labels));
+        read.copy_to(&mut result);
+        match (output, rule.quantile(number.into())) {
+            (Some(Output::Quantiles), Some((_, text))) => result.set_text("quantile", &text),
+            (Some(Output::HistogramBucket), _) => result.set_text("vmrange", &bucket_range(number)),
+            _ => {}
+        }
+        let is_kept = output.is_some_and(|own| naming.finish(*own, &mut result) == Verdict::Keep);
+        kept.push(is_kept);
+        if !is_kept {
+            continue;
+        }
+        labels::encode(&result, &mut bytes);
+        entries.push(BlockEntry {
+            bytes_end: bytes.len() as u32,
+            holes_end: 0,
+        });
+        if entries.len() == BLOCK_SERIES_MAX {
+            let (bytes, entries) = (std::mem::take(&mut bytes), std::mem::take(&mut entries));
+            runs.push(run_of(bytes, entries));
+        }
+    }
+    if !entries.is_empty() {
+        runs.push(run_of(bytes, entries));
+    }
+    (runs.into(), kept)
+}

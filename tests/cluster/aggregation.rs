@@ -1,0 +1,221 @@
+//! Tests that the aggregates of a changing cluster add up to the raw series in a real Prometheus.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::node::{self, Node};
+use ringscrape_tests::prometheus::Prometheus;
+use ringscrape_tests::recorder::Recorder;
+use ringscrape_tests::{debian, wait};
+
+use crate::CpuLock;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const TARGETS: usize = 16;
+const SUFFIX: &str = ":2s_without_instance_pod";
+
+/// Serves a histogram and a gauge. While `is_restless`, targets fail, restart and change series.
+/// Otherwise the counters stand still.
+fn exporter(is_restless: Arc<AtomicBool>) -> Exporter {
+    Exporter::start(move |scrape| {
+        let pod: u64 = scrape.request.target[1..].parse().expect("it is a number");
+        let is_restless = is_restless.load(Relaxed);
+        let number = if is_restless { scrape.number + pod } else { 24 };
+        if number % 11 == 0 {
+            return Page::error(500);
+        }
+        let age = number % 25 + 1;
+        let mut text = "busy 1\n".to_owned();
+        for path in [0, 1 + number / 6 % 3] {
+            for (bound, share) in [("0.1", 1), ("1", 2 + pod), ("+Inf", 40)] {
+                let count = age * share;
+                text += &format!("took_bucket{{path=\"{path}\",le=\"{bound}\"}} {count}\n");
+            }
+        }
+        Page::text(text)
+    })
+}
+
+fn write_targets(dir: &Path, exporter: &Exporter, first: usize) {
+    let all = exporter.static_configs((first + TARGETS) as u64, "pod");
+    let groups = &all.as_array().expect("it is a list")[first..];
+    write_file(
+        dir.join("targets.json"),
+        serde_json::json!(groups).to_string(),
+    );
+}
+
+/// A configuration that sends raw samples to `url`, and results too if it `aggregates`.
+fn config(dir: &Path, url: &str, aggregates: bool) -> String {
+    let queue = "queue_config: {batch_send_deadline: 100ms, max_backoff: 500ms}";
+    let rule = "interval: 2s, without: [instance, pod]";
+    let results = format!(
+        "- {{name: results, url: '{url}', {queue}, aggregation: {{drop_input: true, rules: [\
+         {{match: took_bucket, {rule}, outputs: [total_prometheus]}}, \
+         {{match: up, {rule}, outputs: [count_series]}}, \
+         {{match: scrape_timeout_seconds, {rule}, outputs: [sum]}}]}}}}\n"
+    );
+    format!(
+        "global: {{scrape_interval: 1s, extra_scrape_metrics: true}}\n\
+         scrape_configs: [{{job_name: j, file_sd_configs: [{{files: ['{}']}}]}}]\n\
+         remote_write:\n- {{name: raw, url: '{url}', {queue}}}\n{}",
+        dir.join("targets.json").display(),
+        if aggregates { &results } else { "" }
+    )
+}
+
+/// The increase of a histogram's buckets over all series, as `increase()` counts it without
+/// extrapolation.
+fn increases(prometheus: &Prometheus, name: &str) -> BTreeMap<String, f64> {
+    let (mut sums, mut last) = (BTreeMap::new(), None);
+    // A node that stops sends its last results ahead of time.
+    for (labels, value) in prometheus.samples(&format!("{name}[1h] offset -1m")) {
+        let before = last.replace((labels.clone(), value));
+        let increase = match before.filter(|(own, _)| *own == labels) {
+            Some((_, before)) if value >= before => value - before,
+            Some(_) => value,
+            None => 0.0,
+        };
+        *sums.entry(labels["le"].to_string()).or_default() += increase;
+    }
+    sums
+}
+
+fn go_on(exporter: &Exporter, rounds: usize) {
+    let wanted = exporter.served().len() + rounds * TARGETS;
+    wait::until_true("all are scraped", LIMIT, || {
+        exporter.served().len() >= wanted
+    });
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
+    let _lock = CpuLock::shared();
+    let Some(mut prometheus) = Prometheus::start(&[]) else {
+        return;
+    };
+    let (dir, is_restless) = (temp_dir(), Arc::new(AtomicBool::new(true)));
+    let exporter = exporter(is_restless.clone());
+    write_targets(dir.path(), &exporter, 0);
+    let url = format!("http://{}/api/v1/write", prometheus.address);
+    let config = config(dir.path(), &url, true);
+    let mut nodes = node::on_loopback(dir.path(), &["a", "b", "c"], &config, &["--shards=2"]);
+    let peers = node::addresses(&nodes);
+    let settle = |nodes: &[Node]| {
+        node::wait_shared(nodes, TARGETS);
+        go_on(&exporter, 4);
+    };
+    for index in 0..3 {
+        nodes[index].start(&peers);
+        settle(&nodes[..=index]);
+    }
+    nodes[1].stop();
+    nodes[1].start(&peers);
+    settle(&nodes);
+    // Each target counts once in each interval, also while it moves.
+    let once = |name: &str| {
+        let sums = prometheus.samples(&format!("(sum({name}))[1h:2s]"));
+        let mut sums = Vec::from_iter(sums.into_iter().map(|(_, sum)| sum));
+        sums.truncate(sums.len() - 2);
+        assert!(sums.len() > 8, "{sums:?}");
+        assert!(
+            sums[2..].iter().all(|sum| *sum == TARGETS as f64),
+            "{name}: {sums:?}"
+        );
+    };
+    once(&format!("scrape_timeout_seconds{SUFFIX}_sum"));
+    prometheus.stop();
+    write_targets(dir.path(), &exporter, 4);
+    nodes.iter().for_each(|node| node.reload(&config));
+    go_on(&exporter, 4);
+    nodes[2].stop();
+    settle(&nodes[..2]);
+    prometheus.resume();
+    is_restless.store(false, Relaxed);
+    go_on(&exporter, 4);
+
+    let total = format!("took_bucket{SUFFIX}_total_prometheus");
+    let both = || {
+        [
+            increases(&prometheus, "took_bucket"),
+            increases(&prometheus, &total),
+        ]
+    };
+    let state = || format!("{:?}", both());
+    let has_caught_up =
+        |node: &Node| node.metric("ringscrape_remote_storage_lag_seconds", &[]) < 2.0;
+    wait::until("the increases are equal", LIMIT, state, || {
+        let [raw, results] = both();
+        (raw.len() == 3 && raw == results && nodes[..2].iter().all(has_caught_up)).then_some(())
+    });
+    let quantile = |name: &str| {
+        let query = format!("histogram_quantile(0.1, sum by (le) (increase({name}[1h])))");
+        prometheus.samples(&query)[0].1
+    };
+    let (raw, results) = (quantile("took_bucket"), quantile(&total));
+    assert!((raw / results - 1.0).abs() < 0.1, "{raw} and {results}");
+    for node in &nodes[..2] {
+        let refused = node.metric("prometheus_remote_storage_samples_failed_total", &[]);
+        assert_eq!(refused, 0.0, "{}", node.name);
+    }
+
+    // A node is killed for good. Each of its targets loses what it has counted from the node's last
+    // result to the first scrape elsewhere: at most six scrapes of two series, which add 40 each,
+    // or up to 25 times as much when one comes back.
+    is_restless.store(true, Relaxed);
+    go_on(&exporter, 4);
+    let lost_max = nodes[1].targets() as f64 * 2.0 * 40.0 * (6.0 + 25.0);
+    nodes[1].kill();
+    settle(&nodes[..1]);
+    is_restless.store(false, Relaxed);
+    go_on(&exporter, 8);
+    let [raw, results] = both().map(|own| own["\"+Inf\""]);
+    assert!(
+        (0.0..lost_max).contains(&(raw - results)),
+        "{raw} and {results}"
+    );
+}
+
+#[test]
+#[ignore = "needs a build of the last release"]
+fn targets_move_to_and_from_a_node_of_the_last_release() {
+    let Some(released) = std::env::var_os("RINGSCRAPE_TEST_RELEASED").map(PathBuf::from) else {
+        return debian::skip("RINGSCRAPE_TEST_RELEASED does not name a build of the last release");
+    };
+    let _lock = CpuLock::shared();
+    let (dir, recorder) = (temp_dir(), Recorder::start());
+    let exporter = Exporter::start(|scrape| {
+        Page::text(format!("took_bucket {}\n", 1_000_000 + scrape.number))
+    });
+    write_targets(dir.path(), &exporter, 0);
+    let config = |aggregates| {
+        let text = config(dir.path(), &recorder.url("w"), aggregates);
+        let text = text.replace(", extra_scrape_metrics: true", "");
+        text.replace("total_prometheus", "total")
+    };
+    let mut nodes = node::on_loopback(dir.path(), &["new"], &config(true), &[]);
+    nodes.extend(node::on_loopback(dir.path(), &["old"], &config(false), &[]));
+    nodes[1].set_program(Some(released));
+    let peers = node::addresses(&nodes);
+    for index in 0..2 {
+        nodes[index].start(&peers);
+        node::wait_shared(&nodes[..=index], TARGETS);
+        go_on(&exporter, 4);
+    }
+    let used = nodes[1].metric("ringscrape_handover_targets_total", &["result=\"used\""]);
+    assert_eq!(used, nodes[1].targets() as f64);
+    nodes[1].stop();
+    node::wait_shared(&nodes[..1], TARGETS);
+    go_on(&exporter, 6);
+    // The first values of the targets that have come back are no increase.
+    let totals = recorder.values("w", &format!("took_bucket{SUFFIX}_total"));
+    assert!(totals.is_sorted() && totals.len() > 4, "{totals:?}");
+    assert!(totals.iter().all(|total| *total < 1_000_000), "{totals:?}");
+    assert!(recorder.histograms("w").is_empty());
+}

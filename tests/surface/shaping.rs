@@ -1,0 +1,134 @@
+//! Tests downsampling and aggregation in one process.
+
+mod convert;
+mod vmagent;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use ringscrape_tests::command::{self, assert_contains};
+use ringscrape_tests::engine::Running;
+use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::recorder::{Recorder, Sample};
+use ringscrape_tests::wait;
+
+use crate::{LIMIT, ringscrape};
+
+const TARGETS: u64 = 6;
+const TOTAL: &str = "requests_total:1s_without_instance_pod_total_prometheus";
+
+/// The samples of a metric without markers, by pod and timestamp. One that came twice counts once.
+fn by_pod(recorder: &Recorder, path: &str, name: &str) -> BTreeMap<String, BTreeMap<i64, f64>> {
+    let mut pods = BTreeMap::<String, BTreeMap<i64, f64>>::new();
+    for sample in recorder.samples(path) {
+        if sample.name() == name && !sample.is_stale() {
+            let pod = pods.entry(sample.label("pod").unwrap_or_default().to_owned());
+            let before = pod.or_default().insert(sample.timestamp_ms, sample.value());
+            assert!(before.is_none_or(|own| own == sample.value()), "{sample:?}");
+        }
+    }
+    pods
+}
+
+#[test]
+fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
+    let Some(engine) = ringscrape() else { return };
+    let is_over = Arc::new(AtomicBool::new(false));
+    let over = is_over.clone();
+    let exporter = Exporter::start(move |scrape| match over.load(Relaxed) {
+        false if scrape.number % 7 == 0 => Page::error(500),
+        false => Page::text(format!(
+            "requests_total {}\nother 1\n",
+            1_000 + scrape.number
+        )),
+        true => Page::text("requests_total 1000000\nother 1\n"),
+    });
+    let (raw, far, dir) = (Recorder::start(), Recorder::start(), temp_dir());
+    let rule = "- {match: requests_total, interval: 1s, without: [instance, pod], \
+                outputs: [total_prometheus, sum]}\n";
+    write_file(dir.path().join("rules.yml"), rule);
+    let config = |more: &str| {
+        format!(
+            "global: {{scrape_interval: 200ms}}\n\
+             scrape_configs: [{{job_name: j, static_configs: {}}}]\n\
+             remote_write:\n\
+             - {{url: '{}', queue_config: {{batch_send_deadline: 100ms}}}}\n\
+             - url: {}\n  queue_config: {{batch_send_deadline: 100ms, max_backoff: 100ms}}\n  \
+               downsampling_interval: 2s\n  \
+               aggregation: {{rule_files: [rules.yml], rules: [{more}]}}\n",
+            exporter.static_configs(TARGETS, "pod"),
+            raw.url("w"),
+            far.url("w"),
+        )
+    };
+    let flags = ["--shards=3"];
+    let mut running = Running::start(engine, dir.path(), &config(""), &flags).ready();
+    let inputs = "ringscrape_aggregation_input_samples_total";
+    let go_on = |running: &Running| {
+        let before = running.metric(inputs, &[]);
+        running.wait_for_metric(inputs, &[], before + 5.0 * TARGETS as f64);
+    };
+    far.wait_for("w", 2, |sample| sample.name() == TOTAL);
+    raw.wait_for("w", 2 * TARGETS as usize, |own| own.name() == "other");
+    far.set_unavailable(true);
+    let more = "{name: ups, match: up, interval: 1s, by: [job], outputs: [count_series]}";
+    assert_eq!(running.reload(&config(more)).status, 200);
+    go_on(&running);
+    assert!(running.process.terminate(LIMIT).success());
+    running.restart();
+    go_on(&running);
+    running.process.kill();
+    running.restart();
+    go_on(&running);
+    is_over.store(true, Relaxed);
+    far.set_unavailable(false);
+
+    let totals = || by_pod(&far, "w", TOTAL).remove("").unwrap_or_default();
+    let raw_increase = || {
+        let pods = by_pod(&raw, "w", "requests_total").into_values();
+        let increase = |pod: BTreeMap<i64, f64>| Some(1e6 - *pod.values().next()?);
+        pods.map(increase).sum::<Option<f64>>()
+    };
+    let state = || format!("raw {:?}, totals {:?}", raw_increase(), totals());
+    wait::until("the total is the raw increase", LIMIT, state, || {
+        (totals().into_values().last() == raw_increase()).then_some(())
+    });
+    assert!(totals().values().is_sorted(), "{:?}", totals());
+    let is_sum = |own: &Sample| own.name().ends_with("_pod_sum") && own.value() == 6e6;
+    far.wait_for("w", 1, is_sum);
+    assert_eq!(far.count("w", |own| own.name() == "requests_total"), 0);
+    assert_eq!(raw.count("w", |own| own.name().contains("aggregation")), 0);
+    assert_eq!(raw.count("w", |own| own.name().contains(':')), 0);
+    // Each of the reload and the two starts may add a scrape.
+    for times in by_pod(&far, "w", "scrape_samples_scraped").into_values() {
+        let mut intervals = Vec::from_iter(times.keys().map(|at_ms| at_ms / 2_000));
+        intervals.dedup();
+        assert!(times.len() <= intervals.len() + 3, "{times:?}");
+    }
+
+    running.wait_for_metric("ringscrape_aggregation_input_series", &["rule=\"2\""], 6.0);
+    let rows = running.send("GET", "/api/v1/cardinality/aggregated", "");
+    let rows = &rows.json()["data"]["rows"];
+    let of_file = rows
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|row| row["rule"] == "2");
+    assert_eq!(of_file.unwrap()["saves"], 4, "{rows}");
+    let address = format!("--address=http://{}", running.address);
+    let explained = command::run(&mut command::cli(&["explain", "requests_total", &address]));
+    let explained = explained.expect(0).stdout;
+    assert_contains(&explained, "rule 2 takes it, and makes 2 series of 6");
+    assert_contains(
+        &explained,
+        &format!("into {{__name__=\"{TOTAL}\", job=\"j\"}}"),
+    );
+
+    assert_eq!(running.reload(&config("")).status, 200);
+    far.wait_for("w", 1, |own| {
+        own.name().starts_with("up:") && own.is_stale()
+    });
+    assert_eq!(far.violations(), [""; 0]);
+}
