@@ -60,7 +60,9 @@ impl<'a> Document<'a> {
     /// Like `finish`, but ignores the problems of values that came from variables.
     pub(crate) fn finish_without_variables(self) -> Result<(), ConfigError> {
         let mut problems = self.problems.finish().err().unwrap_or_default();
-        problems.retain(|problem| !self.variables.is_replaced(problem.at));
+        // No value of a variable helps where a list or a mapping is needed.
+        let is_of_shape = |problem: &Problem| problem.message.contains(" must be a ");
+        problems.retain(|problem| is_of_shape(problem) || !self.variables.is_replaced(problem.at));
         match problems.is_empty() {
             true => Ok(()),
             false => Err(refusal(self.path, self.text, problems)),

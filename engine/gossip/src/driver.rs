@@ -32,6 +32,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 const JOIN_PAUSE_MS: u64 = 150;
 /// A node without live peers retries its join addresses at least this often.
 const LONELY_REJOIN_MS: u64 = 5_000;
+/// A node says that it waits for the ring's store only after so long.
+const STORE_PATIENCE_MS: u64 = 1_000;
 
 /// The initial state of the gossip thread.
 pub(super) struct Driver {
@@ -410,6 +412,8 @@ impl GossipLoop {
         if is_first && in_vain && waited_ms < delay_ms && core.node.alive_count() == 0 {
             self.has_tried = false;
             if let Some(reason) = self.founding.reason_to_wait()
+                // A store usually answers a moment after the first attempt.
+                && (self.listing.is_none() || waited_ms >= STORE_PATIENCE_MS)
                 && !std::mem::replace(&mut self.has_said_why, true)
             {
                 let limit = Duration::from_millis(delay_ms);
@@ -433,6 +437,11 @@ impl GossipLoop {
                     return Err(format!("cannot join the cluster: {refusal}"));
                 }
                 warn!(%refusal, "the nodes at the join addresses refuse this node");
+            } else if is_first && self.listing.is_some() {
+                warn!(
+                    "no node that the store of `lifecycler.ring` lists answers; if they run, let \
+                     them reach each other's gossip port (UDP and TCP), or each scrapes all targets"
+                );
             } else if is_first {
                 info!("no join address answers: this may be the first node");
             }

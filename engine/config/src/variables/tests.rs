@@ -129,4 +129,15 @@ fn a_file_can_be_checked_without_its_variables() {
     let urls = "remote_write: [{url: '${A}'}, {url: '${B}', remote_timeout: '${C}'}]";
     assert_eq!(check(urls), Ok(()));
     assert!(check("remote_write: [{url: '${A}', remote_timeout: x}]").is_err());
+    assert!(check("remote_write: '${LIST}'").is_err());
+    assert!(check("remote_write: [{url: '${A%%x}'}]").is_err());
+}
+
+#[test]
+fn a_variable_in_a_query_is_no_part_of_an_endpoints_identity() {
+    let text = "remote_write: [{url: 'http://r/?db=a&p=${HOST}'}, {url: 'http://${HOST}/?db=b'}]";
+    let endpoints = read(text, true).unwrap().remote_write;
+    assert_eq!(endpoints[0].identity, "http://r/?db=a&p=xxxxx");
+    assert_eq!(endpoints[0].url, "http://r/?db=a&p=north");
+    assert_eq!(endpoints[1].identity, "http://north/?db=b");
 }

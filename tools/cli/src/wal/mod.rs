@@ -64,7 +64,7 @@ enum WalCommand {
     #[command(after_help = STATS_HELP)]
     Stats {
         /// Storage directory, as given to --storage.path.
-        #[arg(value_name = "DIR")]
+        #[arg(value_name = "DIR", default_value = "data-ringscrape")]
         dir: PathBuf,
         /// Maximum number of targets to list, starting with those with the most samples.
         #[arg(long, value_name = "N", default_value_t = 50)]

@@ -61,6 +61,10 @@ pub(super) fn convert(file: &mut Mapping, port: &str, report: &mut Report) -> Ve
         agent: format!("{HOST}:{port}"),
         keys,
     };
+    if block.is_next && !block.keys.entries().is_empty() {
+        let reading = "read as for the feature `integrations-next`, since none has `enabled`";
+        report.note("integrations", reading);
+    }
     let metrics_key = if file.get("prometheus").is_some() {
         "prometheus"
     } else {

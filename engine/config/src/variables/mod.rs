@@ -4,6 +4,8 @@
 //! The file is parsed first, so a variable's value is always one text and never YAML. The forms are
 //! those of Grafana Agent's documentation of static mode, "Variable substitution".
 
+mod endpoints;
+
 use super::error::Problem;
 use super::section::Problems;
 use super::yaml::{self, At, Node, Value};
@@ -159,7 +161,8 @@ fn names<'a>(text: &'a str, sign: &'a str, context: Context<'a>) -> Vec<&'a str>
     });
     // What looks like a reference inside a password may be a part of that password.
     let secret_words = ["password", "secret", "token", "credentials", "key"];
-    let is_secret = secret_words.iter().any(|word| context.key.contains(word));
+    let key = context.key.to_ascii_lowercase();
+    let is_secret = secret_words.iter().any(|word| key.contains(word));
     let is_shown = |name: &&str| !is_secret || name.len() + "${}".len() == text.len();
     found.take(NOTES_MAX).filter(is_shown).collect()
 }
@@ -184,6 +187,8 @@ pub(crate) struct Variables {
     values: BTreeMap<String, String>,
     /// The positions of values with a reference that was not replaced.
     left: BTreeSet<At>,
+    /// Each `url` as it was before its references were replaced.
+    written_urls: BTreeMap<At, String>,
     inserted_bytes: usize,
     notes: Vec<(String, At)>,
 }
@@ -217,6 +222,9 @@ impl Variables {
                 variables.note(node.at, note);
             }
             if let Some(expansion) = expansion {
+                if context.key == "url" {
+                    variables.written_urls.insert(node.at, text.clone());
+                }
                 node.value = match variables.expand(text, node.at, context, expansion, problems) {
                     empty if empty.is_empty() => Value::Null,
                     text => Value::Text(text),
@@ -229,6 +237,9 @@ impl Variables {
                 }
             }
         });
+        if !variables.written_urls.is_empty() {
+            variables.name_endpoints(root);
+        }
         variables
     }
 
@@ -280,6 +291,7 @@ impl Variables {
                      for a `${{` that is to stay"
                 );
                 problems.add(at, message);
+                continue;
             }
             let is_missing = value
                 .as_ref()
