@@ -1,4 +1,5 @@
-//! Starts a real etcd on loopback or in a network namespace, which tests can kill, pause, restart and compact.
+//! Starts a real etcd on loopback or in a network namespace. Tests can kill, pause, restart and
+//! compact it.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

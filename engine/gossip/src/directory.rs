@@ -1,7 +1,6 @@
 //! Defines what a node learns about its cluster from a store that all nodes share, in place of
 //! `--cluster.join-addresses` and `--cluster.key-file`.
 
-use super::options::GossipError;
 use ringscrape_cluster::Node;
 use ringscrape_cluster::packet::{Key, Keys};
 use std::net::SocketAddr;
@@ -25,14 +24,6 @@ pub struct DirectoryLink {
     /// Whether the cluster was asked for by the configuration file, and not by
     /// `--cluster.enabled`. Then the node listens on all interfaces, and always has a key.
     pub is_implied: bool,
-}
-
-/// A new random key.
-///
-/// # Errors
-/// The operating system gives no random bytes.
-pub fn new_key() -> Result<Key, GossipError> {
-    super::thread::random()
 }
 
 /// Follows the directory for the gossip loop.

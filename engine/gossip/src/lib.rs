@@ -26,13 +26,15 @@ mod thread;
 mod waiting;
 
 #[doc(hidden)]
-pub use directory::{Directory, DirectoryLink, new_key};
+pub use directory::{Directory, DirectoryLink};
 pub use options::{ClusterOptions, GOSSIP_PORT, GossipError};
 
 pub use mailbox::{
     FromGossip, GOSSIP_MESSAGES_MAX, GossipStatus, StoreQuestion, StoreSlot, StreamCounters,
     ToGossip, ask_peer, request,
 };
+#[doc(hidden)]
+pub use thread::new_key;
 pub use thread::{GossipThread, Place};
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use ringscrape_cluster::limits::WEIGHT_MAX;
 use ringscrape_cluster::membership::Detection;
 use ringscrape_cluster::name::NAME_BYTES_MAX;
 use ringscrape_cluster::node::Settings;
-use ringscrape_cluster::packet::Keys;
+use ringscrape_cluster::packet::{Key, Keys};
 use ringscrape_cluster::state::Own;
 use ringscrape_runtime::clock;
 use std::net::SocketAddr;
@@ -215,7 +215,15 @@ fn host_name() -> Result<Arc<str>, GossipError> {
     }
 }
 
-pub(super) fn random<const N: usize>() -> Result<[u8; N], GossipError> {
+/// A new random key.
+///
+/// # Errors
+/// The operating system gives no random bytes.
+pub fn new_key() -> Result<Key, GossipError> {
+    random()
+}
+
+fn random<const N: usize>() -> Result<[u8; N], GossipError> {
     let mut bytes = [0; N];
     let filled = SysRng.try_fill_bytes(&mut bytes);
     filled.map_err(|error| GossipError::Thread(std::io::Error::other(error.to_string())))?;
