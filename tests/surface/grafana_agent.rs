@@ -51,10 +51,7 @@ fn command(files: &[(&str, &str)], line: &str) -> Output {
 #[test]
 fn static_mode_runs_as_it_is_and_converted() {
     let converted = command(&[("a.yaml", STATIC_MODE)], "convert agent a.yaml").expect(0);
-    assert_contains(
-        &converted.stderr,
-        "note: logs, traces: stays in Grafana Agent",
-    );
+    assert_contains(&converted.stderr, "stays in Grafana Agent: logs, traces");
     assert_contains(&converted.stderr, "--log.level=warn --config.expand-env");
     assert!(!converted.text().contains("hush"));
     for file in [STATIC_MODE, &converted.stdout] {
@@ -134,7 +131,7 @@ integrations:
         "integrations/redis b:1 box:12345 r2 127.0.0.1:9122",
     ];
     assert_eq!(
-        targets(next, &["integrations.eventhandler: stays"]),
+        targets(next, &["Agent: integrations.eventhandler"]),
         expected
     );
     let unknown = [("a.yaml", "integrations: {azure_exporter: {enabled: true}}")];

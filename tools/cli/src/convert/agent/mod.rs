@@ -54,10 +54,7 @@ pub(super) fn convert(
     let port = server(&file, report);
     staying.extend(integrations::convert(&mut file, &port, report));
     if !staying.is_empty() {
-        report.note(
-            &staying.join(", "),
-            "stays in Grafana Agent, as ringscrape handles only metrics",
-        );
+        report.stays("Grafana Agent", &staying.join(", "));
     }
     let translated = translate_agent_file(path, &file.into_node(), HOST);
     let translated = translated.map_err(|problems| format!("{problems:#}"))?;
