@@ -12,7 +12,16 @@ const ROLE: Type = Type::Choice(&[
     "endpoints",
     "endpointslice",
     "ingress",
+    "endpointslices",
 ]);
+
+/// The usual name of a role. vmagent has a second one for `endpointslice`.
+pub(crate) fn role_name(given: &str) -> &str {
+    match given {
+        "endpointslices" => "endpointslice",
+        other => other,
+    }
+}
 
 /// The keys shared by `kubernetes_sd_configs` and `kubernetes_monitors`.
 pub(crate) const COMMON: &[Key] = &[
@@ -62,7 +71,7 @@ pub(crate) const SCHEMA: Schema = Schema {
 
 fn check(entry: &Check<'_>) {
     check_common(entry);
-    let role = entry.text("role");
+    let role = role_name(entry.text("role"));
     let allowed: &[&str] = match role {
         "" => return,
         "pod" => &[role, "node"],
@@ -83,7 +92,7 @@ fn check(entry: &Check<'_>) {
                 &format!("`{key}` {message}"),
             )
         };
-        let selected = selector.text("role");
+        let selected = role_name(selector.text("role"));
         if !allowed.contains(&selected) {
             refuse(
                 "role",
@@ -91,7 +100,7 @@ fn check(entry: &Check<'_>) {
             );
         } else if selectors[..index]
             .iter()
-            .any(|other| other.text("role") == selected)
+            .any(|other| role_name(other.text("role")) == selected)
         {
             refuse(
                 "role",
@@ -245,6 +254,14 @@ mod tests {
                 "{text}: {error}"
             );
         }
+    }
+
+    #[test]
+    fn both_spellings_of_endpointslice_are_one_role() {
+        let entry = |selectors| job(&format!("role: endpointslices, selectors: [{selectors}]"));
+        parse(&entry("role: endpointslices, role: pod")).unwrap();
+        let twice = parse(&entry("role: endpointslices, role: endpointslice"));
+        assert!(twice.unwrap_err().contains("two selectors"));
     }
 
     #[test]

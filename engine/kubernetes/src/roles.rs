@@ -3,6 +3,7 @@
 
 use crate::api::registry;
 use crate::api::store::{Query, Subscription};
+use crate::keys::role_name;
 use crate::objects::join::Related;
 use crate::objects::resource::Resource::{self, *};
 use crate::objects::view::View;
@@ -32,7 +33,7 @@ struct Part {
 pub(crate) async fn run(source: Source) {
     let Some(role) = Resource::ROLES
         .into_iter()
-        .find(|one| one.name() == source.text("role"))
+        .find(|one| one.name() == role_name(source.text("role")))
     else {
         return;
     };
@@ -124,7 +125,7 @@ fn query(
     let selector = settings
         .list("selectors")
         .iter()
-        .find(|one| one.text("role") == resource.name());
+        .find(|one| role_name(one.text("role")) == resource.name());
     let [labels, mut fields] =
         ["label", "field"].map(|key| selector.map_or("", |one| one.text(key)).to_owned());
     if let (Some(node), Pod | Node) = (own_node, resource) {

@@ -115,7 +115,11 @@ mod tests {
         }
     }
 
-    const RULES: [&str; 8] = [
+    const RULES: [&str; 12] = [
+        r#"{if: '{__meta_pod="1" or __meta_port="0"}', action: keep}"#,
+        r#"{if: '{job="j"}', source_labels: [__meta_pod], regex: '4', action: drop}"#,
+        r#"{if: '{__meta_port="1"}', source_labels: [__meta_pod], regex: '3', action: drop}"#,
+        "{regex: port, replacement: pod, action: labelmap_all}",
         "{source_labels: [__meta_pod], regex: '[0-3]', action: keep}",
         "{source_labels: [__meta_pod, __meta_port], regex: '[^2];1', action: drop}",
         "{source_labels: [job], regex: j, action: keep}",

@@ -264,8 +264,8 @@ fn is_longer(duration: &str, other: &str) -> bool {
     both.is_some_and(|(ms, other_ms)| ms > other_ms)
 }
 
-/// Renames `role: endpointslices`, which only vmagent accepts, in a `kubernetes_sd_configs` entry
-/// and in its selectors.
+/// Renames `role: endpointslices`, which Prometheus does not accept, in a `kubernetes_sd_configs`
+/// entry and in its selectors.
 fn convert_roles(node: Node) -> Node {
     let Some(mut entry) = Mapping::of(&node) else {
         return node;
