@@ -152,6 +152,22 @@ fn failing_tenants_hold_up_no_other_and_get_their_backlog_after_a_kill() {
 }
 
 #[test]
+fn a_tenants_backlog_arrives_in_order_after_the_number_of_shards_has_changed() {
+    let Some(engine) = ringscrape() else { return };
+    let receiver = Receiver::start(&[("0", 503)]);
+    let (exporter, dir) = (Exporter::counting(), temp_dir());
+    let config = configuration(&exporter, 6, &receiver.endpoint(BY_I));
+    let mut running = Running::start(engine, dir.path(), &config, TWO_SHARDS).ready();
+    scrape_for(&exporter, 6, 3);
+    running.process.terminate(LIMIT);
+    let cut_off = &served(&exporter) - &finished(&exporter);
+    let _running = Running::start(engine, dir.path(), &config, &["--shards=3"]).ready();
+    scrape_for(&exporter, 6, 2);
+    receiver.recover();
+    wait_for_all(&(&served(&exporter) - &cut_off), || receiver.scrapes());
+}
+
+#[test]
 fn only_the_targets_own_label_chooses_the_tenant() {
     let Some(engine) = ringscrape() else { return };
     let receiver = Receiver::start(&[]);

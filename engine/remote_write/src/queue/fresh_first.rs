@@ -61,8 +61,10 @@ struct Before<'a, S> {
 
 impl<S: LogSource> LogSource for Before<'_, S> {
     fn next(&mut self, from: Position) -> Next {
-        if self.source.place_of(from) >= self.end {
+        if from >= self.end {
             return Next::End;
+        } else if self.source.place_of(from) >= self.end {
+            return Next::Skip { next: self.end };
         }
         match self.source.next_by(0, from) {
             Next::Record(entry) if entry.position < self.end => Next::Record(entry),
@@ -246,7 +248,7 @@ impl FreshFirst {
         let polled = self.on_backlog(|queue| {
             queue.expect_none_before(u64::MAX);
             let polled = queue.poll(&mut Before { source, end }, now, free, out);
-            let is_sent = polled.at_end && queue.is_drained() && !queue.is_holding();
+            let is_sent = polled.at_end && queue.cursor().0 >= end;
             (polled, is_sent, queue.stats().timestamp_ms_oldest_pending)
         });
         let (polled, is_sent, oldest_ms) = polled.unwrap_or_default();
@@ -265,6 +267,9 @@ impl FreshFirst {
                 true => self.keep_order(lag_ms, Some(lag_ms)),
                 false => self.order = Order::FreshFirst,
             }
+        } else if polled.at_end {
+            // The backlog is empty, but a handover that began within it is not finished.
+            self.order = Order::FreshFirst;
         }
         Polled {
             more: fresh.more || polled.more || self.order != order,

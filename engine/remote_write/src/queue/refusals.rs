@@ -216,8 +216,9 @@ impl TargetRefusals {
             self.blocks.clear();
         }
         let series = &self.series;
-        let rest = self.blocks.entry(block.id).or_insert_with(|| {
-            let from = own.block.as_ref().unwrap_or(block);
+        // A URL's share of a block has an id of its own, and changes with the list of URLs.
+        let from = own.block.as_ref().unwrap_or(block);
+        let rest = self.blocks.entry(from.id).or_insert_with(|| {
             let rest = only(from, target, |hash| !series.contains_key(&hash))?;
             Some(FilteredBlock {
                 block: Arc::new(rest),
@@ -278,4 +279,47 @@ fn only(block: &Block, target: &TargetLabels, is_kept: impl Fn(u64) -> bool) -> 
         .into(),
         families: Box::default(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::encode::wire::put_label;
+    use ringscrape_wal::definition::Target;
+
+    fn block(names: &[&str]) -> Arc<Block> {
+        let (mut bytes, mut entries) = (Vec::new(), Vec::new());
+        for name in names {
+            put_label(&mut bytes, "__name__", name);
+            entries.push(BlockEntry {
+                bytes_end: bytes.len() as u32,
+                holes_end: 0,
+            });
+        }
+        let labels = BlockLabels {
+            bytes: bytes.into(),
+            entries: entries.into(),
+            holes: Box::default(),
+        };
+        Block::new(labels, Box::default())
+    }
+
+    #[test]
+    fn refused_series_are_left_out_of_the_urls_current_share() {
+        let bytes = |block: &Block| block.labels.get().bytes.clone();
+        let (mut refusals, logged) = (Refusals::default(), block(&["bad", "a", "b"]));
+        refusals.refuse(1, &bytes(&block(&["bad"])), &"no".into(), 0);
+        let target = TargetLabels::new(&Target::new(1, Box::default()));
+        for share in [&["bad", "a"][..], &["bad", "a", "b"]] {
+            let own = Template {
+                block: Some(block(share)),
+                ..Template::default()
+            };
+            let rest = refusals
+                .of(1)
+                .unwrap()
+                .leave_out(&logged, own, &target, None);
+            assert_eq!(bytes(&rest.block.unwrap()), bytes(&block(&share[1..])));
+        }
+    }
 }

@@ -455,6 +455,13 @@ fn fresh_samples_go_first_and_both_positions_survive_a_crash() {
         if second == 20 {
             assert_eq!(order(world), Some(Order::FreshFirst));
             world.crash();
+            // Coming back from an old log, with a handover that outlasts the backlog.
+            let ((cursor, parts), end) = (&world.saved, world.log.0.end());
+            world.queue.hold(1, &[99], end);
+            world.queue.go_on_in(*cursor, parts, end, at(world.now_ms));
+        } else if second == 200 {
+            assert_eq!(order(world), Some(Order::OldestFirst));
+            world.queue.let_go(1, &[]);
         } else if second == 25 {
             let (numbers, scrapes) = (world.numbers(0), world.targets[0].1);
             assert!(numbers.iter().max() >= Some(&(scrapes - 2)));
