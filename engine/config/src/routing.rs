@@ -121,9 +121,14 @@ pub(crate) fn urls(fields: &Fields<'_>, is_stored: bool) -> Vec<String> {
     urls
 }
 
+/// A URL as it stands in an identity, which is shown: without credentials and query.
+fn shown(url: &str) -> String {
+    identity(url.split('?').next().unwrap_or(url), &[])
+}
+
 /// The messages give a URL's number, because it may hold a password.
 fn check_urls(fields: &Fields<'_>, urls: &[String]) {
-    let plain = Vec::from_iter(urls.iter().map(|url| identity(url, &[])));
+    let plain = Vec::from_iter(urls.iter().map(|url| shown(url)));
     let nodes = fields.list("urls").unwrap_or_default();
     for (index, (url, node)) in urls.iter().zip(nodes).enumerate() {
         let problem = match url::Url::parse(url) {
@@ -132,7 +137,9 @@ fn check_urls(fields: &Fields<'_>, urls: &[String]) {
             Ok(url) if !["http", "https"].contains(&url.scheme()) => {
                 "must begin with http:// or https://".to_owned()
             }
-            Ok(_) if plain[..index].contains(&plain[index]) => "is there twice".to_owned(),
+            Ok(_) if plain[..index].contains(&plain[index]) => {
+                "is there twice, apart from credentials and query".to_owned()
+            }
             Ok(_) => continue,
         };
         fields.refuse_at(node.at, format!("`urls`: entry {} {problem}", index + 1));
@@ -164,7 +171,7 @@ pub(crate) fn endpoints(
     let mut names = fields.texts("former_names").unwrap_or_default();
     names.push(entry.identity.clone());
     let member = |(index, url): (usize, &String)| {
-        let plain = identity(url, &[]);
+        let plain = shown(url);
         let own = member_identity(&entry.identity, &plain);
         let mut former = Vec::from_iter(names.iter().map(|name| member_identity(name, &plain)));
         former.retain(|former| *former != own);
@@ -273,7 +280,7 @@ fn spread(entry: &Fields<'_>, name: &str, urls: &[String]) -> Option<Spread> {
         let message = format!("`copies` is {copies}, but `urls` has only {}", urls.len());
         fields.refuse("copies", message);
     }
-    let member = |url: &String| member_identity(name, &identity(url, &[]));
+    let member = |url: &String| member_identity(name, &shown(url));
     Some(Spread {
         members: urls.iter().map(member).collect(),
         is_without: without.is_some(),
@@ -375,13 +382,13 @@ mod tests {
 
     #[test]
     fn each_url_is_an_endpoint_and_the_first_follows_the_single_url() {
-        let config = parse("name: n, urls: ['http://u:pw@a/', 'http://b/']").unwrap();
+        let config = parse("name: n, urls: ['http://u:pw@a/', 'http://b/?p=pw']").unwrap();
         let [a, b] = &config.remote_write[..] else {
             panic!("two endpoints")
         };
         assert_eq!([&a.identity, &b.identity], ["n http://a/", "n http://b/"]);
         assert_eq!(a.former_identities, ["http://a/", "n"]);
-        assert_eq!(b.former_identities, ["http://b/"]);
+        assert_eq!(b.former_identities, ["http://b/?p=pw"]);
         let twice = parse("name: n, urls: ['http://a/']}\n- {name: n, urls: ['http://b/']");
         assert!(twice.unwrap_err().contains("its own `name`"));
     }
