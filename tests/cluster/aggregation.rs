@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::{temp_dir, write_file};
@@ -17,6 +17,9 @@ use crate::CpuLock;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const TARGETS: usize = 16;
+/// A target's two `+Inf` buckets rise by 40 per scrape, and by up to 1,000 when one comes back, as
+/// happens in every sixth.
+const INCREASE_PER_S_MAX: f64 = 250.0;
 const SUFFIX: &str = ":2s_without_instance_pod";
 
 /// Serves a histogram and a gauge. While `is_restless`, targets fail, restart and change series.
@@ -58,7 +61,7 @@ fn config(dir: &Path, url: &str, aggregates: bool) -> String {
         "- {{name: results, url: '{url}', {queue}, aggregation: {{drop_input: true, rules: [\
          {{match: took_bucket, {rule}, outputs: [total_prometheus]}}, \
          {{match: up, {rule}, outputs: [count_series]}}, \
-         {{match: scrape_timeout_seconds, {rule}, outputs: [sum]}}]}}}}\n"
+         {{match: scrape_timeout_seconds, {rule}, staleness_interval: 1m, outputs: [sum]}}]}}}}\n"
     );
     format!(
         "global: {{scrape_interval: 1s, extra_scrape_metrics: true}}\n\
@@ -96,7 +99,9 @@ fn go_on(exporter: &Exporter, rounds: usize) {
 #[test]
 #[ignore = "takes two minutes"]
 fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
-    let _lock = CpuLock::shared();
+    // Nodes that take each other for dead both scrape a target, and count it twice.
+    let _lock = CpuLock::exclusive();
+    let flags = ["--shards=2", "--cluster.detection-time=20s"];
     let Some(mut prometheus) = Prometheus::start(&[]) else {
         return;
     };
@@ -105,7 +110,7 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
     write_targets(dir.path(), &exporter, 0);
     let url = format!("http://{}/api/v1/write", prometheus.address);
     let config = config(dir.path(), &url, true);
-    let mut nodes = node::on_loopback(dir.path(), &["a", "b", "c"], &config, &["--shards=2"]);
+    let mut nodes = node::on_loopback(dir.path(), &["a", "b", "c"], &config, &flags);
     let peers = node::addresses(&nodes);
     let settle = |nodes: &[Node]| {
         node::wait_shared(nodes, TARGETS);
@@ -165,21 +170,20 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
         assert_eq!(refused, 0.0, "{}", node.name);
     }
 
-    // A node is killed for good. Each of its targets loses what it has counted from the node's last
-    // result to the first scrape elsewhere: at most six scrapes of two series, which add 40 each,
-    // or up to 25 times as much when one comes back.
+    // A node is killed for good. Its targets lose what they count from an interval before that to
+    // their first scrapes elsewhere.
     is_restless.store(true, Relaxed);
     go_on(&exporter, 4);
-    let lost_max = nodes[1].targets() as f64 * 2.0 * 40.0 * (6.0 + 25.0);
+    let (targets, killed) = (nodes[1].targets() as f64, Instant::now());
     nodes[1].kill();
     settle(&nodes[..1]);
+    let lost_max = targets * (killed.elapsed().as_secs_f64() + 4.0) * INCREASE_PER_S_MAX;
     is_restless.store(false, Relaxed);
     go_on(&exporter, 8);
-    let [raw, results] = both().map(|own| own["\"+Inf\""]);
-    assert!(
-        (0.0..lost_max).contains(&(raw - results)),
-        "{raw} and {results}"
-    );
+    wait::until("the loss is within its bound", LIMIT, state, || {
+        let [raw, results] = both().map(|own| own["\"+Inf\""]);
+        (has_caught_up(&nodes[0]) && (0.0..lost_max).contains(&(raw - results))).then_some(())
+    });
 }
 
 #[test]
