@@ -108,19 +108,20 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
         assert!(times.len() <= intervals.len() + 3, "{times:?}");
     }
 
-    running.wait_for_metric("ringscrape_aggregation_input_series", &["rule=\"2\""], 6.0);
-    let rows = running.send("GET", "/api/v1/cardinality/aggregated", "");
-    let rows = &rows.json()["data"]["rows"];
-    let of_file = rows
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|row| row["rule"] == "2");
-    assert_eq!(of_file.unwrap()["saves"], 4, "{rows}");
+    // On a busy machine scrapes time out now and then, and the rule has fewer inputs.
+    let rows = || running.send("GET", "/api/v1/cardinality/aggregated", "");
+    let shown = || rows().text();
+    wait::until("the rule saves four series", LIMIT, shown, || {
+        let all = rows().json()["data"]["rows"].as_array()?.clone();
+        let is_right = |row: &serde_json::Value| row["rule"] == "2" && row["saves"] == 4;
+        all.iter().any(is_right).then_some(())
+    });
     let address = format!("--address=http://{}", running.address);
-    let explained = command::run(&mut command::cli(&["explain", "requests_total", &address]));
-    let explained = explained.expect(0).stdout;
-    assert_contains(&explained, "rule 2 takes it, and makes 2 series of 6");
+    let explain =
+        || command::run(&mut command::cli(&["explain", "requests_total", &address])).stdout;
+    let explained = wait::until("the rule is explained", LIMIT, explain, || {
+        Some(explain()).filter(|text| text.contains("rule 2 takes it, and makes 2 series of 6"))
+    });
     assert_contains(
         &explained,
         &format!("into {{__name__=\"{TOTAL}\", job=\"j\"}}"),

@@ -35,7 +35,7 @@ fn vmagents_rules_and_flags_are_carried_over() {
     let converted = convert(&line).expect(0).stdout;
     assert_contains(&converted, "downsampling_interval: 1m");
     let _running = Running::start(engine, dir.path(), &converted, &[]).ready();
-    recorder.wait_for("b", 1, |sample| sample.name() == "x");
+    recorder.wait_for("b", 1, |sample| sample.name() == "up");
     recorder.wait_for("a", 1, |_| true);
     for sample in recorder.samples("a") {
         assert_eq!((sample.name(), sample.labels.len()), ("x:1s_max", 1));
