@@ -170,7 +170,8 @@ fn endpoint(shared: Shared<'_>, is_routed: bool) -> Node {
         }
     }
     if is_routed {
-        let senders = Vec::from_iter(shared.senders.into_iter().map(tree::literal)).join("|");
+        let literal = |name: &&str| tree::literal(&route_value(name));
+        let senders = Vec::from_iter(shared.senders.iter().map(literal)).join("|");
         let select = vec![
             tree::rule(
                 at,
@@ -220,9 +221,15 @@ fn rename(job: &mut Node, old: &str, new: &str) {
     tree::surround(job, "relabel_configs", vec![restore], Vec::new());
 }
 
+/// The value of `ROUTE_LABEL` for an instance. It has no `$`, which a rule would take for a group.
+fn route_value(instance: &str) -> String {
+    instance.replace('$', "%24")
+}
+
 /// Gives all series of a job the label by which endpoints select them.
 fn mark(job: &mut Node, instance: &str) {
-    let pairs = [("target_label", ROUTE_LABEL), ("replacement", instance)];
+    let value = route_value(instance);
+    let pairs = [("target_label", ROUTE_LABEL), ("replacement", &*value)];
     let mark = vec![tree::mapping(job.at, pairs)];
     tree::surround(job, "relabel_configs", Vec::new(), mark.clone());
     // The job's own rules for series may remove the label.

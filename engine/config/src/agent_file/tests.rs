@@ -55,6 +55,22 @@ fn each_instance_sends_to_its_own_endpoints() {
 }
 
 #[test]
+fn an_instance_with_a_dollar_in_its_name_is_sent() {
+    let config = read(
+        "metrics:
+  configs:
+  - {name: '${ZONE}', scrape_configs: [{job_name: a}], remote_write: [{url: 'http://a/'}]}
+  - {name: b, scrape_configs: [{job_name: b}], remote_write: [{url: 'http://b/'}]}",
+    );
+    let rules = [
+        &config.scrape_configs[0].relabel_configs,
+        &config.remote_write[0].write_relabel_configs,
+    ];
+    let sent = apply(&rules, &[("job", "a")]);
+    assert_eq!(sent.as_deref(), Some("job=a _agent_instance="));
+}
+
+#[test]
 fn instances_with_equal_endpoints_need_no_rules() {
     let config = read(
         "metrics:
