@@ -127,6 +127,7 @@ struct Context<'a> {
 fn walk(node: &mut Node, context: Context<'_>, visit: &mut dyn FnMut(&mut Node, Context<'_>)) {
     let regex = match node.child("regex").map(|regex| &regex.value) {
         Some(Value::Text(regex)) => regex.clone(),
+        Some(Value::List(items)) => items.iter().filter_map(endpoints::text).collect(),
         _ => String::new(),
     };
     match &mut node.value {

@@ -45,6 +45,15 @@ fn references_are_replaced_and_groups_are_not() {
 }
 
 #[test]
+fn a_group_in_a_list_of_expressions_is_no_variable() {
+    let text = "scrape_configs:\n- job_name: a\n  relabel_configs:\n  - {target_label: b, regex: \
+                [x, '(?P<port>.*)'], replacement: '${port}'}";
+    let config = read(text, true).unwrap();
+    let mut rules = config.scrape_configs[0].relabel_configs.configs();
+    assert_eq!(rules.next().unwrap().replacement, "${port}");
+}
+
+#[test]
 fn a_value_is_expanded_once_in_external_labels() {
     let text = "global: {external_labels: {a: '${HOSTILE}', b: $HOST, c: '$${HOST}'}}";
     let labels = read(text, true).unwrap().external_labels;
