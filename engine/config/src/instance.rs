@@ -331,7 +331,7 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
         ("remote_write", "write_relabel_configs"),
     ] {
         for item in items_of(root, list) {
-            rules += items_of(item, key).len();
+            rules += items_of(item, key).iter().map(weight).sum::<usize>();
             if rules > RULES_MAX {
                 let message = format!("at most {RULES_MAX} relabelling rules are allowed in total");
                 problems.add(item.at, message);
@@ -342,6 +342,19 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
             }
         }
     }
+}
+
+/// As how many rules one counts: each `=~` and `!~` of its `if` costs as much as a rule.
+fn weight(rule: &Node) -> usize {
+    let expressions = |node: &Node| match &node.value {
+        Value::Text(text) => text.matches("=~").count() + text.matches("!~").count(),
+        _ => 0,
+    };
+    let in_condition = rule.child("if").map_or(0, |node| match &node.value {
+        Value::List(selectors) => selectors.iter().map(expressions).sum(),
+        _ => expressions(node),
+    });
+    1 + in_condition
 }
 
 /// Refuses and removes job settings that refer to files.

@@ -102,11 +102,15 @@ impl Rule {
                 return filter(self.matches(labels.text(METRIC_NAME)));
             }
             Some(KeepIfEqual | DropIfEqual) => {
+                for name in names {
+                    room.spend(labels.text(name).len())?;
+                }
                 let mut pairs = names.windows(2);
                 return filter(pairs.all(|two| labels.text(&two[0]) == labels.text(&two[1])));
             }
             Some(KeepIfContains | DropIfContains) => {
                 let whole = labels.text(&config.target_label);
+                names.iter().try_for_each(|_| room.spend(whole.len()))?;
                 return filter(names.iter().all(|name| whole.contains(labels.text(name))));
             }
             Some(ReplaceAll) => {
