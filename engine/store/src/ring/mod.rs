@@ -48,6 +48,8 @@ pub struct Ring {
     directory: watch::Sender<Option<Directory>>,
     /// The entries of the record, each with the monotonic time at which it was first seen.
     seen: Vec<(Entry, u64)>,
+    /// The monotonic time before which another node with this node's address is not logged again.
+    quiet_until_ms: u64,
 }
 
 impl Ring {
@@ -84,6 +86,7 @@ impl Ring {
             saved,
             directory: watch::Sender::new(None),
             seen: Vec::new(),
+            quiet_until_ms: 0,
         })
     }
 
@@ -158,6 +161,17 @@ impl Ring {
         // A value that cannot be read is replaced.
         let found: Option<Record> = value.and_then(|one| serde_json::from_slice(&one.value).ok());
         let now_ms = clock::monotonic_ms();
+        if let Some(rival) = found.as_ref().and_then(|record| own.rival(record))
+            && now_ms >= self.quiet_until_ms
+        {
+            self.quiet_until_ms = now_ms + RENEWAL_INTERVAL_MS;
+            warn!(
+                node = rival.name.as_str(),
+                address = %rival.address,
+                "another node advertises this node's address, so each scrapes all targets: give \
+                 each its own --cluster.advertise-address"
+            );
+        }
         let seen_ms = |entry: &Entry| {
             let known = self.seen.iter().find(|(one, _)| one == entry);
             known.map_or(now_ms, |(_, since_ms)| *since_ms)

@@ -65,6 +65,15 @@ impl Own {
         record
     }
 
+    /// The node that has replaced this node's entry, because it advertises the same address.
+    pub(super) fn rival<'a>(&self, record: &'a Record) -> Option<&'a Entry> {
+        let own = &self.entry;
+        let is_rival = |one: &&Entry| one.address == own.address && one.name != own.name;
+        // Until this node was listed, such an entry is that of a former node.
+        let found = record.nodes.iter().find(is_rival);
+        found.filter(|_| self.is_key_agreed)
+    }
+
     pub(super) fn peers(&self, record: &Record) -> Vec<SocketAddr> {
         let all = record.nodes.iter().take(NODES_MAX).map(|one| one.address);
         let mut peers = Vec::from_iter(all.filter(|address| *address != self.entry.address));
@@ -103,6 +112,18 @@ mod tests {
         let mut newer = node(2);
         newer.is_key_agreed = true;
         assert!(newer.amend(Some(record), |_| false).key == older.key);
+    }
+
+    #[test]
+    fn a_listed_node_notices_another_with_its_address() {
+        let (mut first, mut second) = (node(1), node(2));
+        second.entry.address = first.entry.address;
+        let record = first.amend(None, |_| false);
+        first.is_key_agreed = true;
+        assert_eq!(first.rival(&record), None);
+        assert_eq!(second.rival(&record), None);
+        let record = second.amend(Some(record), |_| false);
+        assert_eq!(first.rival(&record), Some(&second.entry));
     }
 
     #[test]
