@@ -110,6 +110,7 @@ impl Sender {
             identities.extend(marked);
             until = marked_until;
         }
+        self.queue.set_former(&identities);
         self.reader.set_former(identities);
         self.reader.set_all_until(until.unwrap_or_default());
     }

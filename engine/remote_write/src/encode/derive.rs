@@ -177,6 +177,13 @@ impl Deriver {
         known.unwrap_or_else(|| self.add_target(target, Some(Arc::downgrade(target))))
     }
 
+    /// See `ShardQueue::set_former`.
+    pub(crate) fn set_former(&mut self, former: &[Box<str>]) {
+        if let Some(spreader) = &mut self.spreader {
+            spreader.set_former(former);
+        }
+    }
+
     /// Like `shared_target`. Call it before asking about the record's blocks.
     pub(crate) fn target_of(&mut self, scrape: &Scrape) -> Arc<KnownTarget> {
         if let Some(spreader) = &mut self.spreader {

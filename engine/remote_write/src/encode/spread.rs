@@ -75,6 +75,14 @@ impl Spreader {
         })
     }
 
+    /// Replaces the endpoint's former identities.
+    pub(crate) fn set_former(&mut self, former: &[Box<str>]) {
+        self.identities.truncate(1);
+        let former = former.iter().map(|one| String::from(&**one));
+        self.identities.extend(former);
+        self.route = None;
+    }
+
     /// Prepares for records that were logged for these endpoints.
     pub(crate) fn follow(&mut self, route: &Route) {
         if self.route.replace(route.id) == Some(route.id) {

@@ -48,6 +48,7 @@ pub(super) struct FreshFirst {
     measured_from: Option<(u64, u64)>,
     /// The unfinished handovers, for the queues that `resume` makes.
     holds: BTreeMap<u64, (Box<[u64]>, Position)>,
+    former: Vec<Box<str>>,
     trusts_cursor: bool,
     has_saved_parts: bool,
     pub(super) events: Vec<Event>,
@@ -105,6 +106,7 @@ impl FreshFirst {
             order: Order::OldestFirst,
             measured_from: None,
             holds: BTreeMap::new(),
+            former: Vec::new(),
             trusts_cursor: false,
             has_saved_parts: true,
             events: Vec::new(),
@@ -147,6 +149,7 @@ impl FreshFirst {
         let new = &mut self.fresh;
         swap(&mut new.stats, &mut old.stats);
         (new.negotiation, new.size, new.ids) = (old.negotiation, old.size, old.ids.far_after());
+        new.set_former(&self.former);
         if old.timing.is_flushing() {
             new.flush();
         }
@@ -315,6 +318,11 @@ impl FreshFirst {
 
     pub(super) fn set_live(&mut self, is_live: bool) {
         self.on_both(|queue| queue.set_live(is_live));
+    }
+
+    pub(super) fn set_former(&mut self, former: &[Box<str>]) {
+        self.former = former.to_vec();
+        self.on_both(|queue| queue.set_former(former));
     }
 
     pub(super) fn flush(&mut self) {

@@ -333,6 +333,12 @@ impl ShardQueue {
         self.is_live = is_live;
     }
 
+    /// Sets the former identities whose records the endpoint gets. One of several URLs sends the
+    /// share of the URL that it has replaced. Call it again after `reconfigure`.
+    pub(crate) fn set_former(&mut self, former: &[Box<str>]) {
+        self.deriver.set_former(former);
+    }
+
     /// Applies new settings. Pending batches are retried at once, since the change may be the fix.
     pub fn reconfigure(&mut self, endpoint: Arc<Endpoint>, now: Now) {
         let before = &self.endpoint;

@@ -93,6 +93,7 @@ impl EndpointQueue {
         fn know_form(self: &mut Self, form: Form);
         fn trust_cursor(self: &mut Self);
         fn set_live(self: &mut Self, is_live: bool);
+        fn set_former(self: &mut Self, former: &[Box<str>]);
         fn reconfigure(self: &mut Self, endpoint: Arc<Endpoint>, now: Now);
         fn on_result(self: &mut Self, id: RequestId, result: &SendResult, us: u64, now: Now);
         fn cursor(self: &Self) -> (Position, Position);

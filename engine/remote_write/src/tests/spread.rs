@@ -37,6 +37,16 @@ fn member(url: usize, urls: usize, (labels, is_without): (&[&str], bool), copies
 
 /// The series that `endpoint` sends of scrapes that were logged for so many URLs.
 fn sent(endpoint: &Endpoint, scrapes: &[Scrape], urls: usize) -> Vec<Series> {
+    sent_after(&[], endpoint, scrapes, urls)
+}
+
+/// Like `sent`, if the log says that the endpoint had these `former` identities.
+fn sent_after(
+    former: &[Box<str>],
+    endpoint: &Endpoint,
+    scrapes: &[Scrape],
+    urls: usize,
+) -> Vec<Series> {
     let members = Vec::from_iter((0..urls).map(identity));
     let route = Route::new(["test"].into_iter().chain(members.iter().map(|one| &**one)));
     let mut log = Log::new();
@@ -55,6 +65,7 @@ fn sent(endpoint: &Endpoint, scrapes: &[Scrape], urls: usize) -> Vec<Series> {
         isolation_requests_per_s: 1.0,
     };
     let (mut queue, mut out) = (ShardQueue::new(options, Now::default()), Vec::new());
+    queue.set_former(former);
     queue.flush();
     queue.poll(&mut log, Now::default(), 10, &mut out);
     let dropped = queue.stats().samples_dropped;
@@ -129,4 +140,12 @@ fn a_backlog_is_divided_among_the_urls_that_it_was_logged_for() {
         assert_eq!(backlog, sent(&before, &histograms(), 2));
         assert!(sent(&added, &histograms(), 5).len() < backlog.len());
     }
+}
+
+#[test]
+fn a_url_sends_the_share_of_the_one_that_it_has_replaced() {
+    let [replaced, new] = [1, 2].map(|url| member(url, 3, (&["instance"], false), 1));
+    let backlog = sent_after(&[identity(1).into()], &new, &histograms(), 2);
+    assert!(!backlog.is_empty());
+    assert_eq!(backlog, sent(&replaced, &histograms(), 2));
 }

@@ -285,6 +285,10 @@ impl TenantQueues {
         self.holds.is_suspended = !is_live;
     }
 
+    pub(super) fn set_former(&mut self, former: &[Box<str>]) {
+        self.queue.set_former(former);
+    }
+
     pub(super) fn flush(&mut self) {
         self.is_flushing = true;
     }
