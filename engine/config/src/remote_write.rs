@@ -223,7 +223,7 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
 
 /// Lets unnamed endpoints keep their positions in the write-ahead log when their URLs change. If a
 /// reload adds as many unnamed endpoints as it removes, the new ones take over the removed ones'
-/// positions in order. So do the entries of `urls`.
+/// positions in order. So do the `urls` of one entry, among themselves.
 pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
     let missing = |from: &[Arc<Endpoint>], there: &[Arc<Endpoint>]| -> Vec<Arc<Endpoint>> {
         let is_there = |one: &Endpoint| there.iter().any(|other| other.identity == one.identity);
@@ -233,11 +233,14 @@ pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
         are_unnamed.filter(|one| !is_there(one)).cloned().collect()
     };
     let (gone, new) = (missing(before, now), missing(now, before));
-    let are_renamed = gone.len() == new.len();
     for endpoint in now.iter_mut() {
+        let entry = routing::entry_of(endpoint);
+        let is_alike = |one: &&Arc<Endpoint>| routing::entry_of(one) == entry;
+        let gone = Vec::from_iter(gone.iter().filter(is_alike));
+        let new = Vec::from_iter(new.iter().filter(is_alike));
         let same = before.iter().find(|one| one.identity == endpoint.identity);
         let place = new.iter().position(|one| one.identity == endpoint.identity);
-        let renamed = place.filter(|_| are_renamed).and_then(|at| gone.get(at));
+        let renamed = place.filter(|_| gone.len() == new.len()).map(|at| gone[at]);
         let mut former = Vec::from_iter(renamed.map(|one| one.identity.clone()));
         if let Some(predecessor) = same.or(renamed) {
             former.extend_from_slice(&predecessor.former_identities);

@@ -194,6 +194,12 @@ pub(crate) fn name(endpoint: &Endpoint) -> &str {
     member.map_or(&endpoint.identity, |(name, _)| name)
 }
 
+/// The name of the entry, if the endpoint is one of its `urls`.
+pub(crate) fn entry_of(endpoint: &Endpoint) -> Option<String> {
+    let is_member = endpoint.routing().spread.is_some();
+    is_member.then(|| name(endpoint).to_owned())
+}
+
 /// Whether two endpoints come from different entries with one name. Their URLs would share series.
 pub(crate) fn clash(a: &Endpoint, b: &Endpoint) -> bool {
     a.routing().spread != b.routing().spread && name(a) == name(b)
@@ -391,6 +397,23 @@ mod tests {
         assert_eq!(b.former_identities, ["http://b/?p=pw"]);
         let twice = parse("name: n, urls: ['http://a/']}\n- {name: n, urls: ['http://b/']");
         assert!(twice.unwrap_err().contains("its own `name`"));
+    }
+
+    #[test]
+    fn a_url_takes_over_only_within_its_entry() {
+        let inherits = |before: &str, now: &str, gone: &str| {
+            let mut now = parse(now).unwrap().remote_write;
+            crate::remote_write::succeed(&parse(before).unwrap().remote_write, &mut now);
+            now[0].former_identities.iter().any(|one| one == gone)
+        };
+        let (a, b) = (
+            "name: n, urls: ['http://a/']",
+            "name: n, urls: ['http://b/']",
+        );
+        assert!(inherits(a, b, "n http://a/"));
+        assert!(!inherits(a, "name: m, urls: ['http://b/']", "n http://a/"));
+        assert!(!inherits(a, "url: 'http://b/'", "n http://a/"));
+        assert!(!inherits("url: 'http://a/'", b, "http://a/"));
     }
 
     #[test]
