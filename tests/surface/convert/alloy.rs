@@ -355,7 +355,8 @@ fn what_only_alloy_can_do_is_named() {
         )
         .replace("  files =", "  novel = \"hush\"\n  files =");
     let more = "beyla.ebpf \"host\" {}\nprometheus.receive_http \"in\" { x = -a[0].b * 2 }\n\
-                import.git \"far\" {}\nfar.jobs \"all\" {}\n";
+                import.git \"far\" {}\nfar.jobs \"all\" {}\n\
+                import.git \"mimir\" {}\nmimir.scrape \"all\" {}\n";
     let setup = Setup::new("", &[("a.alloy", &text), ("b.alloy", more)]);
     let wanted = [
         "string.to_upper() of a variable",
@@ -364,6 +365,7 @@ fn what_only_alloy_can_do_is_named() {
         "prometheus.scrape.other: `targets`: only Alloy has the targets of beyla.ebpf.host",
         "b.alloy:2: prometheus.receive_http.in",
         "b.alloy:4: far.jobs.all: its module is not fetched",
+        "b.alloy:6: mimir.scrape.all: its module is not fetched",
     ];
     assert_names(&setup.convert("alloy a.alloy b.alloy", 3).1, &wanted);
 }

@@ -41,11 +41,17 @@ const ADVICE: [(&str, &str); 5] = [
 /// Returns whether anything stays in Alloy.
 pub(super) fn report(components: &mut Components<'_>) -> bool {
     let referenced = BTreeSet::from_iter(components.all.iter().flat_map(Component::references));
+    let imports = (components.all.iter()).filter(|one| one.name.starts_with("import."));
+    let imports = BTreeSet::from_iter(imports.map(|one| (scope(one), one.label.as_str())));
     let (mut signals, mut unused) = (BTreeSet::new(), Vec::new());
     for block in components.all {
         let starts = |start: &str| block.name.starts_with(start);
         if components.used.contains(block.id.as_str()) {
             continue;
+        } else if block.name.contains('.') && imports.contains(&(scope(block), namespace(block))) {
+            // A module may have the name of built-in components, such as `loki`.
+            let reason = advice(components, block);
+            components.report.lost(&block.place, reason);
         } else if let Some((_, signal)) = OTHER_SIGNALS.iter().find(|(start, _)| starts(start)) {
             // A pipeline's end that nothing feeds carries no data.
             let is_idle = starts("otelcol.exporter.") && !referenced.contains(block.id.as_str());
@@ -71,10 +77,18 @@ pub(super) fn report(components: &mut Components<'_>) -> bool {
     !signals.is_empty()
 }
 
+/// The use of a module that a component belongs to. It is empty at the top level.
+fn scope(block: &Component) -> &str {
+    block.id.rsplit_once('/').map_or("", |(scope, _)| scope)
+}
+
+fn namespace(block: &Component) -> &str {
+    block.name.split('.').next().unwrap_or_default()
+}
+
 fn advice(components: &Components<'_>, block: &Component) -> &'static str {
-    let namespace = block.name.split('.').next().unwrap_or_default();
     let mut imports = (components.all.iter()).filter(|one| one.name.starts_with("import."));
-    match imports.find(|import| import.label == namespace) {
+    match imports.find(|import| import.label == namespace(block)) {
         Some(import) if import.name == "import.file" => {
             "the file of its module is not there, or does not declare it"
         }
