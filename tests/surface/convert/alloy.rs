@@ -371,6 +371,14 @@ fn what_only_alloy_can_do_is_named() {
 }
 
 #[test]
+fn an_escape_in_json_does_not_become_a_variable() {
+    let url = r#"coalesce(sys.env("A"), encoding.from_json(`"\udb80\udc01"`))"#;
+    let text = format!("prometheus.remote_write \"w\" {{ endpoint {{ url = {url} }} }}");
+    let (_, notes) = Setup::new("", &[("c", &text)]).convert("alloy c", 3);
+    assert_names(&notes, &["private-use character"]);
+}
+
+#[test]
 fn broken_alloy_files_are_refused_with_their_line() {
     let circle = include_str!("pipelines.alloy").replace(
         "= discovery.file.listed.targets",

@@ -183,6 +183,9 @@ fn of_json(json: serde_json::Value) -> Value {
         Json::Null => Value::Null,
         Json::Bool(flag) => Value::Bool(flag),
         Json::Number(number) => number.as_f64().map_or(Value::Null, Value::Number),
+        Json::String(text) if has_placeholder(&text) => {
+            Value::Unknown("it has a private-use character".to_owned())
+        }
         Json::String(text) => Value::Text(text),
         Json::Array(items) => Value::List(items.into_iter().map(of_json).collect()),
         Json::Object(fields) => Value::Object(Vec::from_iter(
