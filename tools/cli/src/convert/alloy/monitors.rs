@@ -157,6 +157,7 @@ impl<'a> Monitors<'a> {
             self.rules
                 .extend(other.rules.into_iter().filter(|_| !has_same_rules));
             self.kinds.extend(other.kinds);
+            self.is_clustered |= other.is_clustered;
             self.role = self.role.take().or(other.role);
             return Ok(());
         };
