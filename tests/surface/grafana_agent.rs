@@ -139,6 +139,17 @@ integrations:
 }
 
 #[test]
+fn an_escaped_group_needs_expansion_even_if_no_variable_is_left() {
+    let rule = "relabel_configs: [{target_label: a, replacement: '$${1}'}]";
+    let file = format!(
+        "logs: {{positions_directory: '${{DIR}}'}}\n\
+         metrics: {{configs: [{{name: a, scrape_configs: [{{job_name: a, {rule}}}]}}]}}"
+    );
+    let converted = command(&[("a.yaml", &file)], "convert agent a.yaml").expect(0);
+    assert_contains(&converted.stderr, "FILE --config.expand-env");
+}
+
+#[test]
 fn variables_that_are_not_replaced_are_named() {
     let rule = "relabel_configs: [{target_label: instance, replacement: '%{RACK}'}]";
     let file = format!("scrape_config_files: [j.yml]\nscrape_configs: [{{job_name: a, {rule}}}]");

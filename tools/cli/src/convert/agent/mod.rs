@@ -6,9 +6,9 @@
 mod instance_label;
 mod integrations;
 
-use super::read_file;
 use super::report::Report;
 use super::tree::{Mapping, as_text};
+use super::{EXPAND_ENV, read_file};
 use crate::advice::Format;
 use ringscrape_config::{
     has_references, is_agent_file, parse_with_references, translate_agent_file,
@@ -41,7 +41,8 @@ pub(super) fn convert(
              Agent's static mode; if it is a Kubernetes manifest, give the file that it holds"
         ));
     }
-    if expands_env || has_references(&root) {
+    let expands_env = expands_env || has_references(&root);
+    if expands_env {
         halve_dollars(&mut root);
     }
     let mut file = Mapping::of(&root).unwrap_or_default();
@@ -52,6 +53,10 @@ pub(super) fn convert(
             .map(String::from),
     );
     let port = server(&file, report);
+    if expands_env {
+        // Even if no variable is left, only this flag turns `$${1}` into `${1}`.
+        report.run_flag(EXPAND_ENV);
+    }
     staying.extend(integrations::convert(&mut file, &port, report));
     if !staying.is_empty() {
         report.stays("Grafana Agent", &staying.join(", "));
