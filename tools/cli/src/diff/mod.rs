@@ -126,7 +126,7 @@ fn compare(arguments: &DiffArguments, config: &Config) -> Result<Findings, Strin
     let mut plan = Plan::new(targets, &outlet);
     plan.ask(&receiver, arguments.selector.as_deref(), &mut findings)?;
     if !arguments.job.is_empty() {
-        plan.forget_other_jobs();
+        plan.forget_other_jobs(&arguments.job);
     }
     if let Some(count) = arguments.sample {
         plan.sample(count as usize);

@@ -188,9 +188,10 @@ impl Plan {
         self.unpaired = listed;
     }
 
-    /// Leaves out the receiver's targets of the jobs that no unit belongs to.
-    pub(super) fn forget_other_jobs(&mut self) {
-        let jobs = BTreeSet::from_iter(self.units.iter().map(|unit| &unit.old_key[0]));
+    /// Leaves out the receiver's targets of the jobs that are not `wanted` and have no unit.
+    pub(super) fn forget_other_jobs(&mut self, wanted: &[String]) {
+        let of_units = self.units.iter().map(|unit| &unit.old_key[0]);
+        let jobs = BTreeSet::from_iter(of_units.chain(wanted));
         self.unpaired.retain(|key| jobs.contains(&key[0]));
     }
 
@@ -268,6 +269,14 @@ mod tests {
         let paired = plan.units.iter().map(|unit| unit.old_key.join(" "));
         assert_eq!(Vec::from_iter(paired), old);
         assert_eq!(plan.unpaired, BTreeSet::from([key("d o")]));
+    }
+
+    #[test]
+    fn a_wanted_job_without_targets_keeps_those_of_the_old_agent() {
+        let mut plan = plan([key("a h")].into_iter());
+        plan.pair(BTreeSet::from(["a h", "b i", "c j"].map(key)));
+        plan.forget_other_jobs(&key("a b"));
+        assert_eq!(plan.unpaired, BTreeSet::from([key("b i")]));
     }
 
     #[test]
