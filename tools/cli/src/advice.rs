@@ -69,7 +69,7 @@ pub(crate) fn on_arguments(arguments: &[OsString], unknown: &str) -> Option<Stri
     let command = words.first()?.as_ref();
     let is_run = command == "run" || command.starts_with('-');
     let flags = words.iter().filter(|word| is_run && word.starts_with('-'));
-    for flag in flags.filter_map(|flag| flag.split('=').next()) {
+    for flag in flags.filter_map(|flag| flag.split(['=', ' ']).next()) {
         let name = flag.trim_start_matches('-');
         if VMAGENT_FLAGS.iter().any(|start| name.starts_with(start)) {
             return Some(format!(
