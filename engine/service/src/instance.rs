@@ -16,6 +16,7 @@ use ringscrape_config::{
     format_duration, read_instance,
 };
 use ringscrape_model::labels::Labels;
+use ringscrape_model::routing::{member_identity, split_member};
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
@@ -274,10 +275,7 @@ fn endpoints(
         let endpoint = match rules.endpoints.iter().find(same) {
             Some(file) => file.clone(),
             None => {
-                // The endpoint's identity string is shown to users, so it must not contain the
-                // URL's query or any header, which may hold secrets.
-                let (url, hash) = (endpoint.display_url(), endpoint_hash(&endpoint));
-                endpoint.identity = format!("{url} #{hash:016x}");
+                endpoint.identity = identity(&endpoint);
                 // A new endpoint must not inherit the log position of another configuration's
                 // endpoint.
                 endpoint.former_identities.clear();
@@ -293,6 +291,22 @@ fn endpoints(
         }
     }
     endpoints
+}
+
+/// An identity is shown to users, so it has neither the URL's query nor any header, which may hold
+/// secrets.
+fn identity(endpoint: &Endpoint) -> String {
+    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing().spread.is_some());
+    let Some((name, url)) = member else {
+        let (url, hash) = (endpoint.display_url(), endpoint_hash(endpoint));
+        return format!("{url} #{hash:016x}");
+    };
+    // The URLs of one entry divide its series only if they have the same name.
+    let hash = endpoint_hash(&Endpoint {
+        url: String::new(),
+        ..endpoint.clone()
+    });
+    member_identity(&format!("{name} #{hash:016x}"), url)
 }
 
 #[cfg(test)]

@@ -55,6 +55,20 @@ remote_write: [{url: 'http://127.0.0.1:9009/api/prom/push'}]
 }
 
 #[test]
+fn inherited_urls_stay_one_entry_with_other_external_labels() {
+    let file = "remote_write: [{name: f, urls: ['http://a/', 'http://b/']}]
+scraping_service: {enabled: true, kvstore: {store: local}}
+";
+    let config = Config::parse(Path::new("/r.yml"), file, &|_| None).unwrap();
+    let settings = config.scraping_service.as_ref().unwrap();
+    let rules = InstanceRules::new(&config, settings, Default::default());
+    let instance = Instance::parse("n", "external_labels: {a: b}", &rules).unwrap();
+    let [a, b] = [0, 1].map(|at| split_member(&instance.endpoints[at].identity).unwrap());
+    assert_eq!((a.1, b.1), ("http://a/", "http://b/"));
+    assert!(a.0 == b.0 && a.0.starts_with("f #"), "{a:?} {b:?}");
+}
+
+#[test]
 fn endpoints_are_the_files_if_equal_and_told_apart_by_their_settings() {
     let identity = |text: &str| good(text).endpoints[0].identity.clone();
     assert_eq!(identity("scrape_configs: []"), "f", "none are given");
