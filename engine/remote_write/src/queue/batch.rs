@@ -270,7 +270,8 @@ pub(crate) struct OpenBatch {
     pub(crate) full: bool,
     /// Whether the batch continues a log record whose first samples are in an earlier batch.
     pub(crate) has_rest: bool,
-    /// Whether it has records that were read ahead, so that later ones may already have been sent.
+    /// Whether its records cannot be read again: they were read ahead, so that later ones may
+    /// already have been sent, or they are one tenant's.
     pub(crate) is_out_of_log_order: bool,
     /// At most how many uncompressed bytes the merging of records has saved; 0 if none are merged.
     pub(crate) merged_bytes: usize,

@@ -339,7 +339,11 @@ impl TenantQueues {
         self.head = self.head.max(until);
         for tenant in &mut self.tenants {
             if tenant.oldest().is_some_and(|oldest| oldest < until) {
-                (self.queue).in_lane(&mut tenant.lane, |queue| queue.lose(until, cause, 0));
+                self.queue.in_lane(&mut tenant.lane, |queue| {
+                    // The open batch's records have left the inbox, so it has to be kept.
+                    queue.open.is_out_of_log_order |= !queue.open.is_empty();
+                    queue.lose(until, cause, 0);
+                });
                 tenant.inbox.lose(until, self.head);
                 tenant.wake();
             }
