@@ -14,7 +14,7 @@ use crate::relabel::limit::{Excess, Room, label_size};
 use crate::relabel::template::Template;
 use crate::relabel::{Verdict, graphite};
 use std::sync::Arc;
-use twox_hash::XxHash64;
+use xxhash_rust::xxh64::xxh64;
 
 const METRIC_NAME: &str = "__name__";
 
@@ -123,7 +123,7 @@ impl Rule {
             Some(LabelMapAll) => self.rename(labels, room)?,
             Some(Graphite) => apply_graphite(extension, labels, room)?,
             None if extension.is_vmagent && config.action == Action::HashMod => {
-                let hash = XxHash64::oneshot(0, self.source(labels, room)?.as_bytes());
+                let hash = xxh64(self.source(labels, room)?.as_bytes(), 0);
                 let bucket = hash % config.modulus.max(1);
                 set(labels, &config.target_label, bucket.to_string(), room)?;
             }
