@@ -39,7 +39,7 @@ pub use collector::{Collector, Conditions, Partial};
 pub use lane::Naming;
 pub use merger::{Ending, Merger};
 pub use raw::RawFilter;
-pub use record::{LastValues, NOTES_ROUTE, Note, Notes};
+pub use record::{LastValues, NOTES_ROUTE, Note, Notes, is_own};
 pub use target::Counts;
 
 /// A checkpoint cannot be used.

@@ -30,7 +30,7 @@ pub(crate) fn result_key(rule: u64, lane: u8) -> u64 {
 }
 
 /// Whether a record holds results or a note.
-pub(crate) fn is_own(scrape: &Scrape) -> bool {
+pub fn is_own(scrape: &Scrape) -> bool {
     scrape.target.labels.is_empty() && scrape.target.key & MARK_BITS == MARK
 }
 

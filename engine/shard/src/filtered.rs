@@ -1,37 +1,61 @@
 //! Shows an endpoint's queue only what downsampling and aggregation leave of the log.
 
-use ringscrape_aggregation::RawFilter;
+use ringscrape_aggregation::{RawFilter, is_own};
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::source::{LogSource, Next};
-use ringscrape_wal::scrape::Position;
+use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::sync::Arc;
 
 /// An endpoint's filter, if it has one.
 #[derive(Default)]
-pub(crate) struct Filter(Option<RawFilter>);
+pub(crate) struct Filter {
+    raw: Option<RawFilter>,
+    /// The endpoint's identities if it reads the records of other endpoints too.
+    backfilled: Option<Vec<Box<str>>>,
+}
 
 impl Filter {
+    /// Leaves out the results that were logged for none of these identities. A backfill has their
+    /// inputs, from which the endpoint's own rules may make series of the same names.
+    pub(crate) fn set_backfilled(&mut self, identities: Option<Vec<Box<str>>>) {
+        self.backfilled = identities;
+    }
+
     /// The records of `source` as the endpoint gets them.
     pub(crate) fn over<S: LogSource>(&mut self, endpoint: &Endpoint, source: S) -> Filtered<'_, S> {
         let shaping = endpoint.write_relabel_configs.shaping();
-        if self.0.as_ref().map(|own| Arc::as_ptr(own.shaping())) != shaping.map(Arc::as_ptr) {
-            self.0 = shaping.cloned().map(RawFilter::new);
+        if self.raw.as_ref().map(|own| Arc::as_ptr(own.shaping())) != shaping.map(Arc::as_ptr) {
+            self.raw = shaping.cloned().map(RawFilter::new);
         }
-        Filtered(self.0.as_mut(), source)
+        Filtered(self, source)
     }
 
     pub(crate) fn sweep(&mut self) {
-        self.0.iter_mut().for_each(RawFilter::sweep);
+        self.raw.iter_mut().for_each(RawFilter::sweep);
+    }
+
+    #[inline]
+    fn is_foreign(&self, record: &Scrape) -> bool {
+        let is_addressed = |name: &str| record.route.endpoints.iter().any(|own| **own == *name);
+        match &self.backfilled {
+            Some(names) => is_own(record) && !names.iter().any(|name| is_addressed(name)),
+            None => false,
+        }
     }
 }
 
-pub(crate) struct Filtered<'a, S>(Option<&'a mut RawFilter>, S);
+pub(crate) struct Filtered<'a, S>(&'a mut Filter, S);
 
 impl<S> Filtered<'_, S> {
     #[inline]
     fn filter(&mut self, next: Next) -> Next {
-        match (&mut self.0, next) {
+        if let Next::Record(entry) = &next
+            && self.0.is_foreign(&entry.scrape)
+        {
+            return Next::Skip { next: entry.end };
+        }
+        match (&mut self.0.raw, next) {
             (Some(filter), Next::Record(entry)) => match filter.apply(&entry.scrape) {
                 Some(scrape) => Next::Record(Entry { scrape, ..entry }),
                 None => Next::Skip { next: entry.end },
@@ -59,5 +83,22 @@ impl<S: LogSource> LogSource for Filtered<'_, S> {
 
     fn place_of(&self, position: Position) -> Position {
         self.1.place_of(position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_aggregation::{NOTES_ROUTE, Note, Notes};
+
+    #[test]
+    fn a_backfill_leaves_out_what_aggregation_has_logged_for_others() {
+        let record = Notes::default().record(1, &Note::Moved, 0);
+        let mut filter = Filter::default();
+        assert!(!filter.is_foreign(&record));
+        filter.set_backfilled(Some(vec!["new".into()]));
+        assert!(filter.is_foreign(&record));
+        filter.set_backfilled(Some(vec!["new".into(), NOTES_ROUTE.into()]));
+        assert!(!filter.is_foreign(&record));
     }
 }

@@ -111,6 +111,12 @@ impl Sender {
             until = marked_until;
         }
         self.queue.set_former(&identities);
+        let backfilled = until.map(|_| {
+            let mut all = identities.clone();
+            all.push(self.endpoint.identity.as_str().into());
+            all
+        });
+        self.filter.set_backfilled(backfilled);
         self.reader.set_former(identities);
         self.reader.set_all_until(until.unwrap_or_default());
     }
