@@ -235,13 +235,15 @@ fn ten_thousand_targets_flood_neither_targets_nor_receiver() {
     let mut fleet = job("fleet", &exporter);
     fleet["static_configs"] = exporter.static_configs(TARGETS as u64, "instance");
     fleet["scrape_interval"] = json!("20s");
+    // The exporter has a thread for each connection.
+    fleet["disable_keepalive"] = json!(true);
     let mut config = config(address, "north", vec![fleet]);
     let mut old = Running::start_temp(Engine::Ringscrape, &config.to_string(), &[]);
-    wait::until_true("all targets are stored", LIMIT * 6, || {
-        let stored = prometheus.samples("count(up == 1)");
-        stored
-            .first()
-            .is_some_and(|(_, count)| *count == TARGETS as f64)
+    let stored = || (prometheus.samples("count(up == 1)").pop()).map(|(_, count)| count as usize);
+    let state = || format!("{:?} are up", stored());
+    wait::until("all targets are stored", LIMIT * 4, state, || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        stored().filter(|count| *count == TARGETS)
     });
     old.process.terminate(LIMIT);
     exporter.wait_idle();

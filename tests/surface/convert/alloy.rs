@@ -63,7 +63,7 @@ fn a_built_in_exporter_becomes_a_job_for_the_standalone_one() {
           textfile { directory = "/srv/it's" }
         }
         prometheus.scrape "here" {
-          targets         = [prometheus.exporter.unix.here.targets[0]]
+          targets         = [coalesce(prometheus.exporter.unix.here.targets, [])[0]]
           forward_to      = [prometheus.relabel.short.receiver]
           scrape_interval = "1s"
           scrape_timeout  = "1s"
@@ -268,6 +268,7 @@ fn monitors_keep_their_selectors_and_defaults() {
         "- ServiceMonitor\n",
         "- PodMonitor\n",
         "- north\n",
+        "default: true\n    fallback_scrape_protocol: PrometheusText0.0.4\n",
         "global:\n  scrape_interval: 20s\n",
         "  scrape_interval: 1m\n",
         "/out\n",

@@ -213,12 +213,11 @@ impl<'a> Monitors<'a> {
             let own = own.map(|(kind, selection)| selection.with("kind", text(kind)).into_node());
             settings.append("kind_selectors", own.collect());
         }
-        if !self.rules.is_empty() {
-            let mut class = Mapping::default().with("name", text("default"));
-            class.set("default", text("true"));
-            class.append("relabel_configs", self.rules);
-            settings.append("scrape_classes", vec![class.into_node()]);
-        }
+        let mut class = Mapping::default().with("name", text("default"));
+        class.set("default", text("true"));
+        class.set("fallback_scrape_protocol", text("PrometheusText0.0.4"));
+        class.append("relabel_configs", self.rules);
+        settings.append("scrape_classes", vec![class.into_node()]);
         if let Some(role) = self.role {
             settings.set("service_discovery_role", text(&role));
         }

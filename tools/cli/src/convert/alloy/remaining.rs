@@ -95,7 +95,7 @@ fn advice(components: &Components<'_>, block: &Component) -> &'static str {
         Some(import) if import.name == "import.git" => {
             "its module is not fetched: clone the repository, and give --repository=FOLDER"
         }
-        Some(_) => "its module is not fetched: save it, and name it in an import.file",
+        Some(_) => "its module is read at run time: save it, and name it in an import.file",
         None => (ADVICE
             .iter()
             .find(|(start, _)| block.name.starts_with(start)))
