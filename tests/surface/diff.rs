@@ -183,6 +183,11 @@ fn queries_have_the_credentials_of_the_endpoint_and_failures_say_what_to_do() {
     let elsewhere = format!("--query.url http://localhost:{}", refusing.address().port());
     fails(&config, &elsewhere, "403: /api/v1/query seven []");
     fails(&config, "--job b", "its jobs are: a");
+    config["remote_write"][0]["headers"] = json!({});
+    config["remote_write"][0]["tenant"] = json!({"label": "job"});
+    fails(&config, "", "name one with --tenant");
+    fails(&config, "--tenant a", "/api/v1/query a [");
+    fails(&config, "--tenant b", "has no such targets");
     config["remote_write"][0]["url"] = url("/api/v1/receive");
     fails(&config, "", "give it with --query.url");
     assert_eq!(exporter.scrapes(), 0);

@@ -56,6 +56,9 @@ pub(crate) struct DiffArguments {
     /// Name or URL of the `remote_write` endpoint to compare. Defaults to the first.
     #[arg(long, value_name = "NAME")]
     endpoint: Option<String>,
+    /// The tenant to compare, if the endpoint has `tenant`. Defaults to its `default`.
+    #[arg(long, value_name = "ID")]
+    tenant: Option<String>,
     /// Label matchers that select the old agent's series, such as '{cluster="eu"}'. Defaults to
     /// the external labels.
     #[arg(long, value_name = "MATCHERS")]
@@ -114,12 +117,19 @@ fn compare(arguments: &DiffArguments, config: &Config) -> Result<Findings, Strin
     let mut findings = Findings::default();
     findings.notes.extend_from_slice(config.notes());
     let outlet = Outlet::choose(config, arguments.endpoint.as_deref(), &mut findings.notes)?;
-    let receiver = Receiver::new(outlet.endpoint(), &arguments.query, arguments.timeout)?;
+    let mut receiver = Receiver::new(outlet.endpoint(), &arguments.query, arguments.timeout)?;
+    let tenant = outlet.tenant(arguments.tenant.as_deref())?;
     findings.receiver = receiver.address();
-    let targets = discover(arguments, config, &mut findings)?;
+    let mut targets = discover(arguments, config, &mut findings)?;
+    if let Some((tenants, id)) = tenant {
+        receiver.add_header(&tenants.header, id);
+        targets.retain(|target| tenants.name_of(target.labels.get(&tenants.label)) == id);
+        let note = format!("only the tenant {id} is compared; --tenant names another");
+        findings.notes.push(note);
+    }
     if targets.is_empty() && findings.is_same() {
         return Err(format!(
-            "{} has no targets; `ringscrape check service-discovery` shows why",
+            "{} has no such targets; `ringscrape check service-discovery` shows why",
             arguments.file.display()
         ));
     }

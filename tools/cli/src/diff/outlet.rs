@@ -4,6 +4,7 @@ use ringscrape_engine::config::{Config, Endpoint};
 use ringscrape_engine::scrape_once::Scraped;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Limit, Rules, Verdict};
+use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::ProtobufMessage;
 use std::sync::Arc;
 
@@ -50,6 +51,19 @@ impl Outlet {
 
     pub(super) fn endpoint(&self) -> &Endpoint {
         &self.first
+    }
+
+    /// The tenant to compare, if the endpoint sends to several.
+    pub(super) fn tenant<'a>(
+        &'a self,
+        wanted: Option<&'a str>,
+    ) -> Result<Option<(&'a Tenants, &'a str)>, &'static str> {
+        let Some(tenants) = &self.first.routing().tenants else {
+            return wanted.map_or(Ok(None), |_| Err("--tenant: the endpoint has no `tenant`"));
+        };
+        let id = wanted.or(tenants.default.as_deref());
+        let id = id.ok_or("the endpoint has several tenants: name one with --tenant")?;
+        Ok(Some((tenants, id)))
     }
 
     /// The series of a scrape as the receiver would get them.

@@ -120,6 +120,11 @@ impl Receiver {
         let write = parse(&endpoint.url, "`url`")?;
         let mut url = match &arguments.url {
             Some(url) => parse(url, "--query.url")?,
+            None if endpoint.routing().spread.is_some() => {
+                return Err(
+                    "give --query.url, for an API that has the series of all `urls`".into(),
+                );
+            }
             None => query_api(&write).ok_or_else(|| {
                 let url = endpoint.display_url();
                 format!("the query API of {url} is not known: give it with --query.url")
@@ -146,6 +151,10 @@ impl Receiver {
             timeout,
             runtime: runtime.map_err(|error| format!("cannot start: {error}"))?,
         })
+    }
+
+    pub(super) fn add_header(&mut self, name: &str, value: &str) {
+        self.headers.push((name.to_owned(), value.to_owned()));
     }
 
     /// The URL without credentials.

@@ -200,7 +200,9 @@ fn coalesce(mut values: Vec<Value>, variables: &mut Variables) -> Result<Value, 
     for value in values.into_iter().rev().filter(|value| !value.is_zero()) {
         result = match &value {
             Value::Text(text) => Value::Text(or_else(text, &result, variables)?),
-            Value::Export(id) if !result.is_zero() => return Err(format!("{id} may be empty at run time")),
+            Value::Export(id) if !result.is_zero() => {
+                return Err(format!("{id} may be empty at run time"));
+            }
             _ => value,
         };
     }
