@@ -216,15 +216,54 @@ impl Load {
     }
 }
 
+/// Stores the series that an old agent would have of the targets of the job `fleet`. They come from
+/// one page, which takes far less time than scraping each target.
+fn store_series(prometheus: &Prometheus, targets: usize) {
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a time after 1970");
+    let mut series = Vec::from_iter((0..5).map(|n| format!("m{{n=\"{n}\",")));
+    let automatic = [
+        "up",
+        "scrape_duration_seconds",
+        "scrape_samples_scraped",
+        "scrape_samples_post_metric_relabeling",
+        "scrape_series_added",
+    ];
+    series.extend(automatic.map(|name| format!("{name}{{")));
+    let mut page = String::new();
+    for start in &series {
+        let line = |n| {
+            format!(
+                "{start}job=\"fleet\",instance=\"{n}\"}} 1 {}\n",
+                now.as_millis()
+            )
+        };
+        page.extend((0..targets).map(line));
+    }
+    let exporter = Exporter::start(move |_| Page::text(page.clone()));
+    let mut all = job("all", &exporter);
+    all["honor_labels"] = json!(true);
+    all["scrape_interval"] = json!("10s");
+    let mut config = config(prometheus.address, "north", vec![all]);
+    config["remote_write"][0]["write_relabel_configs"] =
+        json!([{"source_labels": ["job"], "regex": "all", "action": "drop"}]);
+    let _agent = Running::start_temp(Engine::Ringscrape, &config.to_string(), &[]);
+    let stored = || prometheus.samples("count({job=\"fleet\"})").pop();
+    let state = || format!("{:?}", stored());
+    wait::until("all series are stored", LIMIT * 4, state, || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        stored().filter(|(_, count)| *count as usize == targets * series.len())
+    });
+}
+
 #[test]
-#[ignore = "scrapes 10,000 targets several times"]
+#[ignore = "scrapes 10,000 targets"]
 fn ten_thousand_targets_flood_neither_targets_nor_receiver() {
     const TARGETS: usize = 10_000;
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
     let (scrapes, queries) = (Arc::new(Load::default()), Arc::new(Load::default()));
-    let page: String = (0..20).map(|n| format!("m{{n=\"{n}\"}} 1\n")).collect();
+    let page: String = (0..5).map(|n| format!("m{{n=\"{n}\"}} 1\n")).collect();
     let load = scrapes.clone();
     let exporter = Exporter::start(move |_| {
         load.during(|| std::thread::sleep(std::time::Duration::from_millis(2)));
@@ -239,27 +278,15 @@ fn ten_thousand_targets_flood_neither_targets_nor_receiver() {
     });
     let mut fleet = job("fleet", &exporter);
     fleet["static_configs"] = exporter.static_configs(TARGETS as u64, "instance");
-    fleet["scrape_interval"] = json!("20s");
-    // The exporter has a thread for each connection.
-    fleet["disable_keepalive"] = json!(true);
     let mut config = config(address, "north", vec![fleet]);
-    let mut old = Running::start_temp(Engine::Ringscrape, &config.to_string(), &[]);
-    let stored = || (prometheus.samples("count(up == 1)").pop()).map(|(_, count)| count as usize);
-    let state = || format!("{:?} are up", stored());
-    wait::until("all targets are stored", LIMIT * 4, state, || {
-        std::thread::sleep(std::time::Duration::from_secs(1));
-        stored().filter(|count| *count == TARGETS)
-    });
-    old.process.terminate(LIMIT);
-    exporter.wait_idle();
-    scrapes.take();
+    store_series(&prometheus, TARGETS);
     config["scrape_configs"][0]["metric_relabel_configs"] =
-        json!([{"source_labels": ["n"], "regex": "7", "action": "drop"}]);
+        json!([{"source_labels": ["n"], "regex": "3", "action": "drop"}]);
     let flags = format!("--query.url http://{}", proxy.address());
     let (code, found) = diff(&config, &flags);
     assert_eq!(code, Some(3), "{found:#}");
     let series =
-        json!({"same": 24 * TARGETS, "gone": TARGETS, "new": 0, "renamed": 0, "ofRules": 0});
+        json!({"same": 9 * TARGETS, "gone": TARGETS, "new": 0, "renamed": 0, "ofRules": 0});
     assert_eq!(found["series"], series, "{found:#}");
     let [all, peak] = scrapes.take();
     assert!(
