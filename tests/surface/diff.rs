@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ringscrape_tests::command::{assert_contains, cli, run};
+use ringscrape_tests::command::{Output, assert_contains, cli, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::{temp_dir, write_file};
@@ -17,12 +17,18 @@ use serde_json::{Value, json};
 
 use crate::LIMIT;
 
+fn diff_text(config: &Value, flags: &str) -> Output {
+    let (dir, mut config) = (temp_dir(), config.clone());
+    config["global"]["scrape_interval"] = json!("1m");
+    config["global"]["scrape_timeout"] = json!("1m");
+    write_file(dir.path().join("r.yml"), config.to_string());
+    let mut command = cli(&["diff", "r.yml"]);
+    run(command.args(flags.split_whitespace()).current_dir(&dir))
+}
+
 /// Runs `diff` on `config` with JSON output. Returns the exit code and the findings.
 fn diff(config: &Value, flags: &str) -> (Option<i32>, Value) {
-    let dir = temp_dir();
-    write_file(dir.path().join("r.yml"), config.to_string());
-    let mut command = cli(&["diff", "r.yml", "--output", "json"]);
-    let output = run(command.args(flags.split_whitespace()).current_dir(&dir));
+    let output = diff_text(config, &format!("--output json {flags}"));
     let found = serde_json::from_str(&output.stdout).unwrap_or_else(|_| json!(output.stderr));
     (output.code, found)
 }
@@ -84,10 +90,9 @@ fn finds_each_difference(receiver: SocketAddr) {
     let state = || diff(&old, "--ignore s").1.to_string();
     let same = wait::until("nothing differs", LIMIT, state, || {
         let (code, found) = diff(&old, "--ignore s");
-        (code == Some(0)).then_some(found)
+        (code == Some(0) && found["targets"]["downAlready"] == 1).then_some(found)
     });
     assert_eq!(same["series"]["same"], 6 * 5 + 8, "{same:#}");
-    assert_eq!(same["targets"]["downAlready"], 1);
 
     jobs[0]["metric_relabel_configs"] = json!([
         drop("old"),
@@ -97,7 +102,13 @@ fn finds_each_difference(receiver: SocketAddr) {
     jobs[1] = job("door", &exporter);
     jobs.remove(4);
     let mut new = config(receiver, "north", jobs);
-    let (code, found) = diff(&new, "");
+    // A scrape of the old agent that times out ends its series for a moment.
+    let state = || diff(&new, "").1.to_string();
+    let (code, found) = wait::until("the old agent's series are there", LIMIT, state, || {
+        let (code, found) = diff(&new, "");
+        let counts = ["same", "renamed"].map(|key| &found["series"][key]);
+        (counts == [4 * 5 + 3, 3] && found["targets"]["failing"] == 1).then_some((code, found))
+    });
     assert_eq!(code, Some(3), "{found:#}");
     let rows = |list: &str, fields: [&str; 2]| {
         let rows = found[list].as_array().into_iter().flatten();
@@ -121,9 +132,7 @@ fn finds_each_difference(receiver: SocketAddr) {
     // A target whose `instance` changes is still recognised.
     new["scrape_configs"][3]["relabel_configs"] =
         json!([{"target_label": "instance", "replacement": "box"}]);
-    let dir = temp_dir();
-    write_file(dir.path().join("r.yml"), new.to_string());
-    let text = run(cli(&["diff", "r.yml", "--job", "down"]).current_dir(&dir)).expect(3);
+    let text = diff_text(&new, "--job down").expect(3);
     assert_contains(&text.stdout, "5  instance has another value\n");
     assert_contains(&text.stdout, "0 the same, 5 renamed, 0 new, 0 gone\n");
     // Nothing of all this was sent.

@@ -105,7 +105,9 @@ fn exporters_of_databases_and_probes_keep_their_labels() {
             labels  = {name = "front"}
           }
         }
-        prometheus.exporter.snmp "e" { targets = [{name = "sw", address = "sw.example", auth = "v2"}] }
+        prometheus.exporter.snmp "e" {
+          targets = [{name = "sw", address = "sw.example", auth = "v2"}]
+        }
         prometheus.scrape "all" {
           targets = concat(
             prometheus.exporter.mysql.a.targets, prometheus.exporter.mysql.b.targets,
@@ -147,7 +149,9 @@ fn variables_secrets_and_the_host_name_stay_references() {
           name      = "keys"
         }
         prometheus.scrape "a" {
-          targets         = [{__address__ = "TARGET", tier = coalesce(env("TIER"), env("RING"), "dev")}]
+          targets         = [
+            {__address__ = "TARGET", tier = coalesce(env("TIER"), env("RING"), "dev")},
+          ]
           forward_to      = [prometheus.remote_write.out.receiver]
           scrape_interval = coalesce(sys.env("EVERY"), "1s")
           scrape_timeout  = string.format("%ds", 7 - 2 * 3)
