@@ -33,17 +33,17 @@ const NOT_TOGETHER: [(&str, &str, &str); 6] = [
 
 const NONE: &str = "none (not in Prometheus)";
 pub(crate) const URLS_KEY: Key = key("urls", "list of URLs", NONE).doc(
-    "Instead of `url`: [several receivers](routing.md#several-urls) that share the series. Needs \
+    "Instead of `url`: [several receivers](shaping.md#several-urls) that share the series. Needs \
      `name`.",
 );
 pub(crate) const SPREAD_KEY: Key =
     key("spread", "mapping", NONE).doc("How series are divided among `urls`.");
 pub(crate) const TENANT_KEY: Key = key("tenant", "mapping", NONE)
-    .doc("Sends each target's samples to [the tenant that its label names](routing.md#tenants).");
+    .doc("Sends each target's samples to [the tenant that its label names](shaping.md#tenants).");
 pub(crate) const RATE_LIMIT_KEY: Key = key("rate_limit", "mapping", NONE)
-    .doc("[The most that this process sends](routing.md#a-rate-limit) to each URL.");
+    .doc("[The most that this process sends](shaping.md#a-rate-limit) to each URL.");
 pub(crate) const FRESH_FIRST_KEY: Key = key("fresh_first", "mapping", NONE).doc(
-    "After an outage, sends [new samples before the backlog](routing.md#fresh-samples-first).",
+    "After an outage, sends [new samples before the backlog](shaping.md#fresh-samples-first).",
 );
 
 pub(crate) const TENANT: Section = Section::new(
