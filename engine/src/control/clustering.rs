@@ -16,6 +16,7 @@ mod leave;
 mod log_files;
 mod log_move;
 mod marks;
+mod moved_logs;
 mod notices;
 mod predecessors;
 mod relay;
@@ -152,6 +153,7 @@ impl Clustering {
             serving: Serving {
                 adopted: Adopted::new(storage_path, peers, links.clone()),
                 notices: Default::default(),
+                moved_logs: moved_logs::read(storage_path).into(),
                 links,
                 predecessors,
             },

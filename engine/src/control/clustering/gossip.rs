@@ -136,7 +136,18 @@ impl GossipPeers {
     /// Sends a notice to this node and to all running others. Returns whether all active ones got
     /// it.
     pub(super) async fn tell_all(&self, notice: &Request) -> bool {
+        self.tell(self.running().await, notice).await
+    }
+
+    /// Like `tell_all`, but `node` counts as active whatever the failure detector says of it.
+    pub(super) async fn tell_all_and(&self, node: &str, notice: &Request) -> bool {
         let mut nodes = self.running().await;
+        nodes.retain(|(name, _)| **name != *node);
+        nodes.push((node.into(), true));
+        self.tell(nodes, notice).await
+    }
+
+    async fn tell(&self, mut nodes: Vec<(Arc<str>, bool)>, notice: &Request) -> bool {
         nodes.push((self.me.clone(), false));
         let mut have_all = true;
         for some in nodes.chunks(NOTICES_AT_ONCE) {

@@ -7,6 +7,7 @@ use super::adopted::{Adopted, Unsent, on_disk};
 use super::gossip::GossipPeers;
 use super::handover::by_shard;
 use super::log_files;
+use super::moved_logs::{self, MovedLog};
 use super::predecessors::Predecessors;
 use super::requests::{self, Manifest, Request, Source};
 use crate::control::log_sender::lacking;
@@ -115,13 +116,23 @@ impl LogMover {
 
     /// Tells all nodes that a log has moved, and returns whether all active ones got the message. A
     /// node that misses it keeps asking this node whether the log is sent, so the log must then
-    /// stay here too.
+    /// stay here too. The move is saved for the other nodes, which ask after a restart of this one.
     async fn announce(&self, from: Source, to: Source) -> bool {
-        let have_all = self.peers.tell_all(&Request::LogMoved { from, to }).await;
-        if !have_all {
+        let notice = Request::LogMoved {
+            from: from.clone(),
+            to: to.clone(),
+        };
+        let at_ms = clock::now_ms();
+        // The adopter has just answered, even if it stalled meanwhile and was declared dead.
+        if !self.peers.tell_all_and(&to.node, &notice).await {
             info!("not all nodes know that the log moved; this node sends it too if it restarts");
+            return false;
         }
-        have_all
+        let saved = moved_logs::add(&self.storage_path, MovedLog { from, to, at_ms }).await;
+        if let Err(error) = &saved {
+            warn!(%error, "cannot save where the log moved; this node sends it too if it restarts");
+        }
+        saved.is_ok()
     }
 
     /// Copies a log to the first peer that accepts it. Returns its new location and the manifest of

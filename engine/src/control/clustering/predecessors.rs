@@ -13,6 +13,7 @@
 
 mod waits;
 
+use super::moved_logs::MovedLog;
 use super::requests::{self, Request, Source};
 use crate::api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
 use crate::control::outage::endpoints_down;
@@ -274,7 +275,10 @@ impl Predecessors {
             self.waits.save().await;
             match self.ask(&source).await {
                 Ok(()) => {}
-                Err(AskError::Unsupported(_)) => self.release(is_its, &[]).await,
+                Err(AskError::Unsupported(_)) => match self.follow_moves(&source).await {
+                    Ok(()) => self.release(is_its, &[]).await,
+                    Err(_) => self.release_working().await,
+                },
                 Err(AskError::Unavailable(_)) => self.release_working().await,
             }
             let is_old = |wait: &Wait| is_its(wait) && wait.since.elapsed() > WAIT_MAX;
@@ -339,6 +343,7 @@ impl Predecessors {
         let Answer::Lacking(lacking) = self.answer(source, question).await? else {
             return Err(AskError::WRONG_ANSWER);
         };
+        self.follow_moves(source).await?;
         self.waits.change(is_its, |wait| {
             (wait.answered_at, wait.is_after_crash) = (Instant::now(), false);
             wait.is_expected_back = false;
@@ -346,6 +351,23 @@ impl Predecessors {
         for (mark, lacking) in marks.iter().zip(lacking) {
             let has_mark = |wait: &Wait| is_its(wait) && wait.mark.as_ref() == Some(mark);
             self.release(has_mark, &lacking).await;
+        }
+        Ok(())
+    }
+
+    /// Redirects the waits for `source` if its node gave that log away and restarted, because the
+    /// node then answers that the log is sent. Call it after such an answer, and before acting on
+    /// it: the node may restart between any two questions.
+    async fn follow_moves(&self, source: &Source) -> Result<(), AskError> {
+        let request = (&Request::MovedLogs, &[][..]);
+        let asked = requests::ask(&*self.peers, &source.node, request, ANSWER_TIMEOUT);
+        let moves: Vec<MovedLog> = match asked.await {
+            // Nodes of a release without this request give no logs away.
+            Err(AskError::Unsupported(_)) => Vec::new(),
+            answer => answer?,
+        };
+        for one in moves.iter().filter(|one| one.from == *source) {
+            self.moved(source, &one.to, one.at_ms).await;
         }
         Ok(())
     }

@@ -42,6 +42,8 @@ pub(super) enum Request {
     /// Asks for the latest `LogMoved`, `Left` and `LogStays` requests that the node got. The reply
     /// is a `Heard`.
     Notices,
+    /// Asks which logs the node gave away before it last started. The reply is a `Vec<MovedLog>`.
+    MovedLogs,
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
     AboutLog { log: String, question: Question },

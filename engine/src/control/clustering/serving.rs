@@ -1,11 +1,13 @@
 //! Answers the requests of other nodes that need no state of the control loop.
 
 use super::adopted::Adopted;
+use super::moved_logs::MovedLog;
 use super::notices::{Notice, Notices};
 use super::predecessors::Predecessors;
 use super::relay::Links;
 use super::requests::{Request, encode};
 use bytes::Bytes;
+use std::sync::Arc;
 
 /// The components of this node that answer other nodes' requests.
 #[derive(Clone)]
@@ -13,6 +15,8 @@ pub(super) struct Serving {
     pub(super) links: Links,
     pub(super) adopted: Adopted,
     pub(super) notices: Notices,
+    /// The logs that earlier runs of this node gave away.
+    pub(super) moved_logs: Arc<[MovedLog]>,
     /// Tracks the samples in this node's own log that are held back until their targets' previous
     /// owners have sent older ones.
     pub(super) predecessors: Predecessors,
@@ -56,6 +60,7 @@ impl Serving {
             Request::Left { node } => self.hear(Notice::Left { node }).await,
             Request::LogStays { node } => self.hear(Notice::Stays { node }).await,
             Request::Notices => encode(&self.notices.all(), &[]),
+            Request::MovedLogs => encode(&&*self.moved_logs, &[]),
             Request::Forget { node } => {
                 for predecessors in self.all_predecessors() {
                     predecessors.forget(&node).await;

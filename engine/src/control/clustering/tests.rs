@@ -1,6 +1,7 @@
 //! Tests how new owners wait for previous owners to send their samples, with real queues in
 //! simulated shards.
 
+use super::requests::{Request, Source};
 use super::*;
 use crate::api::cluster::peers;
 use crate::import::tests::empty_scrape;
@@ -65,15 +66,26 @@ async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
     }
 }
 
-/// A fake transport to a single node, which answers under any name except `silent`.
+/// A fake transport to a single node with this storage directory. It answers as the release without
+/// tagged requests under any name except `silent` and `restarted`.
 #[derive(Debug)]
-struct Link(mpsc::Sender<Query>);
+struct Link(mpsc::Sender<Query>, PathBuf);
 
 impl peers::Peers for Link {
     fn ask(&self, node: &str, question: Vec<u8>) -> peers::Answering {
         let queries = self.0.clone();
-        match node {
-            "silent" => Box::pin(async { Err("no answer".to_owned()) }),
+        let reply = |bytes: Vec<u8>| -> peers::Answering { Box::pin(async { Ok(bytes) }) };
+        match (
+            node,
+            requests::decode(&question).map(|(request, _)| request),
+        ) {
+            ("silent", _) => Box::pin(async { Err("no answer".to_owned()) }),
+            ("restarted", Some(Request::MovedLogs)) => {
+                reply(requests::encode(&moved_logs::read(&self.1), &[]))
+            }
+            ("restarted", Some(Request::AboutLog { .. })) => {
+                reply(requests::encode(&None::<peers::Answer>, &[]))
+            }
             _ => Box::pin(async move { Ok(peers::answer(&queries, &question).await) }),
         }
     }
@@ -92,11 +104,12 @@ impl Node {
         let (shard, messages) = mpsc::channel(16);
         task::spawn_local(run_shard(messages));
         let (link, queries) = mpsc::channel(16);
+        let dir = TempDir::new().unwrap();
         Self {
-            dir: TempDir::new().unwrap(),
             marks: Marks::new(vec![shard.clone()]),
             shard,
-            link: Arc::new(Link(link)),
+            link: Arc::new(Link(link, dir.path().to_owned())),
+            dir,
             queries: Some(queries),
         }
     }
@@ -136,7 +149,7 @@ impl Node {
         };
         let id = handover::id(&bytes);
         to.follow(
-            requests::Source::own_log_of("other"),
+            Source::own_log_of("other"),
             id,
             vec![[target].into()],
             predecessors::Cause::Handover,
@@ -216,7 +229,7 @@ async fn only_a_takeover_before_the_comeback_gets_its_mark() {
 async fn a_silent_node_has_vanished_unless_it_is_expected_back() {
     let node = Node::new();
     let waiting = node.predecessors(&node);
-    let (source, targets) = (requests::Source::own_log_of("silent"), vec![[1u64].into()]);
+    let (source, targets) = (Source::own_log_of("silent"), vec![[1u64].into()]);
     (waiting.follow(source, 1, targets, predecessors::Cause::Handover)).await;
     node.until_waits_for(&["silent"]).await;
     assert!(waiting.vanished(Duration::MAX).is_empty());
@@ -224,4 +237,55 @@ async fn a_silent_node_has_vanished_unless_it_is_expected_back() {
     assert!(waiting.vanished(Duration::ZERO).contains("silent"));
     waiting.expect_back("silent", i64::MAX);
     assert!(waiting.vanished(Duration::ZERO).is_empty());
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_wait_follows_a_log_that_moved_without_a_notice_before_its_node_restarted() {
+    let at_ms = clock::now_ms();
+    // A wait that began after the move is for the log of the node's next run, which is sent.
+    for (since_ms, waits_for) in [(at_ms - 1, &["silent"][..]), (at_ms + 1, &[][..])] {
+        for log in [None, Some("0123456789abcdef")] {
+            let (node, mut other) = (Node::new(), Node::new());
+            let source = |node: &str, log: Option<&str>| Source {
+                node: node.to_owned(),
+                log: log.map(str::to_owned),
+            };
+            let from = source("restarted", log);
+            let to = source("silent", Some("0123456789abcdef"));
+            let moved = moved_logs::MovedLog { from, to, at_ms };
+            moved_logs::add(other.dir.path(), moved).await.unwrap();
+            let parts = serde_json::json!([{"targets": [1], "segment": 0, "offset": 0}]);
+            let wait = serde_json::json!({"parts": parts, "log": log, "since_ms": since_ms});
+            let text = serde_json::json!({"restarted": [wait]}).to_string();
+            std::fs::write(node.dir.path().join("handovers.json"), text).unwrap();
+            other.start_answering();
+            node.predecessors(&other).resume().await;
+            node.until_waits_for(waits_for).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "local")]
+async fn an_adopter_that_does_not_count_as_running_must_still_hear_of_the_move() {
+    let (mailbox, mut sent) = mpsc::channel(1);
+    let peers = gossip::GossipPeers {
+        me: "me".into(),
+        mailbox,
+        loopback: mpsc::channel(1).0.downgrade(),
+    };
+    // No member is known to run, and none answers.
+    let (asked, mut names) = mpsc::unbounded_channel();
+    task::spawn(async move {
+        while let Some(message) = sent.recv().await {
+            if let ToGossip::Ask { to, .. } = message {
+                asked.send(to).unwrap();
+            }
+        }
+    });
+    let (from, to) = (Source::own_log_of("me"), Source::own_log_of("adopter"));
+    let notice = Request::LogMoved { from, to };
+    assert!(peers.tell_all(&notice).await);
+    assert!(!peers.tell_all_and("adopter", &notice).await);
+    drop(peers);
+    assert_eq!(names.recv().await.as_deref(), Some("adopter"));
 }
