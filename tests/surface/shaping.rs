@@ -1,5 +1,6 @@
 //! Tests downsampling and aggregation in one process.
 
+mod changes;
 mod convert;
 mod vmagent;
 

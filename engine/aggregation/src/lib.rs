@@ -34,7 +34,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use checkpoint::Checkpoint;
+pub use checkpoint::{Checkpoint, Coverage};
 pub use collector::{Collector, Conditions, Partial};
 pub use lane::Naming;
 pub use merger::{Ending, Merger};

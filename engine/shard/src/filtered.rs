@@ -1,5 +1,6 @@
 //! Shows an endpoint's queue only what downsampling and aggregation leave of the log.
 
+use crate::aggregating::RunningRules;
 use ringscrape_aggregation::{RawFilter, is_own};
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::source::{LogSource, Next};
@@ -11,6 +12,10 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Filter {
     raw: Option<RawFilter>,
+    /// `None` if the process has run no rule.
+    rules: Option<RunningRules>,
+    /// Whether `raw` is set up for the live log or for an old one. `None` if it is outdated.
+    is_live: Option<bool>,
     /// The endpoint's identities if it reads the records of other endpoints too.
     backfilled: Option<Vec<Box<str>>>,
 }
@@ -22,11 +27,30 @@ impl Filter {
         self.backfilled = identities;
     }
 
-    /// The records of `source` as the endpoint gets them.
-    pub(crate) fn over<S: LogSource>(&mut self, endpoint: &Endpoint, source: S) -> Filtered<'_, S> {
+    pub(crate) fn set_rules(&mut self, rules: Option<&RunningRules>) {
+        if self.rules.as_ref() != rules {
+            (self.rules, self.is_live) = (rules.cloned(), None);
+        }
+    }
+
+    /// The records of `source`, which is the live log or an old one, as the endpoint gets them.
+    pub(crate) fn over<S: LogSource>(
+        &mut self,
+        endpoint: &Endpoint,
+        is_live: bool,
+        source: S,
+    ) -> Filtered<'_, S> {
         let shaping = endpoint.write_relabel_configs.shaping();
         if self.raw.as_ref().map(|own| Arc::as_ptr(own.shaping())) != shaping.map(Arc::as_ptr) {
             self.raw = shaping.cloned().map(RawFilter::new);
+            self.is_live = None;
+        }
+        if self.is_live.replace(is_live) != Some(is_live)
+            && let (Some(raw), Some(running)) = (&mut self.raw, &self.rules)
+        {
+            let rules = raw.shaping().rules.iter();
+            let after_ms = rules.map(|rule| running.cover_after_ms(endpoint, rule, is_live));
+            raw.set_covered(after_ms.collect());
         }
         Filtered(self, source)
     }

@@ -149,21 +149,25 @@ impl Sender {
                     self.backfill_until = log.cursors().backfill_until(&self.endpoint.identity);
                     self.set_wanted(old_logs);
                 }
-                let source = &mut self.filter.over(&self.endpoint, self.reader.over(log));
+                let source = &mut self
+                    .filter
+                    .over(&self.endpoint, true, self.reader.over(log));
                 self.queue.poll(source, now, free, out)
             }
             Stage::Reading(dir) if let Some(segments) = old_logs.segments(dir) => {
-                let source = &mut self
-                    .filter
-                    .over(&self.endpoint, self.reader.over_files(segments));
+                let source =
+                    &mut self
+                        .filter
+                        .over(&self.endpoint, false, self.reader.over_files(segments));
                 self.queue.poll(source, now, free, out)
             }
             // The directory is gone, but batches that were already read must be sent.
             Stage::Reading(dir) if old_logs.is_deleted(dir) => {
                 let nothing = Segments::default();
-                let source = &mut self
-                    .filter
-                    .over(&self.endpoint, self.reader.over_files(&nothing));
+                let source =
+                    &mut self
+                        .filter
+                        .over(&self.endpoint, false, self.reader.over_files(&nothing));
                 self.queue.poll(source, now, free, out)
             }
             _ => Polled::default(),

@@ -4,6 +4,7 @@
 use super::notices::report;
 use super::old_logs::{Identities, OldShardLogs, Stage};
 use super::sender::{Sender, reader};
+use crate::aggregating::RunningRules;
 use crate::figures::EndpointFigures;
 use crate::mailbox::EndpointLink;
 use crate::{clock, routing};
@@ -47,6 +48,7 @@ pub(crate) struct Sending {
     /// The endpoints that were down when the previous run ended.
     pub(crate) were_down: Arc<[String]>,
     pub(crate) trusts_cursors: bool,
+    pub(crate) rules: Option<RunningRules>,
 }
 
 impl Sending {
@@ -70,6 +72,7 @@ impl Sending {
             held_back: BTreeMap::new(),
             were_down: Arc::default(),
             trusts_cursors: false,
+            rules: None,
         }
     }
 
@@ -254,6 +257,7 @@ impl Sending {
                 false => 0,
             };
             let free = sender.throttle.allows(free, now.monotonic_ms);
+            sender.filter.set_rules(self.rules.as_ref());
             let polled = sender.read(log, old_logs, now, free, &mut self.polled);
             wake_at_ms = wake_at_ms.min(sender.throttle.spend(&self.polled, now.monotonic_ms));
             for request in self.polled.drain(..) {

@@ -71,3 +71,27 @@ fn downsampling_keeps_one_scrape_per_interval_and_all_markers() {
     // Records that were held back are read a second time.
     assert_eq!(sent(55), later);
 }
+
+#[test]
+fn an_input_is_sent_unless_a_rule_covers_its_scrape() {
+    let first = scrape(1, 0, &[("a", 1.0), ("b", 2.0)]);
+    let at = |second| {
+        let mut record = first.clone();
+        record.timestamp_ms = ms(second);
+        Arc::new(record)
+    };
+    for (second_match, keys, expected) in [
+        ("match: b", "", ["a:1 b:2 u:1", "b:2 u:1", "u:1"]),
+        ("match: b", "drop_input: true", ["a:1 b:2", "b:2", ""]),
+        ("name: all", "", ["a:1 b:2 u:1", "b:2 u:1", ""]),
+    ] {
+        let rule = |own| format!("{{{own}, interval: 1m, outputs: [sum]}}");
+        let rules = [rule("match: a"), rule(second_match)].join(", ");
+        let keys = format!("aggregation: {{rules: [{rules}], {keys}}}");
+        let mut filter = RawFilter::new(shaping(&keys));
+        assert_eq!(names(filter.apply(&at(10))), expected[2], "{keys}");
+        filter.set_covered(vec![ms(10), ms(20)]);
+        let sent = [10, 20, 30].map(|second| names(filter.apply(&at(second))));
+        assert_eq!(sent, expected, "{keys}");
+    }
+}

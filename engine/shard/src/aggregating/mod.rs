@@ -9,6 +9,7 @@ mod rules;
 mod task;
 
 pub use merging::RuleFigures;
+pub(crate) use rules::RunningRules;
 pub use rules::{Aggregation, RuleView};
 
 use crate::Shard;
@@ -143,6 +144,7 @@ impl Shard {
                 own.jobs_hash = jobs_hash;
                 let is_clustered = rules.iter().any(|rule| rule.naming.node.is_some());
                 self.scrapes.moves.set(!rules.is_empty(), is_clustered);
+                self.sending.rules = Some(RunningRules::new(rules));
             }
             Content::Loaded {
                 serial,

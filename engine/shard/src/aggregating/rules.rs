@@ -2,7 +2,8 @@
 
 use super::merging::{self, Job, RuleFigures};
 use super::{Content, Mailbox, Message};
-use ringscrape_aggregation::{Merger, Naming};
+use crate::clock;
+use ringscrape_aggregation::{Coverage, Merger, Naming};
 use ringscrape_config::{Endpoint, ScrapeConfig, settings_hash};
 use ringscrape_model::relabel::shaping::AggregationRule;
 use ringscrape_wal::definition::Route;
@@ -21,6 +22,7 @@ pub(super) struct Rule {
     pub(super) files: Vec<u64>,
     /// If it replaces a rule whose results may have the same names: the time of their last ones.
     pub(super) after_ms: Option<i64>,
+    coverage: Coverage,
     pub(super) figures: Arc<Mutex<RuleFigures>>,
     pub(super) jobs: mpsc::Sender<Job>,
 }
@@ -43,6 +45,7 @@ impl Rule {
             naming: self.naming.clone(),
             files: self.files.clone(),
             after_ms: self.after_ms,
+            coverage: self.coverage,
             figures: self.figures.clone(),
         }
     }
@@ -56,6 +59,44 @@ impl Rule {
     }
 }
 
+/// Tells the endpoints' filters which inputs are aggregated. Only clones are equal.
+#[derive(Clone)]
+pub(crate) struct RunningRules(Arc<[Rule]>);
+
+impl PartialEq for RunningRules {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl RunningRules {
+    pub(super) fn new(rules: Arc<[Rule]>) -> Self {
+        Self(rules)
+    }
+
+    /// The timestamp after which the inputs of `rule` are aggregated, in the live log or in an old
+    /// one. During a reload, `endpoint` may be older than the running rules.
+    pub(crate) fn cover_after_ms(
+        &self,
+        endpoint: &Endpoint,
+        rule: &AggregationRule,
+        is_live: bool,
+    ) -> i64 {
+        let earliest_ms = |is_of: &dyn Fn(&Endpoint) -> bool| {
+            let rules = self.0.iter().filter(|own| is_of(&own.endpoint));
+            let rules = rules.filter(|own| own.naming.rule.selectors == rule.selectors);
+            let after_ms = |own: &Rule| match is_live && own.coverage.has_backlog {
+                true => i64::MIN,
+                false => own.coverage.after_ms,
+            };
+            rules.map(after_ms).min()
+        };
+        earliest_ms(&|own| own.identity == endpoint.identity)
+            .or_else(|| earliest_ms(&|own| own.former_identities.contains(&endpoint.identity)))
+            .unwrap_or(i64::MAX)
+    }
+}
+
 /// The aggregation rules of a process.
 pub struct Aggregation {
     folder: PathBuf,
@@ -65,6 +106,7 @@ pub struct Aggregation {
     jobs: Option<mpsc::Sender<Job>>,
     rules: Arc<[Rule]>,
     serials: u64,
+    has_started: bool,
 }
 
 impl Aggregation {
@@ -77,6 +119,7 @@ impl Aggregation {
             jobs: None,
             rules: Arc::default(),
             serials: 0,
+            has_started: false,
         }
     }
 
@@ -95,6 +138,7 @@ impl Aggregation {
                 rules.push(self.rule(endpoint, rule, node, endpoints));
             }
         }
+        let is_start = !std::mem::replace(&mut self.has_started, true);
         if rules.is_empty() && self.rules.is_empty() {
             return;
         }
@@ -103,6 +147,8 @@ impl Aggregation {
         for rule in rules.iter_mut().filter(|rule| !is_in(&self.rules, rule)) {
             let is_replacement = gone.iter().any(|old| may_have_same_names(old, rule));
             rule.after_ms = is_replacement.then_some(now_ms + 2);
+            let saved = is_start.then(|| merging::saved_coverage(&self.folder, &rule.files));
+            rule.coverage = saved.flatten().unwrap_or_else(|| coverage(rule, &gone));
         }
         self.rules = rules.into();
         let jobs_hash = (jobs.iter()).fold(0, |sum: u64, job| sum.wrapping_add(settings_hash(job)));
@@ -149,6 +195,7 @@ impl Aggregation {
             },
             files,
             after_ms: running.and_then(|own| own.after_ms),
+            coverage: running.map(|own| own.coverage).unwrap_or_default(),
             figures: running.map(|own| own.figures.clone()).unwrap_or_default(),
             jobs: jobs.clone(),
         }
@@ -162,6 +209,19 @@ impl Aggregation {
     /// The running rules.
     pub fn views(&self) -> Vec<RuleView> {
         self.rules.iter().map(Rule::view).collect()
+    }
+}
+
+/// What a new rule covers, together with a rule that had the same inputs until now. No rule reads
+/// the logs of an earlier number of shards, and one that replaces another skips the backlog.
+fn coverage(new: &Rule, gone: &[&Rule]) -> Coverage {
+    let before = gone.iter().find(|old| {
+        old.endpoint.identity == new.endpoint.identity
+            && old.naming.rule.selectors == new.naming.rule.selectors
+    });
+    Coverage {
+        after_ms: before.map_or_else(clock::now_ms, |old| old.coverage.after_ms),
+        has_backlog: new.after_ms.is_none() || before.is_some_and(|old| old.coverage.has_backlog),
     }
 }
 

@@ -1,0 +1,126 @@
+//! Checks that no input is lost when rules change, and that no state outlasts its rule.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use ringscrape_tests::engine::Running;
+use ringscrape_tests::exporter::{Exporter, Page};
+use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::recorder::{Recorder, Sample};
+use ringscrape_tests::wait;
+
+use crate::{LIMIT, ringscrape};
+
+/// A target whose metrics `a` and `b` have the scrape's number, and two receivers. `far` has the
+/// rules, and is away at first.
+struct Setup {
+    exporter: Exporter,
+    near: Recorder,
+    far: Recorder,
+}
+
+impl Setup {
+    fn new() -> Self {
+        let far = Recorder::start();
+        far.set_unavailable(true);
+        Self {
+            exporter: Exporter::start(|own| Page::text(format!("a {0}\nb {0}\n", own.number))),
+            near: Recorder::start(),
+            far,
+        }
+    }
+
+    /// Runs a rule that matches these names, or none if `names` is empty.
+    fn config(&self, names: &str, output: &str) -> String {
+        let rule = format!(
+            ", aggregation: {{rules: [{{match: '{{__name__=~\"{names}\"}}', interval: 1s, \
+             by: [job], outputs: [{output}]}}]}}"
+        );
+        let queue = "queue_config: {batch_send_deadline: 100ms, max_backoff: 100ms, \
+                     capacity: 10, max_samples_per_send: 10}";
+        format!(
+            "global: {{scrape_interval: 100ms}}\n\
+             scrape_configs: [{{job_name: j, static_configs: {}}}]\n\
+             remote_write: [{{url: '{}', {queue}}}, {{name: far, url: '{}', {queue}{}}}]\n",
+            self.exporter.static_configs(1, "pod"),
+            self.near.url("w"),
+            self.far.url("w"),
+            if names.is_empty() { "" } else { &rule },
+        )
+    }
+
+    /// Waits for `count` more scrapes, and returns the numbers of all so far.
+    fn scrape(&self, count: usize) -> BTreeSet<u64> {
+        let is_b = |own: &Sample| own.name() == "b" && !own.is_stale();
+        self.near
+            .wait_for("w", self.near.count("w", is_b) + count, is_b);
+        BTreeSet::from_iter(self.near.values("w", "b"))
+    }
+
+    /// Ends the outage, and waits until `far` has these scrapes of `b` raw, and then results.
+    #[track_caller]
+    fn expect_raw(&self, backlog: &BTreeSet<u64>) {
+        self.far.set_unavailable(false);
+        let raw = || BTreeSet::from_iter(self.far.values("w", "b"));
+        let state = || format!("{:?} of {backlog:?}", raw());
+        wait::until("the backlog arrives raw", LIMIT, state, || {
+            raw().is_superset(backlog).then_some(())
+        });
+        // The second of these began after the rule.
+        let covered = self.scrape(2).last().copied();
+        let last = || self.far.values("w", "b:1s_by_job_last").last().copied();
+        wait::until_true("later scrapes are aggregated", LIMIT, || last() > covered);
+        assert!(raw().last().copied() < last(), "{}", state());
+    }
+}
+
+fn checkpoints(dir: &Path) -> usize {
+    let storages = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let folders = storages.flat_map(|own| std::fs::read_dir(own.path().join("aggregation")));
+    let files = folders.flatten().flatten();
+    files.filter(|own| own.path().extension().is_none()).count()
+}
+
+#[test]
+fn a_wider_match_loses_no_backlog_even_after_a_restart() {
+    let Some(engine) = ringscrape() else { return };
+    let (setup, dir) = (Setup::new(), temp_dir());
+    let config = setup.config("a", "last");
+    let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
+    let backlog = setup.scrape(10);
+    assert_eq!(running.reload(&setup.config("a|b", "last")).status, 200);
+    setup.scrape(15);
+    running.process.kill();
+    running.restart();
+    setup.expect_raw(&backlog);
+}
+
+#[test]
+fn a_new_rule_loses_no_backlog_of_another_number_of_shards() {
+    let Some(engine) = ringscrape() else { return };
+    let (setup, dir) = (Setup::new(), temp_dir());
+    let config = setup.config("a", "last");
+    let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
+    wait::until_true("there is a checkpoint", LIMIT, || {
+        checkpoints(dir.path()) == 1
+    });
+    let backlog = setup.scrape(10);
+    assert!(running.process.terminate(LIMIT).success());
+    let added = "rules: [{match: b, interval: 1s, by: [job], outputs: [last]}, ";
+    let config = config.replace("rules: [", added);
+    let _running = Running::start(engine, dir.path(), &config, &["--shards=2"]).ready();
+    setup.expect_raw(&backlog);
+    // The rule that was there before has aggregated its inputs.
+    assert_eq!(setup.far.values("w", "a"), [0; 0]);
+}
+
+#[test]
+fn other_outputs_send_no_backlog_raw() {
+    let Some(engine) = ringscrape() else { return };
+    let setup = Setup::new();
+    let running = Running::start_temp(engine, &setup.config("b", "max"), &["--shards=1"]).ready();
+    setup.scrape(10);
+    assert_eq!(running.reload(&setup.config("b", "last")).status, 200);
+    setup.expect_raw(&BTreeSet::new());
+    assert_eq!(setup.far.values("w", "b"), [0; 0]);
+}
