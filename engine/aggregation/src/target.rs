@@ -62,6 +62,8 @@ pub(crate) struct Tracked {
     /// The latest native histograms and their times, by the id of the input.
     histograms: BTreeMap<u64, (Box<[u8]>, i64)>,
     pub(crate) last_ms: i64,
+    /// The timestamp of the last scrape that was counted here. Unlike `last_ms`, no note sets it.
+    pub(crate) counted_ms: i64,
     /// How long the rule has run without a record of the target. Downtime does not count.
     pub(crate) idle_ms: i64,
     /// From when on another node counts the target.

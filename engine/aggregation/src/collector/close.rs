@@ -50,7 +50,9 @@ impl Collector {
         self.targets.retain(|_, own| {
             // From the first scrape elsewhere on, the target's rate and value count there.
             if own.left_ms.is_some_and(|left_ms| left_ms <= end_ms) {
+                let counted_ms = own.counted_ms;
                 *own = Tracked::moved(end_ms);
+                own.counted_ms = counted_ms;
                 return needs.firsts;
             }
             let is_live = end_ms.saturating_sub(own.last_ms) <= live_ms;

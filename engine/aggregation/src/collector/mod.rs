@@ -84,6 +84,8 @@ pub struct Collector {
     read: Position,
     /// The latest timestamp that has been read.
     newest_ms: i64,
+    /// The time of the last call of `work`.
+    now_ms: i64,
     /// Records that have been read, but not looked at for the open interval.
     unsorted: VecDeque<Entry>,
     /// Records of later intervals, all before `unsorted` in the log.
@@ -121,6 +123,7 @@ impl Collector {
             },
             read: from,
             newest_ms: 0,
+            now_ms,
             unsorted: VecDeque::new(),
             later: Vec::new(),
             held: AHashMap::new(),
@@ -216,6 +219,7 @@ impl Collector {
     /// Processes records until none is left, or about `budget` samples are used up. Returns whether
     /// the open interval has all that was pushed.
     pub fn work(&mut self, budget: &mut usize, now_ms: i64) -> bool {
+        self.now_ms = now_ms;
         if self.newest_ms > now_ms + LOOKBACK_MS {
             // The clock was set back.
             self.newest_ms = 0;
@@ -251,11 +255,21 @@ impl Collector {
         }
     }
 
+    /// Whether the target has been counted up to this time. Records that are rewritten after a disk
+    /// failure get later positions, so a restart may read them again. A time in the future is from
+    /// before the clock was set back, and does not hold up the target.
+    fn is_counted(&self, key: u64, at_ms: i64) -> bool {
+        let own = self.targets.get(&key);
+        own.is_some_and(|own| (at_ms..=self.now_ms).contains(&own.counted_ms))
+    }
+
     fn take_note(&mut self, key: u64, note: Note, at_ms: i64) {
         self.release(key);
         let is_known = |own: &Tracked| own.left_ms.is_none();
         match note {
             Note::Replica => self.ignore_replica(key),
+            Note::Left { at_ms } if self.is_counted(key, at_ms) => {}
+            Note::Moved | Note::HandedOver(_) if self.is_counted(key, at_ms) => {}
             Note::Left { at_ms } => {
                 if let Some(own) = self.targets.get_mut(&key) {
                     own.left_ms = Some(at_ms);
@@ -281,6 +295,9 @@ impl Collector {
             scrape.timestamp_ms,
             record::is_up(scrape),
         );
+        if self.is_counted(key, at_ms) {
+            return;
+        }
         self.note_scrape(at_ms);
         let is_early = self.is_baseline(at_ms);
         let away_ms_max = self.live_ms().max(LOOKBACK_MS);
@@ -329,7 +346,7 @@ impl Collector {
         };
         let is_baseline = own.is_baseline || (is_early && !own.is_inherited);
         own.add(scrape, is_baseline, &mut interval);
-        (own.last_ms, own.is_up) = (at_ms, is_up);
+        (own.last_ms, own.counted_ms, own.is_up) = (at_ms, at_ms, is_up);
         own.is_baseline &= !is_up;
         if at_ms <= self.closed_ms {
             self.counts.late += self.counts.matched - matched;

@@ -93,6 +93,37 @@ fn a_kill_at_any_time_and_a_backlog_give_the_same_results() {
 }
 
 #[test]
+fn records_that_are_rewritten_before_a_restart_count_once() {
+    let mut process = Process::new(
+        "match: x, by: [job], outputs: [total, count_samples]",
+        1,
+        None,
+    );
+    process.note(1, 5, &Note::HandedOver(LastValues::default()));
+    for second in [5, 12, 18] {
+        process.scrape(1, second, &[("x", 100.0 + second as f64)]);
+    }
+    process.run_until(20);
+    process.logs[0].extend_from_within(..);
+    process.restart(21, 1);
+    process.scrape(1, 25, &[("x", 125.0)]);
+    process.run_until(30);
+    assert_eq!(process.series("total job=j"), "10:0 20:13 30:20");
+    assert_eq!(process.series("samples job=j"), "10:1 20:2 30:1");
+}
+
+#[test]
+fn scrapes_count_after_the_clock_was_set_back() {
+    let mut process = Process::new(TOTAL, 1, None);
+    for (second, value) in [(5, 100.0), (18, 101.0), (12, 103.0), (16, 106.0)] {
+        process.scrape(1, second, &[("x", value)]);
+        process.run_until(second);
+    }
+    process.run_until(20);
+    assert_eq!(process.series(""), "10:0 20:6");
+}
+
+#[test]
 fn a_total_goes_on_after_a_long_stop_with_other_shards() {
     let mut process = Process::new(TOTAL, 2, None);
     for (second, value) in [(5, 100.0), (15, 101.0), (25, 105.0), (86_405, 110.0)] {
