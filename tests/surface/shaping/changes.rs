@@ -124,3 +124,22 @@ fn other_outputs_send_no_backlog_raw() {
     setup.expect_raw(&BTreeSet::new());
     assert_eq!(setup.far.values("w", "b"), [0; 0]);
 }
+
+#[test]
+fn a_start_without_a_rule_deletes_its_checkpoint() {
+    let Some(engine) = ringscrape() else { return };
+    let (setup, dir) = (Setup::new(), temp_dir());
+    setup.far.set_unavailable(false);
+    for (names, expected) in [("a", 1), ("b", 1), ("", 0)] {
+        let config = setup.config(names, "last");
+        let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
+        let result = format!("{names}:1s_by_job_last");
+        setup
+            .far
+            .wait_for("w", expected, |own| own.name() == result);
+        wait::until_true("only the running rule has a checkpoint", LIMIT, || {
+            checkpoints(dir.path()) == expected
+        });
+        assert!(running.process.terminate(LIMIT).success());
+    }
+}

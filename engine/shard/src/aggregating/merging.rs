@@ -13,11 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
-use std::time::Duration;
 use tracing::{error, info, warn};
-
-/// The checkpoint of a rule that is no longer configured is deleted at this age.
-const UNUSED_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The counters and gauges of one rule, as of its last interval.
 #[derive(Debug, Clone, Copy, Default)]
@@ -131,13 +127,8 @@ impl Merging {
                 None => self.load(settings),
             }
         }
-        for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
-            let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-            let is_used = (self.rules.values()).any(|rule| rule.path == Some(entry.path()));
-            if !is_used && age().is_some_and(|age| age > UNUSED_AGE_MAX) {
-                remove(&entry.path());
-            }
-        }
+        let used = Vec::from_iter(self.rules.values().filter_map(|rule| rule.path.as_deref()));
+        remove_unused(&self.folder, &used);
     }
 
     fn load(&mut self, settings: Settings) {
@@ -291,6 +282,15 @@ fn samples(record: &Scrape) -> u64 {
 pub(super) fn saved_coverage(folder: &Path, files: &[u64]) -> Option<Coverage> {
     let open = |file: &u64| File::open(path_of(folder, *file)).ok();
     Coverage::read(files.iter().find_map(open)?)
+}
+
+/// Deletes all other checkpoints, so that a rule that comes back starts anew.
+pub(super) fn remove_unused(folder: &Path, used: &[&Path]) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if !used.contains(&entry.path().as_path()) {
+            remove(&entry.path());
+        }
+    }
 }
 
 fn path_of(folder: &Path, file: u64) -> PathBuf {

@@ -140,6 +140,9 @@ impl Aggregation {
         }
         let is_start = !std::mem::replace(&mut self.has_started, true);
         if rules.is_empty() && self.rules.is_empty() {
+            if is_start {
+                merging::remove_unused(&self.folder, &[]);
+            }
             return;
         }
         let is_in = |list: &[Rule], rule: &Rule| list.iter().any(|own| own.serial == rule.serial);
