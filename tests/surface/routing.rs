@@ -7,7 +7,9 @@ mod tenants;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ringscrape_tests::command;
 use ringscrape_tests::exporter::Exporter;
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::wait;
 
@@ -61,4 +63,51 @@ fn wait_for_all(wanted: &Scrapes, arrived: impl Fn() -> Scrapes) {
     wait::until("all scrapes arrive", LIMIT, state, || {
         missing().is_empty().then_some(())
     });
+}
+
+#[test]
+fn check_config_refuses_only_the_keys_that_do_not_go_together() {
+    let keys = [
+        ("fresh_first", "{out_of_order_time_window: 2h}"),
+        ("tenant", "{label: team}"),
+        ("urls", "['http://127.0.0.1:1/a', 'http://127.0.0.1:1/b']"),
+        ("rate_limit", "{samples_per_second: 100}"),
+        ("downsampling_interval", "2m"),
+        (
+            "aggregation",
+            "{rules: [{match: x, interval: 1m, outputs: [sum]}]}",
+        ),
+    ];
+    let refused = [
+        ("fresh_first", "tenant"),
+        ("fresh_first", "downsampling_interval"),
+        ("fresh_first", "aggregation"),
+        ("tenant", "downsampling_interval"),
+        ("tenant", "aggregation"),
+        ("urls", "aggregation"),
+    ];
+    let dir = temp_dir();
+    for (index, (a, of_a)) in keys.into_iter().enumerate() {
+        for (b, of_b) in keys.into_iter().skip(index + 1) {
+            let mut text = format!("remote_write:\n- name: n\n  {a}: {of_a}\n  {b}: {of_b}\n");
+            if ![a, b].contains(&"urls") {
+                text += "  url: http://127.0.0.1:1/a\n";
+            }
+            write_file(dir.path().join("c.yml"), &text);
+            let mut check = command::cli(&["check", "config", "c.yml"]);
+            let output = command::run(check.current_dir(dir.path()));
+            let is_refused = refused.contains(&(a, b));
+            assert_eq!(
+                output.code,
+                Some(is_refused.into()),
+                "{text}{}",
+                output.text()
+            );
+            if is_refused {
+                let message = format!("`{a}` cannot be combined with `{b}`, ");
+                command::assert_contains(&output.text(), &message);
+                command::assert_contains(&output.text(), "c.yml:3");
+            }
+        }
+    }
 }
