@@ -1,6 +1,6 @@
 //! Shows an endpoint's queue only what downsampling and aggregation leave of the log.
 
-use crate::aggregating::RunningRules;
+use crate::running_rules::RunningRules;
 use ringscrape_aggregation::{RawFilter, is_own};
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::source::{LogSource, Next};

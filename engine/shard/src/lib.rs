@@ -58,6 +58,7 @@ mod moves;
 mod old_logs;
 #[doc(hidden)]
 pub mod routing;
+mod running_rules;
 mod sender;
 mod sending;
 

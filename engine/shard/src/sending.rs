@@ -4,9 +4,9 @@
 use super::notices::report;
 use super::old_logs::{Identities, OldShardLogs, Stage};
 use super::sender::{Sender, reader};
-use crate::aggregating::RunningRules;
 use crate::figures::EndpointFigures;
 use crate::mailbox::EndpointLink;
+use crate::running_rules::RunningRules;
 use crate::{clock, routing};
 use ringscrape_config::StartAt;
 use ringscrape_remote_write::post::ShardRequest;

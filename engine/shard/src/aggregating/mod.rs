@@ -9,7 +9,6 @@ mod rules;
 mod task;
 
 pub use merging::RuleFigures;
-pub(crate) use rules::RunningRules;
 pub use rules::{Aggregation, RuleView};
 
 use crate::Shard;
@@ -144,7 +143,7 @@ impl Shard {
                 own.jobs_hash = jobs_hash;
                 let is_clustered = rules.iter().any(|rule| rule.naming.node.is_some());
                 self.scrapes.moves.set(!rules.is_empty(), is_clustered);
-                self.sending.rules = Some(RunningRules::new(rules));
+                self.sending.rules = Some(rules::running(&rules));
             }
             Content::Loaded {
                 serial,

@@ -3,6 +3,7 @@
 use super::merging::{self, Job, RuleFigures};
 use super::{Content, Mailbox, Message};
 use crate::clock;
+use crate::running_rules::{Covering, RunningRules};
 use ringscrape_aggregation::{Coverage, Merger, Naming};
 use ringscrape_config::{Endpoint, ScrapeConfig, settings_hash};
 use ringscrape_model::relabel::shaping::AggregationRule;
@@ -59,42 +60,14 @@ impl Rule {
     }
 }
 
-/// Tells the endpoints' filters which inputs are aggregated. Only clones are equal.
-#[derive(Clone)]
-pub(crate) struct RunningRules(Arc<[Rule]>);
-
-impl PartialEq for RunningRules {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl RunningRules {
-    pub(super) fn new(rules: Arc<[Rule]>) -> Self {
-        Self(rules)
-    }
-
-    /// The timestamp after which the inputs of `rule` are aggregated, in the live log or in an old
-    /// one. During a reload, `endpoint` may be older than the running rules.
-    pub(crate) fn cover_after_ms(
-        &self,
-        endpoint: &Endpoint,
-        rule: &AggregationRule,
-        is_live: bool,
-    ) -> i64 {
-        let earliest_ms = |is_of: &dyn Fn(&Endpoint) -> bool| {
-            let rules = self.0.iter().filter(|own| is_of(&own.endpoint));
-            let rules = rules.filter(|own| own.naming.rule.selectors == rule.selectors);
-            let after_ms = |own: &Rule| match is_live && own.coverage.has_backlog {
-                true => i64::MIN,
-                false => own.coverage.after_ms,
-            };
-            rules.map(after_ms).min()
-        };
-        earliest_ms(&|own| own.identity == endpoint.identity)
-            .or_else(|| earliest_ms(&|own| own.former_identities.contains(&endpoint.identity)))
-            .unwrap_or(i64::MAX)
-    }
+/// What the endpoints' filters need to know of these rules.
+pub(super) fn running(rules: &[Rule]) -> RunningRules {
+    let covering = |own: &Rule| Covering {
+        endpoint: own.endpoint.clone(),
+        rule: own.naming.rule.clone(),
+        coverage: own.coverage,
+    };
+    RunningRules::new(rules.iter().map(covering).collect())
 }
 
 /// The aggregation rules of a process.
