@@ -340,8 +340,9 @@ impl TenantQueues {
         for tenant in &mut self.tenants {
             if tenant.oldest().is_some_and(|oldest| oldest < until) {
                 self.queue.in_lane(&mut tenant.lane, |queue| {
-                    // The open batch's records have left the inbox, so it has to be kept.
-                    queue.open.is_out_of_log_order |= !queue.open.is_empty();
+                    // Records from `until` on have left the inbox, so their batch has to be kept.
+                    let has_later = !queue.open.is_empty() && queue.read.position() > until;
+                    queue.open.is_out_of_log_order |= has_later;
                     queue.lose(until, cause, 0);
                 });
                 tenant.inbox.lose(until, self.head);
