@@ -8,6 +8,25 @@ pub(super) const COPY_LEN_MIN: usize = 3;
 /// Literals of up to this many bytes are copied with one store, if their source is as long.
 pub(super) const PART_LEN: usize = 32;
 
+/// The end of a match, in a list of them. The bytes that the matches leave out are literals.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Mark {
+    /// The number of bytes up to here, and of literals among them.
+    pub(super) end: u32,
+    pub(super) literals: u32,
+    /// The match's offset.
+    pub(super) distance: u32,
+}
+
+impl Mark {
+    /// The numbers of literals and of matched bytes since the mark `before`.
+    #[inline(always)]
+    pub(super) fn lens(&self, before: &Self) -> (u32, u32) {
+        let literal_len = self.literals - before.literals;
+        (literal_len, self.end - before.end - literal_len)
+    }
+}
+
 /// A compressed stream that is written as a series of literals and matches.
 ///
 /// Every match must be at least `COPY_LEN_MIN` bytes long. Adjacent `copy` calls with the same
@@ -33,6 +52,9 @@ pub(super) trait Sink {
 
     /// Writes a match of `len` bytes starting `distance` bytes back. It may overlap its own output.
     fn copy(&mut self, len: usize, distance: usize);
+
+    /// Writes all from the first of `marks` to the last. They count into `literals`.
+    fn marks(&mut self, marks: &[Mark], literals: &[u8]);
 
     /// Discards all that has been written.
     fn clear(&mut self);

@@ -2,7 +2,7 @@
 //!
 //! Source: google/snappy, `format_description.txt`.
 
-use super::sink::{Buffer, Sink};
+use super::sink::{Buffer, Mark, Sink};
 use crate::encode::wire::{put_varint, varint_len};
 use bytes::Bytes;
 use std::hint::select_unpredictable as select;
@@ -146,6 +146,14 @@ impl Sink for SnappyStream {
         }
         self.match_len += len;
         self.len += len;
+    }
+
+    fn marks(&mut self, marks: &[Mark], literals: &[u8]) {
+        for (before, mark) in marks.iter().zip(&marks[1..]) {
+            let (literal_len, match_len) = mark.lens(before);
+            self.literal_part(&literals[before.literals as usize..], literal_len as usize);
+            self.copy(match_len as usize, mark.distance as usize);
+        }
     }
 
     fn clear(&mut self) {

@@ -72,7 +72,7 @@ pub(super) struct Writer<S> {
 impl<S: Output> Writer<S> {
     /// Uncompressed bytes so far.
     pub(super) fn len(&self) -> usize {
-        self.sink.len() + self.search.pending().len()
+        self.sink.len() + self.dictionary.pending_len() + self.search.pending().len()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -170,7 +170,7 @@ impl<S: Output> Writer<S> {
             row = (self.rows).write(sink, scrape, target, &blocks, len_end - start);
         }
         let counts = row.unwrap_or_else(|| {
-            self.dictionary.start_scrape(scrape.timestamp_ms);
+            self.dictionary.start_scrape(start, scrape.timestamp_ms);
             let (mut at, mut end) = (0, range.end);
             for (index, run) in scrape.layout.runs.iter().chain(&scrape.stale).enumerate() {
                 let Some((first, from, to)) = clip(run, &mut at, &range) else {
@@ -191,6 +191,7 @@ impl<S: Output> Writer<S> {
                     break;
                 }
             }
+            self.dictionary.flush(&mut self.sink);
             // Search now, while the scrape is in the CPU's cache.
             self.search.flush(&mut self.sink);
             let counts = encoder.finish(end);
@@ -215,6 +216,7 @@ impl<S: Output> Writer<S> {
     ) -> u32 {
         let Some(values) = encoder.plain_values(positions.clone()) else {
             self.searched += positions.len();
+            self.dictionary.flush(&mut self.sink);
             return encoder.run(self.search.input(), block, first, positions, room);
         };
         let scrape = encoder.scrape;
@@ -239,6 +241,7 @@ impl<S: Output> Writer<S> {
         }
         // A run that has no pack yet gets one only if the next requests are not the library's.
         self.searched += if can_pack { 0 } else { positions.len() };
+        self.dictionary.flush(&mut self.sink);
         encoder.run(self.search.input(), block, first, positions, room)
     }
 
@@ -255,6 +258,7 @@ impl<S: Output> Writer<S> {
         let (target, stamp, len) = (encoder.target, &encoder.stamp, values.len() as u32);
         let pack = self.packs.get(block, first..first + len, target, stamp)?;
         pack.len_for(target, stamp).filter(|len| *len < room)?;
+        self.dictionary.flush(&mut self.sink);
         self.search.flush(&mut self.sink);
         pack.write(
             self.sink.as_zstd()?,
@@ -296,6 +300,7 @@ impl<S: Output> Writer<S> {
                 unknown = 1;
             }
             let positions = position + at as u32..position + (at + unknown) as u32;
+            self.dictionary.flush(&mut self.sink);
             encoder.run(
                 self.search.input(),
                 block,

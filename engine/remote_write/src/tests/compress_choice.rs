@@ -1,8 +1,10 @@
 //! Checks what the compressor keeps for which targets, and what that gains.
 
 use super::compress::Batch;
-use super::model::{LabelMap, block, layout, map, scrape, whole};
-use crate::compress::request::{Compression, Compressor};
+use super::model::{LabelMap, block, layout, map, scrape, target, whole};
+use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
+use crate::compress::template::Template;
+use crate::encode::{Options, TargetLabels};
 use ringscrape_wal::definition::Prefer;
 use ringscrape_wal::scrape::Scrape;
 use xxhash_rust::xxh3::xxh3_64;
@@ -108,4 +110,83 @@ fn a_compressed_block_is_packed_when_it_comes_again_and_its_pack_goes_with_it() 
     drop((scrape, block));
     batch.requests[1].sweep();
     assert!(batch.requests[1].memory_bytes() + 20_000 < memory[2]);
+}
+
+/// The scrape of a host, for a target with these labels.
+fn with_labels(mut scrape: Scrape, labels: &[(&str, &str)]) -> Scrape {
+    scrape.target = target(scrape.target.key, &map(labels));
+    scrape
+}
+
+#[test]
+fn targets_whose_labels_are_too_long_or_missing_may_come_between_others() {
+    let mut batch = Batch::default();
+    for key in 0..60 {
+        let pod = "p".repeat([20, 12_250, 12_300, 16_384, 70_000][key as usize % 5]);
+        let labels = [("instance", "a"), ("job", "app"), ("pod", &*pod)];
+        let count = if key % 7 == 6 { 2 } else { 3 };
+        batch.add_whole(&host(key, "eu"));
+        let mut odd = with_labels(host(key, "eu"), &labels[..count]);
+        odd.layout = layout(&odd.layout.runs[..1]);
+        odd.values.truncate(odd.layout.len as usize);
+        batch.add_whole(&odd);
+        if key % 4 == 3 {
+            batch.finish();
+        }
+    }
+}
+
+#[test]
+fn a_request_may_have_more_scrapes_than_the_dictionary_can_tell_apart() {
+    let names = ["instance", "job"].map(str::to_owned);
+    let series = ["up", "a_long_name_total"].map(|name| map(&[("__name__", name)]));
+    let layout = layout(&[whole(&block(&names, &series, &[]))]);
+    let mut batch = Batch::default();
+    for key in 0..25_000 {
+        let instance = format!("{:x}", random(key) >> (key % 8 * 4));
+        batch.add_whole(&scrape(
+            key,
+            &[("instance", &instance), ("job", "a")],
+            &layout,
+        ));
+    }
+    let [raw, _, zstd] = batch.finish();
+    assert!(zstd < raw / 3, "{zstd} of {raw}");
+}
+
+#[test]
+fn the_dictionary_serves_on_after_gigabytes() {
+    let pod = "p".repeat(10_000);
+    let scrapes = [0, 1].map(|key| {
+        let instance = "i".repeat(5 + key as usize);
+        with_labels(
+            host(key, "eu"),
+            &[("instance", &instance), ("job", "app"), ("pod", &pod)],
+        )
+    });
+    let labels = scrapes
+        .each_ref()
+        .map(|scrape| TargetLabels::new(&scrape.target));
+    let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
+    let (mut total, mut bodies) = (0, Vec::new());
+    while total < 5 << 29 {
+        for (scrape, labels) in scrapes.iter().zip(&labels) {
+            let all = 0..scrape.layout.len;
+            request.encode(scrape, labels, all, Options::default(), |_| {
+                Template::default()
+            });
+        }
+        total += request.raw_len();
+        bodies.push(request.finish(&mut Compressor::new()));
+    }
+    let mut batch = Batch::default();
+    scrapes
+        .iter()
+        .for_each(|scrape| _ = batch.add_whole(scrape));
+    // Most bodies are the same.
+    bodies.dedup();
+    for body in &bodies {
+        assert!(uncompress(body, Compression::Zstd) == batch.raw);
+    }
+    assert!(bodies.len() < 60, "{}", bodies.len());
 }

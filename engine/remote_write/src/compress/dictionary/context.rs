@@ -15,11 +15,11 @@ const LABEL_LEN: u32 = 24;
 const SAMPLE_LEN: u32 = 21;
 const HASH_LOG: u32 = 12;
 /// The number of earlier positions with the same hash that are tried at each position.
-const CANDIDATES_MAX: usize = 4;
+const CANDIDATES_MAX: usize = 6;
 /// The fewest bytes in a match.
 pub(super) const MATCH_LEN_MIN: u32 = 4;
 /// The most repeats that are kept for one series.
-const REPEATS_MAX: usize = 128;
+const REPEATS_MAX: usize = 512;
 
 /// Where a symbol is.
 #[derive(Debug, Clone, Copy, Default)]
@@ -53,8 +53,8 @@ pub(super) struct Context {
     pub(super) symbols: Vec<u32>,
     pub(super) positions: Vec<Position>,
     pub(super) series: Vec<Series>,
-    /// The repeat offsets after the series that was parsed last, the latest first.
-    pub(super) offsets: [u32; 3],
+    /// The repeat offsets after each of the latest pair of parses.
+    pub(super) offsets: [[u32; 3]; 2],
     /// The index in the scrape of the first series.
     first: usize,
     /// For each hash of three symbols, its latest position, or 0.
@@ -68,7 +68,7 @@ impl Context {
             symbols: vec![u32::MAX],
             positions: vec![Position::default()],
             series: Vec::new(),
-            offsets: [0; 3],
+            offsets: [[0; 3]; 2],
             first,
             heads: vec![0; 1 << HASH_LOG],
         }
@@ -147,6 +147,17 @@ impl Context {
         if let Some(previous) = others.last() {
             pair(own.symbols.start, previous.symbols.start);
             pair(own.symbols.end - 1, previous.symbols.end - 1);
+        }
+        // A target label cannot be a literal, so these go first.
+        for at in own
+            .symbols
+            .clone()
+            .filter(|at| symbols[*at] >= LABEL.into())
+        {
+            let before = &symbols[..own.symbols.start];
+            if let Some(source) = before.iter().rposition(|symbol| *symbol == symbols[at]) {
+                pair(at, source);
+            }
         }
         for at in own.symbols.clone() {
             let next = |at: &usize| Some(self.positions[*at].link as usize).filter(|at| *at > 0);

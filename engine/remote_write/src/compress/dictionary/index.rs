@@ -3,7 +3,7 @@
 //! Series are compared by content, because blocks differ as soon as a host lacks one device. A
 //! series that only one target has gets no number, so such targets cost next to no memory here.
 
-use super::parse::{LABEL, LabelLists, SeriesId, UNKNOWN};
+use super::parse::{LABEL, LabelLists, SERIES_SYMBOLS_MAX, SeriesId, UNKNOWN};
 use crate::encode::labels::segments;
 use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, BlockLabels};
@@ -13,8 +13,6 @@ use std::sync::{Arc, Weak};
 pub(super) const DROPPED: SeriesId = SeriesId::MAX;
 const SERIES_MAX: usize = 32 << 10;
 const SYMBOLS_MAX: usize = 3 << 20;
-/// A longer series gets no number.
-const SERIES_SYMBOLS_MAX: usize = 2 << 10;
 /// The number of slots for series that one target has shown.
 const CANDIDATES: usize = 16 << 10;
 

@@ -12,7 +12,9 @@ mod context;
 mod index;
 mod parse;
 mod parser;
+mod pending;
 mod replay;
+mod series;
 
 pub(super) use index::BlockIds;
 
@@ -75,9 +77,10 @@ impl Dictionary {
         self.replay.start_request();
     }
 
-    pub(super) fn start_scrape(&mut self, timestamp_ms: i64) {
+    /// Starts a scrape at this offset of the body.
+    pub(super) fn start_scrape(&mut self, offset: usize, timestamp_ms: i64) {
         self.context = None;
-        self.replay.start_scrape(timestamp_ms);
+        self.replay.start_scrape(offset, timestamp_ms);
     }
 
     /// Forgets the blocks that no longer exist, and everything if most series are no longer sent.
@@ -137,24 +140,45 @@ impl Dictionary {
     ) -> (usize, usize) {
         let (mut done, mut dropped) = (0, 0);
         loop {
-            let (rest, lists) = ((&ids[done..], &values[done..]), self.index.label_lists());
-            done += self.replay.write(sink, &self.parses, rest, target, lists);
-            match ids.get(done) {
-                Some(&DROPPED) => (done, dropped) = (done + 1, dropped + 1),
-                Some(&id) if id != UNKNOWN && self.add_parse(id, values[done]) => {}
-                _ => return (done, dropped),
+            let rest = (&ids[done..], &values[done..]);
+            done += self.replay.write(sink, &self.parses, rest);
+            let id = match ids.get(done) {
+                None | Some(&UNKNOWN) => return (done, dropped),
+                Some(&DROPPED) => {
+                    (done, dropped) = (done + 1, dropped + 1);
+                    continue;
+                }
+                Some(id) => *id,
+            };
+            let (symbols, value) = (self.index.symbols(id), values[done]);
+            let Some(labels_len) = Replay::labels_len(symbols, target, sink) else {
+                return (done, dropped);
+            };
+            if !self.replay.has_sources(symbols) {
+                (self.replay).write_literally(sink, (id, value), (symbols, labels_len), target);
+                done += 1;
+            } else if !self.add_parse(id, value, S::FAR_BITS) {
+                return (done, dropped);
             }
         }
     }
 
+    /// The number of bytes that wait for `flush`.
+    #[inline]
+    pub(super) fn pending_len(&self) -> usize {
+        self.replay.pending_len()
+    }
+
+    /// Completes `write`. Nothing else may be written to `sink` in between.
+    #[inline]
+    pub(super) fn flush(&mut self, sink: &mut impl Sink) {
+        self.replay.flush(sink);
+    }
+
     /// Parses a series against those before it in the scrape. Returns false if that is not allowed.
     #[cold]
-    fn add_parse(&mut self, id: SeriesId, value: f64) -> bool {
-        if self.credit < PARSE_COST
-            || self.is_growing()
-            || !self.parses.has_room(id)
-            || !self.replay.has_labels(self.index.symbols(id))
-        {
+    fn add_parse(&mut self, id: SeriesId, value: f64, far_bits: u32) -> bool {
+        if self.credit < PARSE_COST || self.is_growing() || !self.parses.has_room(id) {
             return false;
         }
         self.credit -= PARSE_COST;
@@ -169,7 +193,7 @@ impl Dictionary {
             context.add(*id, self.index.symbols(*id), lists, self.replay.value(*id));
         }
         context.add(id, self.index.symbols(id), lists, value.to_bits());
-        let is_added = self.parses.add(id, parser::parse(context));
+        let is_added = self.parses.add(id, parser::parse(context, far_bits));
         if !is_added {
             self.context = None;
         }

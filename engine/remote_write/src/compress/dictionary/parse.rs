@@ -8,12 +8,18 @@ use crate::compress::sink::PART_LEN;
 
 /// The number of a series in the dictionary.
 pub(in crate::compress) type SeriesId = u16;
-/// No series: one that is not in the dictionary, or the source of a step without one.
+/// No series: one that is not in the dictionary.
 pub(super) const UNKNOWN: SeriesId = 0;
+/// As the source of a step: the series that is being written.
+pub(super) const ITSELF: SeriesId = UNKNOWN;
 /// A symbol below this is a byte. From here on they stand for the target's labels, one for each.
 pub(super) const LABEL: u16 = 1 << 8;
-/// The most other series that one parse copies from.
-const SOURCES_MAX: usize = 8;
+/// A longer series gets no number.
+pub(super) const SERIES_SYMBOLS_MAX: usize = 2 << 10;
+/// The most `LabelLists`.
+pub(super) const LISTS_MAX: usize = 1 << u8::BITS;
+/// The most steps in a parse.
+pub(super) const STEPS_MAX: usize = 64;
 const PARSES_PER_SERIES: usize = 8;
 const BYTES_MAX: usize = 8 << 20;
 
@@ -29,59 +35,62 @@ pub(super) struct Place {
     pub(super) list: u8,
 }
 
-/// Some literals and then a match, either of which may be empty.
-#[derive(Debug, Clone, Copy, Default)]
+/// Some literals, or none, and then a match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) literal_len: u16,
-    /// Where the match ends. It begins after the literals.
-    pub(super) end: Place,
-    /// The series that the match copies from. With `UNKNOWN` it is empty, or one target label.
+    /// The `Place` where the match ends. It begins after the literals.
+    pub(super) text: u16,
+    pub(super) list: u8,
+    /// The series that the match copies from, and the `Place` in it where the copy ends.
     pub(super) source: SeriesId,
-    pub(super) source_place: Place,
-    pub(super) shortcut: Shortcut,
-}
-
-/// A match against the same series in an earlier scrape of the request, if there is one. It
-/// replaces all from its step's literals up to the match of the step that is `steps` further on.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Shortcut {
-    /// The estimated bits of what it replaces, or 0 if there is no such match.
-    pub(super) bits: u8,
-    pub(super) steps: u8,
-    pub(super) len: u16,
-    pub(super) literal_len: u16,
+    pub(super) source_text: u16,
+    pub(super) source_list: u8,
+    /// Whether the source is the same series in an earlier scrape.
+    pub(super) is_far: bool,
 }
 
 /// A parse as the parser returns it.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct NewParse {
     pub(super) steps: Vec<Step>,
+    /// The literals of the steps, and then those that end the labels.
     pub(super) literals: Vec<u8>,
     pub(super) sample_source: SeriesId,
+    pub(super) end: Place,
+    pub(super) like: SeriesId,
 }
 
 /// One way to write a series.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Parse {
-    /// The other series that it copies from, and then `UNKNOWN`.
-    pub(super) sources: [SeriesId; SOURCES_MAX],
     /// The series whose sample it copies, as far as the values are equal. `UNKNOWN` stands for the
     /// previous one.
     pub(super) sample_source: SeriesId,
     /// The end of the labels.
     pub(super) end: Place,
-    steps_len: u16,
+    /// The series whose start its first match copies, or `UNKNOWN`.
+    pub(super) like: SeriesId,
+    steps_len: u8,
+    pub(super) literal_len: u16,
+    /// How many of the literals come after the last step.
+    pub(super) last_literal_len: u16,
     steps: u32,
     literals: u32,
-    /// The index in `Parses::others` of the series' next parse, or `u32::MAX`.
+}
+
+/// A parse for a series' first time in a body, and one for the later times.
+#[derive(Debug, Clone, Copy)]
+struct Pair {
+    parses: [Parse; 2],
+    /// The index in `Parses::others` of the series' next pair, or `u32::MAX`.
     next: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Parses {
-    /// Each series' first parse, which has no steps until there is one.
-    firsts: Vec<Parse>,
-    others: Vec<Parse>,
+    firsts: Vec<Option<Pair>>,
+    others: Vec<Pair>,
     /// The number of times that each series has been parsed.
     counts: Vec<u8>,
     steps: Vec<Step>,
@@ -91,28 +100,30 @@ pub(super) struct Parses {
 
 impl Parses {
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Parse>() * (self.firsts.capacity() + self.others.capacity())
+        size_of::<Pair>() * (self.firsts.capacity() + self.others.capacity())
             + size_of::<Step>() * self.steps.capacity()
             + self.literals.capacity()
     }
 
     /// Makes room for the series with numbers below `len`.
+    #[inline]
     pub(super) fn grow(&mut self, len: usize) {
-        self.firsts.resize(len, Parse::default());
-        self.counts.resize(len, 0);
+        if self.firsts.len() < len {
+            self.firsts.resize(len, None);
+            self.counts.resize(len, 0);
+        }
     }
 
-    /// The first of a series' parses that `is_usable`.
+    /// The parses of a series, the oldest first. With `is_repeated` they may copy from the series
+    /// in an earlier scrape.
     #[inline(always)]
-    pub(super) fn find(&self, id: SeriesId, is_usable: impl Fn(&Parse) -> bool) -> Option<&Parse> {
-        let mut parse = self
-            .firsts
-            .get(usize::from(id))
-            .filter(|it| it.steps_len > 0)?;
-        while !is_usable(parse) {
-            parse = self.others.get(parse.next as usize)?;
-        }
-        Some(parse)
+    pub(super) fn of(&self, id: SeriesId, is_repeated: bool) -> impl Iterator<Item = &Parse> {
+        let mut next = self.firsts.get(usize::from(id)).and_then(Option::as_ref);
+        std::iter::from_fn(move || {
+            let pair = next?;
+            next = self.others.get(pair.next as usize);
+            Some(&pair.parses[usize::from(is_repeated)])
+        })
     }
 
     /// The steps of a parse, and a slice that begins with its literals.
@@ -127,45 +138,54 @@ impl Parses {
             && self.memory_bytes() < BYTES_MAX
     }
 
-    /// Adds a parse after the series' others. Returns false if it has too many sources.
-    pub(super) fn add(&mut self, id: SeriesId, new: NewParse) -> bool {
+    /// Adds a pair of parses after the series' others. Returns false if there is none, or one
+    /// has too many steps.
+    pub(super) fn add(&mut self, id: SeriesId, new: Option<[NewParse; 2]>) -> bool {
         self.counts[usize::from(id)] += 1;
-        let sources = new.steps.iter().map(|step| step.source);
-        let mut sources = Vec::from_iter(sources.chain([new.sample_source]));
-        sources.retain(|source| ![UNKNOWN, id].contains(source));
-        sources.sort_unstable();
-        sources.dedup();
-        let Some(last) = new.steps.last().filter(|_| sources.len() <= SOURCES_MAX) else {
+        let is_short = |new: &[NewParse; 2]| new.iter().all(|new| new.steps.len() <= STEPS_MAX);
+        let Some([first, later]) = new.filter(is_short) else {
             return false;
         };
-        self.literals
-            .truncate(self.literals.len().saturating_sub(PART_LEN));
-        let mut parse = Parse {
-            sources: [UNKNOWN; SOURCES_MAX],
-            sample_source: new.sample_source,
-            end: last.end,
-            steps_len: new.steps.len() as u16,
-            steps: self.steps.len() as u32,
-            literals: self.literals.len() as u32,
+        let parse = self.store(&first);
+        let pair = Pair {
+            parses: match first == later {
+                true => [parse; 2],
+                false => [parse, self.store(&later)],
+            },
             next: u32::MAX,
         };
-        parse.sources[..sources.len()].copy_from_slice(&sources);
-        self.steps.extend(new.steps);
-        self.literals
-            .extend(new.literals.into_iter().chain([0; PART_LEN]));
-        let (first, index) = (&mut self.firsts[usize::from(id)], self.others.len() as u32);
-        if first.steps_len == 0 {
-            *first = parse;
+        let Some(first) = &mut self.firsts[usize::from(id)] else {
+            self.firsts[usize::from(id)] = Some(pair);
             return true;
-        }
-        let mut next = &mut first.next;
+        };
+        let (mut next, index) = (&mut first.next, self.others.len());
         let mut at = *next as usize;
-        while at < index as usize {
+        while at < index {
             next = &mut self.others[at].next;
             at = *next as usize;
         }
-        *next = index;
-        self.others.push(parse);
+        *next = index as u32;
+        self.others.push(pair);
         true
+    }
+
+    fn store(&mut self, new: &NewParse) -> Parse {
+        self.literals
+            .truncate(self.literals.len().saturating_sub(PART_LEN));
+        let in_steps: u16 = new.steps.iter().map(|step| step.literal_len).sum();
+        let parse = Parse {
+            sample_source: new.sample_source,
+            end: new.end,
+            like: new.like,
+            steps_len: new.steps.len() as u8,
+            literal_len: new.literals.len() as u16,
+            last_literal_len: new.literals.len() as u16 - in_steps,
+            steps: self.steps.len() as u32,
+            literals: self.literals.len() as u32,
+        };
+        self.steps.extend(&new.steps);
+        self.literals.extend(&new.literals);
+        self.literals.extend([0; PART_LEN]);
+        parse
     }
 }

@@ -3,29 +3,40 @@
 //! This is optimal parsing: the cheapest path from a series' first symbol to its last, where each
 //! edge is a literal or a match and costs its estimated bits.
 
-use super::context::{Context, MATCH_LEN_MIN};
-use super::parse::{LABEL, NewParse, Place, Shortcut, Step, UNKNOWN};
+use super::context::{Context, MATCH_LEN_MIN, Repeat};
+use super::parse::{ITSELF, LABEL, NewParse, Step, UNKNOWN};
 use std::ops::Range;
 
 /// Estimated bits of a literal, of a sequence with a repeat offset, and of what a new offset costs
 /// on top of its logarithm.
-const LITERAL_BITS: u32 = 6;
+const LITERAL_BITS: u32 = 7;
 const SEQUENCE_BITS: u32 = 9;
 const OFFSET_BITS: u32 = 2;
 /// Estimated bits of a series' length if its low byte is a literal, and if all of it is.
 const LOW_LENGTH_BITS: u32 = 9;
 const LENGTH_BITS: u32 = 13;
-/// Estimated bits of a target label that is not part of a match.
-const LABEL_BITS: u32 = 40;
+
+/// Stands for the offset of a match against an earlier scrape, which never repeats.
+const FAR_OFFSET: u32 = u32::MAX;
+
+/// A step of the path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Literal,
+    /// A match that copies from this many symbols back.
+    Near(usize),
+    /// A match against the same series in an earlier scrape. It has no target label.
+    Far,
+}
 
 /// The cheapest known way to a position in the series.
 #[derive(Debug, Clone, Copy)]
 struct Node {
+    /// `u32::MAX` if there is no way.
     bits: u32,
-    /// The position at which the last edge starts.
+    /// The last edge, and the position at which it starts.
+    edge: Edge,
     from: usize,
-    /// How many symbols back the last edge copies from, or 0 if it is a literal.
-    back: usize,
     /// The repeat offsets here, the latest first.
     offsets: [u32; 3],
     /// At the end of the series: the index of the series whose sample the last match goes on into.
@@ -45,18 +56,28 @@ impl Node {
     }
 }
 
-/// Parses the last series of `context`.
-pub(super) fn parse(context: &mut Context) -> NewParse {
+/// Parses the last series of `context`, for its first time in a body and for the later times.
+/// `far_bits` is the cost of a match against an earlier scrape. Returns `None` if the context
+/// lacks one of the series' target labels.
+pub(super) fn parse(context: &mut Context, far_bits: u32) -> Option<[NewParse; 2]> {
     let series = context.series.len() as u32 - 1;
     let parser = Parser {
         of: context,
         series,
         own: context.series[series as usize].symbols.clone(),
+        repeats: context.repeats(),
     };
-    let nodes = parser.find_path();
-    let (parse, offsets) = (parser.steps(&nodes), nodes[nodes.len() - 1].offsets);
-    context.offsets = offsets;
-    parse
+    let paths = [
+        parser.find_path(context.offsets[0], None),
+        parser.find_path(context.offsets[1], Some(far_bits)),
+    ];
+    let ends = paths.each_ref().map(|nodes| nodes[parser.own.len()]);
+    if ends.iter().any(|end| end.bits == u32::MAX) {
+        return None;
+    }
+    let parses = paths.map(|nodes| parser.steps(&nodes));
+    context.offsets = ends.map(|end| end.offsets);
+    Some(parses)
 }
 
 struct Parser<'a> {
@@ -64,6 +85,7 @@ struct Parser<'a> {
     /// The index of the series, and its symbols.
     series: u32,
     own: Range<usize>,
+    repeats: Vec<Repeat>,
 }
 
 impl Parser<'_> {
@@ -72,32 +94,42 @@ impl Parser<'_> {
     }
 
     /// Returns a node for each position of the series, and one for its end.
-    fn find_path(&self) -> Vec<Node> {
-        let (own, repeats) = (&self.own, self.of.repeats());
+    fn find_path(&self, offsets: [u32; 3], far_bits: Option<u32>) -> Vec<Node> {
+        let (own, repeats) = (&self.own, &self.repeats);
         let unreached = Node {
             bits: u32::MAX,
+            edge: Edge::Literal,
             from: 0,
-            back: 0,
-            offsets: self.of.offsets,
+            offsets,
             continued: None,
         };
         let mut nodes = vec![unreached; own.len() + 1];
         nodes[0].bits = 0;
-        let mut begun = 0;
+        let (mut begun, mut text_end) = (0, own.start);
         for at in own.clone() {
             let node = nodes[at - own.start];
-            // After a literal, only a repeat that starts here can be better than it was before.
-            let first = if node.back == 0 { begun } else { 0 };
+            // After a literal, only a match that starts here can be better than it was before.
+            let is_fresh = node.edge != Edge::Literal || at == own.start;
+            let first = if is_fresh { 0 } else { begun };
             begun += repeats[begun..]
                 .iter()
                 .take_while(|repeat| repeat.start <= at)
                 .count();
-            let usable = repeats[first..begun]
-                .iter()
-                .filter(|repeat| repeat.end > at && self.of.len(at, repeat.end) >= MATCH_LEN_MIN);
-            let edges = usable.map(|repeat| (repeat.end, repeat.back));
-            for (end, back) in edges.chain([(at + 1, 0)]) {
-                let mut next = self.follow(&node, at, back);
+            if node.bits == u32::MAX {
+                continue;
+            }
+            text_end = text_end.max(at);
+            while self.of.symbols[text_end] < u32::from(LABEL) {
+                text_end += 1;
+            }
+            let near = repeats[first..begun].iter();
+            let near = near.map(|repeat| (repeat.end, Edge::Near(repeat.back)));
+            let far = (is_fresh && far_bits.is_some()).then_some((text_end, Edge::Far));
+            let matches = near
+                .chain(far)
+                .filter(|(end, _)| *end > at && self.of.len(at, *end) >= MATCH_LEN_MIN);
+            for (end, edge) in matches.chain((text_end > at).then_some((at + 1, Edge::Literal))) {
+                let mut next = self.follow(&node, at, edge, far_bits.unwrap_or(0));
                 if end == own.end {
                     self.add_sample(&mut next);
                 }
@@ -109,32 +141,41 @@ impl Parser<'_> {
         nodes
     }
 
-    /// The node after the literal at `at`, or after a match from there if `back` is not 0.
-    fn follow(&self, node: &Node, at: usize, back: usize) -> Node {
-        let (mut bits, offsets) = match back {
-            0 if self.of.symbols[at] < u32::from(LABEL) => (LITERAL_BITS, node.offsets),
-            0 => (LABEL_BITS, node.offsets),
-            _ => node.offset(self.of.len(at - back, at)),
+    /// The node after an edge that starts at `at`.
+    fn follow(&self, node: &Node, at: usize, edge: Edge, far_bits: u32) -> Node {
+        let (mut bits, offsets) = match edge {
+            Edge::Literal => (LITERAL_BITS, node.offsets),
+            Edge::Near(back) => node.offset(self.of.len(at - back, at)),
+            Edge::Far => (far_bits, [FAR_OFFSET, node.offsets[0], node.offsets[1]]),
         };
         if at == self.own.start {
-            let source = self.symbols_of(self.of.positions[at - back].series);
-            let end = |symbols: &Range<usize>| self.of.positions[symbols.end].place;
-            if back == 0 || source.start != at - back {
-                bits += LENGTH_BITS;
-            } else if end(source) != end(&self.own) {
-                bits += LOW_LENGTH_BITS;
-            } else if self.of.len(at - back, at) == node.offsets[0] {
-                // The match continues the one that ends the previous series.
-                bits = 0;
-            }
+            let end = |series: u32| self.of.positions[self.symbols_of(series).end].place;
+            bits = match (self.like(edge), edge) {
+                (None, _) => bits + LENGTH_BITS,
+                (Some(source), Edge::Near(back)) if end(source) == end(self.series) => {
+                    // With the same offset, the match continues the previous series' last.
+                    bits * u32::from(self.of.len(at - back, at) != node.offsets[0])
+                }
+                (Some(_), _) => bits + LOW_LENGTH_BITS,
+            };
         }
         Node {
             bits: node.bits + bits,
+            edge,
             from: at,
-            back,
             offsets,
             continued: None,
         }
+    }
+
+    /// The series whose start is copied if the series begins with this edge.
+    fn like(&self, edge: Edge) -> Option<u32> {
+        let at = match edge {
+            Edge::Literal => return None,
+            Edge::Near(back) => self.own.start - back,
+            Edge::Far => self.own.start,
+        };
+        Some(self.of.positions[at].series).filter(|series| self.symbols_of(*series).start == at)
     }
 
     /// Adds the cost of the sample to a node at the end of the series. The sample copies from the
@@ -153,9 +194,10 @@ impl Parser<'_> {
         };
         let (bits, offsets) = node.offset(self.of.len(self.symbols_of(previous).end, self.own.end));
         let bits = bits + value_bits(previous);
-        let source_end = self.own.end - node.back;
-        let source = self.of.positions[source_end].series;
-        if node.back > 0 && self.symbols_of(source).end == source_end && value_bits(source) <= bits
+        if let Edge::Near(back) = node.edge
+            && let source = self.of.positions[self.own.end - back].series
+            && self.symbols_of(source).end == self.own.end - back
+            && value_bits(source) <= bits
         {
             (node.bits, node.continued) = (node.bits + value_bits(source), Some(source));
         } else {
@@ -167,68 +209,42 @@ impl Parser<'_> {
     fn steps(&self, nodes: &[Node]) -> NewParse {
         let (own, of) = (&self.own, self.of);
         let id = |series: u32| of.series[series as usize].id;
-        let before = |end: &usize| Some(nodes[end - own.start].from).filter(|at| *at > own.start);
+        let node = |at: usize| nodes[at - own.start];
+        let before = |end: &usize| Some(node(*end).from).filter(|at| *at > own.start);
         let ends = Vec::from_iter(std::iter::successors(Some(own.end), before));
+        let like = ends.last().and_then(|end| self.like(node(*end).edge));
         let mut parse = NewParse {
-            sample_source: nodes[own.len()].continued.map_or(UNKNOWN, id),
+            sample_source: node(own.end).continued.map_or(UNKNOWN, id),
+            end: of.positions[own.end].place,
+            like: like.map_or(UNKNOWN, id),
             ..NewParse::default()
         };
-        // For each step, the bits of the path up to its literals and up to its match.
-        let mut bits = Vec::new();
-        let (mut literal_len, mut bits_before) = (0, 0);
+        let mut literal_len = 0;
         for end in ends.into_iter().rev() {
-            let node = nodes[end - own.start];
-            let is_literal = node.back == 0 && of.symbols[node.from] < u32::from(LABEL);
-            if is_literal {
-                parse.literals.push(of.symbols[node.from] as u8);
-                literal_len += 1;
-                if end < own.end {
+            let Node { from, edge, .. } = node(end);
+            let source = match edge {
+                Edge::Literal => {
+                    parse.literals.push(of.symbols[from] as u8);
+                    literal_len += 1;
                     continue;
                 }
-            }
-            let source = of.positions[node.from - node.back];
+                Edge::Near(back) => of.positions[end - back],
+                Edge::Far => of.positions[end],
+            };
+            let (place, is_far) = (of.positions[end].place, edge == Edge::Far);
             parse.steps.push(Step {
                 literal_len: std::mem::take(&mut literal_len),
-                end: of.positions[end].place,
-                source: if node.back == 0 {
-                    UNKNOWN
-                } else {
-                    id(source.series)
+                text: place.text,
+                list: place.list,
+                source: match source.series == self.series && !is_far {
+                    true => ITSELF,
+                    false => id(source.series),
                 },
-                source_place: source.place,
-                shortcut: Shortcut::default(),
+                source_text: source.place.text,
+                source_list: source.place.list,
+                is_far,
             });
-            let to_match = nodes[node.from - own.start].bits;
-            bits.push((bits_before, to_match + u32::from(is_literal) * LITERAL_BITS));
-            bits_before = node.bits;
         }
-        add_shortcuts(&mut parse.steps, &bits);
         parse
-    }
-}
-
-/// Gives a shortcut to the first of each group of a series' steps that has no target label before
-/// its last match. `bits` has, for each step, the cost up to its literals and up to its match.
-fn add_shortcuts(steps: &mut [Step], bits: &[(u32, u32)]) {
-    let (mut first, mut start) = (0, Place::default());
-    let (mut text, mut literal_len) = (0, 0);
-    for last in 0..steps.len() {
-        let step = steps[last];
-        literal_len += step.literal_len;
-        if step.end.list != start.list || last + 1 == steps.len() {
-            let len = text + step.literal_len - start.text;
-            if let Ok(skipped) = u8::try_from(last - first)
-                && u32::from(len) >= MATCH_LEN_MIN
-            {
-                steps[first].shortcut = Shortcut {
-                    bits: (bits[last].1 - bits[first].0).min(255) as u8,
-                    steps: skipped,
-                    len,
-                    literal_len,
-                };
-            }
-            (first, start, literal_len) = (last + 1, step.end, 0);
-        }
-        text = step.end.text;
     }
 }

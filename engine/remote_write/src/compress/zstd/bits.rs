@@ -5,7 +5,7 @@
 /// A bit stream being written to `out` at offset `at`.
 pub(super) struct Bits<'a> {
     out: &'a mut [u8],
-    at: usize,
+    at: u32,
     word: u64,
     /// Bits in `word`: at most 7 after a flush.
     len: u32,
@@ -18,7 +18,7 @@ impl<'a> Bits<'a> {
     pub(super) fn new(out: &'a mut [u8], at: usize) -> Self {
         Self {
             out,
-            at,
+            at: u32::try_from(at).expect("BUG: a bit stream begins beyond 4 GiB"),
             word: 0,
             len: 0,
         }
@@ -34,9 +34,10 @@ impl<'a> Bits<'a> {
     /// Writes the complete bytes of the accumulator to `out`.
     #[inline(always)]
     pub(super) fn flush(&mut self) {
-        self.out[self.at..self.at + 8].copy_from_slice(&self.word.to_le_bytes());
+        let at = self.at as usize;
+        self.out[at..at + 8].copy_from_slice(&self.word.to_le_bytes());
         let bytes = self.len / 8;
-        self.at += bytes as usize;
+        self.at += bytes;
         self.word >>= bytes * 8;
         self.len %= 8;
     }
@@ -46,7 +47,7 @@ impl<'a> Bits<'a> {
     pub(super) fn end(mut self) -> usize {
         self.len = self.len.next_multiple_of(8);
         self.flush();
-        self.at
+        self.at as usize
     }
 
     /// Ends a stream that is read backwards by appending the marker bit. Returns the end offset.

@@ -2,9 +2,10 @@
 //!
 //! Source: RFC 8878, section 3.1.1.
 
+use super::codes::Sequence;
 use super::literals::{HEAD_LEN_MAX, Kind, LiteralsCoder, TableCache};
 use super::search::decompress;
-use super::sequences::{Precoded, Sequence, SequencesCoder};
+use super::sequences::{Precoded, SequencesCoder};
 
 /// The maximum uncompressed size of a zstd block.
 pub(crate) const BLOCK_LEN_MAX: usize = 128 << 10;

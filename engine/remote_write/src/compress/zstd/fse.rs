@@ -11,6 +11,8 @@ pub(super) const SYMBOLS_MAX: usize = 64;
 pub(super) type Counts = [u32; SYMBOLS_MAX];
 /// The number of states at the largest accuracy log.
 const STATES_MAX: usize = 1 << 9;
+/// The cost of a symbol that a table lacks. It is more than that of any block.
+const IMPOSSIBLE_BITS: f32 = 1e9;
 /// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
 
@@ -34,6 +36,8 @@ pub(super) struct Fse {
     states: [u16; STATES_MAX],
     /// Each symbol's normalised count, which is its number of states. 0 means it cannot be encoded.
     shares: [u16; SYMBOLS_MAX],
+    /// The bits that each symbol takes, or `IMPOSSIBLE_BITS`.
+    costs: [f32; SYMBOLS_MAX],
     description: Vec<u8>,
 }
 
@@ -95,6 +99,10 @@ impl Fse {
             changes,
             states,
             shares,
+            costs: shares.map(|share| match cost::log2(share.into()) {
+                Some(own) => log as f32 - own as f32 / (1 << cost::SHIFT) as f32,
+                None => IMPOSSIBLE_BITS,
+            }),
             description,
         }
     }
@@ -113,17 +121,16 @@ impl Fse {
         self.log == 0
     }
 
-    /// The cost of encoding `counts` with this table, in bits with `cost::SHIFT` fractional bits.
-    /// Returns `None` if the table lacks one of the symbols.
-    pub(super) fn cost(&self, counts: &Counts) -> Option<u64> {
-        let mut cost = 0;
-        for (count, share) in counts.iter().zip(&self.shares) {
-            if *count > 0 {
-                let bits = (self.log << cost::SHIFT).checked_sub(cost::log2(u32::from(*share))?)?;
-                cost += u64::from(*count) * u64::from(bits);
-            }
+    /// The bits of symbols with these counts, or `None` if the table lacks one of them.
+    pub(super) fn cost(&self, counts: &[f32; SYMBOLS_MAX]) -> Option<u32> {
+        // Several sums, so that the compiler may use vector instructions.
+        let mut sums = [0.0; 8];
+        let parts = counts.as_chunks::<8>().0.iter();
+        for (counts, costs) in parts.zip(self.costs.as_chunks::<8>().0) {
+            sums = std::array::from_fn(|index| sums[index] + counts[index] * costs[index]);
         }
-        Some(cost)
+        let bits: f32 = sums.iter().sum();
+        (bits < IMPOSSIBLE_BITS).then_some(bits as u32)
     }
 
     /// The encoder's initial state. Encoding runs backwards, so `symbol` is the stream's last
@@ -139,7 +146,7 @@ impl Fse {
     #[inline(always)]
     pub(super) fn next(&self, state: u32, symbol: u8, bits: &mut Bits<'_>) -> u32 {
         let change = self.changes[usize::from(symbol) % SYMBOLS_MAX];
-        let len = state.wrapping_add(change.bits) >> 16;
+        let len = (state.wrapping_add(change.bits) >> 16) % 32;
         bits.put(u64::from(state & ((1 << len) - 1)), len);
         let place = (state >> len) as i32 + change.place;
         u32::from(self.states[place as usize % STATES_MAX])

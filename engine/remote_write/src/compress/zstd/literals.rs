@@ -25,15 +25,16 @@ const TRUST_MAX: usize = 15;
 /// SEEN_PARTS` each time the literals are sampled.
 const SEEN_UNIT: u32 = 8;
 const SEEN_PARTS: u32 = 8;
-/// A new Huffman table must save at least this many bytes to be worth building.
-const MAKING_BYTES: u64 = 64;
+/// A new Huffman table must save at least this many bytes to be worth building, by `Kind`. One for
+/// mixed literals seldom suits the next block.
+const MAKING_BYTES: [u64; 2] = [256, 64];
 /// Space for a section header, a Huffman tree description, a jump table and the bit writer's slack.
 pub(super) const HEAD_LEN_MAX: usize = 256;
 
 /// The kind of data in a block's literals. Each kind has its own adaptive Huffman table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Mostly label text.
+    /// Label text and values.
     Mixed,
     /// Mostly sample values.
     Values,
@@ -79,11 +80,10 @@ impl TableCache {
 impl CachedTable {
     fn new(literals: &[u8]) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
-        // Give every byte a code, because any byte may occur later.
         let counts = counts([literals]);
-        let huffman = Huffman::new(&counts.map(|count| count.max(1)));
+        let huffman = Huffman::new(&counts);
         let became = huffman.as_ref().map_or(0, |huffman| {
-            let bits = huffman.cost(&counts).unwrap_or(0) >> cost::SHIFT;
+            let bits = huffman.cost(&counts) >> cost::SHIFT;
             bits as usize / 8 + huffman.description().len()
         });
         Self {
@@ -131,33 +131,32 @@ impl Default for Current {
 impl Current {
     /// Whether the current Huffman table is nearly as good as a new one. `counts` holds the byte
     /// counts of every `step`-th chunk of the literals.
-    fn is_good(&self, counts: &Counts, step: usize, is_described: bool) -> bool {
+    fn is_good(&self, counts: &Counts, step: usize, (kind, is_described): (Kind, bool)) -> bool {
         let Some(huffman) = &self.huffman else {
             return false;
         };
         let own = if is_described { 0 } else { self.description() };
-        let known = huffman.cost(counts).map(|cost| cost * step as u64 + own);
-        known.is_some_and(|known| known <= self.enough(counts, step))
+        huffman.cost(counts) * step as u64 + own <= self.enough(counts, step, kind)
     }
 
     /// Builds a new Huffman table in which every byte has a code. `counts` holds the byte counts of
     /// every `step`-th chunk of the literals. The table is built from the long-term byte counts if
     /// that encodes these literals well enough, and otherwise from `counts` alone.
-    fn renew(&mut self, counts: &Counts, step: usize) {
+    fn renew(&mut self, counts: &Counts, step: usize, kind: Kind) {
         let with_rare = |seen: &Counts| seen.map(|seen| seen.max(SEEN_UNIT / 2));
-        let enough = self.enough(counts, step);
+        let enough = self.enough(counts, step, kind);
         let mut seen = with_rare(&self.seen);
         if cost::of(counts, &seen) * step as u64 > enough - enough / 32 {
-            seen = counts.map(|count| count.max(1));
+            seen = *counts;
         }
         self.huffman = Huffman::new(&seen);
     }
 
     /// The coded size up to which the current Huffman table is kept, because building a new one
     /// would not pay off.
-    fn enough(&self, counts: &Counts, step: usize) -> u64 {
+    fn enough(&self, counts: &Counts, step: usize, kind: Kind) -> u64 {
         let own = cost::entropy(counts) * step as u64 + self.description();
-        own + (own / 20).max((MAKING_BYTES * 8) << cost::SHIFT)
+        own + (own / 20).max((MAKING_BYTES[kind as usize] * 8) << cost::SHIFT)
     }
 
     fn description(&self) -> u64 {
@@ -223,24 +222,15 @@ impl LiteralsCoder {
         let current = &mut self.codes[kind as usize];
         let step = (literals.len() / (LOOK_LEN * LOOKS)).max(1);
         let looked = counts(literals.chunks(LOOK_LEN).step_by(step));
-        let is_good = current.is_good(&looked, step, self.described == own);
+        let is_good = current.is_good(&looked, step, (kind, self.described == own));
         current.see(&looked);
-        if is_good && let Some(end) = self.of_kind(kind, literals, out, at) {
-            self.codes[kind as usize].written(literals.len(), false, false);
-            return end;
+        if !is_good {
+            current.renew(&looked, step, kind);
+            self.described = self.described.filter(|_| self.described != own);
         }
-        let current = &mut self.codes[kind as usize];
-        match kind {
-            // Give every byte a code, so that the table can serve the next blocks too.
-            Kind::Mixed => {
-                current.huffman = Huffman::new(&counts([literals]).map(|count| count.max(1)));
-            }
-            Kind::Values => current.renew(&looked, step),
-        }
-        self.described = self.described.filter(|_| self.described != own);
         let end = self.of_kind(kind, literals, out, at);
         let current = &mut self.codes[kind as usize];
-        let is_new = end.is_some() || !current.is_raw;
+        let is_new = end.is_none() != current.is_raw || (!is_good && end.is_some());
         current.written(literals.len(), end.is_none(), is_new);
         end.unwrap_or_else(|| raw(literals, out, at))
     }
@@ -276,7 +266,7 @@ impl LiteralsCoder {
     }
 }
 
-/// Writes a Huffman-coded section. Returns `None` if a byte has no code or coding saves nothing.
+/// Writes a Huffman-coded section. Returns `None` if coding saves nothing.
 #[inline(always)]
 fn coded(
     described: &mut Option<Owner>,
@@ -302,13 +292,13 @@ fn coded(
         end += description.len();
     }
     if format == 0 {
-        end = huffman.stream(literals, out, end)?;
+        end = huffman.stream(literals, out, end);
     } else {
         let jumps = end;
         end += 6;
         for (index, part) in literals.chunks(len.div_ceil(4)).enumerate() {
             let from = end;
-            end = huffman.stream(part, out, from)?;
+            end = huffman.stream(part, out, from);
             if index < 3 {
                 let len = u16::try_from(end - from).ok()?;
                 out[jumps + 2 * index..][..2].copy_from_slice(&len.to_le_bytes());

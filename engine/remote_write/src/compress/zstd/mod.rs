@@ -10,6 +10,7 @@
 //! wraps libzstd, for data whose matches are not known.
 
 mod bits;
+mod codes;
 mod cost;
 mod frame;
 mod fse;
@@ -18,8 +19,10 @@ mod literals;
 mod search;
 mod sequences;
 mod stream;
+mod tables;
 
+pub(super) use codes::Sequence;
 pub(super) use frame::BLOCK_LEN_MAX;
 pub(super) use search::{ZstdSearch, decompress};
-pub(super) use sequences::{Precoded, Sequence};
+pub(super) use sequences::Precoded;
 pub(super) use stream::{Part, ZstdStream};

@@ -2,9 +2,10 @@
 //!
 //! The caller supplies the matches, so the uncompressed request is never built.
 
+use super::codes::Sequence;
 use super::frame::{BLOCK_LEN_MAX, FrameCoder};
-use super::sequences::{Precoded, Sequence};
-use crate::compress::sink::{Buffer, COPY_LEN_MIN, Sink};
+use super::sequences::Precoded;
+use crate::compress::sink::{Buffer, COPY_LEN_MIN, Mark, Sink};
 use bytes::Bytes;
 
 /// A zstd stream that buffers one block's sequences and literals at a time.
@@ -131,7 +132,7 @@ impl ZstdStream {
 }
 
 impl Sink for ZstdStream {
-    const FAR_BITS: u32 = 30;
+    const FAR_BITS: u32 = 27;
 
     #[inline(always)]
     fn len(&self) -> usize {
@@ -167,6 +168,32 @@ impl Sink for ZstdStream {
         }
         self.match_len += len;
         self.len += len;
+    }
+
+    fn marks(&mut self, mut marks: &[Mark], literals: &[u8]) {
+        while let [before, first, rest @ ..] = marks {
+            // The first joins what is pending, and may begin a block.
+            let (literal_len, match_len) = first.lens(before);
+            self.literal_part(&literals[before.literals as usize..], literal_len as usize);
+            self.copy(match_len as usize, first.distance as usize);
+            self.end_match();
+            let room = (BLOCK_LEN_MAX - self.block_len) as u32;
+            let count = rest.partition_point(|mark| mark.end - first.end <= room);
+            let pairs = marks[1..].iter().zip(&rest[..count]);
+            self.sequences.extend(pairs.map(|(before, mark)| {
+                let (literal_len, match_len) = mark.lens(before);
+                Sequence {
+                    literal_len,
+                    match_len,
+                    distance: mark.distance,
+                }
+            }));
+            marks = &marks[1 + count..];
+            let (literal_len, match_len) = marks[0].lens(first);
+            (self.literals).put(&literals[first.literals as usize..][..literal_len as usize]);
+            self.block_len += (literal_len + match_len) as usize;
+            self.len += (literal_len + match_len) as usize;
+        }
     }
 
     fn clear(&mut self) {

@@ -1,0 +1,122 @@
+//! Collects the literals and matches of some series, to hand them to a sink at once.
+//!
+//! Unlike a sink it joins matches without a branch, and a series can be taken back.
+
+use super::parse::{SERIES_SYMBOLS_MAX, STEPS_MAX};
+use crate::compress::sink::{Mark, PART_LEN, Sink};
+use crate::encode::wire::TAG_FIELD_1;
+
+/// The sizes of the buffers. They are powers of two, so that an index needs no check.
+const MARKS: usize = 256;
+const LITERALS: usize = 2 * SERIES_SYMBOLS_MAX;
+/// The most literals that a series has besides its labels.
+const SERIES_LITERALS_MAX: usize = 16;
+
+/// The end of what has been written. Going back to an earlier copy takes all later writes back.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Cursor {
+    /// The index of the last mark.
+    mark: u8,
+    /// The number of literals.
+    literals: u32,
+    /// The last mark's `literals` and `distance`. A match with the same joins it.
+    last: (u32, u32),
+}
+
+#[derive(Debug)]
+pub(super) struct Pending {
+    /// The first stands for the start. Each `end` is a position.
+    marks: [Mark; MARKS],
+    literals: [u8; LITERALS + PART_LEN],
+    start: u32,
+}
+
+impl Default for Pending {
+    fn default() -> Self {
+        Self {
+            marks: [Mark::default(); MARKS],
+            literals: [0; LITERALS + PART_LEN],
+            start: 0,
+        }
+    }
+}
+
+impl Cursor {
+    pub(super) fn is_empty(&self) -> bool {
+        self.mark == 0
+    }
+
+    /// Whether another series might not fit. Its sample takes two marks.
+    #[inline(always)]
+    pub(super) fn is_full(&self) -> bool {
+        usize::from(self.mark) + STEPS_MAX + 2 >= MARKS
+            || self.literals as usize + SERIES_SYMBOLS_MAX + SERIES_LITERALS_MAX >= LITERALS
+    }
+
+    /// Passes literals that `put_ahead` has written.
+    #[inline(always)]
+    pub(super) fn pass(&mut self, literal_len: u16) {
+        self.literals += u32::from(literal_len);
+    }
+}
+
+impl Pending {
+    /// Empties the buffers, and writes a series' tag at `position`.
+    pub(super) fn start(&mut self, position: u32) -> Cursor {
+        (self.start, self.literals[0]) = (position, TAG_FIELD_1);
+        Cursor {
+            literals: 1,
+            ..Cursor::default()
+        }
+    }
+
+    /// The number of bytes up to position `end`.
+    pub(super) fn len(&self, end: u32) -> usize {
+        (end - self.start) as usize
+    }
+
+    /// Puts `bytes[..len]` after the cursor's literals. `bytes` has `PART_LEN` bytes or more.
+    #[inline(always)]
+    pub(super) fn put_ahead(&mut self, cursor: Cursor, bytes: &[u8], len: usize) {
+        let to = &mut self.literals[cursor.literals as usize % LITERALS..];
+        to[..PART_LEN].copy_from_slice(&bytes[..PART_LEN]);
+        if len > PART_LEN {
+            to[..len].copy_from_slice(&bytes[..len]);
+        }
+    }
+
+    /// Writes the low `len` (0 to 8) bytes of `word` as literals.
+    #[inline(always)]
+    pub(super) fn literal_word(&mut self, cursor: &mut Cursor, word: u64, len: u32) {
+        self.literals[cursor.literals as usize % LITERALS..][..8]
+            .copy_from_slice(&word.to_le_bytes());
+        cursor.literals += len;
+    }
+
+    /// Writes a match up to position `end`.
+    #[inline(always)]
+    pub(super) fn copy(&mut self, cursor: &mut Cursor, end: u32, distance: u32) {
+        let (literals, last) = (cursor.literals, cursor.last);
+        cursor.mark += u8::from((literals ^ last.0) | (distance ^ last.1) != 0);
+        cursor.last = (literals, distance);
+        self.marks[usize::from(cursor.mark)] = Mark {
+            end,
+            literals,
+            distance,
+        };
+    }
+
+    /// Lets the match at `cursor` end at position `end`.
+    #[inline(always)]
+    pub(super) fn set_end(&mut self, cursor: Cursor, end: u32) {
+        self.marks[usize::from(cursor.mark)].end = end;
+    }
+
+    /// Writes all up to `cursor`, which follows a match that ends at `end`, to `sink`.
+    pub(super) fn write(&mut self, cursor: Cursor, end: u32, sink: &mut impl Sink) {
+        // A series that was taken back may have moved these.
+        self.marks[0].end = self.start;
+        self.set_end(cursor, end);
+        sink.marks(&self.marks[..=cursor.mark.into()], &self.literals);
+    }
+}

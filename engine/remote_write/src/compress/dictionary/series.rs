@@ -1,0 +1,196 @@
+//! Writes one series from a parse, without reading its labels or searching.
+//!
+//! A series is `0x0a length labels 0x12 length 0x09 value 0x10 timestamp`. The parse covers the
+//! labels. The length and the value are compared with those of the series that is being copied, and
+//! the bytes that differ become literals. Which bytes those are cannot be predicted, so this code
+//! has next to no branches.
+//!
+//! A *position* counts the bytes of all bodies so far, so it also tells in which body and in which
+//! scrape something was written.
+
+use super::parse::{ITSELF, LISTS_MAX, Parse, Parses, SeriesId, UNKNOWN};
+use super::pending::{Cursor, Pending};
+use crate::encode::stamp::Stamp;
+use std::hint::select_unpredictable as select;
+
+/// The length of a list of target labels that cannot be written.
+pub(super) const UNUSABLE: u16 = u16::MAX;
+/// More bytes of a value than this cost more than a match against an earlier scrape.
+const FAR_BYTES: u32 = 4;
+
+/// Where a series was written last.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Written {
+    pub(super) value: u64,
+    /// The position of its labels, or 0 if it has never been written.
+    pub(super) start: u32,
+    /// The bytes of its labels and its sample.
+    pub(super) len: u16,
+    /// Its scrape's first index in `SeriesWriter::list_lens`.
+    pub(super) lists: u16,
+}
+
+impl Written {
+    #[inline(always)]
+    fn end(self) -> u32 {
+        self.start + u32::from(self.len)
+    }
+}
+
+/// The positions from which on series can be copied.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Starts {
+    pub(super) scrape: u32,
+    /// Of the earlier scrapes in the body that the current one may copy from.
+    pub(super) earlier: u32,
+    /// Of those of them that have its timestamp.
+    pub(super) simultaneous: u32,
+}
+
+/// Writes consecutive series of a scrape.
+pub(super) struct SeriesWriter<'a> {
+    pub(super) parses: &'a Parses,
+    /// The bytes of each of the `LabelLists`, for one scrape after the other.
+    pub(super) list_lens: &'a [u16],
+    /// Those of the current scrape, and their first index there.
+    pub(super) own_lens: &'a [u16; LISTS_MAX],
+    pub(super) own_lists: u16,
+    pub(super) starts: Starts,
+    pub(super) sample_len: u32,
+}
+
+impl SeriesWriter<'_> {
+    /// Writes series after the series `previous`, until one has no usable parse or `pending` is
+    /// full. Returns their number. `written` is indexed by series number.
+    ///
+    /// The tag of the first is already written. That of each other one joins the match before it.
+    #[inline(never)]
+    pub(super) fn write(
+        &self,
+        pending: &mut Pending,
+        written: &mut [Written],
+        (out, end): (&mut Cursor, &mut u32),
+        mut previous: SeriesId,
+        (ids, values): (&[SeriesId], &[f64]),
+    ) -> usize {
+        let mut done = 0;
+        'all: for (id, value) in ids.iter().zip(values) {
+            let Some(earlier) = written
+                .get(usize::from(*id))
+                .copied()
+                .filter(|_| !out.is_full())
+            else {
+                break;
+            };
+            for parse in self.parses.of(*id, earlier.start >= self.starts.earlier) {
+                let mut cursor = *out;
+                let Some(mut own) = self.labels(pending, written, &mut cursor, *end + 1, parse)
+                else {
+                    continue;
+                };
+                let source = select(
+                    parse.sample_source == UNKNOWN,
+                    previous,
+                    parse.sample_source,
+                );
+                let source = written[usize::from(source)];
+                if source.start < self.starts.scrape {
+                    continue;
+                }
+                own.value = value.to_bits();
+                self.sample(pending, &mut cursor, own, source, &earlier);
+                written[usize::from(*id)] = own;
+                (*out, *end, previous, done) = (cursor, own.end(), *id, done + 1);
+                continue 'all;
+            }
+            break;
+        }
+        done
+    }
+
+    /// Writes a series' length, at position `at`, and its labels. Returns `None` if the scrape
+    /// lacks something that the parse copies.
+    #[inline(always)]
+    fn labels(
+        &self,
+        pending: &mut Pending,
+        written: &mut [Written],
+        cursor: &mut Cursor,
+        at: u32,
+        parse: &Parse,
+    ) -> Option<Written> {
+        let list_len = self.own_lens[usize::from(parse.end.list)];
+        if list_len == UNUSABLE {
+            return None;
+        }
+        // The source of the previous timestamp is followed by a tag too.
+        pending.set_end(*cursor, at);
+        let len = u32::from(parse.end.text) + u32::from(list_len) + self.sample_len;
+        let is_long = u32::from(len >= 0x80);
+        let other = select(
+            parse.like == UNKNOWN,
+            !0,
+            written[usize::from(parse.like)].len,
+        );
+        let different = len ^ u32::from(other);
+        let literal_len = u32::from(different != 0) + (u32::from(different >= 0x80) & is_long);
+        let varint = len + (len & !0x7f) + (is_long << 7);
+        pending.literal_word(cursor, varint.into(), literal_len);
+        let start = at + 1 + is_long;
+        let own = Written {
+            value: 0,
+            start,
+            len: len as u16,
+            lists: self.own_lists,
+        };
+        written[usize::from(ITSELF)] = own;
+
+        let (steps, literals) = self.parses.parts(parse);
+        pending.put_ahead(*cursor, literals, parse.literal_len.into());
+        let starts = [self.starts.scrape, self.starts.earlier];
+        for step in steps {
+            let source = &written[usize::from(step.source)];
+            if source.start < starts[usize::from(step.is_far)] {
+                return None;
+            }
+            let list = usize::from(source.lists) + usize::from(step.source_list);
+            let source_end =
+                source.start + u32::from(step.source_text) + u32::from(self.list_lens[list]);
+            let end =
+                start + u32::from(step.text) + u32::from(self.own_lens[usize::from(step.list)]);
+            cursor.pass(step.literal_len);
+            pending.copy(cursor, end, end - source_end);
+        }
+        cursor.pass(parse.last_literal_len);
+        Some(own)
+    }
+
+    /// Writes a sample as a copy of that of `source`, a series of the same scrape, or of `earlier`.
+    #[inline(always)]
+    fn sample(
+        &self,
+        pending: &mut Pending,
+        cursor: &mut Cursor,
+        own: Written,
+        source: Written,
+        earlier: &Written,
+    ) {
+        let (end, distance) = (own.end(), own.end() - source.end());
+        let value_at = end - self.sample_len + Stamp::VALUE.start as u32;
+        let different = own.value ^ source.value;
+        let low = different.trailing_zeros() / 8;
+        let len = (8 - low).saturating_sub(different.leading_zeros() / 8);
+        // A match against the earlier sample goes on into the next series if the timestamp is the
+        // same too. Otherwise it must save more.
+        let is_repeated = (earlier.value == own.value) & (earlier.start >= self.starts.earlier);
+        let is_simultaneous = earlier.start >= self.starts.simultaneous;
+        if select(is_repeated, len, 0) > select(is_simultaneous, 0, FAR_BYTES) {
+            let far = end - earlier.end();
+            pending.copy(cursor, value_at + 8, far);
+            return pending.copy(cursor, end, select(is_simultaneous, far, distance));
+        }
+        pending.copy(cursor, value_at + low, distance);
+        pending.literal_word(cursor, own.value.wrapping_shr(8 * low), len);
+        pending.copy(cursor, end, distance);
+    }
+}

@@ -1,0 +1,140 @@
+//! Turns a sequence into zstd's three codes and their extra bits.
+//!
+//! Source: RFC 8878, sections 3.1.1.3.2.1.1 and 3.1.1.5.
+
+use super::fse::{Counts, SYMBOLS_MAX};
+use std::hint::select_unpredictable as select;
+
+/// Some literals, then a match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sequence {
+    pub(crate) literal_len: u32,
+    /// The length of the match, at least 3.
+    pub(crate) match_len: u32,
+    /// The match offset: how many bytes back the match's source starts.
+    pub(crate) distance: u32,
+}
+
+/// The shortest match that can be written.
+const MATCH_LEN_MIN: u32 = 3;
+
+/// A sequence as its literal length, offset and match length codes, and their extra bits.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Coded {
+    pub(super) literal: u8,
+    pub(super) matched: u8,
+    pub(super) offset: u8,
+    pub(super) open_len: u8,
+    pub(super) open: u64,
+}
+
+impl Coded {
+    /// Adds the codes to the counts for literal lengths, offsets and match lengths.
+    #[inline(always)]
+    pub(super) fn count(&self, [literals, offsets, matches]: &mut [Counts; 3]) {
+        literals[usize::from(self.literal) % SYMBOLS_MAX] += 1;
+        offsets[usize::from(self.offset) % SYMBOLS_MAX] += 1;
+        matches[usize::from(self.matched) % SYMBOLS_MAX] += 1;
+    }
+}
+
+/// The three repeat offsets.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RepeatOffsets([u32; 3]);
+
+impl Default for RepeatOffsets {
+    fn default() -> Self {
+        Self([1, 4, 8])
+    }
+}
+
+impl RepeatOffsets {
+    pub(super) fn all(distance: u32) -> Self {
+        Self([distance; 3])
+    }
+
+    pub(super) fn first(self) -> u32 {
+        self.0[0]
+    }
+
+    /// Returns zstd's `Offset_Value` for a match at `distance`, and updates the repeat offsets.
+    ///
+    /// It has no branches, because which offset comes next cannot be predicted.
+    #[inline(always)]
+    fn offset(&mut self, distance: u32, literal_len: u32) -> u32 {
+        let [first, second, third] = self.0;
+        // With no literals the first cannot be named, and the values 1 and 2 mean the others.
+        let shift = u32::from(literal_len != 0);
+        let (value, kept) = (select(distance == third, 2 + shift, distance + 3), second);
+        let (value, kept) = select(distance == second, (1 + shift, third), (value, kept));
+        let is_first = distance == select(literal_len != 0, first, 0);
+        self.0 = [
+            distance,
+            select(is_first, second, first),
+            select(is_first, third, kept),
+        ];
+        select(is_first, 1, value)
+    }
+}
+
+/// The code of a length, and the number of the length's low bits that follow it.
+#[derive(Debug, Clone, Copy)]
+struct LengthCode {
+    code: u8,
+    open_len: u8,
+}
+
+/// The codes of the first `N` lengths. The first `plain` have no extra bits, and `open` lists those
+/// of the next codes.
+const fn table<const N: usize>(plain: usize, open: &[u8]) -> [LengthCode; N] {
+    let mut all = [LengthCode {
+        code: 0,
+        open_len: 0,
+    }; N];
+    let (mut len, mut code) = (0, 0);
+    while len < N {
+        let open_len = if code < plain { 0 } else { open[code - plain] };
+        all[len] = LengthCode {
+            code: code as u8,
+            open_len,
+        };
+        len += 1;
+        code += (len % (1 << open_len) == 0) as usize;
+    }
+    all
+}
+
+static LITERAL_CODES: [LengthCode; 64] = table(16, &[1, 1, 1, 1, 2, 2, 3, 3, 4]);
+/// By the length minus `MATCH_LEN_MIN`.
+static MATCH_CODES: [LengthCode; 512] = table(32, &[1, 1, 1, 1, 2, 2, 3, 3, 4, 4, 5, 7, 8]);
+
+/// The code of a length. Beyond the table it is the length's logarithm plus `shift`.
+#[inline(always)]
+fn length_code(len: u32, table: &[LengthCode], shift: u8) -> LengthCode {
+    table.get(len as usize).copied().unwrap_or_else(|| {
+        let open_len = (len | 1).ilog2() as u8;
+        LengthCode {
+            code: open_len + shift,
+            open_len,
+        }
+    })
+}
+
+#[inline(always)]
+pub(super) fn code(one: &Sequence, latest: &mut RepeatOffsets) -> Coded {
+    let match_len = one.match_len - MATCH_LEN_MIN;
+    let literal = length_code(one.literal_len, &LITERAL_CODES, 19);
+    let matched = length_code(match_len, &MATCH_CODES, 36);
+    let offset = latest.offset(one.distance, one.literal_len);
+    let offset_len = (offset | 1).ilog2();
+    let low = |number: u32, len: u8| u64::from(number & ((1 << len) - 1));
+    let open =
+        u64::from(offset ^ 1 << offset_len) << matched.open_len | low(match_len, matched.open_len);
+    Coded {
+        literal: literal.code,
+        matched: matched.code,
+        offset: offset_len as u8,
+        open_len: literal.open_len + matched.open_len + offset_len as u8,
+        open: open << literal.open_len | low(one.literal_len, literal.open_len),
+    }
+}

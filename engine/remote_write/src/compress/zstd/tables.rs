@@ -1,0 +1,98 @@
+//! Keeps a few FSE tables for one alphabet, and chooses one for each block.
+//!
+//! The blocks of a request differ, but like blocks come again in every request. Building a table
+//! for each would take a third as long as coding it.
+
+use super::cost;
+use super::fse::{Counts, Fse};
+
+/// The mode that repeats the previous block's table. See `Fse::mode` for the others.
+pub(super) const MODE_AS_BEFORE: u8 = 3;
+const TABLES_MAX: usize = 12;
+/// Once there are that many, a better table is built for at most one block in this many.
+const BLOCKS_PER_TABLE: u64 = 32;
+/// A table for this many sequences or more also gets the symbols that only other blocks have had.
+const GENERAL_SEQUENCES_MIN: u32 = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Tables {
+    /// Each with the number of the latest block that used it.
+    tables: Vec<(Fse, u64)>,
+    chosen: usize,
+    /// Whether the frame's previous block used the chosen table, so that it can be repeated.
+    is_described: bool,
+    /// The number of the current block, and of the latest one for which a table was considered.
+    block: u64,
+    considered: u64,
+    /// A bit for each symbol that a table has been built for.
+    seen: u64,
+}
+
+impl Tables {
+    /// Notes that the decoder has none of the tables.
+    pub(super) fn forget(&mut self) {
+        self.is_described = false;
+    }
+
+    pub(super) fn chosen(&self) -> &Fse {
+        &self.tables[self.chosen].0
+    }
+
+    /// Chooses the table for a block with these counts. Writes its description to `out` unless the
+    /// previous block's table is repeated, and returns the compression mode.
+    pub(super) fn choose(&mut self, counts: &Counts, log_max: u32, out: &mut Vec<u8>) -> u8 {
+        self.block += 1;
+        let index = match self.cheapest(counts) {
+            Some((bits, index)) if !self.is_worth_building(counts, bits) => index,
+            _ => self.build(counts, log_max),
+        };
+        let is_repeated = self.is_described && index == self.chosen;
+        (self.chosen, self.is_described, self.tables[index].1) = (index, true, self.block);
+        if is_repeated {
+            return MODE_AS_BEFORE;
+        }
+        out.extend_from_slice(self.chosen().description());
+        self.chosen().mode()
+    }
+
+    /// The bits and the index of the cheapest table that has all of the block's symbols.
+    fn cheapest(&self, counts: &Counts) -> Option<(u32, usize)> {
+        let counts = counts.map(|count| count as i32 as f32);
+        let tables = self.tables.iter().enumerate();
+        let costs = tables.filter_map(|(index, (fse, _))| {
+            let is_free = self.is_described && index == self.chosen;
+            let description = if is_free { 0 } else { fse.description().len() };
+            Some((fse.cost(&counts)? + 8 * description as u32, index))
+        });
+        costs.min()
+    }
+
+    fn is_worth_building(&mut self, counts: &Counts, known_bits: u32) -> bool {
+        let pause = BLOCKS_PER_TABLE * self.tables.len() as u64 / TABLES_MAX as u64;
+        if self.block <= self.considered + pause {
+            return false;
+        }
+        self.considered = self.block;
+        // A description takes about 6 bits per symbol.
+        let symbols = counts.iter().filter(|count| **count > 0).count() as u64;
+        let bits = (cost::entropy(counts) >> cost::SHIFT) + 6 * symbols;
+        u64::from(known_bits) > bits + bits / 64
+    }
+
+    /// Builds a table, in place of the least recently used one if there is no room.
+    fn build(&mut self, counts: &Counts, log_max: u32) -> usize {
+        let is_general = counts.iter().sum::<u32>() >= GENERAL_SEQUENCES_MIN;
+        let mut counts = *counts;
+        for (symbol, count) in counts.iter_mut().enumerate() {
+            self.seen |= u64::from(*count > 0) << symbol;
+            *count = (*count).max(u32::from(is_general && self.seen >> symbol & 1 == 1));
+        }
+        if self.tables.len() == TABLES_MAX {
+            let oldest = (0..TABLES_MAX).min_by_key(|index| self.tables[*index].1);
+            self.tables.swap_remove(oldest.unwrap_or(0));
+        }
+        self.tables.push((Fse::new(&counts, log_max), 0));
+        self.is_described = false;
+        self.tables.len() - 1
+    }
+}
