@@ -42,8 +42,7 @@ pub(super) struct Search {
     done: usize,
     stretches: Vec<Stretch>,
     /// For each hash, the low 24 bits of the latest position with it, and a byte more of the hash,
-    /// which saves most reads of the window. Entries are checked before use, so those of earlier
-    /// requests do no harm.
+    /// which saves most reads of the window. Entries are checked before use.
     table: Vec<u32>,
     /// The offsets of the latest two matches within the current stretch.
     repeats: [usize; 2],
@@ -84,11 +83,15 @@ impl Search {
 
     fn search(&mut self, sink: &mut impl Sink) {
         let (start, shift) = (self.done, sink.len() - self.done);
+        if start == 0 {
+            // One pass brings the table into the CPU's cache far faster than single accesses do.
+            self.table.clear();
+            self.table.resize(1 << HASH_LOG, 0);
+        }
         if self.stretches.last().is_none_or(|last| last.shift != shift) {
             self.stretches.push(Stretch { start, shift });
             self.repeats = [0; 2];
         }
-        self.table.resize(1 << HASH_LOG, 0);
         let (window, table) = (&self.window[..], &mut self.table[..]);
         let current = self.stretches[self.stretches.len() - 1];
         let mut repeats = self.repeats;

@@ -119,6 +119,18 @@ impl Buffer {
         self.bytes.resize(len, 0);
     }
 
+    /// Lets `write` fill the start of the next `ROOM` bytes, and appends as many as it returns.
+    #[inline(always)]
+    pub(super) fn put_with(&mut self, write: impl FnOnce(&mut [u8; ROOM]) -> usize) {
+        loop {
+            if let Some(room) = self.bytes[self.len..].first_chunk_mut() {
+                self.len += write(room);
+                return;
+            }
+            self.grow(0);
+        }
+    }
+
     /// Appends the low `len` (at most 8) bytes of `word`; there must be room.
     #[inline]
     pub(super) fn put_word(&mut self, word: u64, len: usize) {

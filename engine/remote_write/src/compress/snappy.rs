@@ -2,7 +2,7 @@
 //!
 //! Source: google/snappy, `format_description.txt`.
 
-use super::sink::{Buffer, Mark, Sink};
+use super::sink::{Buffer, Mark, PART_LEN, Sink};
 use crate::encode::wire::{put_varint, varint_len};
 use bytes::Bytes;
 use std::hint::select_unpredictable as select;
@@ -80,34 +80,40 @@ impl SnappyStream {
         }
     }
 
-    /// Writes the pending match, as elements of the greatest length and a last one. It avoids
-    /// branches, because lengths and offsets cannot be predicted.
+    /// Writes the pending match.
     #[inline(always)]
     fn end_match(&mut self) {
-        let (distance, mut len) = (self.match_distance as u64, self.match_len);
+        let (len, distance) = (self.match_len, self.match_distance);
         (self.match_len, self.match_distance) = (0, 0);
-        if len == 0 {
-            return;
+        if len > 0 {
+            put_match(&mut self.elements, len, distance as u64);
         }
-        let (kind, size) = select(distance < 1 << 16, (2, 3), (3, 5));
-        let element = |len: usize| kind | (len as u64 - 1) << 2 | distance << 8;
-        while len > 4 * COPY_LEN_MAX {
-            self.elements.reserve(size);
-            self.elements.put_word(element(COPY_LEN_MAX), size);
-            len -= COPY_LEN_MAX;
-        }
-        self.elements.reserve(4 * size);
-        for _ in 0..3 {
-            let is_needed = len > COPY_LEN_MAX;
-            (self.elements).put_word(element(COPY_LEN_MAX), select(is_needed, size, 0));
-            len -= select(is_needed, COPY_LEN_MAX, 0);
-        }
-        let is_short = (4..12).contains(&len) & (distance < 1 << 11);
-        let tag = 1 | (len as u64).wrapping_sub(4) << 2 | (distance >> 8) << 5;
-        let short = (tag | (distance & 0xff) << 8, 2);
-        let (word, size) = select(is_short, short, (element(len), size));
-        self.elements.put_word(word, size);
     }
+}
+
+/// Writes a match as elements of the greatest length and a last one. It avoids branches, because
+/// lengths and offsets cannot be predicted.
+#[inline(always)]
+fn put_match(elements: &mut Buffer, mut len: usize, distance: u64) {
+    let (kind, size) = select(distance < 1 << 16, (2, 3), (3, 5));
+    let element = |len: usize| kind | (len as u64 - 1) << 2 | distance << 8;
+    while len > 4 * COPY_LEN_MAX {
+        elements.reserve(size);
+        elements.put_word(element(COPY_LEN_MAX), size);
+        len -= COPY_LEN_MAX;
+    }
+    let (full, rest) = ((len - 1) / COPY_LEN_MAX % 4, (len - 1) % COPY_LEN_MAX + 1);
+    let is_short = (4..12).contains(&rest) & (distance < 1 << 11);
+    let tag = 1 | (rest as u64).wrapping_sub(4) << 2 | (distance >> 8) << 5;
+    let short = (tag | (distance & 0xff) << 8, 2);
+    let (last, last_size) = select(is_short, short, (element(rest), size));
+    elements.put_with(|room| {
+        for index in 0..3 {
+            room[index * size..][..8].copy_from_slice(&element(COPY_LEN_MAX).to_le_bytes());
+        }
+        room[full * size..][..8].copy_from_slice(&last.to_le_bytes());
+        full * size + last_size
+    });
 }
 
 impl Sink for SnappyStream {
@@ -149,10 +155,27 @@ impl Sink for SnappyStream {
     }
 
     fn marks(&mut self, marks: &[Mark], literals: &[u8]) {
-        for (before, mark) in marks.iter().zip(&marks[1..]) {
+        for (index, (before, mark)) in marks.iter().zip(&marks[1..]).enumerate() {
             let (literal_len, match_len) = mark.lens(before);
-            self.literal_part(&literals[before.literals as usize..], literal_len as usize);
-            self.copy(match_len as usize, mark.distance as usize);
+            let (literal_len, match_len) = (literal_len as usize, match_len as usize);
+            let literals = &literals[before.literals as usize..];
+            match literals.first_chunk::<PART_LEN>() {
+                // The first joins what is pending.
+                Some(wide) if index > 0 && literal_len <= PART_LEN => {
+                    self.elements.put_with(|room| {
+                        room[0] = (literal_len.wrapping_sub(1) << 2) as u8;
+                        room[1..=PART_LEN].copy_from_slice(wide);
+                        literal_len + usize::from(literal_len > 0)
+                    });
+                    put_match(&mut self.elements, match_len, mark.distance.into());
+                    self.len += literal_len + match_len;
+                }
+                _ => {
+                    self.literal_part(literals, literal_len);
+                    self.copy(match_len, mark.distance as usize);
+                    self.end_match();
+                }
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 //! **Invariant**: the body decompresses to the bytes that `encode::encode` writes, whatever is
 //! cached (see `tests/compress.rs`).
 
-use super::dictionary::{BlockIds, Dictionary};
+use super::dictionary::{Dictionary, Known, SeriesId};
 use super::library::{Compression, Compressor};
 use super::precoded::{Packs, Rows};
 use super::search::Search;
@@ -13,8 +13,9 @@ use super::zstd::ZstdStream;
 use crate::encode::merged::encode_merged;
 use crate::encode::{Counts, Encoder, Options, TargetLabels, clip, encode};
 use bytes::Bytes;
-use ringscrape_wal::definition::Block;
+use ringscrape_wal::definition::{Block, Run};
 use ringscrape_wal::scrape::Scrape;
+use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -47,6 +48,19 @@ impl Output for ZstdStream {
     }
 }
 
+/// The samples of one run of a scrape that are to be written.
+#[derive(Debug)]
+struct Part {
+    /// The index of the run, and its block if relabelling has changed that.
+    run: usize,
+    relabelled: Option<Arc<Block>>,
+    /// The index of the first series in the block.
+    first: u32,
+    positions: Range<u32>,
+    /// If the dictionary has some of the block, the index of the first series' number in a list.
+    known: Option<(Known, usize)>,
+}
+
 /// The body that is being written, and what is kept for the next ones.
 #[derive(Debug, Default)]
 pub(super) struct Writer<S> {
@@ -63,8 +77,10 @@ pub(super) struct Writer<S> {
     library_left: u32,
     /// How many requests it got the last time. The number doubles until a request is not searched.
     library_pause: u32,
-    /// The relabelled block of each run of the current scrape.
+    /// Empty between scrapes; kept for their capacity.
     blocks: Vec<Arc<Block>>,
+    parts: Vec<Part>,
+    ids: Vec<SeriesId>,
     /// The literals of a pack, with a scrape's values filled in.
     literals: Buffer,
 }
@@ -161,41 +177,28 @@ impl<S: Output> Writer<S> {
         self.search.flush(&mut self.sink);
         let mut encoder = Encoder::new(scrape, target, options);
         let (start, len_end) = (self.len(), options.len_end(self.len()));
-        let is_row = self.sink.as_zstd().is_some() && encoder.is_all_plain(&range);
-        let mut blocks = std::mem::take(&mut self.blocks);
-        let mut block_of = |block: &Arc<Block>| relabelled(block).unwrap_or_else(|| block.clone());
+        let mut blocks = take(&mut self.blocks);
         let mut row = None;
-        if is_row && let Some(sink) = self.sink.as_zstd() {
-            blocks.extend(scrape.layout.runs.iter().map(|run| block_of(&run.block)));
+        if let Some(sink) = self.sink.as_zstd()
+            && self.rows.is_frequent(&scrape.layout)
+            && encoder.is_all_plain(&range)
+        {
+            let block_of = |run: &Run| relabelled(&run.block).unwrap_or_else(|| run.block.clone());
+            blocks.extend(scrape.layout.runs.iter().map(block_of));
             row = (self.rows).write(sink, scrape, target, &blocks, len_end - start);
         }
         let counts = row.unwrap_or_else(|| {
-            self.dictionary.start_scrape(start, scrape.timestamp_ms);
-            let (mut at, mut end) = (0, range.end);
-            for (index, run) in scrape.layout.runs.iter().chain(&scrape.stale).enumerate() {
-                let Some((first, from, to)) = clip(run, &mut at, &range) else {
-                    continue;
-                };
-                let own;
-                let block = match blocks.get(index) {
-                    Some(block) => block,
-                    None => {
-                        own = block_of(&run.block);
-                        &own
-                    }
-                };
-                let room = len_end.saturating_sub(self.len());
-                let reached = self.run(&mut encoder, block, first, from..to, room);
-                if reached < to {
-                    end = reached;
-                    break;
-                }
-            }
-            self.dictionary.flush(&mut self.sink);
-            // Search now, while the scrape is in the CPU's cache.
-            self.search.flush(&mut self.sink);
-            let counts = encoder.finish(end);
-            if is_row && counts.samples + counts.relabel_dropped == scrape.layout.len {
+            let (mut parts, mut ids) = (take(&mut self.parts), take(&mut self.ids));
+            let block_of = |run: usize, block: &Arc<Block>| {
+                blocks.get(run).cloned().or_else(|| relabelled(block))
+            };
+            self.look_up(&encoder, &range, block_of, (&mut parts, &mut ids));
+            let stopped = self.write_parts(&mut encoder, (&parts, &ids), len_end);
+            parts.clear();
+            ids.clear();
+            (self.parts, self.ids) = (parts, ids);
+            let counts = encoder.finish(stopped.unwrap_or(range.end));
+            if !blocks.is_empty() && counts.samples + counts.relabel_dropped == scrape.layout.len {
                 (self.rows).keep(scrape, target, &blocks, start..self.sink.len());
             }
             counts
@@ -205,37 +208,92 @@ impl<S: Output> Writer<S> {
         counts
     }
 
-    /// Writes the samples at `positions`, like `Encoder::run`.
+    /// Lists the parts of the scrape within `range`, and the numbers of their series. In a loop of
+    /// its own, the CPU waits for the memory of several blocks at once.
+    fn look_up(
+        &mut self,
+        encoder: &Encoder<'_>,
+        range: &Range<u32>,
+        mut block_of: impl FnMut(usize, &Arc<Block>) -> Option<Arc<Block>>,
+        (parts, ids): (&mut Vec<Part>, &mut Vec<SeriesId>),
+    ) {
+        let (scrape, mut at) = (encoder.scrape, 0);
+        for (index, run) in scrape.layout.runs.iter().chain(&scrape.stale).enumerate() {
+            let Some((first, from, to)) = clip(run, &mut at, range) else {
+                continue;
+            };
+            let (relabelled, len) = (block_of(index, &run.block), (to - from) as usize);
+            let block = relabelled.as_ref().unwrap_or(&run.block);
+            let prefers_pack =
+                scrape.layout.len >= LARGE_SCRAPE_SERIES && self.can_pack(block, len);
+            let (entries, first_id) = (first as usize..first as usize + len, ids.len());
+            let known = match prefers_pack || encoder.plain_values(from..to).is_none() {
+                true => None,
+                false => (self.dictionary).look_up(block, entries, scrape.target.key, ids),
+            };
+            parts.push(Part {
+                run: index,
+                relabelled,
+                first,
+                positions: from..to,
+                known: known.map(|known| (known, first_id)),
+            });
+        }
+    }
+
+    fn can_pack(&mut self, block: &Block, series: usize) -> bool {
+        self.sink.as_zstd().is_some() && Packs::takes(block, series)
+    }
+
+    /// Writes the parts. Returns the position at which it stopped if the body reached `len_end`.
+    fn write_parts(
+        &mut self,
+        encoder: &mut Encoder<'_>,
+        (parts, ids): (&[Part], &[SeriesId]),
+        len_end: usize,
+    ) -> Option<u32> {
+        let (scrape, target) = (encoder.scrape, encoder.target);
+        let has_ids = !ids.is_empty()
+            && self
+                .dictionary
+                .start_scrape(self.len(), scrape.timestamp_ms, target);
+        let stopped = parts.iter().find_map(|part| {
+            let runs = &scrape.layout.runs;
+            let run = runs
+                .get(part.run)
+                .unwrap_or_else(|| &scrape.stale[part.run - runs.len()]);
+            let block = part.relabelled.as_ref().unwrap_or(&run.block);
+            let known = part.known.filter(|_| has_ids);
+            let known = known.map(|(known, first)| (known, &ids[first..][..part.positions.len()]));
+            let room = len_end.saturating_sub(self.len());
+            Some(self.run(encoder, block, part, known, room))
+                .filter(|end| *end < part.positions.end)
+        });
+        self.dictionary.flush(&mut self.sink);
+        // Search now, while the scrape is in the CPU's cache.
+        self.search.flush(&mut self.sink);
+        stopped
+    }
+
+    /// Writes a part, like `Encoder::run`.
     fn run(
         &mut self,
         encoder: &mut Encoder<'_>,
         block: &Arc<Block>,
-        first: u32,
-        positions: Range<u32>,
+        part: &Part,
+        known: Option<(Known, &[SeriesId])>,
         room: usize,
     ) -> u32 {
-        let Some(values) = encoder.plain_values(positions.clone()) else {
-            self.searched += positions.len();
-            self.dictionary.flush(&mut self.sink);
-            return encoder.run(self.search.input(), block, first, positions, room);
-        };
-        let scrape = encoder.scrape;
-        let can_pack = self.sink.as_zstd().is_some() && Packs::takes(block, positions.len());
-        let known = match can_pack && scrape.layout.len >= LARGE_SCRAPE_SERIES {
-            true => None,
-            false => (self.dictionary).look_up(block, scrape.target.key, encoder.target),
-        };
-        let written = match known {
-            Some(known) if known.is_mostly_known || !can_pack => self.write_known(
-                encoder,
-                (block, &known),
-                (first, positions.start),
-                values,
-                room,
-            ),
+        let (first, positions) = (part.first, part.positions.clone());
+        let values = encoder.plain_values(positions.clone());
+        let can_pack = values.is_some() && self.can_pack(block, positions.len());
+        let written = values.and_then(|values| match known {
+            Some(known) if known.0.is_mostly_known || !can_pack => {
+                self.write_known(encoder, (block, part), known, values, room)
+            }
             _ if can_pack => self.write_pack(encoder, block, first, values, room),
             _ => None,
-        };
+        });
         if written.is_some() {
             return positions.end;
         }
@@ -270,18 +328,17 @@ impl<S: Output> Writer<S> {
     }
 
     /// Like `write_pack`, if the dictionary has some of the block's series. The others are
-    /// searched. `position` is that of the first in the scrape.
+    /// searched.
     fn write_known(
         &mut self,
         encoder: &mut Encoder<'_>,
-        (block, known): (&Block, &BlockIds),
-        (first, position): (u32, u32),
+        (block, part): (&Block, &Part),
+        (known, ids): (Known, &[SeriesId]),
         values: &[f64],
         room: usize,
     ) -> Option<()> {
-        let target = encoder.target;
-        let ids = known.ids.get(first as usize..)?.get(..values.len())?;
-        let (text_len, labels) = known.lens;
+        let (target, first, position) = (encoder.target, part.first, part.positions.start);
+        let (text_len, labels) = (known.lens.0 as usize, known.lens.1 as usize);
         if text_len + labels * target.bytes.len() + ids.len() * SERIES_BYTES_MAX >= room {
             return None;
         }

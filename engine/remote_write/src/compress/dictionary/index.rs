@@ -7,6 +7,7 @@ use super::parse::{LABEL, LabelLists, SERIES_SYMBOLS_MAX, SeriesId, UNKNOWN};
 use crate::encode::labels::segments;
 use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, BlockLabels};
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 /// In place of a number: write relabelling has dropped the series.
@@ -16,12 +17,11 @@ const SYMBOLS_MAX: usize = 3 << 20;
 /// The number of slots for series that one target has shown.
 const CANDIDATES: usize = 16 << 10;
 
-/// The numbers of a block's series.
-#[derive(Debug, Clone)]
-pub(in crate::compress) struct BlockIds {
-    pub(in crate::compress) ids: Arc<[SeriesId]>,
+/// What is known of a block of which some series have numbers.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::compress) struct Known {
     /// The bytes of the block's own labels, and the number of target labels among them.
-    pub(in crate::compress) lens: (usize, usize),
+    pub(in crate::compress) lens: (u32, u32),
     /// Whether at least half of the series have a number.
     pub(in crate::compress) is_mostly_known: bool,
 }
@@ -31,7 +31,7 @@ struct KnownBlock {
     /// Keeps the address, which is the key, from being reused.
     block: Weak<Block>,
     /// `None` if no series has a number.
-    ids: Option<BlockIds>,
+    ids: Option<(Box<[SeriesId]>, Known)>,
     /// The key of the target that used it first.
     key: u64,
     uses: u32,
@@ -99,13 +99,28 @@ impl Index {
     }
 
     /// See `Dictionary::look_up`.
-    pub(super) fn look_up(&mut self, block: &Arc<Block>, key: u64) -> Option<BlockIds> {
-        let (address, mut uses, mut first_key) = (Arc::as_ptr(block) as usize, 1, key);
-        if let Some(known) = self.blocks.get_mut(&address) {
+    #[inline]
+    pub(super) fn look_up(
+        &mut self,
+        block: &Arc<Block>,
+        entries: Range<usize>,
+        key: u64,
+        out: &mut Vec<SeriesId>,
+    ) -> Option<Known> {
+        if let Some(known) = self.blocks.get_mut(&address_of(block)) {
             known.uses = known.uses.wrapping_add(1);
             if known.uses != known.again_at {
-                return known.ids.clone();
+                return known.copy(entries, out);
             }
+        }
+        self.number(block, key).copy(entries, out)
+    }
+
+    /// Looks up each series of a block.
+    #[cold]
+    fn number(&mut self, block: &Arc<Block>, key: u64) -> &KnownBlock {
+        let (mut uses, mut first_key) = (1, key);
+        if let Some(known) = self.blocks.get(&address_of(block)) {
             self.ids_bytes -= known.ids_bytes();
             (uses, first_key) = (known.uses, known.key);
         }
@@ -113,18 +128,20 @@ impl Index {
         let mut symbols = Vec::new();
         let entries = 0..labels.entries.len() as u32;
         let ids = entries.map(|entry| self.id_of(&labels, entry, key, &mut symbols));
-        let ids: Arc<[SeriesId]> = ids.map(|id| id.unwrap_or(UNKNOWN)).collect();
+        let ids: Box<[SeriesId]> = ids.map(|id| id.unwrap_or(UNKNOWN)).collect();
         let unknown = ids.iter().filter(|id| **id == UNKNOWN).count();
         let (is_final, is_mostly_known) = (unknown == 0, 2 * unknown <= ids.len());
         let has_any = ids.iter().any(|id| ![UNKNOWN, DROPPED].contains(id));
-        let lens = (labels.bytes.len(), labels.holes.len());
+        let lens = (labels.bytes.len() as u32, labels.holes.len() as u32);
         let known = KnownBlock {
             block: Arc::downgrade(block),
-            ids: (is_final || has_any).then_some(BlockIds {
+            ids: (is_final || has_any).then_some((
                 ids,
-                lens,
-                is_mostly_known,
-            }),
+                Known {
+                    lens,
+                    is_mostly_known,
+                },
+            )),
             key: first_key,
             uses,
             again_at: match (is_final, key == first_key) {
@@ -141,9 +158,10 @@ impl Index {
             self.blocks.reserve(more);
         }
         self.ids_bytes += known.ids_bytes();
-        let ids = known.ids.clone();
-        self.blocks.insert(address, known);
-        ids
+        self.blocks
+            .entry(address_of(block))
+            .insert_entry(known)
+            .into_mut()
     }
 
     /// The number of a series. It gets one if another target has shown it before.
@@ -212,9 +230,20 @@ pub(super) fn find_list(lists: &LabelLists, list: u8, label: u16) -> Option<u8> 
     Some(index as u8 + 1)
 }
 
+fn address_of(block: &Arc<Block>) -> usize {
+    Arc::as_ptr(block) as usize
+}
+
 impl KnownBlock {
+    #[inline]
+    fn copy(&self, entries: Range<usize>, out: &mut Vec<SeriesId>) -> Option<Known> {
+        let (ids, known) = self.ids.as_ref()?;
+        out.extend_from_slice(ids.get(entries)?);
+        Some(*known)
+    }
+
     fn ids_bytes(&self) -> usize {
-        self.ids.as_ref().map_or(0, |ids| size_of_val(&*ids.ids))
+        self.ids.as_ref().map_or(0, |(ids, _)| size_of_val(&**ids))
     }
 }
 
@@ -228,8 +257,12 @@ mod tests {
         let series = (0..4_000).map(|n| map(&[("__name__", "a"), ("n", &n.to_string())]));
         let block = block(&[], &Vec::from_iter(series), &[]);
         let mut index = Index::default();
-        let known = (1..=1_000).filter_map(|key| index.look_up(&block, key));
-        assert!(!known.last().unwrap().ids.contains(&UNKNOWN));
+        let mut ids = Vec::new();
+        for key in 1..=1_000 {
+            ids.clear();
+            index.look_up(&block, 0..4_000, key, &mut ids);
+        }
+        assert!(ids.len() == 4_000 && !ids.contains(&UNKNOWN));
         assert_eq!(index.len(), 4_001);
     }
 }

@@ -6,7 +6,8 @@
 //! parses. The first whose sources are all there is used.
 //!
 //! `index` gives series their numbers, `context` finds repeats and `parser` chooses among them.
-//! `replay` turns a parse into the literals and matches of one body.
+//! `replay` keeps track of a body, `series` turns a parse into its literals and matches, and
+//! `pending` collects those.
 
 mod context;
 mod index;
@@ -16,15 +17,17 @@ mod pending;
 mod replay;
 mod series;
 
-pub(super) use index::BlockIds;
+pub(super) use index::Known;
+pub(super) use parse::SeriesId;
 
 use super::sink::Sink;
 use crate::encode::TargetLabels;
 use context::Context;
 use index::{DROPPED, Index};
-use parse::{Parses, SeriesId, UNKNOWN};
+use parse::{Parses, UNKNOWN};
 use replay::Replay;
 use ringscrape_wal::definition::Block;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The credit for parsing, in units of one series written. A parse takes as long as searching a
@@ -77,10 +80,19 @@ impl Dictionary {
         self.replay.start_request();
     }
 
-    /// Starts a scrape at this offset of the body.
-    pub(super) fn start_scrape(&mut self, offset: usize, timestamp_ms: i64) {
+    /// Starts a scrape at this offset of the body, once its series have been looked up. Returns
+    /// whether they can be written.
+    pub(super) fn start_scrape(
+        &mut self,
+        offset: usize,
+        timestamp_ms: i64,
+        target: &TargetLabels,
+    ) -> bool {
         self.context = None;
+        self.parses.grow(self.index.len());
         self.replay.start_scrape(offset, timestamp_ms);
+        self.replay
+            .prepare(self.index.len(), self.index.label_lists(), target)
     }
 
     /// Forgets the blocks that no longer exist, and everything if most series are no longer sent.
@@ -110,18 +122,17 @@ impl Dictionary {
         };
     }
 
-    /// Notes that the target with this key has series of `block`, and returns their numbers.
-    /// Returns `None` if none of the block's series is in the dictionary.
+    /// Notes that the target with this key has these series of `block`, and appends their numbers
+    /// to `out`. Returns `None` instead if none of the block's series is in the dictionary.
+    #[inline]
     pub(super) fn look_up(
         &mut self,
         block: &Arc<Block>,
+        entries: Range<usize>,
         key: u64,
-        target: &TargetLabels,
-    ) -> Option<BlockIds> {
-        let ids = self.index.look_up(block, key)?;
-        self.parses.grow(self.index.len());
-        let (series, lists) = (self.index.len(), self.index.label_lists());
-        self.replay.prepare(series, lists, target).then_some(ids)
+        out: &mut Vec<SeriesId>,
+    ) -> Option<Known> {
+        self.index.look_up(block, entries, key, out)
     }
 
     /// How many of these series, from the first on, are not in the dictionary.

@@ -106,12 +106,9 @@ impl Parses {
     }
 
     /// Makes room for the series with numbers below `len`.
-    #[inline]
     pub(super) fn grow(&mut self, len: usize) {
-        if self.firsts.len() < len {
-            self.firsts.resize(len, None);
-            self.counts.resize(len, 0);
-        }
+        self.firsts.resize(len, None);
+        self.counts.resize(len, 0);
     }
 
     /// The parses of a series, the oldest first. With `is_repeated` they may copy from the series

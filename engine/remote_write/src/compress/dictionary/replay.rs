@@ -85,14 +85,13 @@ impl Replay {
     }
 
     /// Takes note of the dictionary's size. Returns whether the current scrape can be written.
-    #[inline]
     pub(super) fn prepare(
         &mut self,
         len: usize,
         lists: &LabelLists,
         target: &TargetLabels,
     ) -> bool {
-        for (list, label) in &lists[self.lists.len()..] {
+        for (list, label) in &lists[1..] {
             let before = self.list_lens[self.lists.start + usize::from(*list)];
             let own = target.range(*label).len();
             let len = u16::try_from(usize::from(before) + own).ok();
@@ -100,9 +99,7 @@ impl Replay {
             self.list_lens[self.lists.end] = len.unwrap_or(UNUSABLE);
             self.lists.end += 1;
         }
-        if self.written.len() < len {
-            self.written.resize(len, Written::default());
-        }
+        self.written.resize(len, Written::default());
         self.stamp.len() >= SAMPLE_LEN_MIN
     }
 

@@ -14,14 +14,17 @@ use crate::compress::sink::Sink;
 use crate::compress::zstd::ZstdStream;
 use crate::encode::stamp::Stamp;
 use crate::encode::{Counts, TargetLabels};
-use ringscrape_wal::definition::{Block, Layout};
+use ringscrape_wal::definition::{Block, Id, Layout};
 use ringscrape_wal::scrape::Scrape;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// How many kinds of scrape are remembered. Scrapes of one kind have the same series and the same
 /// target label lengths.
 const ROWS_MAX: usize = 4;
+/// A layout gets a row if it comes again before this many others have.
+const LAYOUTS_MAX: usize = 16;
 
 /// The latest scrape of one kind (same series and target label lengths), for later ones to match
 /// against.
@@ -75,9 +78,24 @@ pub(in crate::compress) struct Rows {
     rows: Vec<Row>,
     /// The index of the remembered scrape to evict next.
     oldest: usize,
+    /// The layouts of the latest scrapes that no row had, the latest last.
+    layouts: VecDeque<Id>,
 }
 
 impl Rows {
+    /// Notes a scrape's layout, and returns whether it comes often enough for a row to be of use.
+    pub(in crate::compress) fn is_frequent(&mut self, layout: &Layout) -> bool {
+        let has_row = self.rows.iter().any(|row| row.layout.id == layout.id);
+        if has_row || self.layouts.contains(&layout.id) {
+            return true;
+        }
+        if self.layouts.len() == LAYOUTS_MAX {
+            self.layouts.pop_front();
+        }
+        self.layouts.push_back(layout.id);
+        false
+    }
+
     /// Notes that none of the remembered scrapes is in the request, because a new request starts.
     pub(in crate::compress) fn clear(&mut self) {
         for row in &mut self.rows {

@@ -11,8 +11,6 @@ pub(super) const SYMBOLS_MAX: usize = 64;
 pub(super) type Counts = [u32; SYMBOLS_MAX];
 /// The number of states at the largest accuracy log.
 const STATES_MAX: usize = 1 << 9;
-/// The cost of a symbol that a table lacks. It is more than that of any block.
-const IMPOSSIBLE_BITS: f32 = 1e9;
 /// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
 
@@ -36,8 +34,6 @@ pub(super) struct Fse {
     states: [u16; STATES_MAX],
     /// Each symbol's normalised count, which is its number of states. 0 means it cannot be encoded.
     shares: [u16; SYMBOLS_MAX],
-    /// The bits that each symbol takes, or `IMPOSSIBLE_BITS`.
-    costs: [f32; SYMBOLS_MAX],
     description: Vec<u8>,
 }
 
@@ -99,10 +95,6 @@ impl Fse {
             changes,
             states,
             shares,
-            costs: shares.map(|share| match cost::log2(share.into()) {
-                Some(own) => log as f32 - own as f32 / (1 << cost::SHIFT) as f32,
-                None => IMPOSSIBLE_BITS,
-            }),
             description,
         }
     }
@@ -121,16 +113,10 @@ impl Fse {
         self.log == 0
     }
 
-    /// The bits of symbols with these counts, or `None` if the table lacks one of them.
-    pub(super) fn cost(&self, counts: &[f32; SYMBOLS_MAX]) -> Option<u32> {
-        // Several sums, so that the compiler may use vector instructions.
-        let mut sums = [0.0; 8];
-        let parts = counts.as_chunks::<8>().0.iter();
-        for (counts, costs) in parts.zip(self.costs.as_chunks::<8>().0) {
-            sums = std::array::from_fn(|index| sums[index] + counts[index] * costs[index]);
-        }
-        let bits: f32 = sums.iter().sum();
-        (bits < IMPOSSIBLE_BITS).then_some(bits as u32)
+    /// What encoding `symbol` costs, in bits with `cost::SHIFT` fractional bits. `None` if the
+    /// table lacks it.
+    pub(super) fn cost(&self, symbol: usize) -> Option<u32> {
+        Some((self.log << cost::SHIFT) - cost::log2(self.shares[symbol].into())?)
     }
 
     /// The encoder's initial state. Encoding runs backwards, so `symbol` is the stream's last

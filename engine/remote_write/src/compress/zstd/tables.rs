@@ -4,7 +4,7 @@
 //! for each would take a third as long as coding it.
 
 use super::cost;
-use super::fse::{Counts, Fse};
+use super::fse::{Counts, Fse, SYMBOLS_MAX};
 
 /// The mode that repeats the previous block's table. See `Fse::mode` for the others.
 pub(super) const MODE_AS_BEFORE: u8 = 3;
@@ -14,10 +14,24 @@ const BLOCKS_PER_TABLE: u64 = 32;
 /// A table for this many sequences or more also gets the symbols that only other blocks have had.
 const GENERAL_SEQUENCES_MIN: u32 = 256;
 
+/// The fractional bits of `Summary::costs`.
+const SHIFT: u32 = 4;
+
+/// What it takes to choose a table, which is far smaller than the table.
+#[derive(Debug)]
+struct Summary {
+    /// A bit for each symbol that it has, and the cost of each.
+    symbols: u64,
+    costs: [u8; SYMBOLS_MAX],
+    description_bits: u32,
+    /// The number of the latest block that used it.
+    used: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Tables {
-    /// Each with the number of the latest block that used it.
-    tables: Vec<(Fse, u64)>,
+    tables: Vec<Fse>,
+    summaries: Vec<Summary>,
     chosen: usize,
     /// Whether the frame's previous block used the chosen table, so that it can be repeated.
     is_described: bool,
@@ -35,7 +49,7 @@ impl Tables {
     }
 
     pub(super) fn chosen(&self) -> &Fse {
-        &self.tables[self.chosen].0
+        &self.tables[self.chosen]
     }
 
     /// Chooses the table for a block with these counts. Writes its description to `out` unless the
@@ -47,7 +61,7 @@ impl Tables {
             _ => self.build(counts, log_max),
         };
         let is_repeated = self.is_described && index == self.chosen;
-        (self.chosen, self.is_described, self.tables[index].1) = (index, true, self.block);
+        (self.chosen, self.is_described, self.summaries[index].used) = (index, true, self.block);
         if is_repeated {
             return MODE_AS_BEFORE;
         }
@@ -57,12 +71,21 @@ impl Tables {
 
     /// The bits and the index of the cheapest table that has all of the block's symbols.
     fn cheapest(&self, counts: &Counts) -> Option<(u32, usize)> {
-        let counts = counts.map(|count| count as i32 as f32);
-        let tables = self.tables.iter().enumerate();
-        let costs = tables.filter_map(|(index, (fse, _))| {
+        let symbols = symbols_of(counts);
+        // A block has fewer than 2^16 sequences. Narrow numbers suit vector instructions.
+        let counts = counts.map(|count| count as u16);
+        let usable = self.summaries.iter().enumerate();
+        let usable = usable.filter(|(_, summary)| symbols & !summary.symbols == 0);
+        let costs = usable.map(|(index, summary)| {
+            let costs = counts.iter().zip(summary.costs);
+            let bits: u32 = costs
+                .map(|(count, cost)| u32::from(*count) * u32::from(cost))
+                .sum();
             let is_free = self.is_described && index == self.chosen;
-            let description = if is_free { 0 } else { fse.description().len() };
-            Some((fse.cost(&counts)? + 8 * description as u32, index))
+            (
+                (bits >> SHIFT) + u32::from(!is_free) * summary.description_bits,
+                index,
+            )
         });
         costs.min()
     }
@@ -74,7 +97,7 @@ impl Tables {
         }
         self.considered = self.block;
         // A description takes about 6 bits per symbol.
-        let symbols = counts.iter().filter(|count| **count > 0).count() as u64;
+        let symbols = u64::from(symbols_of(counts).count_ones());
         let bits = (cost::entropy(counts) >> cost::SHIFT) + 6 * symbols;
         u64::from(known_bits) > bits + bits / 64
     }
@@ -82,17 +105,34 @@ impl Tables {
     /// Builds a table, in place of the least recently used one if there is no room.
     fn build(&mut self, counts: &Counts, log_max: u32) -> usize {
         let is_general = counts.iter().sum::<u32>() >= GENERAL_SEQUENCES_MIN;
+        self.seen |= symbols_of(counts);
         let mut counts = *counts;
         for (symbol, count) in counts.iter_mut().enumerate() {
-            self.seen |= u64::from(*count > 0) << symbol;
             *count = (*count).max(u32::from(is_general && self.seen >> symbol & 1 == 1));
         }
         if self.tables.len() == TABLES_MAX {
-            let oldest = (0..TABLES_MAX).min_by_key(|index| self.tables[*index].1);
+            let oldest = (0..TABLES_MAX).min_by_key(|index| self.summaries[*index].used);
             self.tables.swap_remove(oldest.unwrap_or(0));
+            self.summaries.swap_remove(oldest.unwrap_or(0));
         }
-        self.tables.push((Fse::new(&counts, log_max), 0));
+        let fse = Fse::new(&counts, log_max);
+        let rounded = |cost: u32| (cost >> (cost::SHIFT - SHIFT - 1)).div_ceil(2) as u8;
+        self.summaries.push(Summary {
+            symbols: symbols_of(&counts),
+            costs: std::array::from_fn(|symbol| fse.cost(symbol).map_or(0, rounded)),
+            description_bits: 8 * fse.description().len() as u32,
+            used: 0,
+        });
+        self.tables.push(fse);
         self.is_described = false;
         self.tables.len() - 1
     }
+}
+
+/// A bit for each symbol that occurs.
+fn symbols_of(counts: &Counts) -> u64 {
+    let bits = counts.iter().zip(0..);
+    bits.fold(0, |all, (count, symbol)| {
+        all | u64::from(*count > 0) << symbol
+    })
 }
