@@ -10,6 +10,8 @@ use crate::encode::wire::{TAG_FIELD_1, varint_word};
 
 /// A shorter sample has a timestamp too short for a match.
 const SAMPLE_LEN_MIN: usize = Stamp::VALUE.end + 4;
+/// Fewer bytes are not worth a match against an earlier scrape.
+const NAME_LEN_MIN: usize = 6;
 /// A series whose target labels have more bytes is not written, so that a length fits in two bytes.
 const LIST_LEN_MAX: u16 = 12 << 10;
 /// Positions begin anew beyond this one, and no series is written beyond this offset of a body.
@@ -156,7 +158,8 @@ impl Replay {
             && labels.all(|label| self.has_label.get(usize::from(label)) == Some(&true))
     }
 
-    /// Writes a series as literals, for the next ones to copy from.
+    /// Writes a series as literals, for the next ones to copy from. Only what precedes its first
+    /// target label is copied, if an earlier scrape has the series.
     pub(super) fn write_literally(
         &mut self,
         sink: &mut impl Sink,
@@ -168,14 +171,20 @@ impl Replay {
         let (len, value) = (labels_len + self.stamp.len(), value.to_bits());
         let (word, word_len) = varint_word(len);
         sink.literal_word(u64::from(TAG_FIELD_1) | word << 8, 1 + word_len);
-        self.written[usize::from(id)] = Written {
+        let own = Written {
             value,
             start: self.body + sink.len() as u32,
             len: len as u16,
             lists: self.lists.start as u16,
         };
+        let earlier = std::mem::replace(&mut self.written[usize::from(id)], own);
+        let mut copied = symbols.iter().take_while(|symbol| **symbol < LABEL).count();
+        match earlier.start >= self.starts.earlier && copied >= NAME_LEN_MIN {
+            true => sink.copy(copied, (own.start - earlier.start) as usize),
+            false => copied = 0,
+        }
         self.has_label.resize(target.ends.len(), false);
-        for symbol in symbols {
+        for symbol in &symbols[copied..] {
             let Some(label) = symbol.checked_sub(LABEL) else {
                 sink.literal_word((*symbol).into(), 1);
                 continue;
