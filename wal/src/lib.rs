@@ -22,6 +22,8 @@ pub mod tail;
 pub mod thin;
 
 pub mod handover;
+#[doc(hidden)]
+pub mod outline;
 pub mod reader;
 pub mod storage;
 

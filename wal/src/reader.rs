@@ -1,9 +1,11 @@
 //! Reads records from segment files in order, starting at any position and skipping damage.
 
+use crate::codec::archive::ArchivedRecordDisk;
 use crate::codec::record::access_record;
 use crate::definition::Route;
 use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FILE_BYTES_LIMIT, FRAME_ALIGN, FRAMES_START, Kind};
+use crate::outline::Outline;
 use crate::scrape::Position;
 use crate::segment::file::{FrameError, SegmentFile, Window};
 use crate::segment::index::Index;
@@ -11,6 +13,7 @@ use crate::segment::load::Loader;
 use crate::segments::Readable;
 use crate::storage::Storage;
 use crate::tail::Entry;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -45,11 +48,23 @@ struct OpenSegment {
 }
 
 /// The result of reading one frame.
-enum FrameRead {
-    Found(Entry),
+enum FrameRead<T> {
+    Found(T),
     /// Continue at this offset.
     Next(u32),
 }
+
+/// A record for a wanted endpoint, with what it takes to decode it.
+struct Stored<'a> {
+    file: &'a SegmentFile,
+    record: &'a ArchivedRecordDisk,
+    place: Range<Position>,
+    limit: u32,
+    route: Arc<Route>,
+}
+
+/// Makes the result of a read from a record.
+type Decode<T> = fn(&mut Loader, Stored<'_>) -> Result<T, FrameError>;
 
 impl LogReader {
     /// A reader of the segments in `dir`.
@@ -89,11 +104,69 @@ impl LogReader {
         from: Position,
         wanted: &mut dyn FnMut(&Route) -> bool,
     ) -> Result<Option<Entry>, ReadError> {
+        self.find(readable, from, wanted, |loader, stored| {
+            let Range { start, end } = stored.place;
+            Ok(Entry {
+                position: start,
+                end,
+                scrape: loader.scrape(stored.file, start.offset, stored.limit, stored.record)?,
+            })
+        })
+    }
+
+    /// The outline of the record that [`LogReader::next`] returns, unless its series or values are
+    /// damaged. If it is `None`, nothing has been reported, and `next` tells why.
+    #[doc(hidden)]
+    pub fn next_outline(
+        &mut self,
+        readable: &Readable,
+        from: Position,
+        wanted: &mut dyn FnMut(&Route) -> bool,
+    ) -> Option<Outline> {
+        let reported = self.damage.len();
+        let found = self.find(readable, from, wanted, |loader, stored| {
+            let (record, route) = (stored.record, stored.route);
+            let target = loader.target(stored.file, record.references().target, stored.limit)?;
+            Ok(Outline::of_stored(record, stored.place, target, route))
+        });
+        let found = found.ok().flatten();
+        if found.is_none() && self.damage.len() > reported {
+            self.damage.truncate(reported);
+            // Damage of the header is only noticed when the file is opened.
+            self.open = None;
+        }
+        found
+    }
+
+    /// Reads the record of `outline`, and nothing after it. If it is `None`, nothing has been
+    /// reported, and [`LogReader::next`] tells why.
+    #[doc(hidden)]
+    pub fn read_outlined(&mut self, outline: &Outline) -> Option<Entry> {
+        let readable = Readable {
+            segment: outline.position.segment,
+            end_offset: outline.end.offset,
+            next: outline.end,
+        };
+        let found = self.next(&readable, outline.position, &mut |_| true);
+        self.damage.clear();
+        let is_same = |entry: &Entry| {
+            entry.position == outline.position && entry.scrape.timestamp_ms == outline.timestamp_ms
+        };
+        found.ok().flatten().filter(is_same)
+    }
+
+    fn find<T>(
+        &mut self,
+        readable: &Readable,
+        from: Position,
+        wanted: &mut dyn FnMut(&Route) -> bool,
+        decode: Decode<T>,
+    ) -> Result<Option<T>, ReadError> {
         self.open_segment(readable)?;
         let Some(open) = self.open.take() else {
             return Ok(None);
         };
-        let found = self.next_in(&open, readable, from, wanted);
+        let found = self.next_in(&open, readable, from, wanted, decode);
         self.open = Some(open);
         found
     }
@@ -144,13 +217,14 @@ impl LogReader {
         Ok(())
     }
 
-    fn next_in(
+    fn next_in<T>(
         &mut self,
         open: &OpenSegment,
         readable: &Readable,
         from: Position,
         wanted: &mut dyn FnMut(&Route) -> bool,
-    ) -> Result<Option<Entry>, ReadError> {
+        decode: Decode<T>,
+    ) -> Result<Option<T>, ReadError> {
         let Some(file) = &open.file else {
             return Ok(None);
         };
@@ -173,7 +247,7 @@ impl LogReader {
             if offset >= limit {
                 return Ok(None);
             }
-            match self.step(file, offset, limit, wanted)? {
+            match self.step(file, offset, limit, wanted, decode)? {
                 FrameRead::Found(entry) => return Ok(Some(entry)),
                 FrameRead::Next(next) => offset = next,
             }
@@ -214,13 +288,14 @@ impl LogReader {
     }
 
     /// Reads the frame at `offset`.
-    fn step(
+    fn step<T>(
         &mut self,
         file: &SegmentFile,
         offset: u32,
         limit: u32,
         wanted: &mut dyn FnMut(&Route) -> bool,
-    ) -> Result<FrameRead, ReadError> {
+        decode: Decode<T>,
+    ) -> Result<FrameRead<T>, ReadError> {
         let segment = file.header.segment;
         let (header, payload) = match file.frame(&mut self.window, offset, limit) {
             Ok(frame) => frame,
@@ -243,15 +318,18 @@ impl LogReader {
                 if !wanted(&route) {
                     return Ok(None);
                 }
-                self.loader.scrape(file, offset, limit, record).map(Some)
+                let stored = Stored {
+                    file,
+                    record,
+                    place: Position::new(segment, offset)..Position::new(segment, end),
+                    limit,
+                    route,
+                };
+                decode(&mut self.loader, stored).map(Some)
             });
         match decoded {
             Ok(None) => Ok(FrameRead::Next(end)),
-            Ok(Some(scrape)) => Ok(FrameRead::Found(Entry {
-                position: Position::new(segment, offset),
-                end: Position::new(segment, end),
-                scrape,
-            })),
+            Ok(Some(found)) => Ok(FrameRead::Found(found)),
             Err(FrameError::Io(error)) => Err(error),
             Err(FrameError::Damage(kind)) => {
                 self.note(segment, offset..end, kind);
@@ -260,7 +338,7 @@ impl LogReader {
         }
     }
 
-    fn note(&mut self, segment: u64, range: std::ops::Range<u32>, kind: DamageKind) {
+    fn note(&mut self, segment: u64, range: Range<u32>, kind: DamageKind) {
         self.damage.push(Damage::new(segment, range, kind));
     }
 }

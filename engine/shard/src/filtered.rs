@@ -4,6 +4,7 @@ use crate::running_rules::RunningRules;
 use ringscrape_aggregation::{RawFilter, is_own};
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::sync::Arc;
@@ -59,6 +60,11 @@ impl Filter {
         self.raw.iter_mut().for_each(RawFilter::sweep);
     }
 
+    /// Whether every record passes unchanged, so that none has to be read to decide.
+    fn passes_all(&self) -> bool {
+        self.raw.is_none() && self.backfilled.is_none()
+    }
+
     #[inline]
     fn is_foreign(&self, record: &Scrape) -> bool {
         let is_addressed = |name: &str| record.route.endpoints.iter().any(|own| **own == *name);
@@ -99,6 +105,19 @@ impl<S: LogSource> LogSource for Filtered<'_, S> {
     fn next_by(&mut self, reader: usize, from: Position) -> Next {
         let next = self.1.next_by(reader, from);
         self.filter(next)
+    }
+
+    fn outline(&mut self, reader: Option<usize>, from: Position) -> Option<Outline> {
+        self.0.passes_all().then(|| self.1.outline(reader, from))?
+    }
+
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+        // A filter that has come since does not apply, as to all that has been read before it.
+        self.1.read_outlined(outline, is_grouped)
+    }
+
+    fn close_outlined(&mut self) {
+        self.1.close_outlined();
     }
 
     fn close_others(&mut self) {

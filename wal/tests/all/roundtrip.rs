@@ -4,6 +4,7 @@
 use crate::common::*;
 use proptest::prelude::*;
 use ringscrape_wal::log::LogOptions;
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::{Entry, TailRead};
@@ -41,6 +42,7 @@ proptest! {
         bench.flush();
         let mut forward = LogReader::with_cache(bench.shared(), dir().into(), cache_bytes);
         assert_read(&bench.read_from(&mut forward, Position::default()), &bench.appended);
+        let mut outlines = Vec::new();
         for start in 0..bench.appended.len() {
             let mut fresh = LogReader::with_cache(bench.shared(), dir().into(), cache_bytes);
             let from = bench.appended[start].0;
@@ -51,6 +53,15 @@ proptest! {
             let entry = fresh.next(&readable, from, &mut |_| true).unwrap().unwrap();
             prop_assert_eq!(entry.position, from);
             assert_same(&entry.scrape, &bench.appended[start].1);
+            let outline = fresh.next_outline(&readable, from, &mut |_| true).unwrap();
+            let (target, route) = (outline.target.clone(), outline.route.clone());
+            prop_assert_eq!(&target.labels, &entry.scrape.target.labels);
+            prop_assert_eq!(&route.endpoints, &entry.scrape.route.endpoints);
+            prop_assert_eq!(&outline, &Outline { target, route, ..Outline::of(&entry) });
+            outlines.push(outline);
+        }
+        for (outline, (_, scrape)) in outlines.iter().zip(&bench.appended).rev() {
+            assert_same(&forward.read_outlined(outline).unwrap().scrape, scrape);
         }
         prop_assert!(forward.take_damage().is_empty());
         // All records can also be read from memory.

@@ -8,6 +8,7 @@ pub use super::template::Uses;
 use super::v2::request::{SymbolRequest, compress_symbols};
 use super::writer::{Relabelled, Writer};
 use super::zstd::ZstdStream;
+use crate::encode::merged::Merged;
 use crate::encode::{Counts, Options, TargetLabels};
 use bytes::Bytes;
 use ringscrape_wal::definition::Block;
@@ -135,7 +136,7 @@ impl OpenRequest {
         target: &TargetLabels,
         len_max: usize,
         relabelled: Relabelled<'_>,
-    ) -> Option<u32> {
+    ) -> Option<Merged> {
         match &mut self.body {
             Body::Snappy(writer) => writer.write_merged(scrapes, target, len_max, relabelled),
             Body::Zstd(writer) => writer.write_merged(scrapes, target, len_max, relabelled),

@@ -10,7 +10,7 @@ use super::search::Search;
 use super::sink::{Buffer, Sink};
 use super::snappy::SnappyStream;
 use super::zstd::ZstdStream;
-use crate::encode::merged::encode_merged;
+use crate::encode::merged::{Merged, encode_merged};
 use crate::encode::{Counts, Encoder, Options, TargetLabels, clip, encode};
 use bytes::Bytes;
 use ringscrape_wal::definition::{Block, Run};
@@ -145,13 +145,13 @@ impl<S: Output> Writer<S> {
         target: &TargetLabels,
         len_max: usize,
         relabelled: Relabelled<'_>,
-    ) -> Option<u32> {
+    ) -> Option<Merged> {
         if self.len() == 0 {
             self.library_left = 0;
         }
-        let series = encode_merged(self.search.input(), scrapes, target, len_max, relabelled)?;
-        self.series += series as usize * scrapes.len();
-        Some(series)
+        let merged = encode_merged(self.search.input(), scrapes, target, len_max, relabelled)?;
+        self.series += merged.samples.iter().sum::<u32>() as usize;
+        Some(merged)
     }
 
     /// Writes the samples at `range` of a scrape. The arguments are those of `encode::encode`.

@@ -9,10 +9,11 @@ use super::fill::BATCH_BYTES_MAX;
 use super::positions::ReadPoint;
 use super::stats::DropCause;
 use super::{Now, ShardQueue};
-use crate::encode::merged::is_mergeable;
 use crate::encode::positions;
+use crate::read::ahead::is_mergeable;
 use ringscrape_wal::definition::Block;
-use ringscrape_wal::scrape::Position;
+use ringscrape_wal::outline::Outline;
+use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::sync::Arc;
 
@@ -36,28 +37,33 @@ impl ShardQueue {
                 && self.read.samples_taken_of(entry.position) == 0)
     }
 
-    pub(super) fn read_ahead(&mut self, entry: Entry) {
-        self.read = ReadPoint::at(entry.end);
-        (self.ahead).push(entry, self.size.samples(), self.endpoint.send_exemplars);
+    pub(super) fn read_ahead(&mut self, outline: Outline, scrape: Option<Arc<Scrape>>) {
+        self.read = ReadPoint::at(outline.end);
+        let (samples_max, exemplars) = (self.size.samples(), self.endpoint.send_exemplars);
+        self.ahead.push(outline, scrape, samples_max, exemplars);
     }
 
     /// Drops the records before `until` from `ahead`. The log counts a loss only from the latest
     /// record that was put in a request, so those that this one has overtaken are counted here.
     pub(super) fn lose_ahead(&mut self, until: Position, cause: DropCause) {
         let (samples_max, exemplars) = (self.size.samples(), self.endpoint.send_exemplars);
-        for entry in self.ahead.lose(until, samples_max, exemplars) {
-            if entry.position < self.sent.highest() {
-                let taken = self.read_behind.samples_taken_of(entry.position);
-                let samples = positions(&entry.scrape).saturating_sub(taken);
+        for record in self.ahead.lose(until, samples_max, exemplars) {
+            if record.position < self.sent.highest() {
+                let taken = self.read_behind.samples_taken_of(record.position);
+                let samples = record.samples.saturating_sub(taken);
                 self.stats.drop_samples(cause, samples.into());
             }
         }
     }
 
-    /// Adds the first group of `ahead` to the open batch, or as much of it as fits. Returns the
-    /// number of samples processed.
+    /// Adds the first group of `ahead`, which must have been read, to the open batch, or as much of it
+    /// as fits. Returns the number of samples processed.
     pub(super) fn add_ahead(&mut self, now: Now) -> u32 {
-        let group = Vec::from_iter(self.ahead.first().cloned());
+        let group = self.ahead.first();
+        if group.is_empty() {
+            self.ahead.pop(0);
+            return 0;
+        }
         let samples = self.merge(&group, now).unwrap_or_else(|| {
             // `add` advances the read position, so lend it the one within this record.
             let read = std::mem::replace(&mut self.read, self.read_behind);
@@ -84,15 +90,14 @@ impl ShardQueue {
             return None;
         };
         let (scrape, key) = (&*first.scrape, first.scrape.target.key);
-        let len = scrape.layout.len;
-        let samples = len * group.len() as u32;
+        let scrapes = Vec::from_iter(group.iter().map(|entry| &*entry.scrape));
+        let samples: u32 = scrapes.iter().copied().map(positions).sum();
+        let exemplars = self.endpoint.send_exemplars;
         if samples > self.size.samples()
             || self.read_behind.samples_taken_of(first.position) > 0
             || Some(scrape.timestamp_ms) < self.timestamp_ms_min(now)
             || self.has_refusals(key)
-            || !group
-                .iter()
-                .all(|entry| is_mergeable(&entry.scrape, self.endpoint.send_exemplars))
+            || !(group.iter()).all(|one| is_mergeable(&Outline::of(one), exemplars))
         {
             return None;
         }
@@ -100,23 +105,24 @@ impl ShardQueue {
         if self.open.is_empty() {
             self.open.request.set_form(self.negotiation.form());
         } else if self.open.samples + samples > self.size.samples() {
-            let kept = self.deriver.kept(scrape, &target, 0..len) * group.len() as u32;
-            if self.open.samples + kept > self.size.samples() {
+            let kept = |scrape| self.deriver.kept(scrape, &target, 0..positions(scrape));
+            if self.open.samples + scrapes.iter().copied().map(kept).sum::<u32>()
+                > self.size.samples()
+            {
                 self.open.full = true;
                 return Some(0);
             }
         }
-        let scrapes = Vec::from_iter(group.iter().map(|entry| &*entry.scrape));
         let relabelled = &mut |block: &Arc<Block>| self.deriver.block(block, &target);
-        let (request, len_max) = (&mut self.open.request, BATCH_BYTES_MAX / group.len());
-        let len_before = request.raw_len();
-        let series = request.encode_merged(&scrapes, &target.labels, len_max, relabelled)?;
-        self.open.merged_bytes += (request.raw_len() - len_before) * (group.len() - 1);
-        if self.endpoint.send_metadata {
-            self.metadata.observe(&scrape.layout);
-        }
-        for entry in group {
-            let scrape = &entry.scrape;
+        let request = &mut self.open.request;
+        let merged =
+            request.encode_merged(&scrapes, &target.labels, BATCH_BYTES_MAX, relabelled)?;
+        self.open.merged_bytes += merged.saved_bytes;
+        for (entry, series) in group.iter().zip(merged.samples) {
+            let (scrape, len) = (&entry.scrape, positions(&entry.scrape));
+            if self.endpoint.send_metadata {
+                self.metadata.observe(&scrape.layout);
+            }
             if series > 0 {
                 self.open.add(Added {
                     target_key: key,

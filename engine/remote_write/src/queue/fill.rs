@@ -10,9 +10,9 @@ use crate::encode::{Options, positions};
 use crate::queue::batch::{Added, OpenBatch, Payload, RecordSlice};
 use crate::queue::retry::Backoff;
 use crate::queue::stats::DropCause;
-use crate::read::ahead::ReadAhead;
 use crate::read::source::{LogSource, Next};
 use ringscrape_model::settings::ProtobufMessage;
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -60,15 +60,28 @@ impl ShardQueue {
                 return Filled::More;
             }
             let is_due = !self.ahead.is_empty() && (self.ahead.is_due() || !self.may_read_ahead());
+            if !is_due
+                && !self.ahead.is_empty()
+                && let Some(outline) = source.outline(None, self.read.position())
+            {
+                self.read_ahead(outline, None);
+                continue;
+            }
             let next = match is_due {
                 true => Next::Pending,
                 false => source.next(self.read.position()),
             };
             match next {
                 Next::End | Next::Pending if !self.ahead.is_empty() => {
+                    if !self.ahead.read_first(source) {
+                        return Filled::Pending;
+                    }
                     samples_left = samples_left.saturating_sub(self.add_ahead(now).max(10));
                 }
-                Next::End => return Filled::AtEnd,
+                Next::End => {
+                    self.ahead.end(source);
+                    return Filled::AtEnd;
+                }
                 Next::Pending => return Filled::Pending,
                 Next::Skip { next } => {
                     debug_assert!(next > self.read.position());
@@ -82,7 +95,7 @@ impl ShardQueue {
                 Next::Record(entry) if self.is_backlog(&entry, now) => {
                     // Reading a sample takes a fraction of the time of encoding it.
                     samples_left = samples_left.saturating_sub(entry.scrape.layout.len / 8);
-                    self.read_ahead(entry);
+                    self.read_ahead(Outline::of(&entry), Some(entry.scrape));
                 }
                 Next::Record(entry) => {
                     let samples = self.add(entry.position, entry.end, &entry.scrape, now);
@@ -333,7 +346,7 @@ impl ShardQueue {
             // Discard the batch being filled. Its samples before `until` are already counted in
             // `samples`, and the later ones are read from the log again.
             self.open = OpenBatch::default();
-            self.ahead = ReadAhead::default();
+            self.ahead.clear();
             self.unfiltered.clear();
             self.read = ReadPoint::at(until);
         } else if self.read.position() < until {

@@ -13,7 +13,9 @@ use crate::queue::retry::SendResult;
 use crate::read::source::{LogSource, Next};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::cursor::Part;
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
+use ringscrape_wal::tail::Entry;
 use std::collections::BTreeMap;
 use std::mem::swap;
 use std::sync::Arc;
@@ -73,6 +75,24 @@ impl<S: LogSource> LogSource for Before<'_, S> {
             Next::Pending => Next::Pending,
             _ => Next::Skip { next: self.end },
         }
+    }
+
+    fn outline(&mut self, _: Option<usize>, from: Position) -> Option<Outline> {
+        let is_before = from < self.end && self.source.place_of(from) < self.end;
+        let outline = is_before.then(|| self.source.outline(Some(0), from))??;
+        (outline.position < self.end).then_some(outline)
+    }
+
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+        self.source.read_outlined(outline, is_grouped)
+    }
+
+    fn close_outlined(&mut self) {
+        self.source.close_outlined();
+    }
+
+    fn place_of(&self, position: Position) -> Position {
+        self.source.place_of(position)
     }
 }
 

@@ -1,35 +1,67 @@
 //! Holds the records that a queue has read ahead in a backlog, grouped by target, so that a series'
 //! samples of several scrapes can be sent under one copy of its labels.
 //!
+//! Of a record in a file only its outline waits here. Its series and values are read when the group
+//! leaves, so the memory needed grows with the number of scrapes and not with their size.
+//!
 //! Groups leave in the order of their first records. So each target's records stay in order, and no
 //! record here is older than the first group.
 
-use crate::encode::merged::is_mergeable;
+use super::source::{LogSource, Next};
 use ahash::AHashMap;
-use ringscrape_wal::definition::Id;
+use ringscrape_wal::definition::{Id, Run};
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The memory for the records' values and labels.
+/// The memory for the records and their labels.
 const BYTES_MAX: usize = 16 << 20;
-/// The memory of a record besides these.
+/// The memory of a record besides its values and labels.
 const RECORD_BYTES: usize = 256;
+/// How much of the log is read ahead. It is read a second time, which should be from the page
+/// cache, and after a crash it may be sent again.
+const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How far one target may get ahead of another. A receiver refuses samples that are much older than
 /// the newest that it has of any series; in Prometheus, by an hour.
 const SPAN_MS_MAX: i64 = 5 * 60_000;
 /// More records in a group would save next to nothing.
 const RECORDS_MAX: usize = 32;
 
+#[derive(Debug)]
+struct Record {
+    outline: Outline,
+    /// `None` until it has been read.
+    scrape: Option<Arc<Scrape>>,
+}
+
 /// Consecutive records of one target. If there are several, they can be merged.
 #[derive(Debug)]
-pub(crate) struct Group {
-    records: VecDeque<Entry>,
+struct Group {
+    target: u64,
+    records: VecDeque<Record>,
     /// No record of this or a later group is before this position.
     since: Position,
+    /// `ReadAhead::log_bytes` before its first record.
+    log_bytes: u64,
+    samples: u64,
+    /// The blocks that its records keep alive.
+    blocks: Vec<Id>,
+    /// The memory of its records as they came, without the blocks.
+    bytes: usize,
     /// Whether no more records are added.
     is_closed: bool,
+}
+
+/// A block that groups keep alive.
+#[derive(Debug)]
+struct KeptBlock {
+    /// How often it is in `Group::blocks`.
+    uses: usize,
+    /// The number of the group that has listed it last.
+    group: Option<usize>,
+    bytes: usize,
 }
 
 /// The groups, oldest first.
@@ -40,10 +72,13 @@ pub(crate) struct ReadAhead {
     left: usize,
     /// The number of each target's latest group, by target key.
     latest: AHashMap<u64, usize>,
-    /// For each block that groups keep alive: the number of their runs in it, and its bytes.
-    blocks: AHashMap<Id, (usize, usize)>,
+    blocks: AHashMap<Id, KeptBlock>,
     bytes: usize,
+    /// The size in the log of all records so far.
+    log_bytes: u64,
     newest_ms: i64,
+    /// Whether the log may keep files and caches for reading outlined records.
+    has_read_outlined: bool,
 }
 
 impl ReadAhead {
@@ -62,93 +97,179 @@ impl ReadAhead {
 
     /// The time of the first group's first record.
     pub(crate) fn oldest_ms(&self) -> Option<i64> {
-        Some(self.first().next()?.scrape.timestamp_ms)
+        Some(self.groups.front()?.records.front()?.outline.timestamp_ms)
     }
 
-    /// The records of the first group.
-    pub(crate) fn first(&self) -> impl Iterator<Item = &Entry> {
-        self.groups.iter().take(1).flat_map(|group| &group.records)
+    /// The records of the first group, as far as they have been read.
+    pub(crate) fn first(&self) -> Vec<Entry> {
+        let records = self.groups.iter().take(1).flat_map(|group| &group.records);
+        Vec::from_iter(records.map_while(|record| {
+            Some(Entry {
+                position: record.outline.position,
+                end: record.outline.end,
+                scrape: record.scrape.clone()?,
+            })
+        }))
     }
 
     /// Whether the first group should leave before more is read.
     pub(crate) fn is_due(&self) -> bool {
         let is_far = |oldest_ms: i64| self.newest_ms.saturating_sub(oldest_ms) >= SPAN_MS_MAX;
-        self.groups.front().is_some_and(|group| group.is_closed)
-            || self.bytes >= BYTES_MAX
-            || self.oldest_ms().is_some_and(is_far)
+        self.groups.front().is_some_and(|group| {
+            group.is_closed
+                || self.log_bytes - group.log_bytes >= LOG_BYTES_MAX
+                || self.bytes >= BYTES_MAX
+                || self.oldest_ms().is_some_and(is_far)
+        })
     }
 
-    /// Adds the log's next record. A group has at most `samples_max` samples, unless it has only
-    /// one record. `exemplars` says whether they are sent.
-    pub(crate) fn push(&mut self, entry: Entry, samples_max: u32, exemplars: bool) {
-        let scrape = entry.scrape.clone();
-        self.bytes += record_bytes(&scrape);
-        self.newest_ms = scrape.timestamp_ms;
-        let can_merge = is_mergeable(&scrape, exemplars);
-        let mut index = self.groups.len();
-        if let Some(latest) = self.latest.get(&scrape.target.key) {
+    /// Adds the log's next record, with its scrape if that has been read. A group has at most
+    /// `samples_max` samples, unless it has only one record. `exemplars` says whether they are sent.
+    pub(crate) fn push(
+        &mut self,
+        outline: Outline,
+        scrape: Option<Arc<Scrape>>,
+        samples_max: u32,
+        exemplars: bool,
+    ) {
+        let (target, can_merge) = (outline.target.key, is_mergeable(&outline, exemplars));
+        let samples = u64::from(outline.samples);
+        let has_room = |group: &Group| group.samples + samples <= samples_max.into();
+        let latest = self.latest.get(&target).copied().filter(|latest| {
             let group = &mut self.groups[latest - self.left];
-            let last = group.records.back().map(|last| &last.scrape);
-            group.is_closed |= !can_merge || !last.is_some_and(|last| follows(last, &scrape));
-            index = if group.is_closed {
-                index
-            } else {
-                latest - self.left
-            };
-        }
-        if index == self.groups.len() {
-            self.latest.insert(scrape.target.key, self.left + index);
-            self.groups.push_back(Group {
-                records: VecDeque::new(),
-                since: entry.position,
-                is_closed: false,
-            });
-            for run in scrape.layout.runs.iter().chain(&scrape.stale) {
-                let (runs, bytes) = self.blocks.entry(run.block.id).or_default();
-                if *runs == 0 {
-                    *bytes = run.block.labels.memory_bytes();
-                    self.bytes += *bytes;
+            let is_next =
+                (group.records.back()).is_some_and(|last| follows(&last.outline, &outline));
+            group.is_closed |= !(can_merge && is_next && has_room(group));
+            !group.is_closed
+        });
+        let number = latest.unwrap_or_else(|| self.begin_group(target, outline.position));
+        let bytes = (scrape.as_ref()).map_or(RECORD_BYTES, |scrape| self.keep(scrape, number));
+        self.bytes += bytes;
+        self.log_bytes += u64::from(outline.end.offset.saturating_sub(outline.position.offset));
+        self.newest_ms = outline.timestamp_ms;
+        let group = &mut self.groups[number - self.left];
+        group.bytes += bytes;
+        group.samples += samples;
+        group.records.push_back(Record { outline, scrape });
+        group.is_closed = !can_merge || group.records.len() >= RECORDS_MAX || !has_room(group);
+    }
+
+    /// Counts the blocks that the next scrape of group `number` keeps alive. Returns the scrape's
+    /// memory without them.
+    fn keep(&mut self, scrape: &Scrape, number: usize) -> usize {
+        let group = &mut self.groups[number - self.left];
+        let last = group.records.back().and_then(|last| last.scrape.as_ref());
+        let runs = match last.is_some_and(|last| last.layout.id == scrape.layout.id) {
+            true => &[],
+            false => &*scrape.layout.runs,
+        };
+        for Run { block, .. } in runs.iter().chain(&scrape.stale) {
+            let kept = self.blocks.entry(block.id).or_insert_with(|| {
+                let bytes = block.labels.memory_bytes();
+                self.bytes += bytes;
+                KeptBlock {
+                    uses: 0,
+                    group: None,
+                    bytes,
                 }
-                *runs += 1;
+            });
+            if kept.group.replace(number) != Some(number) {
+                kept.uses += 1;
+                group.blocks.push(block.id);
             }
         }
-        let group = &mut self.groups[index];
-        group.records.push_back(entry);
-        let more = group.records.len() + 1;
-        group.is_closed =
-            !can_merge || more > RECORDS_MAX || more * scrape.values.len() > samples_max as usize;
+        record_bytes(scrape) + size_of_val(runs) + size_of_val(&*scrape.stale)
     }
 
-    /// Removes the first `count` records of the first group.
-    pub(crate) fn pop(&mut self, count: usize) {
+    /// Adds an empty group, and returns its number.
+    fn begin_group(&mut self, target: u64, since: Position) -> usize {
+        let number = self.left + self.groups.len();
+        self.latest.insert(target, number);
+        self.groups.push_back(Group {
+            target,
+            records: VecDeque::new(),
+            since,
+            log_bytes: self.log_bytes,
+            samples: 0,
+            blocks: Vec::new(),
+            bytes: 0,
+            is_closed: false,
+        });
+        number
+    }
+
+    /// Reads those records of the first group that are only outlined. Returns false if some cannot
+    /// be read yet.
+    ///
+    /// Records that are damaged or have been deleted are removed, and the log counts them. This may
+    /// leave the group empty.
+    pub(crate) fn read_first(&mut self, source: &mut impl LogSource) -> bool {
         let Some(group) = self.groups.front_mut() else {
-            return;
+            return true;
         };
-        group.is_closed = true;
-        let mut last = None;
-        for entry in group.records.drain(..count) {
-            self.bytes -= record_bytes(&entry.scrape);
-            last = Some(entry.scrape);
+        let (is_grouped, mut is_pending) = (group.records.len() > 1, false);
+        group.records.retain_mut(|Record { outline, scrape }| {
+            if is_pending || scrape.is_some() {
+                return true;
+            }
+            self.has_read_outlined = true;
+            let read = source.read_outlined(outline, is_grouped);
+            // An ordinary read finds a record that has moved, and reports errors and damage.
+            let read = read.or_else(|| match source.next(outline.position) {
+                Next::Record(read) if read.position == source.place_of(outline.position) => {
+                    Some(read)
+                }
+                other => {
+                    is_pending = matches!(other, Next::Pending);
+                    None
+                }
+            });
+            *scrape = read.map(|read| read.scrape);
+            is_pending || scrape.is_some()
+        });
+        !is_pending
+    }
+
+    /// Removes the first `count` records of the first group, and the group if no more are left.
+    pub(crate) fn pop(&mut self, count: usize) {
+        if let Some(group) = self.groups.front_mut() {
+            group.is_closed = true;
+            group.records.drain(..count);
         }
-        let Some(scrape) = last.filter(|_| group.records.is_empty()) else {
+        let Some(group) = self.groups.pop_front_if(|group| group.records.is_empty()) else {
             return;
         };
-        self.groups.pop_front();
-        if self.latest.get(&scrape.target.key) == Some(&self.left) {
-            self.latest.remove(&scrape.target.key);
+        if self.latest.get(&group.target) == Some(&self.left) {
+            self.latest.remove(&group.target);
         }
         self.left += 1;
-        for run in scrape.layout.runs.iter().chain(&scrape.stale) {
-            if let Some((runs, bytes)) = self.blocks.get_mut(&run.block.id) {
-                *runs -= 1;
-                if *runs == 0 {
-                    self.bytes -= *bytes;
-                    self.blocks.remove(&run.block.id);
+        self.bytes -= group.bytes;
+        for id in group.blocks {
+            if let Some(kept) = self.blocks.get_mut(&id) {
+                kept.uses -= 1;
+                if kept.uses == 0 {
+                    self.bytes -= kept.bytes;
+                    self.blocks.remove(&id);
                 }
             }
         }
         if self.groups.is_empty() {
-            *self = Self::default();
+            debug_assert_eq!(self.bytes, 0);
+            self.clear();
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self {
+            has_read_outlined: self.has_read_outlined,
+            ..Self::default()
+        };
+    }
+
+    /// Frees what `source` keeps for reading groups. Call it when the backlog has ended.
+    pub(crate) fn end(&mut self, source: &mut impl LogSource) {
+        if std::mem::take(&mut self.has_read_outlined) {
+            source.close_outlined();
         }
     }
 
@@ -158,26 +279,33 @@ impl ReadAhead {
         until: Position,
         samples_max: u32,
         exemplars: bool,
-    ) -> Vec<Entry> {
+    ) -> Vec<Outline> {
         if self.since().is_none_or(|since| since >= until) {
             return Vec::new();
         }
-        let groups = std::mem::take(self).groups.into_iter();
+        let groups = std::mem::take(&mut self.groups).into_iter();
+        self.clear();
         let records = groups.flat_map(|group| group.records);
-        let (lost, mut rest): (Vec<Entry>, Vec<Entry>) =
-            records.partition(|entry| entry.position < until);
-        rest.sort_unstable_by_key(|entry| entry.position);
-        for entry in rest {
-            self.push(entry, samples_max, exemplars);
+        let (lost, mut rest): (Vec<Record>, Vec<Record>) =
+            records.partition(|record| record.outline.position < until);
+        rest.sort_unstable_by_key(|record| record.outline.position);
+        for record in rest {
+            self.push(record.outline, record.scrape, samples_max, exemplars);
         }
-        lost
+        lost.into_iter().map(|record| record.outline).collect()
     }
 }
 
-/// Whether `next` has later samples of the same series as `last`.
-fn follows(last: &Scrape, next: &Scrape) -> bool {
-    Arc::ptr_eq(&last.layout, &next.layout)
-        && last.target.labels == next.target.labels
+/// Whether a record has nothing to send but floats and staleness markers with the scrape's time.
+pub(crate) fn is_mergeable(record: &Outline, exemplars: bool) -> bool {
+    record.is_plain && !(record.has_exemplars && exemplars)
+}
+
+/// Whether `next` is a later scrape of the same target for the same endpoints. A group stays within
+/// one segment, so that it is read from one file.
+fn follows(last: &Outline, next: &Outline) -> bool {
+    last.position.segment == next.position.segment
+        && (last.target.id == next.target.id || last.target.labels == next.target.labels)
         && last.route.endpoints == next.route.endpoints
         && last.timestamp_ms < next.timestamp_ms
 }

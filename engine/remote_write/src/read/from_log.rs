@@ -9,17 +9,21 @@ use super::source::{LogSource, Next};
 use ringscrape_wal::definition::{Id, Route};
 use ringscrape_wal::error::{Damage, DamageKind, ReadError};
 use ringscrape_wal::log::ShardLog;
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::{DiskRead, Readable, Segments};
 use ringscrape_wal::storage::Storage;
-use ringscrape_wal::tail::TailRead;
+use ringscrape_wal::tail::{Entry, TailRead};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Approximate size of each endpoint's cache of what records in files refer to: definitions (such
 /// as series labels) and keyframes (scrapes that later ones are delta-encoded against).
 const CACHE_BYTES: usize = 16 << 20;
+/// The cache for records that are read target by target. It only has to hold the labels of one
+/// target, and those that many share.
+const GROUPED_CACHE_BYTES: usize = 4 << 20;
 /// How many bytes of an unreadable segment to skip before trying to read again.
 const PASSED_OVER_BYTES: u32 = 256 << 10;
 
@@ -32,6 +36,8 @@ pub struct EndpointReader {
     /// endpoints.
     all_until: Position,
     files: LogReader,
+    /// The readers of `LogSource::read_outlined`: for single records, and for grouped ones.
+    outlined: [LogReader; 2],
     /// Whether the reader is reading segment files, because the records it needs are no longer
     /// among the recent ones kept in memory.
     behind: bool,
@@ -59,6 +65,8 @@ impl EndpointReader {
             all_until: Position::default(),
             others: Vec::new(),
             place: (storage.clone(), dir.clone()),
+            outlined: [CACHE_BYTES, GROUPED_CACHE_BYTES]
+                .map(|bytes| LogReader::with_cache(storage.clone(), dir.clone(), bytes)),
             files: LogReader::with_cache(storage, dir, CACHE_BYTES),
             behind: false,
             has_caught_up: false,
@@ -155,6 +163,22 @@ impl LogSource for FromLog<'_> {
         (self.reader).read_by(other, |reader| reader.over(log).next(from))
     }
 
+    fn outline(&mut self, other: Option<usize>, from: Position) -> Option<Outline> {
+        let from = self.log.place_of(from);
+        match self.log.tail_after(from) {
+            TailRead::Behind => self.reader.outline(other, self.log.segments(), from),
+            TailRead::Empty | TailRead::Entry(_) => None,
+        }
+    }
+
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+        self.reader.outlined[usize::from(is_grouped)].read_outlined(outline)
+    }
+
+    fn close_outlined(&mut self) {
+        self.reader.close_outlined();
+    }
+
     fn close_others(&mut self) {
         self.reader.close_others();
     }
@@ -203,6 +227,18 @@ impl LogSource for FromFiles<'_> {
     fn next_by(&mut self, other: usize, from: Position) -> Next {
         let segments = self.segments;
         (self.reader).read_by(other, |reader| reader.over_files(segments).next(from))
+    }
+
+    fn outline(&mut self, other: Option<usize>, from: Position) -> Option<Outline> {
+        self.reader.outline(other, self.segments, from)
+    }
+
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+        self.reader.outlined[usize::from(is_grouped)].read_outlined(outline)
+    }
+
+    fn close_outlined(&mut self) {
+        self.reader.close_outlined();
     }
 
     fn next(&mut self, from: Position) -> Next {
@@ -262,8 +298,33 @@ impl EndpointReader {
         }
     }
 
+    /// The outline of the record that `read` returns, if it is in the first segment to be read.
+    fn outline(
+        &mut self,
+        other: Option<usize>,
+        segments: &Segments,
+        from: Position,
+    ) -> Option<Outline> {
+        if let Some(other) = other {
+            return self.read_by(other, |reader| reader.outline(None, segments, from));
+        }
+        let DiskRead::Segment(readable) = segments.readable_from(from) else {
+            return None;
+        };
+        let (identities, all_until) = (&self.identities, self.all_until);
+        let mut wanted = |route: &Route| from < all_until || has(route, identities);
+        let outline = self.files.next_outline(&readable, from, &mut wanted)?;
+        (self.behind, self.stuck_at) = (true, None);
+        (outline.position < all_until || has(&outline.route, identities)).then_some(outline)
+    }
+
+    fn close_outlined(&mut self) {
+        self.outlined.iter_mut().for_each(LogReader::close);
+        self.has_caught_up = true;
+    }
+
     /// Runs `read` with one of the other file readers in place of the usual one.
-    fn read_by(&mut self, other: usize, read: impl FnOnce(&mut Self) -> Next) -> Next {
+    fn read_by<T>(&mut self, other: usize, read: impl FnOnce(&mut Self) -> T) -> T {
         while self.others.len() <= other {
             let (storage, dir) = self.place.clone();
             (self.others).push(LogReader::with_cache(storage, dir, CACHE_BYTES));

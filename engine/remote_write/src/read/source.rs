@@ -1,5 +1,6 @@
 //! Defines how a queue asks a log for the record at a position.
 
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 
@@ -17,6 +18,24 @@ pub trait LogSource {
     fn next_by(&mut self, _reader: usize, from: Position) -> Next {
         self.next(from)
     }
+
+    /// The outline of the record that `next` returns, or `next_by` if there is a `reader`. `None` if
+    /// that is to be called instead.
+    #[doc(hidden)]
+    fn outline(&mut self, _reader: Option<usize>, _from: Position) -> Option<Outline> {
+        None
+    }
+
+    /// The record of an outline, or `None` if `next` is to be called instead. `is_grouped` says
+    /// that several records of its target are read in a row.
+    #[doc(hidden)]
+    fn read_outlined(&mut self, _outline: &Outline, _is_grouped: bool) -> Option<Entry> {
+        None
+    }
+
+    /// Frees what `read_outlined` keeps.
+    #[doc(hidden)]
+    fn close_outlined(&mut self) {}
 
     /// Frees what `next_by` keeps.
     #[doc(hidden)]

@@ -5,11 +5,12 @@ use super::bench::{Bench, Source, expected_series, now_of, queue_options, source
 use super::decode::{TimeSeries, decode_as_sent, decode_body};
 use super::model::{self, endpoint};
 use crate::encode::merged::{encode_merged, unmerge};
+use crate::encode::wire::SeriesWalk;
 use crate::encode::{Options, TargetLabels, encode, positions};
 use crate::{DropCause, Request, ShardQueue};
 use proptest::prelude::*;
 use ringscrape_model::settings::{CompressionChoice, Endpoint};
-use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes};
+use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape, SideBytes};
 use std::collections::BTreeMap;
 
 const INTERVAL_MS: u64 = 10_000;
@@ -173,6 +174,40 @@ fn a_histogram_goes_between_the_merged_scrapes_around_it() {
 }
 
 #[test]
+fn a_staleness_marker_follows_the_value_of_a_new_series_with_the_same_labels() {
+    let mut bench = Bench::new(with_samples(100));
+    let (old, new) = (source(0, 1), source(0, 1));
+    bench.log.append(old.scrape(1, || 1.0));
+    bench.log.append(Scrape {
+        stale: [model::whole(&old.block)].into(),
+        ..new.scrape(2, || 2.0)
+    });
+    let series = decode_as_sent(&accept_all(&mut bench)[0].body).series;
+    let samples = Vec::from_iter(series.into_iter().flat_map(|one| one.samples));
+    let values = [1.0, 2.0].map(f64::to_bits);
+    assert_eq!(
+        samples,
+        [(values[0], 1), (values[1], 2), (STALE_NAN_BITS, 2)]
+    );
+}
+
+#[test]
+fn records_that_are_read_ahead_take_no_memory_for_their_values() {
+    let memory_bytes = |series| {
+        let mut bench = Bench::new(with_samples(20 * series as u32));
+        backlog(
+            &mut bench,
+            &Vec::from_iter((0..40).map(|key| source(key, series))),
+            20,
+        );
+        bench.poll_with(0);
+        bench.queue.memory_bytes()
+    };
+    let values_bytes = 8 * 40 * 20 * (100 - 10);
+    assert!(memory_bytes(100) < memory_bytes(10) + values_bytes / 4);
+}
+
+#[test]
 fn deleted_records_are_not_sent_and_the_others_once() {
     let mut bench = Bench::new(with_samples(50));
     let mut logged = backlog(&mut bench, &[0, 1, 2].map(|key| source(key, 5)), 20);
@@ -235,34 +270,61 @@ proptest! {
         }
     }
 
+    /// Each scrape of a group has those of the target's runs that the bits of its number choose.
     #[test]
-    fn merging_can_be_undone(groups in prop::collection::vec((model::plain(), 1_i64..4), 1..4)) {
+    fn merging_can_be_undone(
+        groups in prop::collection::vec((model::plain(), prop::collection::vec(any::<u8>(), 1..5)), 1..4),
+    ) {
         let (mut merged, mut plain, mut lens) = (Vec::new(), Vec::new(), Vec::new());
-        for (model::Plain { scrape, .. }, count) in groups {
+        let mut saved_bytes = 0;
+        for (model::Plain { scrape, .. }, choices) in groups {
             let labels = TargetLabels::new(&scrape.target);
             let options = Options { exemplars: true, ..Options::default() };
             let add = |out: &mut Vec<u8>, scrape: &Scrape| {
                 encode(out, scrape, &labels, 0..positions(scrape), options, |_| None).samples
             };
-            if count == 1 {
+            if choices.len() == 1 {
                 add(&mut merged, &scrape);
                 lens.push(add(&mut plain, &scrape));
                 continue;
             }
-            let scrapes = Vec::from_iter((0..count).map(|step| Scrape {
-                timestamp_ms: scrape.timestamp_ms.wrapping_add(step << (20 * step)),
-                values: scrape.values.iter().map(|value| value * step as f64).collect(),
-                stale: Box::default(),
-                sides: None,
-                ..scrape.clone()
+            let scrapes = Vec::from_iter((0..).zip(choices).map(|(step, bits): (i64, u8)| {
+                let runs = scrape.layout.runs.iter().cloned().enumerate();
+                let runs = runs.filter_map(|(at, run)| (bits >> at & 1 == 1).then_some(run));
+                let layout = match bits < 128 {
+                    true => model::layout(&Vec::from_iter(runs)),
+                    false => scrape.layout.clone(),
+                };
+                let values = scrape.values.iter().take(layout.len as usize);
+                Scrape {
+                    timestamp_ms: scrape.timestamp_ms.wrapping_add(step << (15 * step)),
+                    values: values.map(|value| value * step as f64).collect(),
+                    layout,
+                    sides: None,
+                    ..scrape.clone()
+                }
             }));
             let all = Vec::from_iter(&scrapes);
-            let series = encode_merged(&mut merged, &all, &labels, usize::MAX, &mut |_| None);
-            for scrape in all {
-                lens.push(add(&mut plain, scrape));
-                prop_assert_eq!(series, lens.last().copied());
-            }
+            let done = encode_merged(&mut merged, &all, &labels, usize::MAX, &mut |_| None).unwrap();
+            let own = Vec::from_iter(all.iter().map(|scrape| add(&mut plain, scrape)));
+            prop_assert_eq!(&done.samples, &own);
+            saved_bytes += done.saved_bytes;
+            lens.extend(own);
         }
-        prop_assert_eq!(unmerge(&merged, lens.into_iter().filter(|len| *len > 0)), plain);
+        lens.retain(|len| *len > 0);
+        let unmerged = unmerge(&merged, lens.iter().copied());
+        prop_assert!(unmerged.len() <= merged.len() + saved_bytes);
+        prop_assert_eq!(by_scrape(&unmerged, &lens), by_scrape(&plain, &lens));
+        prop_assert_eq!(unmerged.len(), plain.len());
     }
+}
+
+/// The `timeseries` fields of each scrape in a request, sorted.
+fn by_scrape<'a>(raw: &'a [u8], lens: &[u32]) -> Vec<Vec<&'a [u8]>> {
+    let mut fields = SeriesWalk::new(raw).map(|(whole, _)| &raw[whole]);
+    Vec::from_iter(lens.iter().map(|len| {
+        let mut own = Vec::from_iter(fields.by_ref().take(*len as usize));
+        own.sort_unstable();
+        own
+    }))
 }

@@ -2,6 +2,7 @@
 
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::log::{ShardLog, Write};
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::{MemoryStorage, Storage};
 use ringscrape_wal::tail::Entry;
@@ -47,6 +48,14 @@ impl Log {
 }
 
 impl LogSource for Log {
+    /// All but the newest record count as being in files.
+    fn outline(&mut self, _: Option<usize>, from: Position) -> Option<Outline> {
+        let at = self.entries.partition_point(|entry| entry.position < from);
+        let entry = self.entries.get(at).filter(|_| at + 1 < self.entries.len());
+        let entry = entry.filter(|entry| &*entry.scrape.route.endpoints[0] == "test");
+        entry.map(Outline::of)
+    }
+
     fn next(&mut self, from: Position) -> Next {
         self.asked += 1;
         if self.pending_every > 0 && self.asked.is_multiple_of(self.pending_every) {

@@ -4,6 +4,7 @@
 mod anything;
 mod backlog;
 mod bench;
+mod catch_up;
 mod compress;
 mod compress_choice;
 mod decode;

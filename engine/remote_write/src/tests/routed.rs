@@ -13,6 +13,7 @@ use ringscrape_model::routing::{Routing, Tenants};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::definition::Family;
+use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, Position, Scrape};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,10 @@ const ACCEPTING: Answers<'static> = &|_| Some(204);
 struct Counted(Log, u64);
 
 impl LogSource for Counted {
+    fn outline(&mut self, reader: Option<usize>, from: Position) -> Option<Outline> {
+        self.0.outline(reader, from)
+    }
+
     fn next(&mut self, from: Position) -> Next {
         let next = self.0.next(from);
         self.1 += u64::from(matches!(next, Next::Record(_)));

@@ -21,19 +21,19 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) type Stored = BTreeMap<Vec<(String, String)>, Vec<(i64, u64)>>;
 
 #[derive(Default)]
-struct Receiver {
-    stored: Stored,
-    poisoned: BTreeSet<Vec<(String, String)>>,
-    series_max: usize,
+pub(super) struct Receiver {
+    pub(super) stored: Stored,
+    pub(super) poisoned: BTreeSet<Vec<(String, String)>>,
+    pub(super) series_max: usize,
     /// The status returned for zstd requests, if the receiver does not support them.
-    refuses_zstd: Option<u16>,
+    pub(super) refuses_zstd: Option<u16>,
     /// The status returned for 2.0 requests, if the receiver does not support them.
-    refuses_v2: Option<u16>,
+    pub(super) refuses_v2: Option<u16>,
 }
 
 impl Receiver {
     /// Stores either all samples or none, as Prometheus does. Returns the status and reason.
-    fn take(&mut self, form: Form, request: &[TimeSeries]) -> (u16, &'static str) {
+    pub(super) fn take(&mut self, form: Form, request: &[TimeSeries]) -> (u16, &'static str) {
         let zstd = form.compression == Compression::Zstd;
         if let Some(code) = self.refuses_zstd.filter(|_| zstd) {
             return (code, "snappy: corrupt input");
