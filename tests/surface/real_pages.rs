@@ -78,3 +78,36 @@ fn the_scenario_real_records_debians_programs() {
     let flags = "--agent ringscrape --agent prometheus --record-interval 1s --scenario real-snappy";
     assert_eq!(compare(flags), ["real-snappy"]);
 }
+
+#[test]
+#[ignore = "records several servers and waits for a backlog, which takes three minutes"]
+fn real_receivers_take_a_backlog_whole_and_in_under_half_the_live_bytes() {
+    let receivers = ["prometheus", "victoria-metrics"];
+    if receivers
+        .iter()
+        .any(|name| debian::program(name, name).is_none())
+    {
+        return;
+    }
+    let dir = temp_dir();
+    let report = dir.path().join("report.json");
+    let flags = ["--targets=8", "--scrape-interval=2s", "--outage=70s"];
+    let mut command = cli(&["load", "catch-up"]);
+    let output = command.args(flags).arg("--report").arg(&report).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let record: Value = serde_json::from_slice(&std::fs::read(report).unwrap()).unwrap();
+    let runs = record["runs"].as_array().unwrap();
+    assert_eq!(runs.len(), receivers.len());
+    for run in runs {
+        let figure = |name: &str| run[name].as_f64().unwrap();
+        let live = figure("live_bytes_per_sample");
+        assert!(2.0 * figure("bytes_per_sample") < live, "{run}");
+    }
+}
+
+#[test]
+fn a_backlog_is_not_sent_to_an_unknown_kind_of_receiver() {
+    let output = run(&mut cli(&["load", "catch-up", "--receiver=/missing/mimir"]));
+    output.expect_message(1, "expected a program named prometheus or victoria-metrics");
+}

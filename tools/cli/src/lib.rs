@@ -115,6 +115,7 @@ fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {
         LoadCommand::Compare(arguments) => compare::run(arguments),
         LoadCommand::Saturate(arguments) => compare::saturate::run(arguments),
         LoadCommand::Drill(arguments) => ringscrape_load::faults::run(arguments),
+        LoadCommand::CatchUp(arguments) => compare::catch_up::run(arguments),
         LoadCommand::Listed(arguments) => ringscrape_load::listed::run(arguments),
         LoadCommand::Breakdown(arguments) => compare::breakdown::run(arguments),
         LoadCommand::Profile(arguments) => portrait::run(arguments),

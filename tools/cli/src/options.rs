@@ -193,6 +193,8 @@ pub(crate) enum LoadCommand {
     ///
     /// With --faults, a cluster of five nodes goes through random, overlapping faults instead.
     Drill(ringscrape_load::faults::Arguments),
+    /// Measure the bytes, time and CPU that a backlog takes at Prometheus and VictoriaMetrics.
+    CatchUp(ringscrape_load::compare::catch_up::Arguments),
     /// Measure the time and memory that ringscrape needs for a long list of targets.
     Listed(ringscrape_load::listed::Arguments),
     /// Profile an agent and show its CPU time per sample for each stage. Requires `perf`.

@@ -2,6 +2,8 @@
 
 mod agents;
 pub mod breakdown;
+#[doc(hidden)]
+pub mod catch_up;
 mod classes;
 pub mod drill;
 mod figures;

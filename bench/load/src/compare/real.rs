@@ -16,7 +16,7 @@ use crate::sink::Protocol;
 const TARGETS: u32 = 700;
 /// A program that is replayed alone gets fewer targets, if they would have more series than this.
 const SERIES_MAX: u32 = 750_000;
-const CACHE_MIB: u32 = 1024;
+pub(super) const CACHE_MIB: u32 = 1024;
 
 /// The folders of the recorded programs, as two lists.
 #[derive(Default)]
