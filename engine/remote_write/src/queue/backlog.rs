@@ -4,8 +4,7 @@
 //! open batch if it can be, and otherwise added record by record. Only the body differs: a payload
 //! lists every record, and undoes the merging before it is split.
 
-use super::batch::Added;
-use super::fill::BATCH_BYTES_MAX;
+use super::open_batch::{Added, BATCH_BYTES_MAX};
 use super::positions::ReadPoint;
 use super::stats::DropCause;
 use super::{Now, ShardQueue};
@@ -47,10 +46,8 @@ impl ShardQueue {
     /// record that was put in a request, so those that this one has overtaken are counted here.
     pub(super) fn lose_ahead(&mut self, until: Position, cause: DropCause) {
         let (samples_max, exemplars) = (self.size.samples(), self.endpoint.send_exemplars);
-        for record in self.ahead.lose(until, samples_max, exemplars) {
-            if record.position < self.sent.highest() {
-                let taken = self.read_behind.samples_taken_of(record.position);
-                let samples = record.samples.saturating_sub(taken);
+        for (position, samples) in self.ahead.lose(until, samples_max, exemplars) {
+            if position < self.sent.highest() {
                 self.stats.drop_samples(cause, samples.into());
             }
         }
@@ -60,26 +57,19 @@ impl ShardQueue {
     /// as fits. Returns the number of samples processed.
     pub(super) fn add_ahead(&mut self, now: Now) -> u32 {
         let group = self.ahead.first();
-        if group.is_empty() {
+        let Some(first) = group.first() else {
             self.ahead.pop(0);
             return 0;
-        }
+        };
         let samples = self.merge(&group, now).unwrap_or_else(|| {
-            // `add` advances the read position, so lend it the one within this record.
-            let read = std::mem::replace(&mut self.read, self.read_behind);
-            let Entry {
-                position,
-                end,
-                scrape,
-            } = &group[0];
-            let samples = self.add(*position, *end, scrape, now);
-            self.read_behind = std::mem::replace(&mut self.read, read);
-            if self.read_behind.position() == *end {
-                self.ahead.pop(1);
+            let (read, samples) = self.add(first, self.ahead.first_taken(), now);
+            match read.position() == first.end {
+                true => self.ahead.pop(1),
+                false => (self.ahead).set_first_taken(read.samples_taken_of(first.position)),
             }
             samples
         });
-        self.open.is_out_of_log_order |= !self.open.is_empty();
+        self.open.mark_out_of_log_order();
         samples
     }
 
@@ -94,7 +84,7 @@ impl ShardQueue {
         let samples: u32 = scrapes.iter().copied().map(positions).sum();
         let exemplars = self.endpoint.send_exemplars;
         if samples > self.size.samples()
-            || self.read_behind.samples_taken_of(first.position) > 0
+            || self.ahead.first_taken() > 0
             || Some(scrape.timestamp_ms) < self.timestamp_ms_min(now)
             || self.has_refusals(key)
             || !(group.iter()).all(|one| is_mergeable(&Outline::of(one), exemplars))
@@ -103,21 +93,21 @@ impl ShardQueue {
         }
         let target = self.deriver.target_of(scrape);
         if self.open.is_empty() {
-            self.open.request.set_form(self.negotiation.form());
-        } else if self.open.samples + samples > self.size.samples() {
+            self.open.request_mut().set_form(self.negotiation.form());
+        } else if self.open.samples() + samples > self.size.samples() {
             let kept = |scrape| self.deriver.kept(scrape, &target, 0..positions(scrape));
-            if self.open.samples + scrapes.iter().copied().map(kept).sum::<u32>()
+            if self.open.samples() + scrapes.iter().copied().map(kept).sum::<u32>()
                 > self.size.samples()
             {
-                self.open.full = true;
+                self.open.mark_full();
                 return Some(0);
             }
         }
         let relabelled = &mut |block: &Arc<Block>| self.deriver.block(block, &target);
-        let request = &mut self.open.request;
+        let request = self.open.request_mut();
         let merged =
             request.encode_merged(&scrapes, &target.labels, BATCH_BYTES_MAX, relabelled)?;
-        self.open.merged_bytes += merged.saved_bytes;
+        self.open.note_merged(merged.saved_bytes);
         for (entry, series) in group.iter().zip(merged.samples) {
             let (scrape, len) = (&entry.scrape, positions(&entry.scrape));
             if self.endpoint.send_metadata {
@@ -139,7 +129,7 @@ impl ShardQueue {
             dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, now);
             (self.stats).drop_samples(DropCause::Relabelled, dropped.into());
         }
-        self.open.full = self.is_open_full();
+        self.open.check_full(&self.size);
         self.ahead.pop(group.len());
         Some(samples)
     }
@@ -148,7 +138,7 @@ impl ShardQueue {
     fn has_refusals(&mut self, key: u64) -> bool {
         self.window.is_aside(key)
             || self.refusals.suspects.has_target(key)
-            || self.unfiltered.contains(&key)
+            || self.open.unfiltered().contains(&key)
             || self.refusals.of(key).is_some()
     }
 }

@@ -5,7 +5,7 @@
 //! size. Splitting a payload decompresses and parses it.
 
 use super::cut::Cut;
-use crate::compress::request::{Compressor, Form, Message, OpenRequest, uncompress};
+use crate::compress::request::{Compressor, Form, Message, uncompress};
 use crate::compress::v2::rewrite::as_first_version;
 use crate::encode::merged::unmerge;
 use ahash::{AHashMap, AHashSet};
@@ -254,104 +254,6 @@ impl Payload {
         let first = &self.slices[..self.slices.len().div_ceil(2)];
         let middle: u32 = first.iter().map(|slice| slice.series).sum();
         self.split(compressor, |index, _| index < middle)
-    }
-}
-
-/// The batch that is currently being filled with samples.
-#[derive(Debug, Default)]
-pub(crate) struct OpenBatch {
-    /// The samples so far, compressed.
-    pub(crate) request: OpenRequest,
-    pub(crate) slices: Vec<RecordSlice>,
-    pub(crate) samples: u32,
-    /// The log positions of each target's first and last record in the batch, by target key.
-    pub(crate) targets: AHashMap<u64, Span>,
-    /// Whether the batch is full, so that no more samples may be added.
-    pub(crate) full: bool,
-    /// Whether the batch continues a log record whose first samples are in an earlier batch.
-    pub(crate) has_rest: bool,
-    /// Whether its records cannot be read again: they were read ahead, so that later ones may
-    /// already have been sent, or they are one tenant's.
-    pub(crate) is_out_of_log_order: bool,
-    /// At most how many uncompressed bytes the merging of records has saved; 0 if none are merged.
-    pub(crate) merged_bytes: usize,
-    /// When the first sample was added, in monotonic milliseconds.
-    pub(crate) opened_ms: u64,
-    /// The position of the oldest record.
-    pub(crate) first: Position,
-    /// The log position after the last record.
-    pub(crate) end: Position,
-    /// Scrape time of the first record, Unix ms.
-    pub(crate) timestamp_ms_oldest: i64,
-    /// Timestamp of the newest sample, Unix ms.
-    pub(crate) timestamp_ms_newest: i64,
-}
-
-/// The argument of `OpenBatch::add`. It describes the samples of one log record that have just been
-/// encoded into the request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Added {
-    pub(crate) target_key: u64,
-    pub(crate) position: Position,
-    pub(crate) end: Position,
-    pub(crate) samples: u32,
-    /// Whether these samples continue a log record whose first samples were added earlier.
-    pub(crate) is_rest: bool,
-    pub(crate) timestamp_ms: i64,
-    pub(crate) timestamp_ms_newest: i64,
-    pub(crate) now_ms: u64,
-}
-
-impl OpenBatch {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.samples == 0
-    }
-
-    /// Updates the batch's bookkeeping after samples of one log record, at least one, have been
-    /// encoded into the request.
-    pub(crate) fn add(&mut self, added: Added) {
-        if self.is_empty() {
-            self.opened_ms = added.now_ms;
-            (self.first, self.end) = (added.position, added.end);
-            self.timestamp_ms_oldest = added.timestamp_ms;
-            self.timestamp_ms_newest = added.timestamp_ms_newest;
-        }
-        // Take the minimum, because records can be added out of log order: some are held back until
-        // their target's previous owner has finished sending.
-        self.first = self.first.min(added.position);
-        self.end = self.end.max(added.end);
-        self.has_rest |= added.is_rest;
-        self.samples += added.samples;
-        self.timestamp_ms_oldest = self.timestamp_ms_oldest.min(added.timestamp_ms);
-        self.timestamp_ms_newest = self.timestamp_ms_newest.max(added.timestamp_ms_newest);
-        self.slices.push(RecordSlice {
-            position: added.position,
-            series: added.samples,
-            target: added.target_key,
-        });
-        let span = Span {
-            first: added.position,
-            last: added.position,
-        };
-        self.targets
-            .entry(added.target_key)
-            .and_modify(|span| span.last = added.position)
-            .or_insert(span);
-    }
-
-    /// Finishes the open request, returns it as a payload and resets the batch for reuse.
-    pub(crate) fn take_payload(&mut self, compressor: &mut Compressor) -> Payload {
-        let slices = std::mem::take(&mut self.slices);
-        let form = self.request.form();
-        let body = self.request.finish(compressor);
-        self.samples = 0;
-        self.full = false;
-        self.has_rest = false;
-        self.is_out_of_log_order = false;
-        Payload {
-            is_merged: std::mem::take(&mut self.merged_bytes) > 0,
-            ..Payload::new(body, form, slices)
-        }
     }
 }
 

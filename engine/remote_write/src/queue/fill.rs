@@ -1,5 +1,6 @@
 //! Adds log records to the open batch, and closes the batch when it is full or due.
 
+use super::open_batch::{Added, BATCH_BYTES_MAX};
 use super::positions::ReadPoint;
 use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
@@ -7,19 +8,18 @@ use crate::compress::request::OpenRequest;
 use crate::compress::template::Template;
 use crate::encode::derive::KnownTarget;
 use crate::encode::{Options, positions};
-use crate::queue::batch::{Added, OpenBatch, Payload, RecordSlice};
+use crate::queue::batch::{Payload, RecordSlice};
 use crate::queue::retry::Backoff;
 use crate::queue::stats::DropCause;
 use crate::read::source::{LogSource, Next};
 use ringscrape_model::settings::ProtobufMessage;
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::tail::Entry;
 use std::collections::VecDeque;
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Uncompressed bytes at which a batch is full.
-pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// The approximate maximum number of samples that one poll of the queue encodes, so that scrapes on
 /// the same thread are not delayed.
 const POLL_SAMPLES_MAX: u32 = 10_000;
@@ -53,7 +53,7 @@ impl ShardQueue {
     ) -> Filled {
         let mut samples_left = POLL_SAMPLES_MAX;
         for _ in 0..POLL_READS_MAX {
-            if self.open.full && !self.close(now, free, out) {
+            if self.open.is_full() && !self.close(now, free, out) {
                 return Filled::NoRoom;
             }
             if samples_left == 0 {
@@ -87,9 +87,7 @@ impl ShardQueue {
                     debug_assert!(next > self.read.position());
                     self.read = ReadPoint::at(next);
                 }
-                Next::Record(entry)
-                    if self.is_live && self.held.skips(&entry.scrape, entry.position) =>
-                {
+                Next::Record(entry) if self.held.skips(&entry.scrape, entry.position) => {
                     self.read = ReadPoint::at(entry.end);
                 }
                 Next::Record(entry) if self.is_backlog(&entry, now) => {
@@ -98,7 +96,9 @@ impl ShardQueue {
                     self.read_ahead(Outline::of(&entry), Some(entry.scrape));
                 }
                 Next::Record(entry) => {
-                    let samples = self.add(entry.position, entry.end, &entry.scrape, now);
+                    let taken = self.read.samples_taken_of(entry.position);
+                    let (read, samples) = self.add(&entry, taken, now);
+                    self.read = read;
                     // Count each record as at least ten samples, since even one without samples
                     // takes about that much work.
                     samples_left = samples_left.saturating_sub(samples.max(10));
@@ -108,37 +108,32 @@ impl ShardQueue {
         Filled::More
     }
 
-    /// Adds the record to the open batch if it fits, or its next part if it is too large for one
-    /// request. Returns the number of samples processed.
-    pub(super) fn add(
-        &mut self,
-        position: Position,
-        end: Position,
-        scrape: &Scrape,
-        now: Now,
-    ) -> u32 {
+    /// Adds the record, of which `taken` samples are in batches already, to the open batch if it
+    /// fits, or its next part if it is too large for one request. Returns where to continue, and
+    /// the number of samples processed.
+    pub(super) fn add(&mut self, entry: &Entry, taken: u32, now: Now) -> (ReadPoint, u32) {
+        let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
         if self.endpoint.send_metadata {
             self.metadata.observe(&scrape.layout);
         }
         let total = positions(scrape);
-        let from = self.read.samples_taken_of(position).min(total);
-        self.read = ReadPoint::within(position, from);
+        let from = taken.min(total);
         let slice_len = self.endpoint.queue.samples_per_send_max.max(1);
         let to = total.min(from.saturating_add(slice_len));
         let samples_max = self.size.samples();
         let fits = |samples: u32| samples <= samples_max;
         let was_empty = self.open.is_empty();
         let target = self.deriver.target_of(scrape);
-        if !was_empty && !fits(self.open.samples + (to - from)) {
+        if !was_empty && !fits(self.open.samples() + (to - from)) {
             // These samples may still fit once write relabelling has dropped some series.
             let kept = self.deriver.kept(scrape, &target, from..to);
-            if kept > 0 && !fits(self.open.samples + kept) {
-                self.open.full = true;
-                return 0;
+            if kept > 0 && !fits(self.open.samples() + kept) {
+                self.open.mark_full();
+                return (ReadPoint::within(position, from), 0);
             }
         }
         if was_empty {
-            self.open.request.set_form(self.negotiation.form());
+            self.open.request_mut().set_form(self.negotiation.form());
         }
         let options = Options {
             exemplars: self.endpoint.send_exemplars,
@@ -150,7 +145,7 @@ impl ShardQueue {
         let key = scrape.target.key;
         let is_aside = self.window.is_aside(key)
             || self.refusals.suspects.has_target(key)
-            || self.unfiltered.contains(&key);
+            || self.open.unfiltered().contains(&key);
         let asked = match is_aside {
             // Do not start a separate batch to retry this target's refused series. Its samples will
             // go through `drop_refused_series`, which splits those series off before sending.
@@ -158,26 +153,26 @@ impl ShardQueue {
             false => self.start_probe(position, scrape, &target, from..to, now),
         };
         let deriver = &mut self.deriver;
-        let uses = self.open.request.uses();
+        let uses = self.open.request().uses();
         let known = self.endpoint.send_metadata.then_some(&self.metadata);
         let mut refused = self.refusals.of(key).filter(|_| !is_aside);
         let leaves_out = refused.is_some();
-        let counts = self
-            .open
-            .request
-            .encode(scrape, &target.labels, from..to, options, |block| {
-                let references = || deriver.references(block, &target, known);
-                let references = uses.references.then(references).flatten();
-                let own = Template {
-                    references,
-                    block: deriver.block(block, &target),
-                    ..Template::default()
-                };
-                match &mut refused {
-                    None => own,
-                    Some(refused) => refused.leave_out(block, own, &target.labels, known),
-                }
-            });
+        let counts =
+            self.open
+                .request_mut()
+                .encode(scrape, &target.labels, from..to, options, |block| {
+                    let references = || deriver.references(block, &target, known);
+                    let references = uses.references.then(references).flatten();
+                    let own = Template {
+                        references,
+                        block: deriver.block(block, &target),
+                        ..Template::default()
+                    };
+                    match &mut refused {
+                        None => own,
+                        Some(refused) => refused.leave_out(block, own, &target.labels, known),
+                    }
+                });
         let mut left_out = 0;
         if leaves_out {
             let kept = self.deriver.kept(scrape, &target, from..counts.end);
@@ -185,9 +180,6 @@ impl ShardQueue {
             left_out = counts.relabel_dropped.saturating_sub(relabelled);
         }
         if counts.samples > 0 {
-            if is_aside {
-                self.unfiltered.push(key);
-            }
             self.open.add(Added {
                 target_key: scrape.target.key,
                 position,
@@ -198,7 +190,10 @@ impl ShardQueue {
                 timestamp_ms_newest: counts.timestamp_ms_newest,
                 now_ms: now.monotonic_ms,
             });
-            self.open.full = self.is_open_full();
+            if is_aside {
+                self.open.mark_unfiltered(key);
+            }
+            self.open.check_full(&self.size);
         }
         let unsent = counts.relabel_dropped - left_out;
         let mut relabelled = (self.deriver).by_rules(scrape, &target, from..counts.end, unsent);
@@ -212,22 +207,11 @@ impl ShardQueue {
         stats.drop_samples(DropCause::TooOld, counts.too_old.into());
         stats.drop_samples(DropCause::CustomBuckets, counts.custom_buckets.into());
         stats.drop_samples(DropCause::Malformed, counts.malformed.into());
-        if counts.end >= total {
-            self.read = ReadPoint::at(end);
-        } else {
-            self.read = ReadPoint::within(position, counts.end);
-        }
-        to - from
-    }
-
-    pub(super) fn is_open_full(&self) -> bool {
-        let raw_len = self.open.request.raw_len();
-        self.open.samples >= self.size.samples()
-            || self
-                .size
-                .raw_bytes()
-                .is_some_and(|bytes_max| raw_len >= bytes_max)
-            || raw_len + self.open.merged_bytes >= BATCH_BYTES_MAX
+        let next = match counts.end >= total {
+            true => ReadPoint::at(end),
+            false => ReadPoint::within(position, counts.end),
+        };
+        (next, to - from)
     }
 
     /// Counts and reports those of the `relabelled` samples that no rule dropped, but that the
@@ -342,12 +326,10 @@ impl ShardQueue {
         }
         self.held.lose(until);
         self.lose_ahead(until, cause);
-        if !self.open.is_empty() && self.open.first < until && !self.open.is_out_of_log_order {
-            // Discard the batch being filled. Its samples before `until` are already counted in
-            // `samples`, and the later ones are read from the log again.
-            self.open = OpenBatch::default();
+        if self.open.discard_before(until) {
+            // Its samples before `until` are already counted in `samples`, and the later ones are
+            // read from the log again.
             self.ahead.clear();
-            self.unfiltered.clear();
             self.read = ReadPoint::at(until);
         } else if self.read.position() < until {
             self.read = ReadPoint::at(until);
@@ -362,12 +344,12 @@ impl ShardQueue {
     /// Frees the cache entries of blocks and targets that no longer exist. Call it regularly.
     pub fn sweep_derived(&mut self) {
         self.deriver.sweep();
-        self.open.request.sweep();
+        self.open.request_mut().sweep();
     }
 
     /// The memory used by the label caches and the open request, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.deriver.memory_bytes() + self.open.request.memory_bytes() + self.ahead.memory_bytes()
+        self.deriver.memory_bytes() + self.open.request().memory_bytes() + self.ahead.memory_bytes()
     }
 
     /// Tells the queue the monotonic time of the next expected record.
@@ -384,7 +366,7 @@ impl ShardQueue {
     pub(super) fn close_is_due(&self, now: Now, filled: Filled) -> bool {
         let (deadline_ms, is_at_end) = (self.open_deadline_ms(now), filled == Filled::AtEnd);
         let is_due = self.timing.is_due(deadline_ms, is_at_end, now.monotonic_ms);
-        !self.open.is_empty() && (self.open.full || is_due)
+        !self.open.is_empty() && (self.open.is_full() || is_due)
     }
 
     /// Whether the number and size of the unfinished batches allow another.
@@ -401,33 +383,28 @@ impl ShardQueue {
         if *free == 0 || !self.has_room_for_batch() || self.window.conflicts(&self.open) {
             return false;
         }
-        let raw_len = self.open.request.raw_len();
+        let raw_len = self.open.request().raw_len();
         self.stats.bytes_raw += raw_len as u64;
-        let payload = self.open.take_payload(&mut self.compressor);
+        let (payload, mut closed) = self.open.close(&mut self.compressor);
         self.size.made(raw_len, payload.body.len());
         let mut payloads = VecDeque::from([payload]);
-        self.sent.extend_to(self.open.end);
+        self.sent.extend_to(closed.end);
         if self.window.apart() > 0 {
-            let compressor = &mut self.compressor;
-            self.window
-                .pass_on(&mut self.open, &mut payloads, compressor);
+            (self.window).pass_on(&mut closed, &mut payloads, &mut self.compressor);
             if payloads.is_empty() {
-                self.unfiltered.clear();
                 return true;
             }
         }
-        let mut unfiltered = std::mem::take(&mut self.unfiltered);
-        unfiltered.retain(|key| !self.refusals.is_empty() && self.open.targets.contains_key(key));
+        let mut unfiltered = std::mem::take(&mut closed.unfiltered);
+        let is_left = |key: &u64| closed.targets.iter().any(|(own, _)| own == key);
+        unfiltered.retain(|key| !self.refusals.is_empty() && is_left(key));
         let backoff = self.backoff();
-        let sequence = self
-            .window
-            .push(&mut self.open, payloads, backoff, now.monotonic_ms);
+        let sequence = (self.window).push(closed, payloads, backoff, now.monotonic_ms);
         if !unfiltered.is_empty() {
             // This batch still contains series that the receiver refuses, because it was encoded
             // before they were identified. Move their targets to a separate batch, where those
             // series are filtered out.
             unfiltered.sort_unstable();
-            unfiltered.dedup();
             let compressor = &mut self.compressor;
             let now_ms = now.monotonic_ms;
             self.window

@@ -63,13 +63,32 @@ pub(super) struct HeldTargets {
     has_changed: bool,
     /// For each target that an earlier process held back, the position from which it did.
     unsent_from: AHashMap<u64, Position>,
+    /// Whether the log being read was left by an earlier process. Records are held back only in the
+    /// one that the shard is writing.
+    is_suspended: bool,
 }
 
 impl HeldTargets {
+    pub(super) fn set_live(&mut self, is_live: bool) {
+        self.is_suspended = !is_live;
+    }
+
+    /// Whether records of the log being read are held back. During a stop, those that wait for their
+    /// previous owners do not count.
+    pub(super) fn has_unsent(&self, is_flushing: bool) -> bool {
+        let is_idle = self.pass.is_none() && !self.has_changed;
+        !self.is_suspended
+            && if is_flushing {
+                !is_idle
+            } else {
+                !self.is_empty()
+            }
+    }
+
     /// Whether the normal pass over the log must skip this record because its target is held back.
     /// If so, the record's age counts towards the endpoint's lag.
     pub(super) fn skips(&mut self, scrape: &Scrape, position: Position) -> bool {
-        if self.targets.is_empty() {
+        if self.targets.is_empty() || self.is_suspended {
             return false;
         }
         let held = self.targets.get_mut(&scrape.target.key);
@@ -90,13 +109,8 @@ impl HeldTargets {
 
     /// The position of the oldest held record that may still have to be sent.
     pub(super) fn first(&self) -> Option<Position> {
-        self.targets.values().map(|held| held.done).min()
-    }
-
-    /// Whether all held-back records are still waiting for their targets' previous owners, so that
-    /// none can be sent now.
-    pub(super) fn is_idle(&self) -> bool {
-        self.pass.is_none() && !self.has_changed
+        let first = self.targets.values().map(|held| held.done).min();
+        first.filter(|_| !self.is_suspended)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -200,13 +214,13 @@ impl ShardQueue {
         // A handover that is resumed after a restart may begin before the read position. The
         // records in between are already acknowledged, so do not hold them back, or they would be
         // sent again later.
-        let from = match self.is_live {
-            true => from.max(self.read.position()),
-            false => from,
+        let from = match self.held.is_suspended {
+            true => from,
+            false => from.max(self.read.position()),
         };
         for target in targets {
             self.held.hold(handover, *target, from);
-            if self.is_live && self.sent.was_perhaps_sent(from) {
+            if !self.held.is_suspended && self.sent.was_perhaps_sent(from) {
                 let unsent_from = self.held.unsent_from.entry(*target).or_insert(from);
                 *unsent_from = from.min(*unsent_from);
             }
@@ -230,8 +244,7 @@ impl ShardQueue {
     /// this node still owns do not count, since no other node waits for them. `at_end` says whether
     /// the last poll read the log to its end.
     pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
-        let open = (!self.open.is_empty()).then_some(self.open.first);
-        let under_way = self.window.oldest().into_iter().chain(open);
+        let under_way = self.window.oldest().into_iter().chain(self.open.first());
         let under_way = under_way.chain(self.ahead.since()).min();
         let has_plain = match under_way {
             Some(first) => first >= end,
@@ -254,7 +267,7 @@ impl ShardQueue {
         free: &mut u32,
         out: &mut Vec<Request>,
     ) -> Filled {
-        if self.held.is_empty() || !self.is_live {
+        if self.held.is_empty() || self.held.is_suspended {
             return Filled::AtEnd;
         }
         let mut samples_left = SAMPLES_MAX;
@@ -268,7 +281,7 @@ impl ShardQueue {
                 self.held.end_pass(self.read.position());
                 continue;
             }
-            if self.open.full && !self.close(now, free, out) {
+            if self.open.is_full() && !self.close(now, free, out) {
                 return Filled::NoRoom;
             }
             if samples_left == 0 {
@@ -293,11 +306,8 @@ impl ShardQueue {
                 samples_left = samples_left.saturating_sub(1);
                 continue;
             }
-            // `add` advances the queue's normal read position, so temporarily replace that with the
-            // position of the second pass, which reads the held-back records.
-            let first_pass = std::mem::replace(&mut self.read, ReadPoint::within(read, slice));
-            let samples = self.add(entry.position, entry.end, &entry.scrape, now);
-            let second_pass = std::mem::replace(&mut self.read, first_pass);
+            let taken = ReadPoint::within(read, slice).samples_taken_of(entry.position);
+            let (second_pass, samples) = self.add(&entry, taken, now);
             let read = second_pass.position();
             let slice = second_pass.samples_taken_of(read);
             self.move_second_pass(read, slice);

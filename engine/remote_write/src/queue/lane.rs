@@ -3,9 +3,10 @@
 //! A *lane* is what a queue knows of one tenant: its unfinished batches, its pauses and its refused
 //! series. The caches, buffers and counters stay in the queue, so a lane is small.
 
-use super::batch::{OpenBatch, Repeat, Span};
+use super::batch::Span;
 use super::budget::SearchBudget;
 use super::metadata_requests::MetadataRequests;
+use super::open_batch::OpenBatch;
 use super::positions::{ReadPoint, Sent};
 use super::refusals::Refusals;
 use super::reports::Reports;
@@ -32,8 +33,6 @@ pub(super) struct Lane {
     budget: SearchBudget,
     pub(super) refusals: Refusals,
     trials: Trials,
-    tolerated: Repeat,
-    unfiltered: Vec<u64>,
     pub(super) reports: Reports,
     /// A batch that could not be closed in the lane's turn, which is rare.
     open: Option<Box<OpenBatch>>,
@@ -56,8 +55,6 @@ impl Lane {
             budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
             refusals: Refusals::default(),
             trials: Trials::default(),
-            tolerated: Repeat::No,
-            unfiltered: Vec::new(),
             reports: Reports::default(),
             open: None,
         }
@@ -65,7 +62,7 @@ impl Lane {
 
     /// The position of the oldest record in a batch.
     pub(super) fn oldest(&self) -> Option<Position> {
-        let open = self.open.as_ref().map(|open| open.first);
+        let open = self.open.as_ref().and_then(|open| open.first());
         self.window.oldest().into_iter().chain(open).min()
     }
 
@@ -85,8 +82,6 @@ impl Lane {
         swap(&mut self.budget, &mut queue.budget);
         swap(&mut self.refusals, &mut queue.refusals);
         swap(&mut self.trials, &mut queue.trials);
-        swap(&mut self.tolerated, &mut queue.tolerated);
-        swap(&mut self.unfiltered, &mut queue.unfiltered);
         swap(&mut self.reports, &mut queue.reports);
         if let Some(open) = &mut self.open {
             swap(&mut **open, &mut queue.open);
@@ -133,11 +128,11 @@ impl ShardQueue {
         }
         let mut taken = 0;
         while let Some(entry) = records.get(taken)
-            && !self.open.full
+            && !self.open.is_full()
             && self.has_room_for_batch()
             && !self.is_in_flight_before(entry)
         {
-            self.add(entry.position, entry.end, &entry.scrape, now);
+            (self.read, _) = self.add(entry, self.read.samples_taken_of(entry.position), now);
             taken += usize::from(self.read.position() == entry.end);
         }
         if !self.open.is_empty() {
@@ -149,7 +144,7 @@ impl ShardQueue {
     /// Whether a batch with this record would have to wait for one with its target's earlier ones.
     fn is_in_flight_before(&self, entry: &Entry) -> bool {
         let key = entry.scrape.target.key;
-        let first = (self.open.targets.get(&key)).map_or(entry.position, |span| span.first);
+        let first = (self.open.targets().get(&key)).map_or(entry.position, |span| span.first);
         let last = entry.position;
         self.window.blocks(key, Span { first, last })
     }

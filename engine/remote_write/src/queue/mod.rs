@@ -26,6 +26,7 @@ mod lane;
 mod metadata_requests;
 mod negotiation;
 mod notice;
+mod open_batch;
 mod positions;
 pub(crate) mod progress;
 mod rate;
@@ -55,13 +56,13 @@ use crate::encode::derive::Deriver;
 use crate::encode::metadata::Metadata;
 use crate::read::ahead::ReadAhead;
 use crate::read::source::LogSource;
-use batch::{OpenBatch, Repeat};
 use budget::SearchBudget;
 use bytes::Bytes;
 use fill::{Filled, PENDING_MS};
 use held::HeldTargets;
 use metadata_requests::MetadataRequests;
 use negotiation::ProtocolNegotiation;
+use open_batch::OpenBatch;
 use positions::{ReadPoint, Sent};
 use refusals::Refusals;
 use reports::Reports;
@@ -139,15 +140,11 @@ pub struct ShardQueue {
 
     // Reading the log.
     read: ReadPoint,
-    /// Records of a backlog before `read` that are in no batch yet, and how far the first is taken.
+    /// Records of a backlog before `read` that are in no batch yet.
     ahead: ReadAhead,
-    read_behind: ReadPoint,
     sent: Sent,
     /// Targets whose records are held back until their previous owner has finished sending.
     held: HeldTargets,
-    /// Whether the log being read is the one that the shard is writing, rather than one left by an
-    /// earlier process. Records are held back only in that one.
-    is_live: bool,
 
     // Filling a batch.
     deriver: Deriver,
@@ -167,11 +164,6 @@ pub struct ShardQueue {
     budget: SearchBudget,
     refusals: Refusals,
     trials: Trials,
-    /// The most that the receiver has tolerated in a request that was sent again after a refusal.
-    tolerated: Repeat,
-    /// Targets that have series in the open batch that the receiver is known to refuse, and that
-    /// must be filtered out before sending.
-    unfiltered: Vec<u64>,
 
     // Reporting.
     reports: Reports,
@@ -187,10 +179,8 @@ impl ShardQueue {
         Self {
             read: ReadPoint::at(options.low_water),
             ahead: ReadAhead::default(),
-            read_behind: ReadPoint::at(options.low_water),
             sent: Sent::new(options.highest_sent, options.run_start),
             held: HeldTargets::default(),
-            is_live: true,
             deriver: Deriver::new(&endpoint),
             metadata: Metadata::default(),
             compressor: Compressor::new(),
@@ -204,8 +194,6 @@ impl ShardQueue {
             budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
             refusals: Refusals::default(),
             trials: Trials::default(),
-            tolerated: Repeat::No,
-            unfiltered: Vec::new(),
             reports: Reports::default(),
             stats: QueueStats::default(),
             endpoint,
@@ -287,8 +275,7 @@ impl ShardQueue {
     /// Returns the endpoint's cursor: the log position before which everything is acknowledged, and
     /// the end of the latest record ever put in a request.
     pub fn cursor(&self) -> (Position, Position) {
-        let open = (!self.open.is_empty()).then_some(self.open.first);
-        let held = self.held.first().filter(|_| self.is_live);
+        let (open, held) = (self.open.first(), self.held.first());
         let others = [self.window.oldest(), open, held, self.ahead.since()];
         let low_water = others
             .into_iter()
@@ -319,18 +306,14 @@ impl ShardQueue {
     /// Whether everything read is acknowledged. After `flush`, records that wait for their target's
     /// previous owner are ignored.
     pub fn is_drained(&self) -> bool {
-        let is_held = self.is_live
-            && match self.timing.is_flushing() {
-                true => !self.held.is_idle(),
-                false => !self.held.is_empty(),
-            };
+        let is_held = self.held.has_unsent(self.timing.is_flushing());
         self.open.is_empty() && self.ahead.is_empty() && self.window.active().is_empty() && !is_held
     }
 
     /// Sets whether the log being read is the current one, rather than one left by an earlier
     /// process with a different number of shards.
     pub fn set_live(&mut self, is_live: bool) {
-        self.is_live = is_live;
+        self.held.set_live(is_live);
     }
 
     /// Sets the former identities whose records the endpoint gets. One of several URLs sends the
@@ -349,7 +332,6 @@ impl ShardQueue {
         }
         // With new labels or a new receiver, series that were refused may be accepted.
         self.refusals.reset(|target| self.window.has_probe(target));
-        self.tolerated = Repeat::No;
         self.trials.reset();
         self.size = SizeLimit::new(endpoint.queue.samples_per_send_max);
         self.timing.end_pause();
@@ -376,7 +358,7 @@ impl ShardQueue {
         stats.samples_pending = payloads
             .map(|payload| u64::from(payload.series))
             .sum::<u64>()
-            + u64::from(self.open.samples);
+            + u64::from(self.open.samples());
         stats.requests_in_flight = self.window.in_flight()
             + u32::from(self.metadata_requests.is_in_flight())
             + u32::from(self.trials.in_flight().is_some());
@@ -384,10 +366,9 @@ impl ShardQueue {
         stats.samples_per_send = self.size.samples();
         stats.series_refused = self.refusals.len() as u64;
         stats.form = self.negotiation.form();
-        let open = (!self.open.is_empty()).then_some(self.open.timestamp_ms_oldest);
         stats.timestamp_ms_oldest_pending = active()
             .map(|batch| batch.timestamp_ms_oldest)
-            .chain(open)
+            .chain(self.open.oldest_ms())
             .chain(self.held.oldest_ms())
             .chain(self.ahead.oldest_ms())
             .min();

@@ -5,6 +5,7 @@
 //! only one sample was at fault, and then with growing pauses. Meanwhile its samples are dropped
 //! and counted. Series that may be innocent are only `suspects`.
 
+use super::batch::Repeat;
 use super::suspects::Suspects;
 use crate::compress::template::Template;
 use crate::encode::labels::{TargetLabels, put_labels};
@@ -73,9 +74,20 @@ pub(super) struct Refusals {
     targets: AHashMap<u64, TargetRefusals>,
     series: usize,
     pub(super) suspects: Suspects,
+    /// The most that the receiver has tolerated in a request that was sent again after a refusal.
+    tolerated: Repeat,
 }
 
 impl Refusals {
+    /// Whether the receiver is known not to refuse samples merely for being repeated in this way.
+    pub(super) fn tolerates(&self, repeat: Repeat) -> bool {
+        repeat <= self.tolerated
+    }
+
+    pub(super) fn note_tolerated(&mut self, repeat: Repeat) {
+        self.tolerated = self.tolerated.max(repeat);
+    }
+
     pub(super) fn of(&mut self, target: u64) -> Option<&mut TargetRefusals> {
         if self.targets.is_empty() {
             return None;
@@ -146,6 +158,7 @@ impl Refusals {
     /// under way (`has_probe`). Their refused series are only made due for another try: forgetting
     /// them would let newer samples overtake the retry.
     pub(super) fn reset(&mut self, has_probe: impl Fn(u64) -> bool) {
+        self.tolerated = Repeat::No;
         self.targets.retain(|target, _| has_probe(*target));
         self.series = 0;
         self.suspects = Suspects::default();

@@ -66,7 +66,7 @@ impl ShardQueue {
         // A 429 may concern only the separate batches, and then the other targets must go on.
         let (last, _) = self.reports.answers();
         let is_down = self.reports.is_retrying() && last.is_some_and(|last| last.status != 429);
-        !self.unfiltered.is_empty() && self.budget.is_full(is_down)
+        !self.open.unfiltered().is_empty() && self.budget.is_full(is_down)
     }
 
     /// Prepares a batch that isolates or retries refused series, and returns whether its next
@@ -166,16 +166,16 @@ impl ShardQueue {
                 || self.refusals.suspects.has_target(last.target);
             self.trials.note_accepted(payload, has_refusals, now);
         }
-        if payload.repeat <= self.tolerated {
+        if self.refusals.tolerates(payload.repeat) {
             return;
         }
-        self.tolerated = Repeat::Same;
+        self.refusals.note_tolerated(Repeat::Same);
         if payload.repeat == Repeat::Older {
             // Had the receiver stored the rest, it would take only the latest sample of a series.
             let seen = &mut self.window.get_mut(sequence).accepted_again;
             each_labels(payload, |_, labels| {
                 if !seen.insert(xxh3_64(labels)) {
-                    self.tolerated = Repeat::Older;
+                    self.refusals.note_tolerated(Repeat::Older);
                 }
             });
         }
@@ -287,8 +287,8 @@ impl ShardQueue {
                     ..
                 }
             );
-            let is_proven =
-                payload.series == 1 && (says_written || self.repeat_of(payload) <= self.tolerated);
+            let is_proven = payload.series == 1
+                && (says_written || self.refusals.tolerates(self.repeat_of(payload)));
             let refusals = &mut self.refusals;
             each_labels(payload, |target, labels| {
                 let series = xxh3_64(labels);
@@ -299,10 +299,7 @@ impl ShardQueue {
             });
             // The open batch was encoded before these series were known to be refused, so it must
             // be filtered later.
-            let target = payload.slices[0].target;
-            if self.open.targets.contains_key(&target) && !self.unfiltered.contains(&target) {
-                self.unfiltered.push(target);
-            }
+            self.open.mark_unfiltered(payload.slices[0].target);
         }
         let cause = if is_found {
             cause

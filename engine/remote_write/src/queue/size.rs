@@ -98,7 +98,7 @@ impl SizeLimit {
         self.has_grown = true;
         self.samples = self.samples.saturating_mul(2).min(self.configured);
         self.bytes = Some(bytes.saturating_mul(2));
-        if self.samples == self.configured && bytes >= super::fill::BATCH_BYTES_MAX {
+        if self.samples == self.configured && bytes >= super::open_batch::BATCH_BYTES_MAX {
             self.bytes = None;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! All times are monotonic.
 
-use super::batch::OpenBatch;
+use super::open_batch::OpenBatch;
 
 /// A batch with this many uncompressed bytes is worth sending early.
 const BATCH_BYTES_WORTH: usize = 64 << 10;
@@ -58,11 +58,11 @@ impl Timing {
     /// When `open` has waited long enough, if the configuration lets it wait for `wait_ms`.
     pub(super) fn deadline_ms(&self, open: &OpenBatch, wait_ms: u64, now_ms: u64) -> u64 {
         let is_worth = now_ms < self.hurried_until_ms
-            || open.has_rest
-            || open.request.raw_len() >= BATCH_BYTES_WORTH;
+            || open.has_rest()
+            || open.request().raw_len() >= BATCH_BYTES_WORTH;
         match is_worth {
-            true => open.opened_ms + wait_ms.min(WORTH_DEADLINE_MS),
-            false => open.opened_ms + wait_ms,
+            true => open.opened_ms() + wait_ms.min(WORTH_DEADLINE_MS),
+            false => open.opened_ms() + wait_ms,
         }
     }
 

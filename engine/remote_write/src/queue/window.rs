@@ -8,8 +8,9 @@
 //! Two batches in flight never share a target, except for parts of one log record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
 
+use super::open_batch::{Closed, OpenBatch};
 use crate::compress::request::Compressor;
-use crate::queue::batch::{OpenBatch, Payload, RecordSlice, Span};
+use crate::queue::batch::{Payload, RecordSlice, Span};
 use crate::queue::retry::Backoff;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
@@ -250,7 +251,7 @@ impl Window {
     /// have a separate batch because of refused series do not count.
     pub(super) fn conflicts(&mut self, open: &OpenBatch) -> bool {
         self.blocked =
-            self.blocked || (open.targets.iter()).any(|(key, span)| self.blocks(*key, *span));
+            self.blocked || (open.targets().iter()).any(|(key, span)| self.blocks(*key, *span));
         self.blocked
     }
 
@@ -284,22 +285,20 @@ impl Window {
         })
     }
 
-    /// Adds `open`, which has just been closed, as an unfinished batch and takes over its list of
-    /// targets. Returns the batch's sequence number.
+    /// Adds an unfinished batch, and returns its sequence number.
     pub(super) fn push(
         &mut self,
-        open: &mut OpenBatch,
+        closed: Closed,
         payloads: VecDeque<Payload>,
         backoff: Backoff,
         now_ms: u64,
     ) -> u64 {
-        let targets: Vec<(u64, Span)> = open.targets.drain().collect();
+        let (targets, timestamps_ms) = (closed.targets, closed.timestamps_ms);
         for (key, span) in &targets {
             let entry = self.targets.entry(*key).or_insert((0, *span));
             debug_assert!(entry.0 == 0 || entry.1.may_overlap(*span));
             entry.0 += 1;
         }
-        let timestamps_ms = (open.timestamp_ms_oldest, open.timestamp_ms_newest);
         let batch = Batch::new(Kind::Plain, payloads, backoff, timestamps_ms, now_ms);
         self.add(Batch { targets, ..batch })
     }
@@ -353,12 +352,12 @@ impl Window {
     /// the batch being closed into that separate batch.
     pub(super) fn pass_on(
         &mut self,
-        open: &mut OpenBatch,
+        closed: &mut Closed,
         payloads: &mut VecDeque<Payload>,
         compressor: &mut Compressor,
     ) {
         let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        for key in open.targets.keys() {
+        for (key, _) in &closed.targets {
             if let Some(sequence) = self.aside.get(key) {
                 groups.entry(*sequence).or_default().push(*key);
             }
@@ -366,13 +365,11 @@ impl Window {
         if groups.is_empty() {
             return;
         }
-        let wanted = groups.values().flatten().copied().collect();
+        let wanted: AHashSet<u64> = groups.values().flatten().copied().collect();
         let own = take_targets(payloads, &wanted, compressor);
-        for key in wanted {
-            open.targets.remove(&key);
-        }
+        closed.targets.retain(|(key, _)| !wanted.contains(key));
         let groups: Vec<(u64, Vec<u64>)> = groups.into_iter().collect();
-        let newest_ms = open.timestamp_ms_newest;
+        let (_, newest_ms) = closed.timestamps_ms;
         for (sequence, _) in &groups {
             let newest = &mut self.get_mut(*sequence).timestamp_ms_newest;
             *newest = (*newest).max(newest_ms);

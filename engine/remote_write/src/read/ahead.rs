@@ -34,6 +34,8 @@ struct Record {
     outline: Outline,
     /// `None` until it has been read.
     scrape: Option<Arc<Scrape>>,
+    /// How many of its samples are in batches, if it is too large for one.
+    taken: u32,
 }
 
 /// Consecutive records of one target. If there are several, they can be merged.
@@ -112,6 +114,18 @@ impl ReadAhead {
         }))
     }
 
+    /// How many samples of the first record are in batches.
+    pub(crate) fn first_taken(&self) -> u32 {
+        let first = self.groups.front().and_then(|group| group.records.front());
+        first.map_or(0, |record| record.taken)
+    }
+
+    pub(crate) fn set_first_taken(&mut self, taken: u32) {
+        if let Some(first) = (self.groups.front_mut()).and_then(|group| group.records.front_mut()) {
+            first.taken = taken;
+        }
+    }
+
     /// Whether the first group should leave before more is read.
     pub(crate) fn is_due(&self) -> bool {
         let is_far = |oldest_ms: i64| self.newest_ms.saturating_sub(oldest_ms) >= SPAN_MS_MAX;
@@ -132,13 +146,23 @@ impl ReadAhead {
         samples_max: u32,
         exemplars: bool,
     ) {
-        let (target, can_merge) = (outline.target.key, is_mergeable(&outline, exemplars));
+        let record = Record {
+            outline,
+            scrape,
+            taken: 0,
+        };
+        self.push_record(record, samples_max, exemplars);
+    }
+
+    fn push_record(&mut self, record: Record, samples_max: u32, exemplars: bool) {
+        let (outline, scrape) = (&record.outline, &record.scrape);
+        let (target, can_merge) = (outline.target.key, is_mergeable(outline, exemplars));
         let samples = u64::from(outline.samples);
         let has_room = |group: &Group| group.samples + samples <= samples_max.into();
         let latest = self.latest.get(&target).copied().filter(|latest| {
             let group = &mut self.groups[latest - self.left];
             let is_next =
-                (group.records.back()).is_some_and(|last| follows(&last.outline, &outline));
+                (group.records.back()).is_some_and(|last| follows(&last.outline, outline));
             group.is_closed |= !(can_merge && is_next && has_room(group));
             !group.is_closed
         });
@@ -150,7 +174,7 @@ impl ReadAhead {
         let group = &mut self.groups[number - self.left];
         group.bytes += bytes;
         group.samples += samples;
-        group.records.push_back(Record { outline, scrape });
+        group.records.push_back(record);
         group.is_closed = !can_merge || group.records.len() >= RECORDS_MAX || !has_room(group);
     }
 
@@ -208,25 +232,29 @@ impl ReadAhead {
             return true;
         };
         let (is_grouped, mut is_pending) = (group.records.len() > 1, false);
-        group.records.retain_mut(|Record { outline, scrape }| {
-            if is_pending || scrape.is_some() {
-                return true;
-            }
-            self.has_read_outlined = true;
-            let read = source.read_outlined(outline, is_grouped);
-            // An ordinary read finds a record that has moved, and reports errors and damage.
-            let read = read.or_else(|| match source.next(outline.position) {
-                Next::Record(read) if read.position == source.place_of(outline.position) => {
-                    Some(read)
+        group.records.retain_mut(
+            |Record {
+                 outline, scrape, ..
+             }| {
+                if is_pending || scrape.is_some() {
+                    return true;
                 }
-                other => {
-                    is_pending = matches!(other, Next::Pending);
-                    None
-                }
-            });
-            *scrape = read.map(|read| read.scrape);
-            is_pending || scrape.is_some()
-        });
+                self.has_read_outlined = true;
+                let read = source.read_outlined(outline, is_grouped);
+                // An ordinary read finds a record that has moved, and reports errors and damage.
+                let read = read.or_else(|| match source.next(outline.position) {
+                    Next::Record(read) if read.position == source.place_of(outline.position) => {
+                        Some(read)
+                    }
+                    other => {
+                        is_pending = matches!(other, Next::Pending);
+                        None
+                    }
+                });
+                *scrape = read.map(|read| read.scrape);
+                is_pending || scrape.is_some()
+            },
+        );
         !is_pending
     }
 
@@ -273,13 +301,14 @@ impl ReadAhead {
         }
     }
 
-    /// Removes the records before `until`, and returns them.
+    /// Removes the records before `until`, and returns the position of each and the number of its
+    /// samples that are in no batch.
     pub(crate) fn lose(
         &mut self,
         until: Position,
         samples_max: u32,
         exemplars: bool,
-    ) -> Vec<Outline> {
+    ) -> Vec<(Position, u32)> {
         if self.since().is_none_or(|since| since >= until) {
             return Vec::new();
         }
@@ -290,9 +319,11 @@ impl ReadAhead {
             records.partition(|record| record.outline.position < until);
         rest.sort_unstable_by_key(|record| record.outline.position);
         for record in rest {
-            self.push(record.outline, record.scrape, samples_max, exemplars);
+            self.push_record(record, samples_max, exemplars);
         }
-        lost.into_iter().map(|record| record.outline).collect()
+        Vec::from_iter(lost.iter().map(|Record { outline, taken, .. }| {
+            (outline.position, outline.samples.saturating_sub(*taken))
+        }))
     }
 }
 

@@ -341,8 +341,9 @@ impl TenantQueues {
             if tenant.oldest().is_some_and(|oldest| oldest < until) {
                 self.queue.in_lane(&mut tenant.lane, |queue| {
                     // Records from `until` on have left the inbox, so their batch has to be kept.
-                    let has_later = !queue.open.is_empty() && queue.read.position() > until;
-                    queue.open.is_out_of_log_order |= has_later;
+                    if queue.read.position() > until {
+                        queue.open.mark_out_of_log_order();
+                    }
                     queue.lose(until, cause, 0);
                 });
                 tenant.inbox.lose(until, self.head);

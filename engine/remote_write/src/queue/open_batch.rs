@@ -1,0 +1,213 @@
+//! The batch that is being filled, and what is known of the records in it.
+
+use super::batch::{Payload, RecordSlice, Span};
+use super::size::SizeLimit;
+use crate::compress::request::{Compressor, OpenRequest};
+use ahash::AHashMap;
+use ringscrape_wal::scrape::Position;
+
+/// Uncompressed bytes at which a batch is full.
+pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
+
+/// The batch that is currently being filled with samples.
+#[derive(Debug, Default)]
+pub(super) struct OpenBatch {
+    /// The samples so far, compressed.
+    request: OpenRequest,
+    slices: Vec<RecordSlice>,
+    samples: u32,
+    /// The log positions of each target's first and last record in the batch, by target key.
+    targets: AHashMap<u64, Span>,
+    /// Its targets that may have series which the receiver is known to refuse. These must be
+    /// filtered out before sending.
+    unfiltered: Vec<u64>,
+    /// Whether the batch is full, so that no more samples may be added.
+    full: bool,
+    /// Whether the batch continues a log record whose first samples are in an earlier batch.
+    has_rest: bool,
+    /// Whether its records cannot be read again: they were read ahead, so that later ones may
+    /// already have been sent, or they are one tenant's.
+    is_out_of_log_order: bool,
+    /// At most how many uncompressed bytes the merging of records has saved; 0 if none are merged.
+    merged_bytes: usize,
+    /// When the first sample was added, in monotonic milliseconds.
+    opened_ms: u64,
+    /// The position of the oldest record.
+    first: Position,
+    /// The log position after the last record.
+    end: Position,
+    /// Scrape time of the first record, Unix ms.
+    timestamp_ms_oldest: i64,
+    /// Timestamp of the newest sample, Unix ms.
+    timestamp_ms_newest: i64,
+}
+
+/// The argument of `OpenBatch::add`. It describes the samples of one log record that have just been
+/// encoded into the request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Added {
+    pub(super) target_key: u64,
+    pub(super) position: Position,
+    pub(super) end: Position,
+    pub(super) samples: u32,
+    /// Whether these samples continue a log record whose first samples were added earlier.
+    pub(super) is_rest: bool,
+    pub(super) timestamp_ms: i64,
+    pub(super) timestamp_ms_newest: i64,
+    pub(super) now_ms: u64,
+}
+
+/// A batch that has just been closed.
+#[derive(Debug)]
+pub(super) struct Closed {
+    pub(super) targets: Vec<(u64, Span)>,
+    /// See `OpenBatch::mark_unfiltered`.
+    pub(super) unfiltered: Vec<u64>,
+    /// The log position after the last record.
+    pub(super) end: Position,
+    /// The oldest and the newest timestamp.
+    pub(super) timestamps_ms: (i64, i64),
+}
+
+impl OpenBatch {
+    pub(super) fn is_empty(&self) -> bool {
+        self.samples == 0
+    }
+
+    pub(super) fn samples(&self) -> u32 {
+        self.samples
+    }
+
+    pub(super) fn request(&self) -> &OpenRequest {
+        &self.request
+    }
+
+    /// The request to encode into. Call `add` for the samples afterwards.
+    pub(super) fn request_mut(&mut self) -> &mut OpenRequest {
+        &mut self.request
+    }
+
+    /// The position of the oldest record.
+    pub(super) fn first(&self) -> Option<Position> {
+        (!self.is_empty()).then_some(self.first)
+    }
+
+    /// The time of the oldest record.
+    pub(super) fn oldest_ms(&self) -> Option<i64> {
+        (!self.is_empty()).then_some(self.timestamp_ms_oldest)
+    }
+
+    pub(super) fn opened_ms(&self) -> u64 {
+        self.opened_ms
+    }
+
+    pub(super) fn has_rest(&self) -> bool {
+        self.has_rest
+    }
+
+    pub(super) fn targets(&self) -> &AHashMap<u64, Span> {
+        &self.targets
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.full
+    }
+
+    /// Notes that the next record does not fit.
+    pub(super) fn mark_full(&mut self) {
+        self.full = true;
+    }
+
+    /// Decides whether the batch is full, after samples have been added.
+    pub(super) fn check_full(&mut self, size: &SizeLimit) {
+        let raw_len = self.request.raw_len();
+        self.full = self.samples >= size.samples()
+            || (size.raw_bytes()).is_some_and(|bytes_max| raw_len >= bytes_max)
+            || raw_len + self.merged_bytes >= BATCH_BYTES_MAX;
+    }
+
+    /// Notes that merging has made the request smaller by at most this many bytes.
+    pub(super) fn note_merged(&mut self, saved_bytes: usize) {
+        self.merged_bytes += saved_bytes;
+    }
+
+    /// Notes that the records so far cannot be read again.
+    pub(super) fn mark_out_of_log_order(&mut self) {
+        self.is_out_of_log_order |= !self.is_empty();
+    }
+
+    /// Discards the batch if it begins before `until` and its records can be read again. Returns
+    /// whether it did.
+    pub(super) fn discard_before(&mut self, until: Position) -> bool {
+        let is_lost = self.first().is_some_and(|first| first < until) && !self.is_out_of_log_order;
+        if is_lost {
+            *self = Self::default();
+        }
+        is_lost
+    }
+
+    /// Notes that the target's samples here, if it has any, may be of refused series.
+    pub(super) fn mark_unfiltered(&mut self, target: u64) {
+        if self.targets.contains_key(&target) && !self.unfiltered.contains(&target) {
+            self.unfiltered.push(target);
+        }
+    }
+
+    pub(super) fn unfiltered(&self) -> &[u64] {
+        &self.unfiltered
+    }
+
+    /// Updates the batch's bookkeeping after samples of one log record, at least one, have been
+    /// encoded into the request.
+    pub(super) fn add(&mut self, added: Added) {
+        if self.is_empty() {
+            self.opened_ms = added.now_ms;
+            (self.first, self.end) = (added.position, added.end);
+            self.timestamp_ms_oldest = added.timestamp_ms;
+            self.timestamp_ms_newest = added.timestamp_ms_newest;
+        }
+        // Take the minimum, because records can be added out of log order: some are held back until
+        // their target's previous owner has finished sending.
+        self.first = self.first.min(added.position);
+        self.end = self.end.max(added.end);
+        self.has_rest |= added.is_rest;
+        self.samples += added.samples;
+        self.timestamp_ms_oldest = self.timestamp_ms_oldest.min(added.timestamp_ms);
+        self.timestamp_ms_newest = self.timestamp_ms_newest.max(added.timestamp_ms_newest);
+        self.slices.push(RecordSlice {
+            position: added.position,
+            series: added.samples,
+            target: added.target_key,
+        });
+        let span = Span {
+            first: added.position,
+            last: added.position,
+        };
+        self.targets
+            .entry(added.target_key)
+            .and_modify(|span| span.last = added.position)
+            .or_insert(span);
+    }
+
+    /// Finishes the open request, returns it as a payload and resets the batch for reuse.
+    pub(super) fn close(&mut self, compressor: &mut Compressor) -> (Payload, Closed) {
+        let slices = std::mem::take(&mut self.slices);
+        let form = self.request.form();
+        let body = self.request.finish(compressor);
+        self.samples = 0;
+        self.full = false;
+        self.has_rest = false;
+        self.is_out_of_log_order = false;
+        let payload = Payload {
+            is_merged: std::mem::take(&mut self.merged_bytes) > 0,
+            ..Payload::new(body, form, slices)
+        };
+        let closed = Closed {
+            targets: self.targets.drain().collect(),
+            unfiltered: std::mem::take(&mut self.unfiltered),
+            end: self.end,
+            timestamps_ms: (self.timestamp_ms_oldest, self.timestamp_ms_newest),
+        };
+        (payload, closed)
+    }
+}
