@@ -5,7 +5,7 @@
 //! if the same labels come from two blocks, and `unmerge` needs only each scrape's sample count.
 //!
 //! A staleness marker has a field of its own, after the values of its scrape. If relabelling gives
-//! a new series the labels of one that has ended, a receiver then keeps the value and not the marker.
+//! a new series the labels of one that has ended, a receiver keeps the value, not the marker.
 
 use super::labels::{TargetLabels, put_labels};
 use super::positions;

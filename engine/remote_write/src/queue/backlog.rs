@@ -53,8 +53,8 @@ impl ShardQueue {
         }
     }
 
-    /// Adds the first group of `ahead`, which must have been read, to the open batch, or as much of it
-    /// as fits. Returns the number of samples processed.
+    /// Adds the first group of `ahead`, which must have been read, to the open batch, or as much of
+    /// it as fits. Returns the number of samples processed.
     pub(super) fn add_ahead(&mut self, now: Now) -> u32 {
         let group = self.ahead.first();
         let Some(first) = group.first() else {

@@ -64,6 +64,8 @@ impl ShardQueue {
                 && !self.ahead.is_empty()
                 && let Some(outline) = source.outline(None, self.read.position())
             {
+                // Its record's bytes have been read and verified, but not decoded.
+                samples_left = samples_left.saturating_sub(outline.samples / 64);
                 self.read_ahead(outline, None);
                 continue;
             }

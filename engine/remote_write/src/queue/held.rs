@@ -73,8 +73,8 @@ impl HeldTargets {
         self.is_suspended = !is_live;
     }
 
-    /// Whether records of the log being read are held back. During a stop, those that wait for their
-    /// previous owners do not count.
+    /// Whether records of the log being read are held back. During a stop, those that wait for
+    /// their previous owners do not count.
     pub(super) fn has_unsent(&self, is_flushing: bool) -> bool {
         let is_idle = self.pass.is_none() && !self.has_changed;
         !self.is_suspended

@@ -138,7 +138,7 @@ impl ReadAhead {
     }
 
     /// Adds the log's next record, with its scrape if that has been read. A group has at most
-    /// `samples_max` samples, unless it has only one record. `exemplars` says whether they are sent.
+    /// `samples_max` samples, unless it has only one record. `exemplars` says if they are sent.
     pub(crate) fn push(
         &mut self,
         outline: Outline,
@@ -232,6 +232,16 @@ impl ReadAhead {
             return true;
         };
         let (is_grouped, mut is_pending) = (group.records.len() > 1, false);
+        if (group.records.get(1)).is_some_and(|second| second.scrape.is_none())
+            && let first = &mut group.records[0]
+            && first.scrape.is_some()
+            && first.taken == 0
+            && let Some(read) = source.read_outlined(&first.outline, true)
+        {
+            // It has begun the backlog, and was read whole. Its series are merged with those of the
+            // others only if they come from the same reader.
+            first.scrape = Some(read.scrape);
+        }
         group.records.retain_mut(
             |Record {
                  outline, scrape, ..

@@ -19,8 +19,8 @@ pub trait LogSource {
         self.next(from)
     }
 
-    /// The outline of the record that `next` returns, or `next_by` if there is a `reader`. `None` if
-    /// that is to be called instead.
+    /// The outline of the record that `next` returns, or `next_by` if there is a `reader`. `None`
+    /// if that is to be called instead.
     #[doc(hidden)]
     fn outline(&mut self, _reader: Option<usize>, _from: Position) -> Option<Outline> {
         None

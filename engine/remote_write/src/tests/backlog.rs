@@ -273,7 +273,10 @@ proptest! {
     /// Each scrape of a group has those of the target's runs that the bits of its number choose.
     #[test]
     fn merging_can_be_undone(
-        groups in prop::collection::vec((model::plain(), prop::collection::vec(any::<u8>(), 1..5)), 1..4),
+        groups in prop::collection::vec(
+            (model::plain(), prop::collection::vec(any::<u8>(), 1..5)),
+            1..4,
+        ),
     ) {
         let (mut merged, mut plain, mut lens) = (Vec::new(), Vec::new(), Vec::new());
         let mut saved_bytes = 0;
@@ -305,7 +308,8 @@ proptest! {
                 }
             }));
             let all = Vec::from_iter(&scrapes);
-            let done = encode_merged(&mut merged, &all, &labels, usize::MAX, &mut |_| None).unwrap();
+            let done = encode_merged(&mut merged, &all, &labels, usize::MAX, &mut |_| None);
+            let done = done.unwrap();
             let own = Vec::from_iter(all.iter().map(|scrape| add(&mut plain, scrape)));
             prop_assert_eq!(&done.samples, &own);
             saved_bytes += done.saved_bytes;

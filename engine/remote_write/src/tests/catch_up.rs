@@ -260,6 +260,14 @@ fn scrapes_share_labels_although_their_series_change() {
 }
 
 #[test]
+fn the_record_that_begins_a_backlog_is_merged_too() {
+    let mut world = World::new(Rng(4), [6].into_iter(), 1 << 20);
+    world.scrape_all(40, 0);
+    assert!((0..100).any(|_| !world.step(0) && world.fields > 0));
+    assert_eq!((world.fields, samples(&world.receiver.stored)), (6, 60));
+}
+
+#[test]
 fn records_that_are_damaged_while_outlined_are_reported_and_the_rest_is_sent() {
     let mut world = World::new(Rng(2), [6; 20].into_iter(), 1 << 20);
     world.scrape_all(10, 0);

@@ -56,6 +56,13 @@ impl LogSource for Log {
         entry.map(Outline::of)
     }
 
+    /// Fails for every third record.
+    fn read_outlined(&mut self, outline: &Outline, _: bool) -> Option<Entry> {
+        let at = (self.entries).binary_search_by_key(&outline.position, |entry| entry.position);
+        let at = at.ok().filter(|at| at % 3 > 0)?;
+        Some(self.entries[at].clone())
+    }
+
     fn next(&mut self, from: Position) -> Next {
         self.asked += 1;
         if self.pending_every > 0 && self.asked.is_multiple_of(self.pending_every) {
@@ -69,6 +76,25 @@ impl LogSource for Log {
             }
             Some(entry) => Next::Skip { next: entry.end },
         }
+    }
+}
+
+/// A log that counts the records which `next` returns.
+pub(super) struct Counted(pub(super) Log, pub(super) u64);
+
+impl LogSource for Counted {
+    fn next(&mut self, from: Position) -> Next {
+        let next = self.0.next(from);
+        self.1 += u64::from(matches!(next, Next::Record(_)));
+        next
+    }
+
+    fn outline(&mut self, reader: Option<usize>, from: Position) -> Option<Outline> {
+        self.0.outline(reader, from)
+    }
+
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+        self.0.read_outlined(outline, is_grouped)
     }
 }
 

@@ -2,18 +2,16 @@
 
 use super::bench::status;
 use super::decode::decode_body;
-use super::log::Log;
+use super::log::{Counted, Log};
 use super::model::{block, endpoint, layout, map, scrape, whole};
 use crate::queue::envelope;
 use crate::queue::routed::{EndpointQueue, Event, Order, is_unsent};
-use crate::read::source::{LogSource, Next};
 use crate::{Now, QueueOptions, Request};
 use proptest::prelude::*;
 use ringscrape_model::routing::{Routing, Tenants};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::definition::Family;
-use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, Position, Scrape};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,20 +19,6 @@ use std::sync::Arc;
 /// The status with which a tenant is answered; `None` leaves its request in flight.
 type Answers<'a> = &'a dyn Fn(&str) -> Option<u16>;
 const ACCEPTING: Answers<'static> = &|_| Some(204);
-
-struct Counted(Log, u64);
-
-impl LogSource for Counted {
-    fn outline(&mut self, reader: Option<usize>, from: Position) -> Option<Outline> {
-        self.0.outline(reader, from)
-    }
-
-    fn next(&mut self, from: Position) -> Next {
-        let next = self.0.next(from);
-        self.1 += u64::from(matches!(next, Next::Record(_)));
-        next
-    }
-}
 
 /// Each target has one series, whose value is the number of its scrape, from 0.
 struct World {

@@ -41,7 +41,7 @@ pub struct Arguments {
     /// The first writes the backlog, and the last gives the live bytes.
     #[arg(long = "program", value_name = "PATH")]
     programs: Vec<PathBuf>,
-    /// A program named prometheus or victoria-metrics. May be repeated. Defaults to both, from PATH.
+    /// A program named prometheus or victoria-metrics. May be repeated. Default: both, from PATH.
     #[arg(long = "receiver", value_name = "PATH")]
     receivers: Vec<PathBuf>,
     /// Replay what `load record` put into this directory. May be repeated.
