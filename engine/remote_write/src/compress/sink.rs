@@ -53,7 +53,8 @@ pub(super) trait Sink {
     /// Writes a match of `len` bytes starting `distance` bytes back. It may overlap its own output.
     fn copy(&mut self, len: usize, distance: usize);
 
-    /// Writes all from the first of `marks` to the last. They count into `literals`.
+    /// Writes the literals and matches from the first of `marks`, which must exist, to the last.
+    /// `Mark::literals` is an offset in `literals`.
     fn marks(&mut self, marks: &[Mark], literals: &[u8]);
 
     /// Discards all that has been written.

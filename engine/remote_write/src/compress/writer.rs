@@ -51,7 +51,7 @@ impl Output for ZstdStream {
 /// The samples of one run of a scrape that are to be written.
 #[derive(Debug)]
 struct Part {
-    /// The index of the run, and its block if relabelling has changed that.
+    /// The index of the run, and the block to use instead of its own.
     run: usize,
     relabelled: Option<Arc<Block>>,
     /// The index of the first series in the block.

@@ -2,8 +2,8 @@
 //! literals and matches.
 //!
 //! Such a split is a *parse*. It is found once and serves all targets and scrapes. Its matches copy
-//! from other series of the same scrape, and a target may lack those, so a series has several
-//! parses. The first whose sources are all there is used.
+//! from other series of the same scrape, or from the same series in an earlier scrape. A body may
+//! lack those, so a series has several parses. The first whose sources are all there is used.
 //!
 //! `index` gives series their numbers, `context` finds repeats and `parser` chooses among them.
 //! `replay` keeps track of a body, `series` turns a parse into its literals and matches, and
@@ -123,7 +123,8 @@ impl Dictionary {
     }
 
     /// Notes that the target with this key has these series of `block`, and appends their numbers
-    /// to `out`. Returns `None` instead if none of the block's series is in the dictionary.
+    /// to `out`. Returns `None` instead if none of the block's series is in the dictionary, or it
+    /// lacks some of `entries`.
     #[inline]
     pub(super) fn look_up(
         &mut self,
@@ -186,7 +187,7 @@ impl Dictionary {
         self.replay.flush(sink);
     }
 
-    /// Parses a series against those before it in the scrape. Returns false if that is not allowed.
+    /// Parses a series against those before it in the scrape. Returns whether it got a parse.
     #[cold]
     fn add_parse(&mut self, id: SeriesId, value: f64, far_bits: u32) -> bool {
         if self.credit < PARSE_COST || self.is_growing() || !self.parses.has_room(id) {

@@ -6,8 +6,8 @@ use super::parse::{SERIES_SYMBOLS_MAX, STEPS_MAX};
 use crate::compress::sink::{Mark, PART_LEN, Sink};
 use crate::encode::wire::TAG_FIELD_1;
 
-/// The sizes of the buffers. They are powers of two, so that an index needs no check.
-const MARKS: usize = 256;
+/// The sizes of the buffers, chosen so that an index needs no check.
+const MARKS: usize = 1 << u8::BITS;
 const LITERALS: usize = 2 * SERIES_SYMBOLS_MAX;
 /// The most literals that a series has besides its labels.
 const SERIES_LITERALS_MAX: usize = 16;

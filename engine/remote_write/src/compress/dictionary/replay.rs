@@ -1,6 +1,6 @@
 //! Remembers where the dictionary's series are in the body, and writes the next ones from there.
 
-use super::parse::{LABEL, LISTS_MAX, LabelLists, Parses, SeriesId};
+use super::parse::{LABEL, LISTS_MAX, LabelLists, Parses, SERIES_SYMBOLS_MAX, SeriesId};
 use super::pending::{Cursor, Pending};
 use super::series::{SeriesWriter, Starts, UNUSABLE, Written};
 use crate::compress::sink::Sink;
@@ -12,10 +12,14 @@ use crate::encode::wire::{TAG_FIELD_1, varint_word};
 const SAMPLE_LEN_MIN: usize = Stamp::VALUE.end + 4;
 /// Fewer bytes are not worth a match against an earlier scrape.
 const NAME_LEN_MIN: usize = 6;
-/// A series whose target labels have more bytes is not written, so that a length fits in two bytes.
+/// A series whose target labels have more bytes is not written, so that the varint of its length
+/// has at most two bytes.
 const LIST_LEN_MAX: u16 = 12 << 10;
+const _: () = assert!(LIST_LEN_MAX as usize + SERIES_SYMBOLS_MAX + size_of::<Stamp>() < 1 << 14);
 /// Positions begin anew beyond this one, and no series is written beyond this offset of a body.
 const POSITION_MAX: u32 = 1 << 30;
+/// The offset is checked at least once for this many series.
+const SERIES_AT_ONCE: usize = 4_096;
 /// The position of the first body. Smaller ones mark series that were written before it.
 const POSITION_MIN: u32 = 2;
 
@@ -208,7 +212,7 @@ impl Replay {
     ) -> usize {
         let mut done = 0;
         while let Some(previous) = self.order.last().copied()
-            && sink.len() < POSITION_MAX as usize
+            && sink.len() + self.pending_len() < POSITION_MAX as usize
         {
             let pending = self.pending.get_or_insert_default();
             let (mut cursor, mut end) = (self.cursor, self.end);
@@ -225,7 +229,8 @@ impl Replay {
                 starts: self.starts,
                 sample_len: self.stamp.len() as u32,
             };
-            let (rest, out) = ((&ids[done..], &values[done..]), (&mut cursor, &mut end));
+            let to = ids.len().min(done + SERIES_AT_ONCE);
+            let (rest, out) = ((&ids[done..to], &values[done..to]), (&mut cursor, &mut end));
             let count = writer.write(pending, &mut self.written, out, previous, rest);
             if count == 0 {
                 return done;
@@ -233,10 +238,11 @@ impl Replay {
             (self.cursor, self.end) = (cursor, end);
             self.order.extend_from_slice(&ids[done..done + count]);
             done += count;
-            if !cursor.is_full() {
+            if cursor.is_full() {
+                self.flush(sink);
+            } else if count < SERIES_AT_ONCE {
                 break;
             }
-            self.flush(sink);
         }
         done
     }

@@ -22,7 +22,7 @@ const FAR_BYTES: u32 = 4;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Written {
     pub(super) value: u64,
-    /// The position of its labels, or 0 if it has never been written.
+    /// The position of its labels. 0 and 1 are before any body.
     pub(super) start: u32,
     /// The bytes of its labels and its sample.
     pub(super) len: u16,

@@ -289,6 +289,10 @@ impl Pattern {
             sink.end_block();
             sink.copy(self.head_len, distance);
             sink.end_block();
+            assert!(
+                sink.is_at(distance),
+                "BUG: a block of one match was stored raw"
+            );
         }
         let mut from = 0;
         for (index, block) in self.blocks.iter().enumerate() {

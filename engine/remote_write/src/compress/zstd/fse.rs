@@ -11,6 +11,9 @@ pub(super) const SYMBOLS_MAX: usize = 64;
 pub(super) type Counts = [u32; SYMBOLS_MAX];
 /// The number of states at the largest accuracy log.
 const STATES_MAX: usize = 1 << 9;
+/// The compression modes for one symbol (RLE) and for more. Source: RFC 8878, section 3.1.1.3.2.1.
+pub(super) const MODE_SINGLE: u8 = 1;
+const MODE_FSE: u8 = 2;
 /// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
 
@@ -103,9 +106,13 @@ impl Fse {
         &self.description
     }
 
-    /// The table's compression mode: 1 (RLE) or 2 (FSE). Source: RFC 8878, section 3.1.1.3.2.1.
+    /// The table's compression mode.
     pub(super) fn mode(&self) -> u8 {
-        if self.is_single() { 1 } else { 2 }
+        if self.is_single() {
+            MODE_SINGLE
+        } else {
+            MODE_FSE
+        }
     }
 
     /// Whether the table encodes only one symbol (RLE mode).

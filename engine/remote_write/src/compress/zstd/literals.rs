@@ -25,9 +25,8 @@ const TRUST_MAX: usize = 15;
 /// SEEN_PARTS` each time the literals are sampled.
 const SEEN_UNIT: u32 = 8;
 const SEEN_PARTS: u32 = 8;
-/// A new Huffman table must save at least this many bytes to be worth building, by `Kind`. One for
-/// mixed literals seldom suits the next block.
-const MAKING_BYTES: [u64; 2] = [256, 64];
+/// A new Huffman table must save at least this many bytes to be worth building.
+const MAKING_BYTES: u64 = 64;
 /// Space for a section header, a Huffman tree description, a jump table and the bit writer's slack.
 pub(super) const HEAD_LEN_MAX: usize = 256;
 
@@ -156,7 +155,13 @@ impl Current {
     /// would not pay off.
     fn enough(&self, counts: &Counts, step: usize, kind: Kind) -> u64 {
         let own = cost::entropy(counts) * step as u64 + self.description();
-        own + (own / 20).max((MAKING_BYTES[kind as usize] * 8) << cost::SHIFT)
+        let making = (MAKING_BYTES * 8) << cost::SHIFT;
+        let making = match kind {
+            // A table for mixed literals seldom suits the next block.
+            Kind::Mixed => (own / 6).clamp(making, 4 * making),
+            Kind::Values => making,
+        };
+        own + (own / 20).max(making)
     }
 
     fn description(&self) -> u64 {

@@ -5,8 +5,9 @@
 //! entropy tables while they stay good. `Precoded` sequences are coded only once.
 //!
 //! The modules, in reading order: `stream` accepts literals and matches, `frame` writes the frame
-//! and its blocks, and `literals` and `sequences` write a block's two sections. `huffman` and `fse`
-//! are the entropy coders, `cost` estimates their output and `bits` is the bit writer. `search`
+//! and its blocks, and `literals` and `sequences` write a block's two sections. `codes` splits a
+//! sequence into symbols, and `tables` chooses their FSE tables. `huffman` and `fse` are the entropy
+//! coders, `cost` estimates their output and `bits` is the bit writer. `search`
 //! wraps libzstd, for data whose matches are not known.
 
 mod bits;

@@ -4,7 +4,7 @@
 
 use super::bits::{Bits, ROOM};
 use super::codes::{Coded, RepeatOffsets, Sequence, code};
-use super::fse::{Fse, SYMBOLS_MAX};
+use super::fse::{Fse, MODE_SINGLE, SYMBOLS_MAX};
 use super::literals::TableCache;
 use super::tables::{MODE_AS_BEFORE, Tables};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -98,6 +98,9 @@ impl SequencesCoder {
             coded.count(&mut counts);
         }
         self.latest = latest;
+        if let [one] = *coded {
+            return self.write_single(&one, out, at);
+        }
         let modes = self.head.len();
         self.head.push(0);
         for (index, tables) in self.tables.iter_mut().enumerate() {
@@ -111,6 +114,17 @@ impl SequencesCoder {
             self.tables.each_ref().map(Tables::chosen),
             Bits::new(out, start),
         )
+    }
+
+    /// Writes a section of one sequence, in at most 13 bytes: each table is just its symbol.
+    fn write_single(&mut self, one: &Coded, out: &mut [u8], at: usize) -> usize {
+        self.forget();
+        let modes = MODE_SINGLE << 6 | MODE_SINGLE << 4 | MODE_SINGLE << 2;
+        let head = [1, modes, one.literal, one.offset, one.matched];
+        out[at..at + head.len()].copy_from_slice(&head);
+        let mut bits = Bits::new(out, at + head.len());
+        put_open(one, &mut bits);
+        bits.end_marked()
     }
 }
 

@@ -265,6 +265,22 @@ mod tests {
     }
 
     #[test]
+    fn a_block_of_one_short_match_sets_the_repeat_offset_whatever_came_before() {
+        let mut stream = ZstdStream::default();
+        let steps = (0..3_000_u32).map(|n| (n % 3 > 0, (n * n % 150) as usize + 1, 16 * n * n + 1));
+        let mut plain = write(&Vec::from_iter(steps), &mut stream);
+        for len in 32..60 {
+            let distance = 1_000 << (len % 8);
+            stream.end_block();
+            stream.copy(len, distance);
+            stream.end_block();
+            assert!(stream.is_at(distance), "{len}");
+            plain.extend_from_within(plain.len() - distance..plain.len() - distance + len);
+        }
+        assert!(zstd::bulk::decompress(&stream.finish(), plain.len()).unwrap() == plain);
+    }
+
+    #[test]
     fn a_frame_of_many_blocks_and_far_matches() {
         let mut stream = ZstdStream::default();
         let mut seed = 1_u64;

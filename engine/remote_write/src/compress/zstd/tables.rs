@@ -9,11 +9,15 @@ use super::fse::{Counts, Fse, SYMBOLS_MAX};
 /// The mode that repeats the previous block's table. See `Fse::mode` for the others.
 pub(super) const MODE_AS_BEFORE: u8 = 3;
 const TABLES_MAX: usize = 12;
-/// Once there are that many, a better table is built for at most one block in this many.
+/// A better table is built for at most one large block in this many, and more often while there are
+/// fewer tables.
 const BLOCKS_PER_TABLE: u64 = 32;
-/// A table for this many sequences or more also gets the symbols that only other blocks have had.
-const GENERAL_SEQUENCES_MIN: u32 = 256;
+/// A block of this many sequences is large. Its table also gets the symbols of other blocks, whereas
+/// that of a small block is quick to build and short to describe.
+const LARGE_SEQUENCES: u32 = 256;
 
+/// A new table must save this many bits.
+const GAIN_BITS_MIN: u64 = 24;
 /// The fractional bits of `Summary::costs`.
 const SHIFT: u32 = 4;
 
@@ -35,7 +39,7 @@ pub(super) struct Tables {
     chosen: usize,
     /// Whether the frame's previous block used the chosen table, so that it can be repeated.
     is_described: bool,
-    /// The number of the current block, and of the latest one for which a table was considered.
+    /// The number of the current block, and of the latest large one for which a table was considered.
     block: u64,
     considered: u64,
     /// A bit for each symbol that a table has been built for.
@@ -92,19 +96,21 @@ impl Tables {
 
     fn is_worth_building(&mut self, counts: &Counts, known_bits: u32) -> bool {
         let pause = BLOCKS_PER_TABLE * self.tables.len() as u64 / TABLES_MAX as u64;
-        if self.block <= self.considered + pause {
-            return false;
+        if is_large(counts) {
+            if self.block <= self.considered + pause {
+                return false;
+            }
+            self.considered = self.block;
         }
-        self.considered = self.block;
         // A description takes about 6 bits per symbol.
         let symbols = u64::from(symbols_of(counts).count_ones());
         let bits = (cost::entropy(counts) >> cost::SHIFT) + 6 * symbols;
-        u64::from(known_bits) > bits + bits / 64
+        u64::from(known_bits) > bits + (bits / 64).max(GAIN_BITS_MIN)
     }
 
     /// Builds a table, in place of the least recently used one if there is no room.
     fn build(&mut self, counts: &Counts, log_max: u32) -> usize {
-        let is_general = counts.iter().sum::<u32>() >= GENERAL_SEQUENCES_MIN;
+        let is_general = is_large(counts);
         self.seen |= symbols_of(counts);
         let mut counts = *counts;
         for (symbol, count) in counts.iter_mut().enumerate() {
@@ -127,6 +133,10 @@ impl Tables {
         self.is_described = false;
         self.tables.len() - 1
     }
+}
+
+fn is_large(counts: &Counts) -> bool {
+    counts.iter().sum::<u32>() >= LARGE_SEQUENCES
 }
 
 /// A bit for each symbol that occurs.
