@@ -8,6 +8,17 @@ pub(crate) fn success(data: &impl Serialize) -> Response {
     axum::Json(serde_json::json!({ "status": "success", "data": data })).into_response()
 }
 
+/// Like [`success`], but makes no tree of `data`, and so does not sort its keys.
+pub(crate) fn large_success(data: &impl Serialize) -> Response {
+    #[derive(Serialize)]
+    struct Envelope<T> {
+        data: T,
+        status: &'static str,
+    }
+    let status = "success";
+    axum::Json(Envelope { data, status }).into_response()
+}
+
 pub(crate) fn failure(status: StatusCode, kind: &str, text: &str) -> Response {
     let body = serde_json::json!({ "status": "error", "errorType": kind, "error": text });
     (status, axum::Json(body)).into_response()

@@ -2,6 +2,7 @@
 
 use super::{Health, JobView, TargetStatus};
 use ringscrape_config::format_duration;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -29,27 +30,39 @@ impl StateFilter {
             _ => Self::Neither,
         }
     }
+
+    pub(crate) fn has_active(self) -> bool {
+        matches!(self, Self::Active | Self::Any)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Targets<'a> {
+    #[serde(serialize_with = "one_by_one")]
+    active_targets: Vec<&'a TargetStatus>,
+    dropped_target_counts: Map<String, Value>,
+    dropped_targets: Vec<Value>,
+}
+
+/// A tree of all targets would take several times the memory of their text.
+fn one_by_one<S: Serializer>(statuses: &[&TargetStatus], out: S) -> Result<S::Ok, S::Error> {
+    out.collect_seq(statuses.iter().map(|status| active_target(status)))
 }
 
 /// The `data` of `/api/v1/targets`.
 ///
 /// The format follows Prometheus' docs/querying/api.md, "Targets".
-pub(crate) fn targets(
-    statuses: &[TargetStatus],
+pub(crate) fn targets<'a>(
+    statuses: &'a [TargetStatus],
     jobs: &[JobView],
     filter: StateFilter,
     pool: Option<&str>,
-) -> Value {
+) -> Targets<'a> {
     let wanted = |job: &str| pool.is_none_or(|pool| pool == job);
-    let mut active = Vec::new();
-    if matches!(filter, StateFilter::Active | StateFilter::Any) {
-        active.extend(
-            statuses
-                .iter()
-                .filter(|s| wanted(s.job()))
-                .map(active_target),
-        );
-    }
+    let active = statuses
+        .iter()
+        .filter(|one| filter.has_active() && wanted(one.job()));
     let mut dropped = Vec::new();
     let mut counts = Map::new();
     for job in jobs.iter().filter(|job| wanted(&job.name)) {
@@ -61,11 +74,11 @@ pub(crate) fn targets(
             }));
         }
     }
-    json!({
-        "activeTargets": active,
-        "droppedTargets": dropped,
-        "droppedTargetCounts": counts,
-    })
+    Targets {
+        active_targets: active.collect(),
+        dropped_target_counts: counts,
+        dropped_targets: dropped,
+    }
 }
 
 fn active_target(status: &TargetStatus) -> Value {
@@ -132,7 +145,7 @@ mod tests {
             }],
             dropped_count: 1,
         };
-        let shown = |filter| targets(&[], std::slice::from_ref(&job), filter, None);
+        let shown = |filter| json!(targets(&[], std::slice::from_ref(&job), filter, None));
         assert_eq!(shown(StateFilter::Neither)["droppedTargets"], json!([]));
         let all = shown(StateFilter::Any);
         assert_eq!(all["droppedTargets"].as_array().unwrap().len(), 1);

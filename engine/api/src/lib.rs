@@ -32,11 +32,11 @@ pub use {inspect::Inspector, router::router_with};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::peers::Mark;
-use cluster::{ClusterView, Fleet, OverviewView};
+use cluster::{ClusterView, Fleet, FleetTargets, OverviewView};
 use ringscrape_config::ScrapeConfig;
 use ringscrape_server::Sites;
 use ringscrape_service::status::NodeConfigs;
-use ringscrape_target::{Discovered, TargetGroup};
+use ringscrape_target::{Discovered, TargetGroup, TargetList};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -109,6 +109,23 @@ pub enum Query {
     Reload(oneshot::Sender<Result<(), String>>),
 }
 
+/// Further requests to the control loop. [`Query`] is public API and cannot get new variants.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum MoreQuery {
+    /// The targets of each job, whoever owns them.
+    Lists(oneshot::Sender<Vec<TargetList>>),
+    /// Like [`Query::Targets`], but the answer may lack what is not asked for.
+    Targets {
+        /// Selects one job.
+        job: Option<String>,
+        /// Whether the active targets are asked for.
+        with_active: bool,
+        /// Receives the result.
+        answer: oneshot::Sender<TargetsView>,
+    },
+}
+
 /// The answer to `/-/ready`.
 #[derive(Debug)]
 pub enum Readiness {
@@ -174,6 +191,8 @@ pub struct ApiOptions {
 struct Context {
     /// Channel to the control loop.
     queries: mpsc::Sender<Query>,
+    /// `None` if the control loop knows only [`Query`], and so puts the targets into its [`Fleet`].
+    more_queries: Option<mpsc::Sender<MoreQuery>>,
     options: ApiOptions,
     /// State shared by requests to the configuration API.
     configs: Arc<configs::Shared>,
@@ -185,9 +204,9 @@ struct Context {
 const STOPPING: &str = "no answer: ringscrape is stopping, or a shard is stuck";
 
 /// Asks the control loop. Gives `None` if it does not answer.
-async fn query<T>(
-    queries: &mpsc::Sender<Query>,
-    question: impl FnOnce(oneshot::Sender<T>) -> Query,
+async fn query<Q, T>(
+    queries: &mpsc::Sender<Q>,
+    question: impl FnOnce(oneshot::Sender<T>) -> Q,
 ) -> Option<T> {
     let (answer, answered) = oneshot::channel();
     queries.send(question(answer)).await.ok()?;
@@ -200,6 +219,28 @@ async fn ask<T>(
     context: &Context,
     question: impl FnOnce(oneshot::Sender<T>) -> Query,
 ) -> Result<T, Response> {
+    ask_on(&context.queries, question).await
+}
+
+async fn ask_on<Q, T>(
+    queries: &mpsc::Sender<Q>,
+    question: impl FnOnce(oneshot::Sender<T>) -> Q,
+) -> Result<T, Response> {
     let stopping = || (StatusCode::SERVICE_UNAVAILABLE, format!("{STOPPING}\n")).into_response();
-    query(&context.queries, question).await.ok_or_else(stopping)
+    query(queries, question).await.ok_or_else(stopping)
+}
+
+/// The targets whose owners `fleet` has.
+async fn targets_of(context: &Context, fleet: &Fleet) -> Result<FleetTargets, Response> {
+    Ok(match &context.more_queries {
+        Some(queries) => FleetTargets::new(ask_on(queries, MoreQuery::Lists).await?),
+        None => FleetTargets::of(&fleet.targets),
+    })
+}
+
+/// All targets, and who owns them.
+async fn ask_fleet(context: &Context) -> Result<(Fleet, FleetTargets), Response> {
+    let fleet = ask(context, Query::Fleet).await?;
+    let targets = targets_of(context, &fleet).await?;
+    Ok((fleet, targets))
 }

@@ -3,8 +3,10 @@
 
 use super::gate::gate;
 use super::turns::{Turns, take_turn};
-use super::{ApiOptions, Context, Query, StateFilter, ask, cluster, configs, json};
-use crate::envelope::{run_blocking, success};
+use super::{
+    ApiOptions, Context, MoreQuery, Query, StateFilter, ask, ask_on, cluster, configs, json,
+};
+use crate::envelope::{large_success, run_blocking};
 use crate::inspect::{self, Inspector};
 use crate::{discovered, metadata, status, web};
 use axum::Router;
@@ -25,12 +27,18 @@ pub fn router(
     configs: Arc<configs::Shared>,
     sites: Arc<Sites>,
 ) -> Router {
-    router_with(queries, options, configs, sites, Inspector::default())
+    router_with(
+        (queries, None),
+        options,
+        configs,
+        sites,
+        Inspector::default(),
+    )
 }
 
 /// Like [`router`], for a node with shards.
 pub fn router_with(
-    queries: mpsc::Sender<Query>,
+    (queries, more_queries): (mpsc::Sender<Query>, Option<mpsc::Sender<MoreQuery>>),
     options: ApiOptions,
     configs: Arc<configs::Shared>,
     sites: Arc<Sites>,
@@ -38,6 +46,7 @@ pub fn router_with(
 ) -> Router {
     let context = Context {
         queries,
+        more_queries,
         options,
         configs,
         sites,
@@ -164,12 +173,20 @@ async fn targets(
     let filter = parameters
         .get("state")
         .map_or(StateFilter::Any, |text| StateFilter::parse(text));
-    let view = ask(&context, Query::Targets).await?;
+    let pool = parameters.get("scrapePool").cloned();
+    let pool = pool.filter(|pool| !pool.is_empty());
+    let selected = |answer| MoreQuery::Targets {
+        job: pool.clone(),
+        with_active: filter.has_active(),
+        answer,
+    };
+    let view = match &context.more_queries {
+        Some(queries) => ask_on(queries, selected).await?,
+        None => ask(&context, Query::Targets).await?,
+    };
     run_blocking(move || {
-        let pool = parameters.get("scrapePool").map(String::as_str);
-        let pool = pool.filter(|pool| !pool.is_empty());
-        let data = json::targets(&view.statuses, &view.jobs, filter, pool);
-        success(&data)
+        let data = json::targets(&view.statuses, &view.jobs, filter, pool.as_deref());
+        large_success(&data)
     })
     .await
 }

@@ -2,14 +2,15 @@
 //! their owners.
 
 use crate::cluster::HealthView;
-use crate::cluster::pages::{PageQuery, StateSelector, page};
+use crate::cluster::pages::{LastScrapes, PageQuery, StateSelector, page};
 use crate::cluster::peers::{self, Answer, Peers, Question};
 use crate::envelope::{bad_data, run_blocking, success};
 use crate::inspect::sizes;
 use crate::parameters::{Parameters, asks_all, parameter};
-use crate::{Context, Query, ask};
+use crate::{Context, Query, ask, targets_of};
 use axum::extract::State;
 use axum::response::Response;
+use ringscrape_shard::inspect::LastScrape;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -31,9 +32,9 @@ pub(super) async fn list(
         let jobs = jobs.filter(|job| job.stored_in.as_deref() == Some(config));
         query.jobs_of_config = Some(jobs.map(|job| job.config.job_name.clone()).collect());
     }
-    let mut fleet = ask(&context, Query::Fleet).await?;
+    let fleet = ask(&context, Query::Fleet).await?;
     let peers = fleet.peers.clone().filter(|_| all);
-    let mut collected = Collected::default();
+    let (mut collected, mut own) = (Collected::default(), Vec::new());
 
     // Sorting, or filtering by health, needs the health of all targets.
     let about_all = match query.state {
@@ -42,7 +43,8 @@ pub(super) async fn list(
         _ => None,
     };
     if let Some(question) = about_all {
-        collected.ask_shards(&context, None).await;
+        let node = (&context.queries, context.inspector.shards());
+        own = peers::last_scrapes(node, 0).await.unwrap_or_default();
         let others = fleet.other_members().into_iter();
         collected
             .ask_peers(
@@ -57,22 +59,22 @@ pub(super) async fn list(
         query.sizes = sizes;
         collected.warnings.extend(warnings);
     }
+    let targets = targets_of(&context, &fleet).await?;
     let paged = move || {
-        (
-            page(&mut fleet, &query, &collected.health),
-            collected,
-            fleet,
-        )
+        let last_scrapes = collected.with_own(own);
+        let view = page((&fleet, &targets), &query, &last_scrapes);
+        let keys = view.targets.iter().map(|target| key_of(&target.key));
+        collected.keep_only(keys, &last_scrapes);
+        (view, collected, fleet)
     };
     let (mut view, mut collected, fleet) = run_blocking(paged).await?;
 
     // Fetch what the page's rows still lack: their health, or the error text if they are down.
-    let key_of = |text: &str| u64::from_str_radix(text, 16).unwrap_or_default();
     let lacks_error = |one: &HealthView| one.health == "down" && one.last_error.is_empty();
     let mut by_owner = BTreeMap::<String, Vec<u64>>::new();
     for target in &view.targets {
         if let Some(owner) = &target.owner
-            && target.health.as_ref().is_none_or(lacks_error)
+            && (collected.health.get(&key_of(&target.key))).is_none_or(lacks_error)
         {
             by_owner
                 .entry(owner.clone())
@@ -81,7 +83,7 @@ pub(super) async fn list(
         }
     }
     if let Some(keys) = by_owner.remove(&view.this_node) {
-        collected.ask_shards(&context, Some(keys)).await;
+        collected.ask_shards(&context, keys).await;
     }
     let questions = by_owner
         .into_iter()
@@ -98,7 +100,33 @@ pub(super) async fn list(
     ))
 }
 
+fn key_of(text: &str) -> u64 {
+    u64::from_str_radix(text, 16).unwrap_or_default()
+}
+
 impl Collected {
+    /// The last scrapes that the other nodes have reported, together with this node's `own`.
+    fn with_own(&self, own: Vec<(u64, LastScrape)>) -> LastScrapes {
+        let mut all = LastScrapes::from_iter(own);
+        for (key, health) in &self.health {
+            if (all.get(key)).is_none_or(|own| own.at_ms <= health.last_scrape_ms) {
+                all.insert(*key, peers::last_scrape(health));
+            }
+        }
+        all
+    }
+
+    /// Keeps the health of these targets, and takes it from `last_scrapes` where that is later.
+    fn keep_only(&mut self, keys: impl Iterator<Item = u64>, last_scrapes: &LastScrapes) {
+        let mut all = std::mem::take(&mut self.health);
+        for key in keys {
+            let brief = last_scrapes.get(&key).map(peers::brief_view);
+            for health in brief.into_iter().chain(all.remove(&key)) {
+                self.add(key, health);
+            }
+        }
+    }
+
     /// Records a target's health. Two nodes report a moving target; the later scrape wins.
     fn add(&mut self, key: u64, health: HealthView) {
         let known = self.health.entry(key).or_default();
@@ -107,8 +135,8 @@ impl Collected {
         }
     }
 
-    async fn ask_shards(&mut self, context: &Context, keys: Option<Vec<u64>>) {
-        for status in peers::statuses(&context.queries, keys)
+    async fn ask_shards(&mut self, context: &Context, keys: Vec<u64>) {
+        for status in peers::statuses(&context.queries, Some(keys))
             .await
             .unwrap_or_default()
         {

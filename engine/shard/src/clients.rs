@@ -7,7 +7,7 @@
 use crate::mailbox::{AccessAnswer, ClientKey};
 use ringscrape_fetch::Access;
 use ringscrape_model::http_client::Auth;
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -54,7 +54,7 @@ impl Clients {
     /// Returns the cache entry for a target's credentials and TLS settings, or `None` if it uses
     /// plain HTTP with default settings. With `needs_tls`, the TLS settings are loaded even for an
     /// `http` URL.
-    pub(super) fn of(&mut self, target: &Target, needs_tls: bool) -> Option<Client> {
+    pub(super) fn of(&mut self, target: &CompactTarget, needs_tls: bool) -> Option<Client> {
         let job = &target.scrape_config;
         let needs_tls = needs_tls || target.is_https();
         let is_needed =

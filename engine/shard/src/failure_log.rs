@@ -4,7 +4,7 @@
 //! Lines that do not fit in the queue, or cannot be written, are counted.
 
 use ringscrape_config::Config;
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -48,7 +48,7 @@ pub(crate) struct FailureLog {
 
 impl FailureLog {
     /// Queues a log line for a failed scrape, if the target's job has a `scrape_failure_log_file`.
-    pub(crate) fn add(&mut self, target: &Target, reason: &str, now_ms: i64) {
+    pub(crate) fn add(&mut self, target: &CompactTarget, reason: &str, now_ms: i64) {
         let Some(path) = &target.scrape_config.failure_log_file else {
             return;
         };

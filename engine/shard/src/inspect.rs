@@ -2,10 +2,12 @@
 //!
 //! Each question is a [`Task`] that a shard works on in slices. Dropping its future cancels it.
 
+mod health;
 mod outlets;
 
 pub use crate::fetch_now::Fetched;
 pub use crate::recent::ScrapeFigures;
+pub use health::LastScrape;
 pub use outlets::Receiver;
 pub use ringscrape_scrape::listing::Fate;
 
@@ -19,6 +21,7 @@ use crate::targets::{TargetEntry, Targets};
 use crate::{Shard, clock};
 use futures_util::future::join_all;
 use ringscrape_assignment::shard_of;
+use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_scrape::listing::SeriesReader;
 use ringscrape_target::Target;
@@ -106,7 +109,7 @@ impl Shards {
         let report = move |shard: &Shard| {
             let entry = find(&shard.scrapes.targets, key)?;
             Ok(TargetReport {
-                target: entry.target.clone(),
+                target: Arc::new(entry.target.to_target()),
                 scrapes: entry.recent.figures(entry.last_duration_s),
                 results: entry.recent.results(),
                 last_error: entry.last_error.clone(),
@@ -130,8 +133,9 @@ impl Shards {
             move |shard: &Shard| {
                 let Some((own, runs)) = &mut left else {
                     let entry = find(&shard.scrapes.targets, key);
-                    match entry.and_then(|one| quotable(&one.target).map(|()| scraped(shard, one)))
-                    {
+                    match entry.and_then(|one| {
+                        quotable(&one.target.scrape_config).map(|()| scraped(shard, one))
+                    }) {
                         Err(error) => return Some(Err(error)),
                         Ok(None) => return Some(Ok(Vec::new())),
                         Ok(Some(one)) => {
@@ -158,7 +162,7 @@ impl Shards {
     /// Fetches the target `key` now. The body may hold secrets.
     pub async fn fetch(&self, key: u64) -> Result<Fetched, InspectError> {
         let target = self.target(key).await?.target;
-        quotable(&target)?;
+        quotable(&target.scrape_config)?;
         Ok(crate::fetch_now::fetch(target).await)
     }
 
@@ -321,8 +325,8 @@ fn scraped<'a>(shard: &'a Shard, entry: &'a TargetEntry) -> Option<Scraped<'a>> 
     })
 }
 
-fn quotable(target: &Target) -> Result<(), InspectError> {
-    match target.scrape_config.rules.is_stored() {
+fn quotable(config: &ScrapeConfig) -> Result<(), InspectError> {
+    match config.rules.is_stored() {
         true => Err(InspectError::Stored),
         false => Ok(()),
     }

@@ -12,6 +12,8 @@
 
 // Starting a shard, and its loop.
 #[doc(hidden)]
+pub mod assignment;
+#[doc(hidden)]
 pub mod budget;
 pub mod executor;
 pub mod mailbox;
@@ -108,7 +110,7 @@ use ringscrape_wal::scrape::Scrape;
 use scrapes::Scrapes;
 use sending::Sending;
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -149,6 +151,8 @@ struct Shard {
     /// A cluster-only message (`Order`) received just before sleeping, to be handled in the next
     /// iteration.
     order: Option<Order>,
+    /// Assignments that wait for their turn in the mailbox.
+    assignments: VecDeque<Vec<assignment::CompactAssignment>>,
     /// The questions that are being answered.
     slices: slices::Slices,
     /// Receives the shard's final counters and gauges when it stops.
@@ -262,6 +266,7 @@ impl Shard {
             message: None,
             orders,
             order: None,
+            assignments: VecDeque::new(),
             slices: slices::Slices::default(),
             last_figures: None,
             reports,

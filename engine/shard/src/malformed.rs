@@ -2,7 +2,7 @@
 
 use crate::clock;
 use ringscrape_scrape::Malformed;
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tracing::warn;
 
@@ -17,7 +17,7 @@ pub fn lines() -> u64 {
     LINES.load(Relaxed)
 }
 
-pub(crate) fn note(target: &Target, malformed: &Malformed) {
+pub(crate) fn note(target: &CompactTarget, malformed: &Malformed) {
     LINES.fetch_add(malformed.count, Relaxed);
     let now_ms = clock::monotonic_ms();
     let if_due = |until_ms| (now_ms >= until_ms).then_some(now_ms + QUIET_MS);

@@ -1,5 +1,6 @@
 //! Handles the messages that the control loop sends to a shard.
 
+use crate::assignment::CompactAssignment;
 use crate::mailbox::{EndpointLink, ToShard};
 use crate::{Shard, clock};
 
@@ -20,19 +21,28 @@ impl Shard {
         }
     }
 
-    fn take(&mut self, message: ToShard) {
+    fn add(&mut self, assignments: Vec<CompactAssignment>) {
         let now_ms = clock::now_ms();
+        for assignment in assignments {
+            self.scrapes.limits.note(&assignment.target);
+            self.scrapes.moves.note_assignment(&assignment, now_ms);
+            let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
+            let idle = self.scrapes.targets.slab[index].running.is_none();
+            if to_schedule && idle {
+                self.scrapes.schedule(index);
+            }
+        }
+    }
+
+    fn take(&mut self, message: ToShard) {
         match message {
+            ToShard::Add(assignments) if assignments.is_empty() => {
+                self.take_orders();
+                let ordered = self.assignments.pop_front();
+                self.add(ordered.unwrap_or_default());
+            }
             ToShard::Add(assignments) => {
-                for assignment in assignments {
-                    self.scrapes.limits.note(&assignment.target);
-                    self.scrapes.moves.note_assignment(&assignment, now_ms);
-                    let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
-                    let idle = self.scrapes.targets.slab[index].running.is_none();
-                    if to_schedule && idle {
-                        self.scrapes.schedule(index);
-                    }
-                }
+                self.add(assignments.into_iter().map(Into::into).collect());
             }
             ToShard::Remove(keys) => {
                 for removal in &keys {

@@ -1,6 +1,6 @@
 //! Keeps what aggregation must know about targets that move between nodes.
 
-use crate::mailbox::Assignment;
+use crate::assignment::CompactAssignment;
 use ahash::AHashSet;
 use ringscrape_aggregation::Notes;
 use ringscrape_wal::scrape::Scrape;
@@ -30,7 +30,7 @@ impl Moves {
         self.is_clustered = is_clustered;
     }
 
-    pub(crate) fn note_assignment(&mut self, assignment: &Assignment, now_ms: i64) {
+    pub(crate) fn note_assignment(&mut self, assignment: &CompactAssignment, now_ms: i64) {
         let slots = &assignment.slots;
         // A planned move is agreed beforehand, while a new target is scraped from now on.
         if self.is_clustered && (slots.after_crash || slots.from_ms > now_ms) {

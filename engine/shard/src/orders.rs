@@ -4,6 +4,7 @@
 //! shard handles them before it applies new endpoints or stops.
 
 use crate::Shard;
+use crate::assignment::CompactAssignment;
 use crate::figures::ShardFigures;
 use crate::log::folder::Folder;
 use crate::status::Health;
@@ -17,6 +18,9 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Order {
+    /// Like `ToShard::Add`. It takes effect with the empty `ToShard::Add` that follows it, and so
+    /// keeps its place among the messages of the mailbox.
+    Add(Vec<CompactAssignment>),
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
@@ -64,6 +68,7 @@ impl Shard {
     pub(super) fn take_orders(&mut self) {
         while let Some(order) = self.order.take().or_else(|| self.orders.try_recv().ok()) {
             match order {
+                Order::Add(assignments) => self.assignments.push_back(assignments),
                 Order::EndSeries(scrapes) => {
                     scrapes
                         .iter()

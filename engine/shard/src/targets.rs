@@ -4,7 +4,8 @@ mod entry;
 
 use super::clients::Clients;
 use super::costs::Costs;
-use crate::mailbox::{Assignment, CostReport};
+use crate::assignment::CompactAssignment;
+use crate::mailbox::CostReport;
 use crate::schedule::SlotProgress;
 use crate::status::{TargetMetadata, TargetStatus};
 pub(super) use entry::{Departure, Host, Lifecycle, NameState, RunningScrape, TargetEntry};
@@ -61,7 +62,7 @@ impl Targets {
 
     /// Adds a target, or updates the one with the same key and keeps its series. Returns its index,
     /// and whether its next scrape must be scheduled anew (unless one is running).
-    pub(super) fn add(&mut self, assignment: Assignment, now_ms: i64) -> (usize, bool) {
+    pub(super) fn add(&mut self, assignment: CompactAssignment, now_ms: i64) -> (usize, bool) {
         let Some(index) = self.find(assignment.target.key.0) else {
             return (self.insert(assignment), true);
         };
@@ -91,7 +92,7 @@ impl Targets {
 
     /// Applies a new assignment to a target. If its scheduled scrape times change, the new schedule
     /// starts at `now_ms`.
-    pub(super) fn replace(&mut self, index: usize, assignment: Assignment, now_ms: i64) {
+    pub(super) fn replace(&mut self, index: usize, assignment: CompactAssignment, now_ms: i64) {
         let (target, own) = (&assignment.target, &assignment.slots);
         let entry = &mut self.slab[index];
         let slots = target.slots();
@@ -123,7 +124,7 @@ impl Targets {
         self.index_placement_key(index);
     }
 
-    fn insert(&mut self, assignment: Assignment) -> usize {
+    fn insert(&mut self, assignment: CompactAssignment) -> usize {
         let hash = self.hasher.hash_one(assignment.target.key.0);
         let client = self.clients.of(&assignment.target, false);
         let index = self.slab.insert(TargetEntry::new(assignment, client));
@@ -160,8 +161,8 @@ impl Targets {
     /// the API never reveals anything from these targets' responses.
     pub(super) fn metadata(&self) -> Vec<TargetMetadata> {
         let shown = self.slab.iter().filter_map(|(_, entry)| {
-            let target = entry.status()?.target;
             let blocks = entry.known_state()?.blocks();
+            let target = entry.status()?.target;
             (!target.scrape_config.rules.is_stored()).then_some(TargetMetadata { target, blocks })
         });
         shown.collect()
@@ -200,7 +201,7 @@ impl Targets {
         let stays = expensive.into_iter().filter_map(|(index, samples_per_s)| {
             let entry = self.slab.get(index)?;
             let stays = !entry.lifecycle.is_removed();
-            stays.then(|| (entry.target.clone(), samples_per_s))
+            stays.then(|| (Arc::new(entry.target.to_target()), samples_per_s))
         });
         report.expensive = stays.collect();
         report

@@ -8,6 +8,7 @@ mod starts;
 use super::scrapes::{self, Scrapes};
 use super::targets::{Lifecycle, TargetEntry};
 use crate::Fetcher;
+use crate::assignment::CompactAssignment;
 use crate::mailbox::{
     Assignment, Ending, ForcedError, FromShard, OwnSlots, Removal, ShardIndex, Until,
 };
@@ -91,7 +92,7 @@ impl Shard {
         slots.next().expect("a target").1
     }
 
-    fn replacement(&self) -> Option<&Assignment> {
+    fn replacement(&self) -> Option<&CompactAssignment> {
         match &self.entry().lifecycle {
             Lifecycle::Ending(end) => end.replacement.as_deref(),
             _ => None,
@@ -122,7 +123,7 @@ fn move_to(node: &str) -> Ending {
     Ending::HandOverTo(node.into())
 }
 
-fn assignment(interval: &str, slots: OwnSlots) -> Assignment {
+fn assignment(interval: &str, slots: OwnSlots) -> CompactAssignment {
     let text = format!("scrape_configs: [{{job_name: j, scrape_interval: {interval}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
     let group = TargetGroup {
@@ -141,6 +142,7 @@ fn assignment(interval: &str, slots: OwnSlots) -> Assignment {
         }),
         slots,
     }
+    .into()
 }
 
 /// The latest scheduled scrape time, up to now, of a target that is scraped once an hour.

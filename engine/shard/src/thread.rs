@@ -1,6 +1,7 @@
 //! Starts a shard's thread and returns its mailbox.
 
 use super::Shard;
+use crate::assignment::CompactAssignment;
 use crate::executor::{self, Io, Thread};
 use crate::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, ToShard};
 use crate::options::ShardOptions;
@@ -29,8 +30,8 @@ impl ShardThread {
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let (mailbox, messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
-        // `Order` messages are rare, and the shard takes all of them in each iteration, so the
-        // channel needs no bound.
+        // `Order` messages are rare or have a place in the mailbox, and the shard takes all of them
+        // in each iteration, so the channel needs no bound.
         let (orders, ordered) = mpsc::unbounded_channel();
         let shard = options.shard;
         let exit_reporter = ExitReporter {
@@ -60,6 +61,16 @@ impl ShardThread {
     #[doc(hidden)]
     pub fn orders(&self) -> &mpsc::UnboundedSender<Order> {
         &self.orders
+    }
+
+    /// Like sending `ToShard::Add`. Does nothing if the shard has ended.
+    #[doc(hidden)]
+    pub async fn add(&self, assignments: Vec<CompactAssignment>) {
+        if let Ok(place) = self.mailbox.reserve().await
+            && self.orders.send(Order::Add(assignments)).is_ok()
+        {
+            place.send(ToShard::Add(Vec::new()));
+        }
     }
 
     /// The shard's I/O backend.

@@ -272,7 +272,7 @@ impl Clustering {
             ClusterEvent::Costs(reports) => {
                 self.costs.learn(&reports, &self.timeline, jobs);
                 if self.costs.take_refusal_check(&self.timeline) {
-                    cost_watch::log_refused(self.fleet(jobs));
+                    cost_watch::log_refused(self.fleet(jobs), jobs.targets());
                 }
             }
         }
@@ -339,24 +339,35 @@ impl Clustering {
         }
     }
 
-    /// Reassigns all targets if there is a new `Timeline` of ownership, or if a change in the
-    /// current one has taken effect.
-    pub(super) async fn apply_timeline(&mut self, jobs: &mut Jobs, shards: &Shards) -> Vec<Change> {
-        let now_ms = clock::now_ms();
-        if self.apply_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
-            return Vec::new();
-        }
+    /// The ownership by which all targets are to be reassigned, if there is a new one or a change
+    /// in it has taken effect.
+    pub(super) fn take_due_timeline(&mut self, now_ms: i64) -> Option<Arc<Timeline>> {
+        self.apply_at_ms.filter(|at_ms| *at_ms <= now_ms)?;
         self.apply_at_ms = self.timeline.next_change_ms(now_ms);
         self.costs.observe(&self.timeline);
-        let mut changes = jobs.set_timeline(Some(self.timeline.clone()), now_ms);
+        Some(self.timeline.clone())
+    }
+
+    /// Prepares for the `changes` that reassigning all targets has given, and returns all that the
+    /// shards are to get.
+    pub(super) async fn conclude_timeline(
+        &mut self,
+        (mut changes, now_ms): (Vec<Change>, i64),
+        jobs: &mut Jobs,
+        shards: &Shards,
+    ) -> Vec<Change> {
         self.history.record_moves(&self.timeline, jobs, now_ms);
-        let before = std::mem::replace(&mut self.applied, self.timeline.clone());
-        self.arrivals.hold_orphans(&changes, &before, shards).await;
+        (self.arrivals.hold_orphans(&changes, &self.applied, shards)).await;
         if let Some(identity) = self.upgrade.identity() {
             let touched = jobs.set_identity(identity, now_ms);
             changes.extend(jobs.reconcile(&touched, clock::now_ms()));
         }
         changes
+    }
+
+    /// Records that the shards have been sent the changes of the latest ownership.
+    pub(super) fn set_applied(&mut self) {
+        self.applied = self.timeline.clone();
     }
 
     /// Returns a discovery update that may be applied now. An update that removes most of a job's

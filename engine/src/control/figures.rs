@@ -3,11 +3,12 @@
 use super::jobs::JobFigures;
 use super::shards::collect;
 use super::{Control, cluster_figures, store_figures, web_figures};
-use crate::api::cluster::status::count_targets;
 use crate::metrics::endpoints::Speeds;
 use crate::metrics::table::*;
 use crate::metrics::{self, Exposition, ProcessFigures};
 use crate::task;
+use ringscrape_api::cluster::FleetTargets;
+use ringscrape_api::cluster::status::count_among;
 use ringscrape_metrics::table::CLOCK_SET_BACK;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
@@ -70,7 +71,13 @@ impl Control {
         ringscrape_metrics::aggregation::write(&mut out, &self.aggregation, clock::now_ms());
         let clustering = self.clustering.as_ref();
         let failed = clustering.map_or(0, |one| one.outgoing.failed());
-        let cluster = clustering.map(|one| (one.figures(&self.jobs), one.fleet(&self.jobs)));
+        let cluster = clustering.map(|one| {
+            (
+                one.figures(&self.jobs),
+                one.fleet(&self.jobs),
+                self.jobs.lists(),
+            )
+        });
         let condition = clustering.map(|one| one.condition());
         let speeds = self.figures.speeds.clone();
         let asked = self.shards.ask(ToShard::Figures).await;
@@ -79,11 +86,11 @@ impl Control {
             .ask_by_order(|answer| Order::SeriesLimits(Message::Figures(answer)));
         let routing = self.shards.ask_by_order(Order::Routing);
         task::spawn(async move {
-            if let Some((figures, fleet)) = cluster
+            if let Some((figures, fleet, lists)) = cluster
                 && let Some(mut figures) = figures.await
             {
                 let counted = task::blocking(move || {
-                    count_targets(&mut figures.view, &fleet.listed());
+                    count_among(&mut figures.view, &fleet, &FleetTargets::new(lists));
                     figures
                 });
                 if let Ok(figures) = counted.await {

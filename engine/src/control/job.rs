@@ -10,7 +10,8 @@ use crate::config::ScrapeConfig;
 use crate::discovery::TargetGroup;
 use assigning::Unchecked;
 use ringscrape_cluster::member::{JobId, JobVersion};
-use ringscrape_shard::mailbox::{Assignment, ForcedError, Removal};
+use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::mailbox::{ForcedError, Removal};
 use ringscrape_target::{Identity, Prepared, TargetSet};
 use ringscrape_wal::definition::Route;
 use sent::Sent;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// For each shard: the targets to remove, and those to add or to replace (by key).
-pub(super) type Change = Vec<(Vec<Removal>, Vec<Assignment>)>;
+pub(super) type Change = Vec<(Vec<Removal>, Vec<CompactAssignment>)>;
 
 /// A job with its endpoints and the configuration that defines it.
 #[derive(Debug, Clone)]
@@ -269,7 +270,7 @@ impl Job {
     }
 
     /// Makes the next `reconcile` check every target.
-    pub(super) fn check_all(&mut self) {
+    fn check_all(&mut self) {
         self.unchecked.add_all();
     }
 }

@@ -2,6 +2,7 @@
 //! that each shard must add and remove.
 
 mod lookup;
+mod reassigning;
 mod views;
 mod yielding;
 
@@ -19,11 +20,10 @@ use ringscrape_target::{Identity, TargetSet};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use tracing::warn;
-pub(super) use views::{JobFigures, LazyFleet};
+pub(super) use views::JobFigures;
 pub(super) use yielding::Yielding;
 
-/// The most targets of one job that are checked in one turn of the control loop, unless the
-/// cluster's ownership has changed. They take a few milliseconds.
+/// The most targets of one job that are checked in one step. They take a few milliseconds.
 const CHECKED_PER_TURN_MAX: usize = 4_000;
 
 /// All jobs and their targets.
@@ -293,23 +293,6 @@ impl Jobs {
         }
     }
 
-    /// Applies the cluster's current and upcoming target ownership; call it again when
-    /// `Timeline::next_change_ms` has passed. With `None` this node owns all targets.
-    pub(super) fn set_timeline(
-        &mut self,
-        timeline: Option<Arc<Timeline>>,
-        now_ms: i64,
-    ) -> Vec<Change> {
-        let before = std::mem::replace(&mut self.timeline, timeline);
-        let all = Vec::from_iter(0..self.jobs.len());
-        self.jobs.iter_mut().for_each(Job::check_all);
-        self.unfinished.clear();
-        // All at once: handovers and the shards' resumption rely on the new assignments.
-        let changes = self.reconcile_after(before.as_deref(), &all, now_ms, usize::MAX);
-        self.drop_ended(all.into_iter());
-        changes
-    }
-
     /// The id and settings hash of each job that this node shares with the cluster, sorted by job.
     pub(super) fn job_versions(&self) -> Arc<[JobVersion]> {
         self.versions.clone()
@@ -421,28 +404,16 @@ impl Jobs {
     /// the rest.
     pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
         let touched = [touched, &self.yield_targets(touched)].concat();
-        self.reconcile_after(None, &touched, now_ms, CHECKED_PER_TURN_MAX)
-    }
-
-    /// Computes the changes that the shards need for up to `count` targets of each `touched` job.
-    /// `before` is the target ownership that has just been replaced, if any.
-    fn reconcile_after(
-        &mut self,
-        before: Option<&Timeline>,
-        touched: &[usize],
-        now_ms: i64,
-        count: usize,
-    ) -> Vec<Change> {
         let ownership = Ownership {
             timeline: self.timeline.as_deref(),
-            before,
+            before: None,
             now_ms,
         };
         let is_empty = |(removed, added): &(Vec<_>, Vec<_>)| removed.is_empty() && added.is_empty();
         let changes = touched.iter().filter_map(|index| {
             let job = &mut self.jobs[*index];
             let mut change: Change = vec![Default::default(); self.shard_count];
-            job.reconcile(ownership, count, &mut change);
+            job.reconcile(ownership, CHECKED_PER_TURN_MAX, &mut change);
             if job.is_unfinished() && !self.unfinished.contains(&job.name) {
                 self.unfinished.push_back(job.name.clone());
             }
@@ -462,7 +433,8 @@ impl Jobs {
         let index = *self.index.get(&name)?;
         let job = &mut self.jobs[index];
         let mut change: Change = vec![Default::default(); self.shard_count];
-        job.resume(self.timeline.as_deref(), CHECKED_PER_TURN_MAX, &mut change);
+        let timelines = [self.timeline.as_deref(), None];
+        job.resume(timelines, CHECKED_PER_TURN_MAX, &mut change);
         match job.is_unfinished() {
             true => self.unfinished.push_back(name),
             false => self.drop_ended([index].into_iter()),

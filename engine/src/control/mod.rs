@@ -17,6 +17,7 @@ mod job;
 mod jobs;
 mod log_sender;
 mod loopback;
+mod meanwhile;
 mod monitors;
 mod old_logs;
 mod outage;
@@ -58,6 +59,7 @@ use pages::Pages;
 use reconcile::Changed;
 use relabelling::Relabelling;
 use reloading::{Loaded, Reloader};
+use ringscrape_api::MoreQuery;
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
 use ringscrape_shard::aggregating::Aggregation;
@@ -68,6 +70,7 @@ pub(crate) use service::Service;
 use service::StoreUpdate;
 pub(crate) use shards::Shards;
 use shards::{ForCluster, ShardEvent};
+use std::collections::VecDeque;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -119,6 +122,12 @@ pub(crate) struct Control {
 
     // The API and what it shows.
     network: Background,
+    queries: mpsc::Sender<Query>,
+    asked: mpsc::Receiver<Query>,
+    more_queries: mpsc::Sender<MoreQuery>,
+    asked_more: mpsc::Receiver<MoreQuery>,
+    /// The events that came during long work and had to wait for its end, oldest first.
+    postponed: VecDeque<Event>,
     sites: Arc<Sites>,
     figures: ControlFigures,
     pages: Pages,
@@ -132,7 +141,7 @@ enum Event {
     Discovered(JobUpdate),
     /// Targets have been relabelled, or relabelling may start.
     Relabel,
-    /// The loop has yielded to other tasks, so more of a large change may be sent to the shards.
+    /// The shards have room for more of a large change.
     Resume,
     Stored(StoreUpdate),
     /// The jobs found by `kubernetes_monitors` have changed.
@@ -142,6 +151,7 @@ enum Event {
     /// It is time to share out the budgets of series again.
     SeriesBudgets,
     Query(Query),
+    MoreQuery(MoreQuery),
     Hangup,
     Loaded(Box<Loaded>),
     Stop(&'static str),
@@ -162,6 +172,8 @@ impl Control {
             folder,
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
+        let (queries, asked) = mpsc::channel(QUERIES_MAX);
+        let (more_queries, asked_more) = mpsc::channel(QUERIES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
         let node = gossip.as_ref().map(|gossip| gossip.thread.name.clone());
         let aggregation = Aggregation::new(&options.storage_path, node, shards.for_aggregation());
@@ -194,6 +206,11 @@ impl Control {
             config_changes: Arc::default(),
             shards,
             network,
+            queries,
+            asked,
+            more_queries,
+            asked_more,
+            postponed: VecDeque::new(),
             sites,
             options,
             more,
@@ -207,9 +224,8 @@ impl Control {
         let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
-        let (queries, mut asked) = mpsc::channel(QUERIES_MAX);
         let api = ringscrape_api::router_with(
-            queries.clone(),
+            (self.queries.clone(), Some(self.more_queries.clone())),
             ApiOptions {
                 lifecycle: self.options.lifecycle,
                 reads_configs: self.options.reads_configs,
@@ -235,23 +251,28 @@ impl Control {
             .discovery
             .shared::<ringscrape_kubernetes::MonitorJobs>();
         let outcome = loop {
-            let event = tokio::select! {
-                Some(event) = self.shards.next() => Event::Shards(event),
-                event = Clustering::next(&mut self.clustering) => Event::Cluster(event),
-                Some(update) = self.updates.recv() => Event::Discovered(update),
-                () = self.relabelling.turn() => Event::Relabel,
-                () = tokio::task::yield_now(), if self.jobs.is_unfinished() => Event::Resume,
-                stored = Service::next(&mut self.service) => Event::Stored(stored),
-                () = monitors.changed() => Event::Monitors,
-                () = self.clock_steps.next_large() => Event::ClockSetBack,
-                () = self.series_budgets.due() => Event::SeriesBudgets,
-                Some(query) = asked.recv() => Event::Query(query),
-                _ = hangup.recv() => Event::Hangup,
-                Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
-                _ = terminate.recv() => Event::Stop("SIGTERM"),
-                _ = interrupt.recv() => Event::Stop("SIGINT"),
+            let have_room = self.shards.have_room();
+            let event = match self.postponed.pop_front() {
+                Some(event) => event,
+                None => tokio::select! {
+                    Some(event) = self.shards.next() => Event::Shards(event),
+                    event = Clustering::next(&mut self.clustering) => Event::Cluster(event),
+                    Some(update) = self.updates.recv() => Event::Discovered(update),
+                    () = self.relabelling.turn() => Event::Relabel,
+                    () = have_room, if self.jobs.is_unfinished() => Event::Resume,
+                    stored = Service::next(&mut self.service) => Event::Stored(stored),
+                    () = monitors.changed() => Event::Monitors,
+                    () = self.clock_steps.next_large() => Event::ClockSetBack,
+                    () = self.series_budgets.due() => Event::SeriesBudgets,
+                    Some(query) = self.asked.recv() => Event::Query(query),
+                    Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
+                    _ = hangup.recv() => Event::Hangup,
+                    Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
+                    _ = terminate.recv() => Event::Stop("SIGTERM"),
+                    _ = interrupt.recv() => Event::Stop("SIGINT"),
+                },
             };
-            let changed = match self.handle(event, &queries).await {
+            let changed = match self.handle(event).await {
                 Ok(Continue(changed)) => changed,
                 Ok(Break(())) => break Ok(()),
                 Err(error) => break Err(error),
@@ -263,7 +284,7 @@ impl Control {
         servers.iter().for_each(|task| task.abort());
         // Close the query channel, so that pending API queries are told that the process is
         // stopping.
-        drop(asked);
+        drop((self.asked, self.asked_more, self.postponed));
         drop(self.discovery);
         let flush = Flush {
             deadline_ms: self.options.flush_deadline_ms,
@@ -318,11 +339,7 @@ impl Control {
     }
 
     /// Passes an event to its component. Returns what has changed, or `Break` to stop.
-    async fn handle(
-        &mut self,
-        event: Event,
-        queries: &mpsc::Sender<Query>,
-    ) -> Result<ControlFlow<(), Changed>, RunError> {
+    async fn handle(&mut self, event: Event) -> Result<ControlFlow<(), Changed>, RunError> {
         match event {
             Event::Shards(event) => {
                 match (self.shards.handle(event).await?, &mut self.clustering) {
@@ -336,7 +353,12 @@ impl Control {
             Event::Cluster(event) => {
                 if let Some(clustering) = &mut self.clustering {
                     clustering
-                        .handle(event, (&self.shards, &self.jobs), &self.discovery, queries)
+                        .handle(
+                            event,
+                            (&self.shards, &self.jobs),
+                            &self.discovery,
+                            &self.queries,
+                        )
                         .await?;
                     if clustering.has_left(&self.shards).await {
                         return Ok(Break(()));
@@ -370,13 +392,14 @@ impl Control {
             Event::ClockSetBack => {
                 // Assignments that were on their way to a shard begin at the old time.
                 let changes = self.jobs.set_timeline(None, clock::now_ms());
-                self.shards.assign(changes).await;
+                self.assign(changes).await;
             }
             Event::SeriesBudgets => {
                 let peers = self.clustering.as_ref().map(Clustering::peers_now);
                 self.series_budgets.start_round(&self.shards, peers);
             }
             Event::Query(query) => self.answer(query).await,
+            Event::MoreQuery(query) => self.answer_more(query).await,
             Event::Hangup => self.reloader.request(self.service.as_ref(), None),
             Event::Loaded(loaded) => self.relabelling.add_reload(*loaded),
             Event::Stop(signal) => {

@@ -1,7 +1,6 @@
 //! Answers the web UI's queries from the state of the control loop and the shards.
 
 use super::Control;
-use super::jobs::LazyFleet;
 use super::rate::Rate;
 use super::shards::reply_with;
 use crate::api::ProcessStatus;
@@ -45,35 +44,33 @@ fn host_name() -> Arc<str> {
 }
 
 impl Control {
-    /// All targets and who owns them.
-    pub(super) fn fleet(&self) -> LazyFleet {
+    /// Who owns which targets.
+    pub(super) fn fleet(&self) -> Fleet {
         if let Some(clustering) = &self.clustering {
             return clustering.fleet(&self.jobs);
         }
-        self.jobs.complete(Fleet {
+        Fleet {
             me: self.pages.host.clone(),
             now_ms: clock::now_ms(),
             targets: Vec::new(),
             timeline: None,
             local_jobs: self.jobs.local_names(),
             peers: None,
-        })
+        }
     }
 
     /// Replies with the cluster's members, whose target counts are not filled in, and with a
-    /// snapshot of all targets and owners from which the caller can compute them.
+    /// snapshot of the owners from which the caller can compute them.
     pub(super) fn cluster(&self, answer: oneshot::Sender<(ClusterView, Fleet)>) {
         let fleet = self.fleet();
         let Some(clustering) = &self.clustering else {
-            task::blocking(move || {
-                let _ = answer.send((status::unclustered(&fleet.fleet), fleet.listed()));
-            });
+            let _ = answer.send((status::unclustered(&fleet), fleet));
             return;
         };
         let figures = clustering.figures(&self.jobs);
         task::spawn(async move {
             if let Some(figures) = figures.await {
-                task::blocking(move || drop(answer.send((figures.view, fleet.listed()))));
+                let _ = answer.send((figures.view, fleet));
             }
         });
     }

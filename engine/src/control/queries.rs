@@ -6,7 +6,11 @@
 use super::shards::reply_with;
 use super::{Control, Service};
 use crate::api::{self, Query, Readiness, TargetsView};
+use crate::task;
+use ringscrape_api::MoreQuery;
+use ringscrape_cluster::member::JobId;
 use ringscrape_shard::mailbox::ToShard;
+use tokio::sync::oneshot;
 
 impl Control {
     pub(super) async fn answer(&mut self, query: Query) {
@@ -29,10 +33,7 @@ impl Control {
                 }
             }
             Query::Reload(answer) => self.reloader.request(self.service.as_ref(), Some(answer)),
-            Query::Fleet(answer) => {
-                let fleet = self.fleet();
-                crate::task::blocking(move || drop(answer.send(fleet.listed())));
-            }
+            Query::Fleet(answer) => drop(answer.send(self.fleet())),
             Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
             Query::Metadata(answer) => {
                 reply_with(self.shards.ask(ToShard::Metadata).await, answer, flatten)
@@ -64,18 +65,46 @@ impl Control {
                 None => drop(answer.send(Err(no_cluster("it has no members to forget")))),
             },
             Query::Metrics(answer) => self.metrics(answer).await,
-            Query::Targets(answer) => {
-                let jobs = self.jobs.views();
-                let asked = self.shards.ask(ToShard::Statuses).await;
-                reply_with(asked, answer, |answers| {
-                    let (jobs, mut statuses) = (jobs(), flatten(answers));
-                    statuses.sort_by(|a: &api::TargetStatus, b| {
-                        (a.job(), &a.target.scrape_url).cmp(&(b.job(), &b.target.scrape_url))
-                    });
-                    TargetsView { statuses, jobs }
+            Query::Targets(answer) => self.targets(None, answer).await,
+        }
+    }
+
+    pub(super) async fn answer_more(&self, query: MoreQuery) {
+        match query {
+            MoreQuery::Lists(answer) => drop(answer.send(self.jobs.lists())),
+            MoreQuery::Targets {
+                job,
+                with_active: true,
+                answer,
+            } => self.targets(job, answer).await,
+            MoreQuery::Targets { job, answer, .. } => {
+                let (jobs, statuses) = (self.jobs.views(job.as_deref()), Vec::new());
+                task::blocking(move || {
+                    drop(answer.send(TargetsView {
+                        statuses,
+                        jobs: jobs(),
+                    }))
                 });
             }
         }
+    }
+
+    /// Answers with the targets of `job`, or of all jobs.
+    async fn targets(&self, job: Option<String>, answer: oneshot::Sender<TargetsView>) {
+        let jobs = self.jobs.views(job.as_deref());
+        let asked = (self.shards.all_statuses(job.as_deref().map(JobId::new))).await;
+        let view = |answers| {
+            let (jobs, mut statuses) = (jobs(), flatten(answers));
+            statuses.sort_by(|a: &api::TargetStatus, b| {
+                (a.job(), &a.target.scrape_url).cmp(&(b.job(), &b.target.scrape_url))
+            });
+            TargetsView { statuses, jobs }
+        };
+        task::spawn(async move {
+            if let Some(answers) = asked.await {
+                task::blocking(move || drop(answer.send(view(answers))));
+            }
+        });
     }
 }
 

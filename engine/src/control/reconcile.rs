@@ -5,11 +5,13 @@
 //! changes.
 
 use super::Control;
+use super::clustering::Clustering;
 use super::desired::Desired;
 use super::job::Relabelled;
 use super::jobs::Change;
 use super::reloading::Loaded;
 use super::service::{ReloadedService, Service};
+use super::shards::{QUEUED_MAX, Shards};
 use crate::config::{Config, remote_write};
 use crate::discovery::JobUpdate;
 use crate::remote_write::post::PostError;
@@ -18,7 +20,11 @@ use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tracing::warn;
+
+/// How long the reassigning of all targets goes on before questions are answered.
+const UNANSWERED_MAX: Duration = Duration::from_millis(10);
 
 /// The part of the desired state that an event has changed. Only that part is compared, since a
 /// node may have 10,000 jobs and a million targets.
@@ -42,12 +48,7 @@ impl Control {
     /// # Errors
     /// An endpoint of the current configuration cannot be used.
     pub(super) async fn reconcile(&mut self, changed: Changed) -> Result<(), PostError> {
-        if let Some(clustering) = &mut self.clustering {
-            let changes = clustering
-                .apply_timeline(&mut self.jobs, &self.shards)
-                .await;
-            self.assign(changes).await;
-        }
+        self.apply_timeline().await;
         match changed {
             Changed::Nothing => {}
             Changed::Relabelling => {
@@ -72,6 +73,31 @@ impl Control {
             clustering.note_progress(&self.jobs);
         }
         Ok(())
+    }
+
+    /// Reassigns all targets if the cluster's ownership has changed.
+    async fn apply_timeline(&mut self) {
+        let now_ms = clock::now_ms();
+        let clustering = self.clustering.as_mut();
+        let Some(timeline) = clustering.and_then(|one| one.take_due_timeline(now_ms)) else {
+            return;
+        };
+        let mut reassigning = self.jobs.begin_reassigning(Some(timeline), now_ms);
+        let mut answered_at = Instant::now();
+        let mut changes = loop {
+            if let Some(changes) = self.jobs.reassign_some(&mut reassigning) {
+                break changes;
+            } else if answered_at.elapsed() >= UNANSWERED_MAX {
+                self.answer_until(tokio::task::yield_now()).await;
+                answered_at = Instant::now();
+            }
+        };
+        if let Some(clustering) = &mut self.clustering {
+            let concluded = (changes, now_ms);
+            changes = (clustering.conclude_timeline(concluded, &mut self.jobs, &self.shards)).await;
+        }
+        self.assign(changes).await;
+        self.clustering.iter_mut().for_each(Clustering::set_applied);
     }
 
     async fn apply_targets(&mut self, updates: Vec<(JobUpdate, Relabelled)>) {
@@ -182,12 +208,19 @@ impl Control {
         Ok(())
     }
 
-    async fn assign(&mut self, changes: Vec<Change>) {
-        if !changes.is_empty() {
-            self.shards.assign(changes).await;
-            if !self.jobs.is_unfinished() {
-                self.warn_if_out_of_files();
+    pub(super) async fn assign(&mut self, changes: Vec<Change>) {
+        if changes.is_empty() {
+            return;
+        }
+        let at_once = QUEUED_MAX * self.shards.len();
+        for (sent, (shard, targets)) in Shards::messages(changes).into_iter().enumerate() {
+            if sent > 0 && sent % at_once == 0 {
+                self.answer_until(self.shards.have_room()).await;
             }
+            self.shards.assign(shard, targets).await;
+        }
+        if !self.jobs.is_unfinished() {
+            self.warn_if_out_of_files();
         }
     }
 

@@ -269,7 +269,8 @@ mod tests {
         std::sync::Arc::make_mut(&mut job.config).metrics_path = "/other".into();
         jobs.apply(&[job], 0, 0);
         assert_eq!(apply_all(&mut relabelling, &mut jobs).await.len(), 1);
-        let urls = jobs.targets().into_iter().map(|one| one.scrape_url.clone());
+        let targets = jobs.targets();
+        let urls = targets.iter().map(|one| &one.scrape_url);
         assert_eq!(urls.filter(|url| url.ends_with("/other")).count(), 5);
     }
 }

@@ -7,11 +7,15 @@ use super::old_logs::OldLogProgress;
 use crate::options::RunError;
 use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
+use ringscrape_cluster::member::JobId;
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::access::AccessReader;
 use ringscrape_shard::aggregating;
-use ringscrape_shard::mailbox::{FromShard, ShardIndex, TARGETS_PER_MESSAGE_MAX, ToShard};
+use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::mailbox::{
+    FromShard, MAILBOX_MESSAGES_MAX, Removal, ShardIndex, TARGETS_PER_MESSAGE_MAX, ToShard,
+};
 use ringscrape_shard::orders::Order;
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
@@ -24,6 +28,15 @@ use tracing::error;
 /// How long shards may take to finish their logs after the flush deadline: an fsync may be slow.
 const STOP_TIMEOUT_MS: u64 = 30_000;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A large change puts about this many messages into a mailbox at a time. A question to the shard,
+/// such as that of `/metrics`, waits behind them.
+pub(super) const QUEUED_MAX: usize = 16;
+
+/// A part of a change for one shard.
+pub(super) enum Targets {
+    Remove(Vec<Removal>),
+    Add(Vec<CompactAssignment>),
+}
 
 /// The shard threads, and the services that they need from the control thread.
 pub(crate) struct Shards {
@@ -182,19 +195,65 @@ impl Shards {
         }
     }
 
-    /// Sends each shard the targets that it has to remove and add.
-    pub(super) async fn assign(&self, changes: Vec<Change>) {
+    /// The messages that give each shard the targets that it has to remove and add. The shards
+    /// take turns, so that they work at the same time.
+    pub(super) fn messages(changes: Vec<Change>) -> Vec<(ShardIndex, Targets)> {
+        let mut messages = Vec::new();
         for change in merged(changes) {
-            for (shard, (removed, added)) in change.into_iter().enumerate() {
-                for keys in removed.chunks(TARGETS_PER_MESSAGE_MAX) {
-                    self.send(shard, ToShard::Remove(keys.to_vec())).await;
-                }
-                let mut added = added.into_iter().peekable();
-                while added.peek().is_some() {
-                    let part = added.by_ref().take(TARGETS_PER_MESSAGE_MAX).collect();
-                    self.send(shard, ToShard::Add(part)).await;
+            let mut left = Vec::from_iter(
+                change
+                    .into_iter()
+                    .map(|(removed, added)| (removed.into_iter(), added.into_iter())),
+            );
+            while left.iter().any(|(gone, new)| gone.len() + new.len() > 0) {
+                for (shard, (removed, added)) in left.iter_mut().enumerate() {
+                    if removed.len() > 0 {
+                        let part = removed.take(TARGETS_PER_MESSAGE_MAX).collect();
+                        messages.push((shard, Targets::Remove(part)));
+                    } else if added.len() > 0 {
+                        let part = added.take(TARGETS_PER_MESSAGE_MAX).collect();
+                        messages.push((shard, Targets::Add(part)));
+                    }
                 }
             }
+        }
+        messages
+    }
+
+    pub(super) async fn assign(&self, shard: ShardIndex, targets: Targets) {
+        match targets {
+            Targets::Remove(removals) => self.send(shard, ToShard::Remove(removals)).await,
+            Targets::Add(assignments) => self.threads[shard].add(assignments).await,
+        }
+    }
+
+    /// Completes when no shard has more than [`QUEUED_MAX`] messages to read. Cancel safe.
+    pub(super) fn have_room(&self) -> impl Future<Output = ()> + use<> {
+        let needed = MAILBOX_MESSAGES_MAX - QUEUED_MAX;
+        let busy = (self.threads.iter()).filter(|shard| shard.mailbox.capacity() < needed);
+        let busy = Vec::from_iter(busy.map(|shard| shard.mailbox.clone()));
+        async move {
+            // Let the tasks that complete answers run.
+            tokio::task::yield_now().await;
+            for mailbox in busy {
+                // Ignore the error: a shard that has ended reports that itself.
+                drop(mailbox.reserve_many(needed).await);
+            }
+        }
+    }
+
+    /// Asks for the statuses of all targets or those of `job`, with the ones that are still in the
+    /// shards' mailboxes.
+    pub(super) async fn all_statuses(
+        &self,
+        job: Option<JobId>,
+    ) -> impl Future<Output = Option<Vec<Vec<TargetStatus>>>> + Send + use<> {
+        let mailboxes_read = self.ask(|done| ToShard::StatusesOf(Vec::new(), done)).await;
+        let inspector = self.inspector();
+        async move {
+            collect(mailboxes_read).await?;
+            let statuses = timeout(ANSWER_TIMEOUT, inspector.shards().statuses(job)).await;
+            statuses.ok()?.ok()
         }
     }
 

@@ -10,7 +10,8 @@ use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::{JobId, JobVersion, Stage};
 use ringscrape_cluster::view::Active;
 use ringscrape_cluster::{Timeline, View};
-use ringscrape_shard::mailbox::{Assignment, Ending, OwnSlots};
+use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::mailbox::{Ending, OwnSlots};
 use ringscrape_target::Identity;
 use ringscrape_wal::definition::Route;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,9 +68,9 @@ struct Node {
     jobs: Jobs,
     route: Arc<Route>,
     /// The shards' current and next assignment of each key.
-    assigned: BTreeMap<u64, (Assignment, Option<Assignment>)>,
+    assigned: BTreeMap<u64, (CompactAssignment, Option<CompactAssignment>)>,
     /// The assignments and removals sent since the test last cleared them.
-    messages: Vec<(u64, Option<Assignment>, Option<Ending>)>,
+    messages: Vec<(u64, Option<CompactAssignment>, Option<Ending>)>,
 }
 
 impl Node {
@@ -162,7 +163,7 @@ impl Node {
         let Some((first, second)) = self.assigned.get(&key) else {
             return Vec::new();
         };
-        let covers = |assignment: &&Assignment| {
+        let covers = |assignment: &&CompactAssignment| {
             let until = assignment.slots.until.as_ref();
             assignment.slots.from_ms <= slot_ms && until.is_none_or(|until| slot_ms < until.at_ms)
         };
@@ -464,7 +465,7 @@ fn without_a_cluster_everything_is_scraped_from_now_on() {
     a.configure(1, 3_000);
     let ended = a.messages.iter().filter(|(_, _, ending)| ending.is_some());
     assert_eq!(ended.count(), keys(0).len() - keys(1).len());
-    let changed = |(assigned, next): &(Assignment, Option<Assignment>)| {
+    let changed = |(assigned, next): &(CompactAssignment, Option<CompactAssignment>)| {
         assigned.target.interval_ms == 30_000 && assigned.slots.until.is_none() && next.is_none()
     };
     assert!(a.assigned.values().all(changed));

@@ -193,7 +193,7 @@ impl ConfigTrial {
             let begun = Instant::now();
             let changes = self.jobs.set_timeline(Some(timeline.clone()), now_ms);
             let targets = || self.jobs.targets();
-            (self.moves).observe(&timeline, |_, _| false, targets, now_ms);
+            (self.moves).observe_among(&timeline, |_, _| false, targets, now_ms);
             std::hint::black_box(merged(changes));
             begun.elapsed()
         })

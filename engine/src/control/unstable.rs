@@ -2,7 +2,7 @@
 //!
 //! In a cluster, each such change can move the target to another owner. This module does no I/O.
 
-use crate::target::Target;
+use ringscrape_target::CompactTarget;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -19,9 +19,13 @@ pub(super) struct Unstable {
 impl Unstable {
     /// Records an update that replaced the targets `gone` with `new`. Returns a label's name once,
     /// when it reaches `CHANGES_MIN` changes.
-    pub(super) fn observe(&mut self, gone: &[Arc<Target>], new: &[Arc<Target>]) -> Option<String> {
-        let replica = |target: &Arc<Target>| target.spot.replica.index;
-        let gone: HashMap<(&str, u8), &Arc<Target>> = gone
+    pub(super) fn observe(
+        &mut self,
+        gone: &[Arc<CompactTarget>],
+        new: &[Arc<CompactTarget>],
+    ) -> Option<String> {
+        let replica = |target: &Arc<CompactTarget>| target.spot.replica.index;
+        let gone: HashMap<(&str, u8), &Arc<CompactTarget>> = gone
             .iter()
             .map(|target| ((target.scrape_url.as_str(), replica(target)), target))
             .collect();
@@ -48,7 +52,7 @@ impl Unstable {
 }
 
 /// The label whose value is the only difference between two targets.
-fn only_change<'a>(former: &Target, target: &'a Target) -> Option<&'a str> {
+fn only_change<'a>(former: &CompactTarget, target: &'a CompactTarget) -> Option<&'a str> {
     let mut change = None;
     let (mut before, mut after) = (former.labels.iter(), target.labels.iter());
     loop {
@@ -75,7 +79,7 @@ mod tests {
     use crate::target;
     use std::path::Path;
 
-    fn targets(clustering: &str, revision: &str, zone: &str) -> Vec<Arc<Target>> {
+    fn targets(clustering: &str, revision: &str, zone: &str) -> Vec<Arc<CompactTarget>> {
         let text = format!("scrape_configs:\n- job_name: j\n  clustering: {{{clustering}}}\n");
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
         let labels = |n: u32| {
@@ -91,7 +95,8 @@ mod tests {
             labels: Labels::default(),
             objects: None,
         };
-        target::targets(&config.scrape_configs[0], &[Arc::new(group)]).targets
+        let found = target::targets(&config.scrape_configs[0], &[Arc::new(group)]).targets;
+        found.iter().map(|one| Arc::new((&**one).into())).collect()
     }
 
     fn reported(clustering: &str, steps: &[(&str, &str)]) -> Vec<String> {

@@ -4,11 +4,10 @@ use super::unstable::Unstable;
 use crate::config::{ScrapeConfig, settings_hash};
 use crate::discovery::TargetGroup;
 use crate::labels::Labels;
-use crate::target::Target;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
 use ringscrape_shard::mailbox::ForcedError;
-use ringscrape_target::{Identity, IndexChanges, Prepared, TargetSet};
+use ringscrape_target::{CompactTarget, Identity, IndexChanges, Prepared, TargetSet};
 use std::sync::{Arc, LazyLock};
 use tracing::{info, warn};
 
@@ -131,7 +130,7 @@ impl Version {
     }
 
     /// A target with these labels.
-    pub(super) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
+    pub(super) fn with_labels(&self, labels: &Labels) -> Option<&Arc<CompactTarget>> {
         self.found.with_labels(&self.config.job_name, labels)
     }
 
@@ -196,7 +195,7 @@ impl Version {
     }
 
     /// The error with which every scrape of the target must fail, if any.
-    pub(super) fn forced_error(&self, target: &Target) -> Option<ForcedError> {
+    pub(super) fn forced_error(&self, target: &CompactTarget) -> Option<ForcedError> {
         let blocked = target.blocked.as_deref().map(|reason| ForcedError {
             cause: "blocked",
             message: reason.into(),

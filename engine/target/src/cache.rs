@@ -1,14 +1,19 @@
 //! Gives the targets of a job as a list, and relabels only those that are new since the last call.
 
+use crate::list::DROPPED_OF_OBJECTS_DEFAULT;
 use crate::relabeller::Form;
-use crate::set::DROPPED_OF_OBJECTS_DEFAULT;
-use crate::{JobTargets, TargetGroup, TargetSet};
+use crate::{CompactTarget, JobTargets, Target, TargetGroup, TargetSet};
+use ahash::AHashMap;
 use ringscrape_config::ScrapeConfig;
 use std::sync::Arc;
 
 /// The results of relabelling a job's discovered targets.
 #[derive(Debug, Default, Clone)]
-pub struct TargetCache(TargetSet);
+pub struct TargetCache {
+    set: TargetSet,
+    /// The targets that were last returned, by key, each with the one that it was made from.
+    returned: AHashMap<u64, (Arc<CompactTarget>, Arc<Target>)>,
+}
 
 /// Fills caches ahead of their use.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +30,7 @@ impl Progress {
     ) -> bool {
         let _ = has_time;
         for (cache, config) in caches {
-            cache.0.update_in(config, Form::default(), groups, 1);
+            cache.set.update_in(config, Form::default(), groups, 1);
         }
         true
     }
@@ -34,7 +39,7 @@ impl Progress {
 impl TargetCache {
     /// Whether the cached results are valid for these settings.
     pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
-        self.0.holds_for(config)
+        self.set.holds_for(config)
     }
 
     /// Builds the targets of a job from all its groups. Targets that the previous call also
@@ -44,17 +49,15 @@ impl TargetCache {
         config: &Arc<ScrapeConfig>,
         groups: &[Arc<TargetGroup>],
     ) -> JobTargets {
-        self.build(config, groups, DROPPED_OF_OBJECTS_DEFAULT)
-    }
-
-    pub(crate) fn build(
-        &mut self,
-        config: &Arc<ScrapeConfig>,
-        groups: &[Arc<TargetGroup>],
-        dropped_of_objects_default: usize,
-    ) -> JobTargets {
-        self.0.update_in(config, Form::default(), groups, 1);
-        self.0.in_order(dropped_of_objects_default)
+        self.set.update_in(config, Form::default(), groups, 1);
+        let before = std::mem::take(&mut self.returned);
+        self.set.in_order(DROPPED_OF_OBJECTS_DEFAULT, |compact| {
+            let known = before.get(&compact.key.0);
+            let known = known.filter(|(of, _)| Arc::ptr_eq(of, compact));
+            let whole = known.map_or_else(|| compact.to_whole_target(), |(_, one)| one.clone());
+            (self.returned).insert(compact.key.0, (compact.clone(), whole.clone()));
+            whole
+        })
     }
 }
 

@@ -52,15 +52,19 @@ impl Discovered {
     /// Like `builder`, but replaces the contents of `labels`.
     pub(super) fn write_labels(&self, defaults: &Defaults, labels: &mut LabelsBuilder) {
         labels.clear();
-        for (name, value) in self.group.iter().chain(self.own.iter()) {
+        let defaults = || defaults.0.iter().map(|(name, value)| (&**name, &**value));
+        for (name, value) in defaults().chain(self.group.iter()).chain(self.own.iter()) {
             labels.set_text(name, value);
         }
         if let Some(ObjectTarget { object, index }) = self.object.as_deref() {
-            object.write_labels(*index, &mut LabelWriter::new(labels, None));
-        }
-        for (name, value) in &defaults.0 {
-            if labels.get(name).is_none() {
-                labels.set_text(name, value);
+            let mut out = LabelWriter::new(labels, None);
+            object.write_labels(*index, &mut out);
+            if out.may_have_removed_default() {
+                for (name, value) in defaults() {
+                    if labels.get(name).is_none() {
+                        labels.set_text(name, value);
+                    }
+                }
             }
         }
     }
@@ -86,6 +90,10 @@ impl Defaults {
                 add(&format!("{PARAM_PREFIX}{name}"), first);
             }
         }
+        // The first value of a name counts. In order, each label is added at the end.
+        labels.retain(|(_, value)| !value.is_empty());
+        labels.sort_by(|a, b| a.0.cmp(&b.0));
+        labels.dedup_by(|a, b| a.0 == b.0);
         Self(labels)
     }
 }

@@ -1,5 +1,6 @@
 //! Traces what each relabelling rule does to a discovered target.
 
+use crate::compact::Sharing;
 use crate::outcome::Outcome;
 use crate::relabeller::{Form, Relabeller};
 use crate::{Discovered, Target, TargetGroup, size};
@@ -56,9 +57,9 @@ impl Discovered {
     /// The relabelled target is invalid.
     #[doc(hidden)]
     pub fn relabelled(&self, config: &Arc<ScrapeConfig>) -> Result<Option<Arc<Target>>, String> {
-        match Relabeller::new(config, Form::default()).large_target(self) {
+        match relabeller(config).large_target(self) {
             Outcome::Failed(failure) => Err(failure.reason.clone()),
-            outcome => Ok(outcome.targets().next().cloned()),
+            outcome => Ok(outcome.targets().next().map(|one| one.to_whole_target())),
         }
     }
 
@@ -66,11 +67,15 @@ impl Discovered {
     /// no room for more of these. `None` if it is not large.
     #[doc(hidden)]
     pub fn lack_of_room(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
-        match Relabeller::new(config, Form::default()).target(self) {
+        match relabeller(config).target(self) {
             Outcome::Large(large) => Some(size::JobRoom::new(config).refusal(large.added_bytes)),
             _ => None,
         }
     }
+}
+
+fn relabeller(config: &Arc<ScrapeConfig>) -> Relabeller<'_> {
+    Relabeller::new(config, Form::default(), Sharing::default())
 }
 
 impl TargetGroup {

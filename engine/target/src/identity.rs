@@ -1,9 +1,9 @@
 //! Gives a target a key that depends on its labels alone, so that a new URL leaves it on its node
 //! and shard, with its series and its place in the log.
 
-use crate::{Target, place};
+use crate::{CompactTarget, Target, place};
 use ringscrape_cluster::{PlacementKey, TargetKey};
-use ringscrape_config::KeyLabels;
+use ringscrape_config::{KeyLabels, ScrapeConfig};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 
 /// What a target's key is a hash of, besides its job.
@@ -20,9 +20,12 @@ pub enum Identity {
 impl Identity {
     /// Sets the keys of a target that was just built.
     pub(crate) fn apply(self, mut target: Target) -> Target {
-        if self == Self::Labels && !is_placed_by_url(&target) && !has_implied_url(&target) {
-            let url = implied_url(&target.labels);
-            set_keys(&mut target, &url);
+        let (config, labels) = (&target.scrape_config, &target.labels);
+        if self == Self::Labels
+            && !is_placed_by_url(config)
+            && !is_implied_url(&target.scrape_url, labels)
+        {
+            (target.key, target.spot) = keys(config, &implied_url(labels), labels, target.spot);
         }
         target
     }
@@ -34,9 +37,9 @@ fn implied_url(labels: &Labels) -> String {
     ["http://", labels.get("instance"), "/metrics"].concat()
 }
 
-fn has_implied_url(target: &Target) -> bool {
-    let rest = target.scrape_url.strip_prefix("http://");
-    rest.and_then(|rest| rest.strip_suffix("/metrics")) == Some(target.labels.get("instance"))
+fn is_implied_url(url: &str, labels: &Labels) -> bool {
+    let rest = url.strip_prefix("http://");
+    rest.and_then(|rest| rest.strip_suffix("/metrics")) == Some(labels.get("instance"))
 }
 
 /// The key that depends on these labels alone.
@@ -45,42 +48,47 @@ pub(crate) fn key_of_labels(job_name: &str, labels: &Labels) -> u64 {
 }
 
 /// The key of the target's labels, unless that is its own key.
-pub(crate) fn other_key_of_labels(target: &Target) -> Option<u64> {
+pub(crate) fn other_key_of_labels(target: &CompactTarget) -> Option<u64> {
     let key = || key_of_labels(&target.scrape_config.job_name, &target.labels);
-    let key = (!has_implied_url(target)).then(key);
+    let key = (!is_implied_url(&target.scrape_url, &target.labels)).then(key);
     key.filter(|key| *key != target.key.0)
 }
 
 /// The target with the key of its URL, which tells it from others that have the same labels.
-pub(crate) fn told_apart(target: &Target) -> Target {
+pub(crate) fn told_apart(target: &CompactTarget) -> CompactTarget {
     let mut copy = target.clone();
-    set_keys(&mut copy, &target.scrape_url);
+    let config = &target.scrape_config;
+    (copy.key, copy.spot) = keys(config, &target.scrape_url, &target.labels, target.spot);
     copy
 }
 
 /// Whether the job leaves `instance` out when it chooses a target's node. Only the URL then spreads
 /// its targets.
-fn is_placed_by_url(target: &Target) -> bool {
-    let KeyLabels::Without(names) = &target.scrape_config.key_labels else {
+fn is_placed_by_url(config: &ScrapeConfig) -> bool {
+    let KeyLabels::Without(names) = &config.key_labels else {
         return false;
     };
     names.iter().any(|name| name == "instance")
 }
 
-/// Computes a target's key and ring position as if it had this URL. Its scrape times stay.
-fn set_keys(target: &mut Target, url: &str) {
-    let config = &target.scrape_config;
-    target.key = TargetKey::new(&config.job_name, url, target.labels.iter());
+/// The key and ring position that a target at `spot` has with this URL.
+fn keys(
+    config: &ScrapeConfig,
+    url: &str,
+    labels: &Labels,
+    spot: PlacementKey,
+) -> (TargetKey, PlacementKey) {
+    let key = TargetKey::new(&config.job_name, url, labels.iter());
     let position = if config.replica_label.is_empty() {
-        place(config, url, &target.labels, target.key)
+        place(config, url, labels, key)
     } else {
-        let mut labels = LabelsBuilder::from(&target.labels);
+        let mut labels = LabelsBuilder::from(labels);
         labels.retain(|name| name != config.replica_label);
         let labels = labels.to_labels();
         let key = TargetKey::new(&config.job_name, url, labels.iter());
         place(config, url, &labels, key)
     };
-    target.spot = PlacementKey::new(position, target.spot.zone, target.spot.replica);
+    (key, PlacementKey::new(position, spot.zone, spot.replica))
 }
 
 #[cfg(test)]
@@ -101,7 +109,7 @@ mod tests {
         let groups = [group(&[("instance", "h:1")], addresses)];
         let keys_of = |set: &mut TargetSet, identity| {
             set.update(&job(text), identity, &groups, 1);
-            let built = set.in_order(0);
+            let built = set.in_order(0, |one| one.to_whole_target());
             Vec::from_iter(built.targets.iter().map(|one| (one.key, one.spot)))
         };
         let keys = keys_of(&mut TargetSet::default(), identity);

@@ -5,7 +5,7 @@
 //! one counts. Those that remain get the keys of their URLs. So the result does not depend on the
 //! order of updates, and is the same on all nodes.
 
-use crate::Target;
+use crate::CompactTarget;
 use crate::identity::{key_of_labels, other_key_of_labels, told_apart};
 use crate::listing::{Delta, Listing};
 use ahash::{AHashMap, AHashSet};
@@ -23,8 +23,7 @@ const EXAMPLES_MAX: usize = 10_000;
 #[derive(Debug, Clone, Default)]
 pub struct TargetIndex {
     by_key: AHashSet<ByKey>,
-    /// The keys that several discovered targets claim.
-    claims: AHashMap<u64, Claims>,
+    claims: Arc<AllClaims>,
     /// The keys among them that duplicates with different settings claim, so that order matters.
     ordered: AHashSet<u64>,
     /// The key of a target's labels and its own key, for the targets where the two differ.
@@ -45,16 +44,16 @@ pub struct IndexChanges {
     /// The keys whose target has gone, changed or come, roughly in that order. Some may repeat.
     pub keys: Vec<u64>,
     /// Some of the targets that were removed or replaced.
-    pub gone: Vec<Arc<Target>>,
+    pub gone: Vec<Arc<CompactTarget>>,
     /// Some of the targets that were added.
-    pub new: Vec<Arc<Target>>,
+    pub new: Vec<Arc<CompactTarget>>,
     /// The number of listed targets and objects that were relabelled.
     pub relabelled: usize,
 }
 
 /// An entry of a set that is searched by key. It takes half the memory of a map's.
 #[derive(Debug, Clone)]
-struct ByKey(Arc<Target>);
+struct ByKey(Arc<CompactTarget>);
 
 impl Borrow<u64> for ByKey {
     fn borrow(&self) -> &u64 {
@@ -78,14 +77,31 @@ impl Eq for ByKey {}
 
 #[derive(Debug, Clone)]
 struct Claims {
-    targets: Vec<Arc<Target>>,
-    /// The keys under which those that count are in the index.
-    keys: Vec<u64>,
+    targets: Vec<Arc<CompactTarget>>,
+    /// Those that count, as they are in the index.
+    counted: Vec<Arc<CompactTarget>>,
+}
+
+/// The keys that several discovered targets claim.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AllClaims(AHashMap<u64, Claims>);
+
+impl AllClaims {
+    /// All targets that count. Most are in the order of `listing`, in which they also lie in
+    /// memory, so that visiting them is several times faster.
+    pub(crate) fn along<'a>(
+        &'a self,
+        listing: &'a Listing,
+    ) -> impl Iterator<Item = &'a Arc<CompactTarget>> {
+        let listed = listing.targets();
+        let listed = listed.filter(|one| self.0.is_empty() || !self.0.contains_key(&one.key.0));
+        listed.chain(self.0.values().flat_map(|claims| &claims.counted))
+    }
 }
 
 impl Claims {
     /// The first target of each URL, and whether one of the others has different settings.
-    fn distinct(&self) -> (Vec<&Arc<Target>>, bool) {
+    fn distinct(&self) -> (Vec<&Arc<CompactTarget>>, bool) {
         let (mut firsts, mut by_key, mut differ) = (Vec::new(), AHashMap::new(), false);
         for target in &self.targets {
             let first = by_key.entry(target.common_key).or_insert_with(|| {
@@ -100,7 +116,7 @@ impl Claims {
 
 impl TargetIndex {
     /// The target with this key.
-    pub fn get(&self, key: u64) -> Option<&Arc<Target>> {
+    pub fn get(&self, key: u64) -> Option<&Arc<CompactTarget>> {
         self.by_key.get(&key).map(|entry| &entry.0)
     }
 
@@ -120,25 +136,16 @@ impl TargetIndex {
     }
 
     /// All targets, in no order.
-    fn unordered(&self) -> impl Iterator<Item = &Arc<Target>> {
+    fn unordered(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
         self.by_key.iter().map(|entry| &entry.0)
     }
 
-    /// All targets. Most are in the order of `listing`, in which they also lie in memory, so that
-    /// visiting them is several times faster.
-    pub(crate) fn along<'a>(
-        &'a self,
-        listing: &'a Listing,
-    ) -> impl Iterator<Item = &'a Arc<Target>> {
-        let listed = listing
-            .targets()
-            .filter(|one| !self.claims.contains_key(&one.key.0));
-        let claimed = self.claims.values().flat_map(|claims| &claims.keys);
-        listed.chain(claimed.filter_map(|key| self.get(*key)))
+    pub(crate) fn claims(&self) -> &Arc<AllClaims> {
+        &self.claims
     }
 
     /// A target with these labels. `job_name` is the name of the targets' job.
-    pub fn with_labels(&self, job_name: &str, labels: &Labels) -> Option<&Arc<Target>> {
+    pub fn with_labels(&self, job_name: &str, labels: &Labels) -> Option<&Arc<CompactTarget>> {
         let key = key_of_labels(job_name, labels);
         let mut others = self.by_labels.range((key, 0)..=(key, u64::MAX));
         self.get(key).or_else(|| self.get(others.next()?.1))
@@ -167,7 +174,7 @@ impl TargetIndex {
     }
 
     /// A target with a loopback address.
-    pub fn loopback(&self) -> Option<&Arc<Target>> {
+    pub fn loopback(&self) -> Option<&Arc<CompactTarget>> {
         let mut all = self.unordered().take_while(|_| self.loopbacks > 0);
         all.find(|target| target.is_loopback())
     }
@@ -180,7 +187,7 @@ impl TargetIndex {
     }
 
     /// The target that stands for a listed one.
-    pub(crate) fn counterpart(&self, listed: &Target) -> Option<&Arc<Target>> {
+    pub(crate) fn counterpart(&self, listed: &CompactTarget) -> Option<&Arc<CompactTarget>> {
         let same = self.get(listed.key.0);
         let same = same.filter(|target| target.common_key == listed.common_key);
         same.or_else(|| self.get(told_apart(listed).key.0))
@@ -199,7 +206,7 @@ impl TargetIndex {
         };
         let (mut touched, mut withdrawn) = (AHashSet::new(), AHashSet::new());
         for target in &delta.removed {
-            if self.claims.contains_key(&target.key.0) {
+            if self.claims.0.contains_key(&target.key.0) {
                 touched.insert(target.key.0);
                 withdrawn.insert(Arc::as_ptr(target));
             } else {
@@ -208,7 +215,7 @@ impl TargetIndex {
         }
         // Settle these first: a target that was told apart may hold the key of one that is added.
         for key in touched.drain() {
-            if let Some(claims) = self.claims.get_mut(&key) {
+            if let Some(claims) = self.claims_mut().get_mut(&key) {
                 (claims.targets).retain(|one| !withdrawn.contains(&Arc::as_ptr(one)));
             }
             self.note_order(key);
@@ -217,11 +224,12 @@ impl TargetIndex {
         self.by_key.reserve(delta.added.len());
         for target in delta.added {
             let key = target.key.0;
-            if let Some(claims) = self.claims.get_mut(&key) {
-                claims.targets.push(target);
+            if self.claims.0.contains_key(&key) {
+                let claims = self.claims_mut().entry(key);
+                claims.and_modify(|claims| claims.targets.push(target));
             } else if let Some(first) = self.get(key) {
-                let (targets, keys) = (vec![first.clone(), target], vec![key]);
-                self.claims.insert(key, Claims { targets, keys });
+                let (targets, counted) = (vec![first.clone(), target], vec![first.clone()]);
+                self.claims_mut().insert(key, Claims { targets, counted });
             } else {
                 self.insert(target, &mut changes);
                 continue;
@@ -237,15 +245,21 @@ impl TargetIndex {
         if self.by_key.len() < self.by_key.capacity() / 4 {
             self.by_key.shrink_to_fit();
             self.places.shrink_to_fit();
-            self.claims.shrink_to_fit();
+            self.claims_mut().shrink_to_fit();
         }
         changes
+    }
+
+    /// Copies the claims if a [`crate::TargetList`] still has them.
+    fn claims_mut(&mut self) -> &mut AHashMap<u64, Claims> {
+        &mut Arc::make_mut(&mut self.claims).0
     }
 
     /// Records whether the order of the claims to `key` matters.
     fn note_order(&mut self, key: u64) {
         match self
             .claims
+            .0
             .get(&key)
             .is_some_and(|claims| claims.distinct().1)
         {
@@ -260,7 +274,7 @@ impl TargetIndex {
         if self.ordered.is_empty() {
             return;
         }
-        let mut sorted = AHashMap::<u64, Vec<Arc<Target>>>::new();
+        let mut sorted = AHashMap::<u64, Vec<Arc<CompactTarget>>>::new();
         for target in listing
             .targets()
             .filter(|one| self.ordered.contains(&one.key.0))
@@ -268,7 +282,7 @@ impl TargetIndex {
             sorted.entry(target.key.0).or_default().push(target.clone());
         }
         for (key, targets) in sorted {
-            self.claims
+            self.claims_mut()
                 .entry(key)
                 .and_modify(|claims| claims.targets = targets);
         }
@@ -276,16 +290,20 @@ impl TargetIndex {
 
     /// Decides which of the targets that claim `key` count, and under which keys.
     fn settle(&mut self, key: u64, changes: &mut IndexChanges) {
-        let Some(mut claims) = self.claims.remove(&key) else {
+        let Some(mut claims) = self.claims_mut().remove(&key) else {
             return;
         };
-        let counted: Vec<Arc<Target>> = match &claims.distinct().0[..] {
+        let counted: Vec<Arc<CompactTarget>> = match &claims.distinct().0[..] {
             [only] => vec![Arc::clone(only)],
             all => all.iter().map(|one| Arc::new(told_apart(one))).collect(),
         };
         let keys = AHashSet::from_iter(counted.iter().map(|target| target.key.0));
-        for former in claims.keys.iter().filter(|former| !keys.contains(former)) {
-            self.remove(*former, changes);
+        for former in claims
+            .counted
+            .iter()
+            .filter(|one| !keys.contains(&one.key.0))
+        {
+            self.remove(former.key.0, changes);
         }
         let is_contested = claims.targets.len() > 1;
         for target in counted {
@@ -301,12 +319,13 @@ impl TargetIndex {
             }
         }
         if is_contested {
-            claims.keys = keys.into_iter().collect();
-            self.claims.insert(key, claims);
+            claims.counted = Vec::with_capacity(keys.len());
+            (claims.counted).extend(keys.iter().filter_map(|key| self.get(*key).cloned()));
+            self.claims_mut().insert(key, claims);
         }
     }
 
-    fn insert(&mut self, target: Arc<Target>, changes: &mut IndexChanges) {
+    fn insert(&mut self, target: Arc<CompactTarget>, changes: &mut IndexChanges) {
         let (key, spot) = (target.key.0, &target.spot);
         self.digest = self.digest.wrapping_add(target.common_key.0);
         *self

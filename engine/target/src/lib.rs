@@ -7,12 +7,14 @@
 #![forbid(unsafe_code)]
 
 mod cache;
+mod compact;
 mod discovered;
 pub mod explain;
 pub mod groups;
 mod histograms;
 mod identity;
 mod index;
+mod list;
 mod listing;
 mod objects;
 mod outcome;
@@ -21,12 +23,15 @@ mod prefilter;
 mod relabeller;
 mod sample;
 mod set;
+mod settings;
 mod size;
 #[cfg(test)]
 mod tests;
 mod url;
 
 pub use cache::{Progress, TargetCache};
+#[doc(hidden)]
+pub use compact::{CompactTarget, TargetSettings};
 pub use discovered::Discovered;
 pub use groups::TargetGroup;
 pub use histograms::Histograms;
@@ -34,6 +39,8 @@ pub use histograms::Histograms;
 pub use identity::Identity;
 #[doc(hidden)]
 pub use index::{IndexChanges, TargetIndex};
+#[doc(hidden)]
+pub use list::TargetList;
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};
 #[doc(hidden)]
 pub use sample::sample;
@@ -107,61 +114,20 @@ impl Target {
 
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
-        match self.scrape_config.rules.options().offset_ms {
-            None => Slots::of_replica(self.common_key, self.interval_ms, self.spot.replica),
-            Some(offset_ms) => Slots::at_offset(offset_ms, self.interval_ms),
-        }
+        let (config, replica) = (&self.scrape_config, self.spot.replica);
+        slots(config, self.common_key, self.interval_ms, replica)
     }
 
     /// The URL to scrape, in parts.
     #[doc(hidden)]
     pub fn url_parts(&self) -> Cow<'_, TargetUrl> {
-        let implied = self
-            .url
-            .is_blank()
-            .then(|| TargetUrl::implied_by(&self.scrape_url));
-        implied
-            .flatten()
-            .map_or(Cow::Borrowed(&self.url), Cow::Owned)
+        self.url.or_implied_by(&self.scrape_url)
     }
 
     /// Whether the target is scraped over TLS.
     #[doc(hidden)]
     pub fn is_https(&self) -> bool {
         self.scrape_url.starts_with("https://")
-    }
-
-    /// Whether the target's host is a different one on each node.
-    #[doc(hidden)]
-    pub fn is_loopback(&self) -> bool {
-        let host = match self.url.is_blank() {
-            true => url::split_plain(&self.scrape_url).map_or("", |plain| plain.host),
-            false => &self.url.host,
-        };
-        match host.parse::<core::net::IpAddr>() {
-            Ok(address) => address.is_loopback(),
-            Err(_) => host == "localhost" || host.ends_with(".localhost"),
-        }
-    }
-
-    /// Whether two targets with the same key are also equal in all that the key does not cover.
-    #[doc(hidden)]
-    pub fn is_same_as(&self, other: &Self) -> bool {
-        std::ptr::eq(self, other)
-            || self.common_key == other.common_key
-                && self.is_scraped_like(other)
-                && self.discovered == other.discovered
-                && (Arc::ptr_eq(&self.scrape_config, &other.scrape_config)
-                    || self.scrape_config == other.scrape_config)
-    }
-
-    /// Whether two targets with the same URL and labels also got the same settings from their
-    /// labels.
-    fn is_scraped_like(&self, other: &Self) -> bool {
-        (self.interval_ms, self.timeout_ms) == (other.interval_ms, other.timeout_ms)
-            && (self.spot, self.histograms) == (other.spot, other.histograms)
-            && (&self.blocked, &self.zone_name) == (&other.blocked, &other.zone_name)
-            && self.url == other.url
     }
 
     /// Another replica of the same target.
@@ -231,7 +197,16 @@ const UNIX_SOCKET: &str = "__unix_socket__";
 
 /// Builds the targets of one job from all its groups.
 pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTargets {
-    TargetCache::default().build(config, groups, usize::MAX)
+    let mut set = TargetSet::default();
+    set.update_in(config, relabeller::Form::default(), groups, 1);
+    set.in_order(usize::MAX, |target| target.to_whole_target())
+}
+
+fn slots(config: &ScrapeConfig, common_key: TargetKey, interval_ms: u64, of: Replica) -> Slots {
+    match config.rules.options().offset_ms {
+        None => Slots::of_replica(common_key, interval_ms, of),
+        Some(offset_ms) => Slots::at_offset(offset_ms, interval_ms),
+    }
 }
 
 /// The key that decides which node of a cluster scrapes the target.

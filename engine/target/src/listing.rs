@@ -9,8 +9,9 @@
 use crate::objects::Chunk;
 use crate::outcome::{Large, Outcome, Outcomes};
 use crate::relabeller::{Form, Relabeller};
+use crate::settings::{Difference, Settings};
 use crate::size::JobRoom;
-use crate::{Discovered, Target, TargetGroup, parallel};
+use crate::{CompactTarget, Discovered, TargetGroup, parallel};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
@@ -20,24 +21,6 @@ use std::sync::Arc;
 const PART_TARGETS_MAX: usize = 256;
 /// The least work for which a further thread is started.
 const ITEMS_PER_THREAD_MIN: usize = 2_000;
-
-/// All that a target's outcome depends on, besides its discovered labels.
-#[derive(Debug, Clone)]
-struct Settings {
-    /// The job's settings as given, and without the discovery sources. Targets share the latter.
-    given: Arc<ScrapeConfig>,
-    config: Arc<ScrapeConfig>,
-    form: Form,
-}
-
-/// How a job's settings differ from those of the previous listing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Difference {
-    None,
-    /// Only in what makes targets of discovered labels, so that some targets may stay the same.
-    Rules,
-    Other,
-}
 
 /// The outcomes of all discovered targets of a job. It is immutable.
 #[derive(Debug, Default)]
@@ -81,8 +64,8 @@ enum Item<'a> {
 /// The targets that an update removes and adds. They may have equal keys.
 #[derive(Debug, Default)]
 pub(crate) struct Delta {
-    pub(crate) removed: Vec<Arc<Target>>,
-    pub(crate) added: Vec<Arc<Target>>,
+    pub(crate) removed: Vec<Arc<CompactTarget>>,
+    pub(crate) added: Vec<Arc<CompactTarget>>,
     /// The number of targets and objects that were relabelled.
     pub(crate) relabelled: usize,
 }
@@ -170,6 +153,7 @@ impl<'a> Pending<'a> {
         let outcome = |index| match self.before(index) {
             None => self.input.relabel(index, relabeller),
             Some(before) if difference == Difference::None => before.clone(),
+            Some(before) if difference == Difference::Scraping => relabeller.adopt(before),
             Some(before) => match self.input.relabel(index, relabeller) {
                 fresh if difference == Difference::Rules && fresh.is_like(before) => before.clone(),
                 fresh => fresh,
@@ -204,17 +188,6 @@ impl Delta {
     }
 }
 
-/// A copy of `config` without its discovery sources, which have no effect on relabelling.
-fn without_sources(config: &ScrapeConfig) -> ScrapeConfig {
-    ScrapeConfig {
-        static_configs: Vec::new(),
-        file_sd_configs: Vec::new(),
-        http_sd_configs: Vec::new(),
-        sd_configs: Vec::new(),
-        ..config.clone()
-    }
-}
-
 impl Listing {
     /// The job's settings without its discovery sources.
     pub(crate) fn config(&self) -> Option<&Arc<ScrapeConfig>> {
@@ -223,45 +196,15 @@ impl Listing {
 
     /// Whether the outcomes are valid for these settings.
     pub(crate) fn holds_for(&self, given: &Arc<ScrapeConfig>) -> bool {
-        self.settings.as_ref().is_some_and(|own| {
-            Arc::ptr_eq(&own.given, given) || *own.config == without_sources(given)
-        })
+        self.settings
+            .as_ref()
+            .is_some_and(|own| own.hold_for(given))
     }
 
     /// Whether it lists these very groups, in this form.
     pub(crate) fn has(&self, form: Form, groups: &[Arc<TargetGroup>]) -> bool {
         self.settings.as_ref().is_some_and(|own| own.form == form)
             && (self.groups.iter().map(Arc::as_ptr)).eq(groups.iter().map(Arc::as_ptr))
-    }
-
-    fn compare(&self, given: &Arc<ScrapeConfig>, form: Form) -> (Settings, Difference) {
-        let own = self.settings.as_ref();
-        let (config, difference) = match own {
-            Some(own) if self.holds_for(given) => match own.form == form {
-                true => (own.config.clone(), Difference::None),
-                false => (own.config.clone(), Difference::Rules),
-            },
-            _ => {
-                let config = without_sources(given);
-                let with_own_rules = |own: &Settings| ScrapeConfig {
-                    relabel_configs: own.config.relabel_configs.clone(),
-                    ..config.clone()
-                };
-                match own.is_some_and(|own| form.is_compact && *own.config == with_own_rules(own)) {
-                    true => (Arc::new(config), Difference::Rules),
-                    false => (Arc::new(config), Difference::Other),
-                }
-            }
-        };
-        let given = given.clone();
-        (
-            Settings {
-                given,
-                config,
-                form,
-            },
-            difference,
-        )
     }
 
     /// The listing of `groups` under these settings, and how its targets differ from this one's.
@@ -271,18 +214,24 @@ impl Listing {
         groups: &[Arc<TargetGroup>],
         threads: usize,
     ) -> (Self, Delta) {
-        let (settings, difference) = self.compare(given, form);
+        let (settings, difference) = Settings::after(self.settings.as_ref(), given, form);
         let mut delta = Delta::default();
         let (mut parts, pending) = self.match_parts(groups, difference, &mut delta);
+        let mut built = 0;
         for one in &pending {
-            let known = one.before.iter().flatten();
-            let known = known.filter(|_| difference == Difference::None).count();
-            delta.relabelled += one.input.len() - known;
+            let (all, known) = (one.input.len(), one.before.iter().flatten().count());
+            let (changed, relabelled) = match difference {
+                Difference::None => (all - known, all - known),
+                Difference::Scraping => (all, all - known),
+                Difference::Rules | Difference::Other => (all, all),
+            };
+            built += changed;
+            delta.relabelled += relabelled;
         }
         let finished = parallel::map(
             &pending,
-            threads.min(delta.relabelled / ITEMS_PER_THREAD_MIN),
-            || Relabeller::new(&settings.config, form),
+            threads.min(built / ITEMS_PER_THREAD_MIN),
+            || settings.relabeller(),
             |relabeller, one| one.finish(difference, relabeller),
         );
         for (one, part) in pending.into_iter().zip(finished) {
@@ -373,8 +322,7 @@ impl Listing {
             keys.insert(large.common_key);
             let known = known.and_then(|known| known.get(&large.discovered));
             let outcome = known.cloned().unwrap_or_else(|| {
-                let mut relabeller = Relabeller::new(&settings.config, settings.form);
-                let outcome = relabeller.large_target(&large.discovered);
+                let outcome = settings.relabeller().large_target(&large.discovered);
                 delta.add(&outcome);
                 outcome
             });
@@ -388,7 +336,7 @@ impl Listing {
     }
 
     /// All valid targets in order, duplicates included.
-    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
         let each = self.parts.iter().flat_map(Part::each);
         let mut seen = AHashSet::new();
         let each = each.filter_map(move |one| match one {

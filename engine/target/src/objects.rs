@@ -4,8 +4,10 @@
 //! A large Kubernetes cluster has a million targets with 3 kB of labels each, and the rules drop
 //! most of them. Here the labels exist only while a target is relabelled or shown.
 
+use crate::META_PREFIX;
 use ringscrape_model::labels::{LabelsBuilder, Value};
 use std::any::Any;
+use std::borrow::Cow;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -28,11 +30,24 @@ pub trait Object: Any + Send + Sync {
 pub struct LabelWriter<'a> {
     labels: &'a mut LabelsBuilder,
     only: Option<&'a [String]>,
+    /// Reused for each label's name.
+    name: Vec<u8>,
+    may_have_removed_default: bool,
 }
 
 impl<'a> LabelWriter<'a> {
     pub(crate) fn new(labels: &'a mut LabelsBuilder, only: Option<&'a [String]>) -> Self {
-        Self { labels, only }
+        Self {
+            labels,
+            only,
+            name: Vec::new(),
+            may_have_removed_default: false,
+        }
+    }
+
+    /// Whether a label for which a job may have a default was set to an empty value.
+    pub(crate) fn may_have_removed_default(&self) -> bool {
+        self.may_have_removed_default
     }
 
     /// Sets the label whose name is the concatenation of `name`. `value` is called only if that
@@ -45,9 +60,13 @@ impl<'a> LabelWriter<'a> {
             rest.is_some_and(<[u8]>::is_empty)
         };
         if self.only.is_none_or(|only| only.iter().any(is_name)) {
-            let value = Value::Text(value());
-            self.labels
-                .set(&String::from_utf8_lossy(&name.concat()), value);
+            self.name.clear();
+            name.iter().for_each(|part| self.name.extend(*part));
+            let valid = str::from_utf8(&self.name);
+            let name = valid.map_or_else(|_| String::from_utf8_lossy(&self.name), Cow::Borrowed);
+            let value = value();
+            self.may_have_removed_default |= value.is_empty() && !name.starts_with(META_PREFIX);
+            self.labels.set(&name, Value::Text(value));
         }
     }
 }
@@ -123,6 +142,52 @@ impl ObjectList {
             }
         }
         self.chunks = chunks;
+    }
+
+    /// Removes the object with this `key`, if there is one. The list must be sorted by `key_of`.
+    #[doc(hidden)]
+    pub fn remove_sorted(&mut self, key: u64, key_of: &dyn Fn(&dyn Object) -> u64) {
+        let after = (self.chunks).partition_point(|chunk| key_of(&*chunk[0]) <= key);
+        let Some(at) = after.checked_sub(1) else {
+            return;
+        };
+        let chunk = &mut self.chunks[at];
+        let Ok(position) = chunk.binary_search_by_key(&key, |object| key_of(&**object)) else {
+            return;
+        };
+        self.target_count -= Arc::make_mut(chunk).remove(position).target_count();
+        self.len -= 1;
+        if chunk.is_empty() {
+            self.chunks.remove(at);
+        } else {
+            self.merge_with_previous(at + 1);
+        }
+        self.merge_with_previous(at);
+    }
+
+    /// Appends the chunk `at` to the one before it, if there is room.
+    fn merge_with_previous(&mut self, at: usize) {
+        if let Some([previous, chunk]) = self.chunks.get_mut(at.saturating_sub(1)..=at)
+            && previous.len() + chunk.len() <= CHUNK_OBJECTS_MAX
+        {
+            Arc::make_mut(previous).extend(chunk.iter().cloned());
+            self.chunks.remove(at);
+        }
+    }
+
+    /// Replaces the objects for which `replacement` gives another one.
+    #[doc(hidden)]
+    pub fn replace(&mut self, replacement: impl Fn(&dyn Object) -> Option<Arc<dyn Object>>) {
+        for chunk in &mut self.chunks {
+            for position in 0..chunk.len() {
+                if let Some(fresh) = replacement(&*chunk[position]) {
+                    self.target_count += fresh.target_count();
+                    self.target_count -= chunk[position].target_count();
+                    self.pushed += 1;
+                    Arc::make_mut(chunk)[position] = fresh;
+                }
+            }
+        }
     }
 
     /// How many targets the objects have together.

@@ -1,6 +1,6 @@
 //! The result of relabelling one listed target, or all targets of one discovered object.
 
-use crate::{Discovered, Target};
+use crate::{CompactTarget, Discovered};
 use ringscrape_cluster::TargetKey;
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub(crate) enum Outcome {
     /// `relabel_configs` dropped all.
     Dropped,
-    Target(Arc<Target>),
+    Target(Arc<CompactTarget>),
     Failed(Arc<Failure>),
     Large(Arc<Large>),
     /// Replicas, or the targets of an object, in order. None of them is `Dropped` or `Several`.
@@ -59,19 +59,20 @@ impl Outcome {
     }
 
     /// The valid targets, except the large ones.
-    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
         self.each().iter().filter_map(|one| match one {
             Self::Target(target) => Some(target),
             _ => None,
         })
     }
 
-    /// The discovered targets that were not dropped.
-    pub(crate) fn kept(&self) -> impl Iterator<Item = &Discovered> {
-        self.each().iter().filter_map(|one| match one {
-            Self::Target(target) => (target.spot.replica.index == 0).then_some(&target.discovered),
-            Self::Failed(failure) => Some(&failure.discovered),
-            Self::Large(large) => Some(&large.discovered),
+    /// For each discovered target that was not dropped, which of its object's targets it is.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = usize> {
+        let index = |one: &Discovered| one.object.as_ref().map_or(0, |target| target.index);
+        self.each().iter().filter_map(move |one| match one {
+            Self::Target(one) => (one.spot.replica.index == 0).then(|| one.index_in_object()),
+            Self::Failed(failure) => Some(index(&failure.discovered)),
+            Self::Large(large) => Some(index(&large.discovered)),
             Self::Dropped | Self::Several(_) => None,
         })
     }
@@ -88,11 +89,7 @@ impl Outcome {
     /// Whether other `relabel_configs` have made the same targets of the same input.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         let is_like = |pair: (&Self, &Self)| match pair {
-            (Self::Target(a), Self::Target(b)) => {
-                (a.key, a.common_key) == (b.key, b.common_key)
-                    && a.is_scraped_like(b)
-                    && a.discovered == b.discovered
-            }
+            (Self::Target(a), Self::Target(b)) => a.key == b.key && a.is_like(b),
             _ => false,
         };
         let (own, others) = (self.each(), other.each());

@@ -1,17 +1,18 @@
 //! Relabels one discovered target, and builds its URL and final labels.
 
+use crate::compact::Sharing;
 use crate::discovered::Defaults;
 use crate::outcome::{Large, Outcome};
 use crate::prefilter::Prefilter;
 use crate::{
-    ADDRESS, Discovered, Histograms, INTERVAL, Identity, META_PREFIX, METRICS_PATH, Object,
+    ADDRESS, CompactTarget, Discovered, Histograms, INTERVAL, Identity, METRICS_PATH, Object,
     PARAM_PREFIX, RESERVED_PREFIX, SCHEME, TIMEOUT, Target, TargetUrl, UNIX_SOCKET, ZONE, place,
     size, url,
 };
 use ringscrape_cluster::member::{JobId, ZoneId};
 use ringscrape_cluster::{PlacementKey, Replica, TargetKey};
 use ringscrape_config::{ScrapeConfig, format_duration, parse_duration_ms};
-use ringscrape_model::labels::LabelsBuilder;
+use ringscrape_model::labels::{LabelsBuilder, Value};
 use ringscrape_model::relabel::{Limit, Verdict};
 use ringscrape_model::shown::shortened;
 use std::sync::Arc;
@@ -23,15 +24,15 @@ const REASON_BYTES_MAX: usize = 400;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Form {
     pub(crate) identity: Identity,
-    /// Whether `Target::url` is left empty where `scrape_url` implies it, and a target is kept when
-    /// other rules give the same one.
-    pub(crate) is_compact: bool,
+    /// Whether a target is kept when other rules give the same one.
+    pub(crate) keeps_equal: bool,
 }
 
 /// Relabels the targets of one job on one thread.
 pub(crate) struct Relabeller<'a> {
     config: &'a Arc<ScrapeConfig>,
     form: Form,
+    sharing: Sharing,
     defaults: Defaults,
     prefilter: Option<Prefilter>,
     /// Reused, so that most labels need no allocation.
@@ -39,10 +40,11 @@ pub(crate) struct Relabeller<'a> {
 }
 
 impl<'a> Relabeller<'a> {
-    pub(crate) fn new(config: &'a Arc<ScrapeConfig>, form: Form) -> Self {
+    pub(crate) fn new(config: &'a Arc<ScrapeConfig>, form: Form, sharing: Sharing) -> Self {
         Self {
             config,
             form,
+            sharing,
             defaults: Defaults::of(config),
             prefilter: None,
             labels: LabelsBuilder::new(),
@@ -66,6 +68,17 @@ impl<'a> Relabeller<'a> {
         let candidates = prefilter.candidates(&**object).into_iter();
         let outcomes = candidates.map(|index| self.target(&Discovered::of_object(object, index)));
         Outcome::of_all(outcomes)
+    }
+
+    /// The outcome under this job's settings, of one under settings that relabel alike.
+    pub(crate) fn adopt(&mut self, outcome: &Outcome) -> Outcome {
+        match outcome {
+            Outcome::Target(target) => {
+                Outcome::Target(Arc::new(target.with_config(self.config, &mut self.sharing)))
+            }
+            Outcome::Several(all) => Outcome::of_all(all.iter().map(|one| self.adopt(one))),
+            other => other.clone(),
+        }
     }
 
     fn relabel(&mut self, discovered: &Discovered, keeps_large: bool) -> Outcome {
@@ -98,15 +111,50 @@ impl<'a> Relabeller<'a> {
             Ok(_) => {}
             Err(reason) => return failed(&reason),
         }
-        if self.form.is_compact && target.url.is_implied_by(&target.scrape_url) {
-            target.url = TargetUrl::BLANK;
-        }
-        let keyed = |target| Outcome::Target(Arc::new(self.form.identity.apply(target)));
+        let mut keyed = |target| {
+            let target = self.form.identity.apply(target);
+            let compact = CompactTarget::new(target, |settings| self.sharing.share(settings));
+            Outcome::Target(Arc::new(compact))
+        };
         if config.replica_label.is_empty() {
             return keyed(target);
         }
         let replicas = Replica::of(config.replication_factor);
         Outcome::of_all(replicas.map(|replica| keyed(target.with_replica(replica))))
+    }
+}
+
+/// The labels that say how a target is scraped. One pass finds them faster than a search for each.
+#[derive(Default)]
+struct Reserved<'a> {
+    address: &'a str,
+    interval: &'a str,
+    timeout: &'a str,
+    scheme: &'a str,
+    path: &'a str,
+    unix_socket: &'a str,
+    zone: &'a str,
+    instance: &'a str,
+}
+
+impl<'a> Reserved<'a> {
+    fn of(labels: &'a LabelsBuilder) -> Self {
+        let mut found = Self::default();
+        for (name, value) in labels.iter() {
+            let Value::Text(text) = value else { continue };
+            match name {
+                ADDRESS => found.address = text,
+                INTERVAL => found.interval = text,
+                TIMEOUT => found.timeout = text,
+                SCHEME => found.scheme = text,
+                METRICS_PATH => found.path = text,
+                UNIX_SOCKET => found.unix_socket = text,
+                ZONE => found.zone = text,
+                "instance" => found.instance = text,
+                _ => {}
+            }
+        }
+        found
     }
 }
 
@@ -120,7 +168,8 @@ fn build(
     if options.lenient_targets {
         complete(config, labels);
     }
-    let address = labels.text(ADDRESS).to_owned();
+    let given = Reserved::of(labels);
+    let (address, scheme) = (given.address, given.scheme);
     if address.is_empty() {
         return Err("no address: `__address__` is empty after relabel_configs".into());
     }
@@ -130,50 +179,48 @@ fn build(
              it holds a \"/\""
         ));
     }
-    let interval_ms = duration(labels, INTERVAL)?;
+    let interval_ms = duration(INTERVAL, given.interval)?;
     if interval_ms < config.interval_min_ms {
         return Err(format!(
             "scrape interval {} is shorter than the job's minimum of {}",
-            labels.text(INTERVAL),
+            given.interval,
             format_duration(config.interval_min_ms)
         ));
     }
-    let mut timeout_ms = duration(labels, TIMEOUT)?;
+    let mut timeout_ms = duration(TIMEOUT, given.timeout)?;
     if options.lenient_targets {
         timeout_ms = timeout_ms.min(interval_ms);
     }
     if timeout_ms > interval_ms {
-        let (timeout, interval) = (labels.text(TIMEOUT), labels.text(INTERVAL));
+        let (timeout, interval) = (given.timeout, given.interval);
         return Err(format!(
             "scrape timeout {timeout} is longer than the scrape interval {interval}"
         ));
     }
     let histograms = Histograms::of_job(&config.rules).overridden_by(labels)?;
-    labels.retain(|name| !name.starts_with(META_PREFIX));
-    let scheme = labels.text(SCHEME).to_owned();
-    if labels.get("instance").is_none() {
-        match options.instance_default_port {
-            true => labels.set_text("instance", &url::with_default_port(&address, &scheme)),
-            false => labels.set_text("instance", &address),
-        }
-    }
     let params = url::encode_query(&query(config, labels));
     let (path, query) = match options.lenient_targets {
-        true => url::split_path(labels.text(METRICS_PATH), &params),
-        false => (url::encode_path(labels.text(METRICS_PATH)), params),
+        true => url::split_path(given.path, &params),
+        false => (url::encode_path(given.path), params),
     };
-    let (mut url, mut blocked) = TargetUrl::new(&scheme, &address, &path, &query);
-    if labels.get(UNIX_SOCKET).is_some() {
+    let (mut url, mut blocked) = TargetUrl::new(scheme, address, &path, &query);
+    if !given.unix_socket.is_empty() {
         match config.rules.is_stored() {
             true => blocked = Some("stored configurations may not use `__unix_socket__`".into()),
-            false => url.unix_socket = Some(std::path::Path::new(labels.text(UNIX_SOCKET)).into()),
+            false => url.unix_socket = Some(std::path::Path::new(given.unix_socket).into()),
         }
     }
-    let scrape_url = url::display(&scheme, &address, &path, &query);
-    let zone_name = Box::<str>::from(labels.text(ZONE));
-    labels.retain(|name| !name.starts_with(RESERVED_PREFIX));
-    // Remove any replica label; `with_replica` sets it for each replica.
-    labels.retain(|name| name != config.replica_label);
+    let scrape_url = url::display(scheme, address, &path, &query);
+    let zone_name = Box::<str>::from(given.zone);
+    if given.instance.is_empty() {
+        let instance = match options.instance_default_port {
+            true => url::with_default_port(address, scheme),
+            false => address.to_owned(),
+        };
+        labels.set_text("instance", &instance);
+    }
+    // Also remove any replica label; `with_replica` sets it for each replica.
+    labels.retain(|name| !name.starts_with(RESERVED_PREFIX) && name != config.replica_label);
     let labels = labels.to_labels();
     let key = TargetKey::new(&config.job_name, &scrape_url, labels.iter());
     Ok(Target {
@@ -223,8 +270,7 @@ fn complete(config: &ScrapeConfig, labels: &mut LabelsBuilder) {
     }
 }
 
-fn duration(labels: &LabelsBuilder, name: &str) -> Result<u64, String> {
-    let text = labels.text(name);
+fn duration(name: &str, text: &str) -> Result<u64, String> {
     match parse_duration_ms(text) {
         None => Err(format!(
             "label `{name}`: {text:?} is not a duration such as 15s or 1m30s"

@@ -9,17 +9,12 @@ use crate::outcome::Outcome;
 use crate::relabeller::Form;
 use crate::size::JobRoom;
 use crate::{
-    Discovered, FAILED_KEPT_MAX, FailedTarget, Identity, IndexChanges, JobTargets, Target,
-    TargetGroup, TargetIndex,
+    CompactTarget, FAILED_KEPT_MAX, FailedTarget, Identity, IndexChanges, JobTargets, Target,
+    TargetGroup, TargetIndex, TargetList,
 };
 use ahash::AHashSet;
 use ringscrape_config::ScrapeConfig;
 use std::sync::Arc;
-
-/// How many dropped targets of an [`crate::ObjectList`] (a source's discovered objects, such as
-/// pods) are shown, unless `keep_dropped_targets` is set. Showing all for a large cluster would
-/// make gigabytes of JSON.
-pub(crate) const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
 
 /// Invalid targets are shown until their discovered labels have this many bytes.
 const FAILED_BYTES_MAX: usize = 4 << 20;
@@ -39,7 +34,7 @@ pub struct TargetSet {
 /// The targets that are left to other jobs.
 #[derive(Debug)]
 struct LeftOut {
-    keys: AHashSet<u64>,
+    keys: Arc<AHashSet<u64>>,
     /// The index without them.
     rest: TargetIndex,
 }
@@ -76,10 +71,10 @@ impl std::ops::Deref for TargetSet {
     }
 }
 
-fn compact(identity: Identity) -> Form {
+fn keeping_equal(identity: Identity) -> Form {
     Form {
         identity,
-        is_compact: true,
+        keeps_equal: true,
     }
 }
 
@@ -93,7 +88,7 @@ impl TargetSet {
         groups: &[Arc<TargetGroup>],
         threads: usize,
     ) -> Prepared {
-        self.prepare_in(config, compact(identity), groups, threads)
+        self.prepare_in(config, keeping_equal(identity), groups, threads)
     }
 
     fn prepare_in(
@@ -139,7 +134,7 @@ impl TargetSet {
         identity: Identity,
         groups: &[Arc<TargetGroup>],
     ) -> bool {
-        self.holds_for(config) && self.listing.has(compact(identity), groups)
+        self.holds_for(config) && self.listing.has(keeping_equal(identity), groups)
     }
 
     /// Applies an update. A small one copies the index if a clone of the set still exists.
@@ -176,7 +171,7 @@ impl TargetSet {
         groups: &[Arc<TargetGroup>],
         threads: usize,
     ) -> IndexChanges {
-        self.update_in(config, compact(identity), groups, threads)
+        self.update_in(config, keeping_equal(identity), groups, threads)
     }
 
     pub(crate) fn update_in(
@@ -207,21 +202,33 @@ impl TargetSet {
         }
         self.left_out = (!keys.is_empty()).then(|| {
             let rest = self.index.without(&keys);
+            let keys = Arc::new(keys);
             Arc::new(LeftOut { keys, rest })
         });
         changed
     }
 
     /// All targets that are not [left out](TargetSet::leave_out), in no certain order.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Target>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
         let hidden = self.left_out.as_ref().map(|left| &left.keys);
         let all = self.with_left_out();
         all.filter(move |target| hidden.is_none_or(|keys| !keys.contains(&target.key.0)))
     }
 
     /// All targets, in no certain order.
-    pub fn with_left_out(&self) -> impl Iterator<Item = &Arc<Target>> {
-        self.index.along(&self.listing)
+    pub fn with_left_out(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
+        self.index.claims().along(&self.listing)
+    }
+
+    /// A snapshot of the targets that are not left out.
+    pub fn list(&self) -> TargetList {
+        TargetList {
+            listing: self.listing.clone(),
+            claims: self.index.claims().clone(),
+            left_out: self.left_out.as_ref().map(|left| left.keys.clone()),
+            given: Vec::new(),
+            len: self.len(),
+        }
     }
 
     /// The keys of all targets, in no certain order.
@@ -252,31 +259,6 @@ impl TargetSet {
             .config()
             .map_or(0, |config| config.target_limit);
         limit > 0 && self.len_without_replicas() > limit
-    }
-
-    /// The dropped targets that are shown.
-    pub fn dropped(&self) -> Vec<Discovered> {
-        self.dropped_up_to(DROPPED_OF_OBJECTS_DEFAULT)
-    }
-
-    fn dropped_up_to(&self, of_objects_default: usize) -> Vec<Discovered> {
-        let limit = self
-            .listing
-            .config()
-            .map_or(0, |config| config.keep_dropped_targets);
-        let most = |default| match limit {
-            0 => default,
-            limit => usize::try_from(limit).unwrap_or(usize::MAX),
-        };
-        let mut dropped = Vec::new();
-        for (_, listed, objects) in self.listing.by_group() {
-            let room = most(usize::MAX).saturating_sub(dropped.len());
-            dropped.extend(listed.iter().flat_map(dropped_of).take(room));
-            let room = most(of_objects_default).saturating_sub(dropped.len());
-            let newest_first = objects.iter().flat_map(dropped_of).rev();
-            dropped.extend(newest_first.take(room));
-        }
-        dropped
     }
 
     /// The invalid targets, in order.
@@ -312,8 +294,12 @@ impl TargetSet {
         })
     }
 
-    /// All targets in the order of their groups.
-    pub(crate) fn in_order(&self, dropped_of_objects_default: usize) -> JobTargets {
+    /// All targets in the order of their groups, as `expand` makes them.
+    pub(crate) fn in_order(
+        &self,
+        dropped_of_objects_default: usize,
+        expand: impl FnMut(&Arc<CompactTarget>) -> Arc<Target>,
+    ) -> JobTargets {
         let mut seen = AHashSet::with_capacity(self.len());
         let listed = self.listing.targets();
         let listed = listed.filter(|one| seen.insert((one.common_key, one.spot.replica.index)));
@@ -330,9 +316,10 @@ impl TargetSet {
         let others = self.len_without_replicas() + self.dropped_count() + self.failed_count();
         JobTargets {
             targets: listed
-                .filter_map(|one| self.counterpart(one).cloned())
+                .filter_map(|one| self.counterpart(one))
+                .map(expand)
                 .collect(),
-            dropped: self.dropped_up_to(dropped_of_objects_default),
+            dropped: self.list().dropped_up_to(dropped_of_objects_default),
             dropped_count: self.dropped_count(),
             failed: failed.collect(),
             failed_count: self.failed_count(),
@@ -340,25 +327,6 @@ impl TargetSet {
             target_limit_exceeded: self.exceeds_limit(),
         }
     }
-}
-
-/// The targets of a part that were dropped.
-fn dropped_of(part: &Part) -> impl DoubleEndedIterator<Item = Discovered> {
-    let outcomes = if part.dropped > 0 {
-        &part.outcomes[..]
-    } else {
-        &[]
-    };
-    outcomes
-        .iter()
-        .enumerate()
-        .flat_map(move |(index, outcome)| {
-            let nth = |kept: &Discovered| kept.object.as_ref().map_or(0, |target| target.index);
-            let kept = Vec::from_iter(outcome.kept().map(nth));
-            let all = 0..part.input.target_count(index);
-            let dropped = all.filter(move |nth| kept.binary_search(nth).is_err());
-            dropped.map(move |nth| part.input.discovered(index, nth))
-        })
 }
 
 #[cfg(test)]

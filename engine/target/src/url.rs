@@ -4,6 +4,7 @@
 //! to build a target's URL. The address is a `host`, `host:port`, `:port` or `[ipv6]:port`. No port
 //! is added to it; only the connection uses the scheme's default port.
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -47,8 +48,14 @@ impl TargetUrl {
         self.path_and_query.is_empty()
     }
 
+    /// These parts, or if they are blank, those of the whole URL.
+    pub(super) fn or_implied_by(&self, whole: &str) -> Cow<'_, Self> {
+        let implied = self.is_blank().then(|| Self::implied_by(whole));
+        implied.flatten().map_or(Cow::Borrowed(self), Cow::Owned)
+    }
+
     /// The parts of a whole URL, if it is simple enough to be split.
-    pub(super) fn implied_by(whole: &str) -> Option<Self> {
+    fn implied_by(whole: &str) -> Option<Self> {
         split_plain(whole).map(|plain| Self {
             scheme: plain.scheme.to_owned(),
             host: plain.host.to_owned(),

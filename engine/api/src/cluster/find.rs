@@ -2,7 +2,7 @@
 
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Action, RuleConfig, Rules, Verdict, with_regex_bytes_max};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 
 /// Identifies targets by URL, `instance` label, hexadecimal key or a set of labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl TargetQuery {
     }
 
     /// Whether `target` matches the query.
-    pub(crate) fn fits(&self, target: &Target) -> bool {
+    pub(crate) fn fits(&self, target: &CompactTarget) -> bool {
         match self {
             Self::Text(text) => target.scrape_url == *text || target.labels.get("instance") == text,
             Self::Key(key) => target.key.0 == *key,
@@ -87,14 +87,24 @@ impl TargetQuery {
 
 /// Whether any label value contains `text`, ignoring case. `text` must be in lower case.
 pub(crate) fn labels_contain(labels: &Labels, text: &str) -> bool {
-    labels
-        .iter()
-        .any(|(_, value)| value.to_lowercase().contains(text))
+    labels.iter().any(|(_, value)| contains(value, text))
+}
+
+fn contains(value: &str, text: &str) -> bool {
+    let may_be_upper = |byte: u8| byte.is_ascii_uppercase() | !byte.is_ascii();
+    // Unlike `any`, this looks at many bytes at once.
+    match value
+        .bytes()
+        .fold(false, |found, byte| found | may_be_upper(byte))
+    {
+        true => value.to_lowercase().contains(text),
+        false => value.contains(text),
+    }
 }
 
 /// Whether the target's URL or a final label value contains the lower-case `text`, ignoring case.
-pub(crate) fn target_contains(target: &Target, text: &str) -> bool {
-    target.scrape_url.to_lowercase().contains(text) || labels_contain(&target.labels, text)
+pub(crate) fn target_contains(target: &CompactTarget, text: &str) -> bool {
+    contains(&target.scrape_url, text) || labels_contain(&target.labels, text)
 }
 
 /// Limits on the number of matchers and the compiled regex size of one request.

@@ -2,10 +2,13 @@
 //! ownership timeline.
 
 use super::peers::Peers;
+use super::targets::FleetTargets;
 use super::view::NextOwner;
+use ahash::AHashMap;
+use ringscrape_cluster::member::JobId;
+use ringscrape_cluster::view::JobRing;
 use ringscrape_cluster::{Timeline, View};
-use ringscrape_target::Target;
-use std::cmp::Ordering;
+use ringscrape_target::{CompactTarget, Target, TargetList};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -16,7 +19,8 @@ pub struct Fleet {
     pub me: Arc<str>,
     /// The time of the snapshot.
     pub now_ms: i64,
-    /// All active targets that this node's discovery knows, whoever owns them.
+    /// All active targets that this node's discovery knows, whoever owns them. A running engine
+    /// leaves this empty, and gives its API a snapshot that needs no copy of each target.
     pub targets: Vec<Arc<Target>>,
     /// Target ownership over time. `None` without a cluster, where this node owns everything.
     pub timeline: Option<Arc<Timeline>>,
@@ -37,14 +41,67 @@ pub(super) struct Tenure {
     pub(super) next: Option<NextOwner>,
 }
 
+/// Who owns the targets of one job. It is faster than asking [`Fleet`] about each.
+#[derive(Clone, Copy)]
+pub(super) enum JobOwners<'a> {
+    /// This node, which has this name, scrapes the job for itself.
+    Local(&'a str),
+    /// The ring is `None` if no member has the job.
+    Shared(&'a View, Option<&'a JobRing>),
+}
+
+impl<'a> JobOwners<'a> {
+    pub(super) fn in_view(view: &'a View, job_name: &str) -> Self {
+        Self::Shared(view, view.job(JobId::new(job_name)))
+    }
+
+    /// The owner's index among the members; 0 if the job is local.
+    pub(super) fn index_of(self, target: &CompactTarget) -> Option<u32> {
+        match self {
+            Self::Local(_) => (target.spot.replica.index == 0).then_some(0),
+            Self::Shared(_, ring) => ring?.owner_of(&target.spot),
+        }
+    }
+
+    pub(super) fn name(self, index: u32) -> &'a str {
+        match self {
+            Self::Local(me) => me,
+            Self::Shared(view, _) => &view.members()[index as usize].name,
+        }
+    }
+
+    pub(super) fn of(self, target: &CompactTarget) -> Option<&'a str> {
+        self.index_of(target).map(|index| self.name(index))
+    }
+
+    /// For each pair of an owner here and one in `then`, how many of the targets have it.
+    pub(super) fn compare(
+        self,
+        then: Self,
+        targets: &TargetList,
+    ) -> impl Iterator<Item = (Option<&'a str>, Option<&'a str>, u64)> + use<'a> {
+        let mut counts = AHashMap::<_, u64>::new();
+        targets.iter().for_each(|target| {
+            let owners = (self.index_of(target), then.index_of(target));
+            *counts.entry(owners).or_default() += 1;
+        });
+        counts
+            .into_iter()
+            .map(move |((a, b), count)| (a.map(|a| self.name(a)), b.map(|b| then.name(b)), count))
+    }
+}
+
 impl Fleet {
-    /// Sorts the targets by job and URL: the order in which they are shown.
-    pub(crate) fn sort(&mut self) {
-        (self.targets).sort_by(|a, b| by_job(a, b).then_with(|| by_url(a, b)));
+    /// Who owns a job's targets now.
+    pub(super) fn owners_of(&self, job_name: &str) -> JobOwners<'_> {
+        match self.view().filter(|_| !self.local_jobs.contains(job_name)) {
+            Some(view) => JobOwners::in_view(view, job_name),
+            None => JobOwners::Local(&self.me),
+        }
     }
 
     /// Whether this node scrapes the target regardless of cluster membership.
-    pub(super) fn is_local(&self, target: &Target) -> bool {
+    pub(super) fn is_local(&self, target: &CompactTarget) -> bool {
         self.timeline.is_none() || self.local_jobs.contains(&target.scrape_config.job_name)
     }
 
@@ -62,7 +119,7 @@ impl Fleet {
     }
 
     /// Who owns a target now.
-    pub(crate) fn owner(&self, target: &Target) -> Option<&str> {
+    pub(crate) fn owner(&self, target: &CompactTarget) -> Option<&str> {
         match self.view() {
             Some(view) if !self.is_local(target) => owner_in(view, target),
             _ => (target.spot.replica.index == 0).then_some(&*self.me),
@@ -70,14 +127,22 @@ impl Fleet {
     }
 
     /// Whether the target is unscraped because no member has capacity for it.
-    pub(super) fn is_refused(&self, target: &Target) -> bool {
+    pub(super) fn is_refused(&self, target: &CompactTarget) -> bool {
         let view = self.view().filter(|_| !self.is_local(target));
         let ring = view.and_then(|view| view.job(target.job));
         ring.is_some_and(|ring| ring.is_refused(&target.spot))
     }
 
+    /// The target's next agreed owner, and from when on.
+    pub(super) fn next_owner(&self, target: &CompactTarget) -> Option<(Option<&str>, i64)> {
+        let views = self.timeline.as_ref()?.views().iter().skip(1);
+        let future = views.filter(|(from_ms, _)| *from_ms > self.now_ms && !self.is_local(target));
+        let mut owners = future.map(|(from_ms, view)| (owner_in(view, target), *from_ms));
+        owners.find(|(then, _)| *then != self.owner(target))
+    }
+
     /// Returns the target's current, previous and next owner, with the times of the changes.
-    pub(super) fn tenure(&self, target: &Target) -> Tenure {
+    pub(super) fn tenure(&self, target: &CompactTarget) -> Tenure {
         let Some(timeline) = self.timeline.as_ref().filter(|_| !self.is_local(target)) else {
             return Tenure {
                 owner: self.owner(target).map(String::from),
@@ -88,7 +153,7 @@ impl Fleet {
         let after = views
             .partition_point(|(from_ms, _)| *from_ms <= self.now_ms)
             .max(1);
-        let (past, future) = views.split_at(after.min(views.len()));
+        let past = &views[..after.min(views.len())];
         let owner = past.last().and_then(|(_, view)| owner_in(view, target));
         let mut since_ms = None;
         let mut before = None;
@@ -102,12 +167,9 @@ impl Fleet {
             }
             later_ms = Some(*from_ms);
         }
-        let next = future.iter().find_map(|(from_ms, view)| {
-            let then = owner_in(view, target);
-            (then != owner).then(|| NextOwner {
-                owner: then.map(String::from),
-                from_ms: *from_ms,
-            })
+        let next = self.next_owner(target).map(|(owner, from_ms)| NextOwner {
+            owner: owner.map(String::from),
+            from_ms,
         });
         Tenure {
             owner: owner.map(String::from),
@@ -118,27 +180,13 @@ impl Fleet {
     }
 }
 
-/// The order in which jobs are shown.
-pub(super) fn by_job(a: &Target, b: &Target) -> Ordering {
-    match a.job == b.job {
-        true => Ordering::Equal,
-        false => a.scrape_config.job_name.cmp(&b.scrape_config.job_name),
-    }
-}
-
-/// The order in which the targets of one job are shown.
-pub(super) fn by_url(a: &Target, b: &Target) -> Ordering {
-    let rest = |target: &Target| (target.common_key, target.spot.replica);
-    (a.scrape_url.cmp(&b.scrape_url)).then_with(|| rest(a).cmp(&rest(b)))
-}
-
 /// The target's owner in `view`.
-pub(super) fn owner_in<'a>(view: &'a View, target: &Target) -> Option<&'a str> {
+pub(super) fn owner_in<'a>(view: &'a View, target: &CompactTarget) -> Option<&'a str> {
     view.owner_of(target.job, &target.spot)
 }
 
 /// A prefix for messages that names the replica; empty without replication.
-pub(super) fn replica_prefix(target: &Target) -> String {
+pub(super) fn replica_prefix(target: &CompactTarget) -> String {
     let replica = target.spot.replica;
     match replica.count {
         0 | 1 => String::new(),
@@ -147,7 +195,7 @@ pub(super) fn replica_prefix(target: &Target) -> String {
 }
 
 /// Why a target of a clustered job has no owner in `view`.
-pub(super) fn why_unowned(view: &View, target: &Target) -> String {
+pub(super) fn why_unowned(view: &View, target: &CompactTarget) -> String {
     let name = &target.scrape_config.job_name;
     match view.job(target.job) {
         None => format!("no active member has job {name}"),
@@ -167,10 +215,12 @@ pub(super) fn why_unowned(view: &View, target: &Target) -> String {
 
 /// Counts the targets that no member has capacity for, and returns the URL of the first.
 pub fn refused_targets(fleet: &Fleet) -> (u64, String) {
-    let mut refused = fleet
-        .targets
-        .iter()
-        .filter(|target| fleet.is_refused(target));
+    refused_among(fleet, &FleetTargets::of(&fleet.targets))
+}
+
+/// Like [`refused_targets`], for `targets` instead of those in `fleet`.
+pub fn refused_among(fleet: &Fleet, targets: &FleetTargets) -> (u64, String) {
+    let mut refused = targets.iter().filter(|target| fleet.is_refused(target));
     let first = refused.next();
     let url = first.map_or(String::new(), |target| target.scrape_url.clone());
     (u64::from(first.is_some()) + refused.count() as u64, url)

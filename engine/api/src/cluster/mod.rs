@@ -1,8 +1,8 @@
 //! The cluster API: reports members, target ownership and moves of targets between nodes.
 //!
-//! `view` defines the JSON types, which the command-line tool also reads. `fleet` is the snapshot
-//! of targets and their owners that the control loop provides. `ownership`, `pages` and `status`
-//! are pure functions from that snapshot to the JSON types.
+//! `view` defines the JSON types, which the command-line tool also reads. `targets` and `fleet` are
+//! the snapshots of targets and their owners that the control loop provides. `ownership`, `pages`
+//! and `status` are pure functions from these to the JSON types.
 
 mod commands;
 mod find;
@@ -16,6 +16,7 @@ pub mod peers;
 mod ring;
 mod routes;
 pub mod status;
+mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
@@ -24,4 +25,7 @@ pub(crate) use find::{Selector, TargetQuery, labels_contain, target_contains};
 pub use fleet::{Fleet, refused_targets};
 pub(crate) use ownership::{owners, what_if};
 pub(crate) use routes::routes;
+pub(crate) use targets::{by_url, first_sorted};
 pub use view::*;
+#[doc(hidden)]
+pub use {fleet::refused_among, targets::FleetTargets};

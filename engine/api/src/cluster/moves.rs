@@ -1,7 +1,8 @@
 //! History of ownership changes: how many targets moved, between which nodes and why.
 
-use super::fleet::owner_in;
+use super::fleet::JobOwners;
 use super::status::causes;
+use super::targets::FleetTargets;
 use super::view::{Flow, MoveView};
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_target::Target;
@@ -32,6 +33,19 @@ impl MoveLog {
         timeline: &Timeline,
         has_crashed: impl Fn(&str, i64) -> bool,
         targets: impl Fn() -> Vec<Arc<Target>>,
+        now_ms: i64,
+    ) {
+        let targets = || FleetTargets::of(&targets());
+        self.observe_among(timeline, has_crashed, targets, now_ms);
+    }
+
+    /// Like [`MoveLog::observe`], with the targets in the form that a running engine has.
+    #[doc(hidden)]
+    pub fn observe_among(
+        &mut self,
+        timeline: &Timeline,
+        has_crashed: impl Fn(&str, i64) -> bool,
+        targets: impl Fn() -> FleetTargets,
         now_ms: i64,
     ) {
         self.moves.retain(|one| one.at_ms > now_ms - KEPT_MS);
@@ -123,12 +137,15 @@ fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> M
     }
 }
 
-fn flows(before: &View, after: &View, targets: &[Arc<Target>]) -> Vec<Flow> {
+fn flows(before: &View, after: &View, targets: &FleetTargets) -> Vec<Flow> {
     let mut counts = BTreeMap::<(Option<&str>, Option<&str>), u64>::new();
-    for target in targets {
-        let (from, to) = (owner_in(before, target), owner_in(after, target));
-        if from != to {
-            *counts.entry((from, to)).or_default() += 1;
+    for job in targets.jobs() {
+        let [before, after] = [before, after].map(|view| JobOwners::in_view(view, job.job_name()));
+        for (from, to, count) in before
+            .compare(after, job)
+            .filter(|(from, to, _)| from != to)
+        {
+            *counts.entry((from, to)).or_default() += count;
         }
     }
     let mut flows: Vec<Flow> = (counts.into_iter())

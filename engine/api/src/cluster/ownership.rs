@@ -1,11 +1,12 @@
 //! Explains target ownership: who owns a target, why, since when, and who would if a node left.
 
 use super::find::TargetQuery;
-use super::fleet::{Fleet, owner_in, replica_prefix, why_unowned};
+use super::fleet::{Fleet, JobOwners, owner_in, replica_prefix, why_unowned};
+use super::targets::{FleetTargets, by_url, first_sorted};
 use super::view::{OwnerView, OwnersView, WhatIfNode, WhatIfView, WithoutView};
 use ringscrape_cluster::View;
 use ringscrape_cluster::view::{Active, PlacedBy, ZoneFit};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::collections::BTreeMap;
 
 /// Maximum number of owners in one response.
@@ -16,19 +17,20 @@ pub(super) const OWNERS_MAX: usize = 100;
 /// # Errors
 /// `without` is not an active member.
 pub(crate) fn owners(
-    fleet: &mut Fleet,
+    (fleet, targets): (&Fleet, &FleetTargets),
     query: &TargetQuery,
     without: Option<&str>,
 ) -> Result<OwnersView, String> {
-    fleet.sort();
     let left = without
         .map(|node| Ok::<_, String>((node, after_leave(fleet, node)?)))
         .transpose()?;
     let mut matched = 0;
     let mut owners = Vec::new();
-    for target in fleet.targets.iter().filter(|target| query.fits(target)) {
-        matched += 1;
-        if owners.len() < OWNERS_MAX {
+    for job in targets.jobs() {
+        let fitting = job.iter().filter(|target| query.fits(target));
+        let fitting = fitting.inspect(|_| matched += 1);
+        let room = OWNERS_MAX - owners.len();
+        for target in first_sorted(fitting, room, |a, b| by_url(a, b), |_| true) {
             let left = left.as_ref().map(|(node, view)| (*node, view));
             owners.push(owner_of(fleet, target, left));
         }
@@ -41,7 +43,7 @@ pub(crate) fn owners(
     })
 }
 
-fn owner_of(fleet: &Fleet, target: &Target, left: Option<(&str, &View)>) -> OwnerView {
+fn owner_of(fleet: &Fleet, target: &CompactTarget, left: Option<(&str, &View)>) -> OwnerView {
     let tenure = fleet.tenure(target);
     let without = left.map(|(node, view)| WithoutView {
         node: node.to_owned(),
@@ -62,7 +64,7 @@ fn owner_of(fleet: &Fleet, target: &Target, left: Option<(&str, &View)>) -> Owne
 }
 
 /// Why the target has its owner, in one sentence.
-fn why(fleet: &Fleet, target: &Target) -> String {
+fn why(fleet: &Fleet, target: &CompactTarget) -> String {
     let Some(view) = fleet.view() else {
         return why_unclustered(target);
     };
@@ -96,7 +98,7 @@ fn why(fleet: &Fleet, target: &Target) -> String {
 }
 
 /// Why a node without a cluster does or does not scrape the target.
-pub(super) fn why_unclustered(target: &Target) -> String {
+pub(super) fn why_unclustered(target: &CompactTarget) -> String {
     match target.spot.replica.count {
         0 | 1 => "this node runs without a cluster: it scrapes all of its targets".to_owned(),
         _ => format!(
@@ -107,7 +109,7 @@ pub(super) fn why_unclustered(target: &Target) -> String {
 }
 
 /// The placement rule that chose the target's owner.
-fn why_placed(view: &View, target: &Target) -> String {
+fn why_placed(view: &View, target: &CompactTarget) -> String {
     let Some(agreed) = view.job(target.job) else {
         return String::new();
     };
@@ -142,7 +144,10 @@ fn why_placed(view: &View, target: &Target) -> String {
 ///
 /// # Errors
 /// `leave` is not an active member.
-pub(crate) fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> {
+pub(crate) fn what_if(
+    (fleet, targets): (&Fleet, &FleetTargets),
+    leave: &str,
+) -> Result<WhatIfView, String> {
     let after = after_leave(fleet, leave)?;
     let mut nodes = BTreeMap::<&str, WhatIfNode>::new();
     for member in fleet.view().into_iter().flat_map(|view| view.members()) {
@@ -150,24 +155,25 @@ pub(crate) fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> 
     }
     let mut result = WhatIfView {
         leave: leave.to_owned(),
-        targets: fleet.targets.len() as u64,
+        targets: targets.len() as u64,
         ..WhatIfView::default()
     };
-    for target in fleet
-        .targets
-        .iter()
-        .filter(|target| !fleet.is_local(target))
-    {
-        let owner = fleet.owner(target);
-        let owner_then = owner_in(&after, target);
-        if let Some(node) = owner.and_then(|owner| nodes.get_mut(owner)) {
-            node.before += 1;
+    for job in targets.jobs() {
+        let now @ JobOwners::Shared(..) = fleet.owners_of(job.job_name()) else {
+            continue;
+        };
+        for (owner, owner_then, count) in
+            now.compare(JobOwners::in_view(&after, job.job_name()), job)
+        {
+            if let Some(node) = owner.and_then(|owner| nodes.get_mut(owner)) {
+                node.before += count;
+            }
+            match owner_then.and_then(|owner| nodes.get_mut(owner)) {
+                Some(node) => node.after += count,
+                None => result.unowned += count,
+            }
+            result.moved += if owner == owner_then { 0 } else { count };
         }
-        match owner_then.and_then(|owner| nodes.get_mut(owner)) {
-            Some(node) => node.after += 1,
-            None => result.unowned += 1,
-        }
-        result.moved += u64::from(owner != owner_then);
     }
     result.nodes = nodes.into_values().collect();
     Ok(result)
@@ -190,7 +196,7 @@ fn after_leave(fleet: &Fleet, leave: &str) -> Result<View, String> {
     Ok(View::new(others.cloned().collect()))
 }
 
-fn owner_after<'a>(fleet: &'a Fleet, view: &'a View, target: &Target) -> Option<&'a str> {
+fn owner_after<'a>(fleet: &'a Fleet, view: &'a View, target: &CompactTarget) -> Option<&'a str> {
     match fleet.is_local(target) {
         true => fleet.owner(target),
         false => owner_in(view, target),
@@ -198,12 +204,12 @@ fn owner_after<'a>(fleet: &'a Fleet, view: &'a View, target: &Target) -> Option<
 }
 
 /// Formats a target's key as 16 hexadecimal digits.
-pub(super) fn key_text(target: &Target) -> String {
+pub(super) fn key_text(target: &CompactTarget) -> String {
     format!("{:016x}", target.key.0)
 }
 
 /// The target's labels after relabelling, as a map for JSON output.
-pub(super) fn label_map(target: &Target) -> BTreeMap<String, String> {
+pub(super) fn label_map(target: &CompactTarget) -> BTreeMap<String, String> {
     let own = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     target.labels.iter().map(own).collect()
 }

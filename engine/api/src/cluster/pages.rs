@@ -1,17 +1,25 @@
 //! Filters, sorts and paginates the cluster's targets.
 
 use super::find::target_contains;
-use super::fleet::{Fleet, by_job, by_url, why_unowned};
+use super::fleet::{Fleet, why_unowned};
 use super::ownership::{key_text, label_map, why_unclustered};
-use super::view::{HealthView, JobTargets, TargetView, TargetsView};
+use super::targets::{FleetTargets, by_url, first_sorted};
+use super::view::{JobTargets, TargetView, TargetsView};
+use crate::Health;
+use crate::json::health_word;
 use crate::parameters::{number, parameter};
-use ringscrape_target::Target;
+use ahash::AHashMap;
+use ringscrape_shard::inspect::LastScrape;
+use ringscrape_target::CompactTarget;
 use std::collections::{BTreeSet, HashMap};
 
 /// Page size when the request sets no `limit`.
 const LIMIT_DEFAULT: usize = 100;
 /// Maximum page size.
 const LIMIT_MAX: usize = 1_000;
+
+/// The last scrapes of targets, by key.
+pub(crate) type LastScrapes = AHashMap<u64, LastScrape>;
 
 /// The filter, order and range of a page of targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,38 +130,40 @@ impl PageQuery {
         Some((column == Column::Size, self.is_descending))
     }
 
-    fn fits(&self, fleet: &Fleet, target: &Target, health: &HashMap<u64, HealthView>) -> bool {
-        let name = &target.scrape_config.job_name;
-        let (jobs, node) = (self.jobs_of_config.as_ref(), self.node.as_deref());
-        let search = self.search.as_ref();
-        let is_selected = self.job.as_ref().is_none_or(|job| job == name)
-            && jobs.is_none_or(|jobs| jobs.contains(name))
-            && (node.is_none() || fleet.owner(target) == node)
-            && search.is_none_or(|text| target_contains(target, text));
-        if !is_selected {
-            return false;
-        }
-        match self.state {
-            None => true,
-            Some(StateSelector::Unowned) => fleet.owner(target).is_none(),
-            Some(StateSelector::Moving) => fleet.tenure(target).next.is_some(),
-            Some(StateSelector::Health(word)) => {
-                let health = health.get(&target.key.0);
-                health.is_some_and(|health| health.health == word)
-            }
-        }
+    fn selects_job(&self, name: &str) -> bool {
+        self.job.as_ref().is_none_or(|job| job == name)
+            && (self.jobs_of_config.as_ref()).is_none_or(|jobs| jobs.contains(name))
+    }
+
+    fn fits(
+        &self,
+        fleet: &Fleet,
+        target: &CompactTarget,
+        owner: Option<&str>,
+        last: Option<&LastScrape>,
+    ) -> bool {
+        let is_in_state = |state| match (state, last) {
+            (StateSelector::Unowned, _) => owner.is_none(),
+            (StateSelector::Moving, _) => fleet.next_owner(target).is_some(),
+            (StateSelector::Health(word), Some(last)) => health_word(last.health) == word,
+            // This node's shards name only the targets that they have scraped.
+            (StateSelector::Health(word), None) => word == "unknown" && owner == Some(&fleet.me),
+        };
+        (self.node.is_none() || owner == self.node.as_deref())
+            && self.state.is_none_or(is_in_state)
+            && (self.search.as_ref()).is_none_or(|text| target_contains(target, text))
     }
 }
 
 /// The value by which a target is sorted within its job.
 fn sort_key<'a>(
     (column, query): (Column, &PageQuery),
-    target: &'a Target,
+    target: &'a CompactTarget,
     owner: Option<&'a str>,
-    health: Option<&HealthView>,
+    last: Option<&LastScrape>,
 ) -> (i64, &'a str) {
     match column {
-        Column::Health => match is_up(owner, health) {
+        Column::Health => match is_up(owner, last) {
             Some(false) => (0, ""),
             None => (1, ""),
             Some(true) => (2, ""),
@@ -166,29 +176,30 @@ fn sort_key<'a>(
         }
         Column::Url => (0, &target.scrape_url),
         Column::Owner => (0, owner.unwrap_or_default()),
-        Column::LastScrape => (health.and_then(|one| one.last_scrape_ms).unwrap_or(0), ""),
-        Column::Duration => (
-            health.map_or(0, |one| (one.last_duration_s * 1e6) as i64),
-            "",
-        ),
+        Column::LastScrape => (last.and_then(|one| one.at_ms).unwrap_or(0), ""),
+        Column::Duration => (last.map_or(0, |one| (one.duration_s * 1e6) as i64), ""),
     }
 }
 
 /// Whether a target is up; `None` if unknown. A target without an owner counts as down.
-fn is_up(owner: Option<&str>, health: Option<&HealthView>) -> Option<bool> {
-    match (owner, health.map(|one| one.health.as_str())) {
-        (None, _) | (_, Some("down")) => Some(false),
-        (_, Some("up")) => Some(true),
+fn is_up(owner: Option<&str>, last: Option<&LastScrape>) -> Option<bool> {
+    match (owner, last.map(|one| one.health)) {
+        (None, _) | (_, Some(Health::Down)) => Some(false),
+        (_, Some(Health::Up)) => Some(true),
         _ => None,
     }
 }
 
 /// A target, with its value in the column that is sorted by.
-type Row<'a> = (Option<(i64, &'a str)>, &'a Target);
+type Row<'a> = (Option<(i64, &'a str)>, &'a CompactTarget);
 
-/// Keeps those of a job's rows that the page may need, and sorts them. Sorting a million takes
-/// seconds.
-fn keep_first(rows: &mut Vec<Row<'_>>, query: &PageQuery) {
+/// Selects and sorts the targets of a page, whose `health` is left empty. `last_scrapes` may be
+/// incomplete.
+pub(crate) fn page(
+    (fleet, targets): (&Fleet, &FleetTargets),
+    query: &PageQuery,
+    last_scrapes: &LastScrapes,
+) -> TargetsView {
     let order = |a: &Row<'_>, b: &Row<'_>| {
         let ascending = a.0.cmp(&b.0).then_with(|| by_url(a.1, b.1));
         match query.is_descending {
@@ -198,40 +209,25 @@ fn keep_first(rows: &mut Vec<Row<'_>>, query: &PageQuery) {
     };
     // One more row shows whether there is a next page.
     let needed = query.offset.saturating_add(query.limit + 1);
-    if rows.len() > needed {
-        rows.select_nth_unstable_by(needed, order);
-        rows.truncate(needed);
-    }
-    rows.sort_unstable_by(order);
-}
-
-/// Selects and sorts the targets of a page. `health` is keyed by target key and may be incomplete.
-pub(crate) fn page(
-    fleet: &mut Fleet,
-    query: &PageQuery,
-    health: &HashMap<u64, HealthView>,
-) -> TargetsView {
-    fleet.targets.sort_by(|a, b| by_job(a, b));
-    let fleet = &*fleet;
     let (mut jobs, mut failing, mut others) = (Vec::new(), Vec::new(), Vec::new());
-    for of_job in fleet.targets.chunk_by(|a, b| a.job == b.job) {
+    for of_job in targets.jobs() {
         let mut job = JobTargets {
-            name: of_job[0].scrape_config.job_name.clone(),
+            name: of_job.job_name().to_owned(),
             targets: of_job.len() as u64,
             ..JobTargets::default()
         };
-        let mut rows = Vec::new();
-        for target in of_job {
-            let (owner, last) = (fleet.owner(target), health.get(&target.key.0));
+        let (owners, is_selected) = (fleet.owners_of(&job.name), query.selects_job(&job.name));
+        let rows = of_job.iter().filter_map(|target| {
+            let (owner, last) = (owners.of(target), last_scrapes.get(&target.key.0));
             job.up += u64::from(is_up(owner, last) == Some(true));
             job.down += u64::from(is_up(owner, last) == Some(false));
-            if query.fits(fleet, target, health) {
+            (is_selected && query.fits(fleet, target, owner, last)).then(|| {
+                job.matched += 1;
                 let key = |column| sort_key((column, query), target, owner, last);
-                rows.push((query.column.map(key), &**target));
-            }
-        }
-        job.matched = rows.len() as u64;
-        keep_first(&mut rows, query);
+                (query.column.map(key), &**target)
+            })
+        });
+        let rows = first_sorted(rows, needed, order, |_| true);
         match query.is_sorted() && job.down > 0 {
             true => failing.push(rows),
             false => others.push(rows),
@@ -248,11 +244,11 @@ pub(crate) fn page(
         .flat_map(|rows| rows.iter().take(per_job));
     let mut rows = rows
         .skip(query.offset)
-        .map(|(_, target)| target_view(fleet, target, health));
+        .map(|(_, target)| target_view(fleet, target));
     TargetsView {
         this_node: fleet.me.to_string(),
         now_ms: fleet.now_ms,
-        total: fleet.targets.len() as u64,
+        total: targets.len() as u64,
         matched: jobs.iter().map(|job| job.matched).sum(),
         offset: query.offset as u64,
         jobs,
@@ -262,7 +258,7 @@ pub(crate) fn page(
     }
 }
 
-fn target_view(fleet: &Fleet, target: &Target, health: &HashMap<u64, HealthView>) -> TargetView {
+fn target_view(fleet: &Fleet, target: &CompactTarget) -> TargetView {
     let tenure = fleet.tenure(target);
     TargetView {
         job: target.scrape_config.job_name.clone(),
@@ -277,6 +273,6 @@ fn target_view(fleet: &Fleet, target: &Target, health: &HashMap<u64, HealthView>
         },
         owner: tenure.owner,
         next: tenure.next,
-        health: health.get(&target.key.0).cloned(),
+        health: None,
     }
 }

@@ -4,6 +4,7 @@ use super::view::HealthView;
 use crate::json::health_word;
 use crate::{Health, Query, TargetStatus, query};
 use ringscrape_service::status::{ConfigStatus, NodeConfigs, across};
+use ringscrape_shard::inspect::{LastScrape, Shards};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -105,9 +106,15 @@ pub enum Answer {
 
 /// Answers another node's question by querying the control loop, as an API handler would.
 pub async fn answer(queries: &mpsc::Sender<Query>, question: &[u8]) -> Vec<u8> {
+    answer_with((queries, &Shards::default()), question).await
+}
+
+/// Like [`answer`], but asks the shards directly about the health of all targets.
+#[doc(hidden)]
+pub async fn answer_with(node: (&mpsc::Sender<Query>, &Shards), question: &[u8]) -> Vec<u8> {
     let stopping = || Answer::Refused("it is stopping".to_owned());
     let answer = match serde_json::from_slice::<Question>(question) {
-        Ok(question) => find(queries, question).await.unwrap_or_else(stopping),
+        Ok(question) => find(node, question).await.unwrap_or_else(stopping),
         Err(_) => Answer::Refused(UNKNOWN_QUESTION.to_owned()),
     };
     // Serialising maps of numbers and strings cannot fail.
@@ -115,7 +122,10 @@ pub async fn answer(queries: &mpsc::Sender<Query>, question: &[u8]) -> Vec<u8> {
 }
 
 /// Computes the answer to a question. Returns `None` if the control loop does not respond.
-async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Option<Answer> {
+async fn find(
+    (queries, shards): (&mpsc::Sender<Query>, &Shards),
+    question: Question,
+) -> Option<Answer> {
     Some(match question {
         Question::Figures => Answer::Figures {
             samples_per_second: query(queries, Query::Overview).await?.samples_per_second,
@@ -129,18 +139,59 @@ async fn find(queries: &mpsc::Sender<Query>, question: Question) -> Option<Answe
         Question::Configs(names) => Answer::Configs(configs(queries, names).await?),
         Question::Health(keys) => health_answer(&statuses(queries, Some(keys)).await?, HEALTH_MAX),
         Question::BriefHealth => {
-            let mut all = statuses(queries, None).await?;
-            all.iter_mut().for_each(|status| status.last_error.clear());
+            let all = last_scrapes((queries, shards), 0).await?;
             // Put targets that are down first, so that truncation keeps them.
-            all.sort_by_key(|status| status.health != Health::Down);
-            health_answer(&all, BRIEF_HEALTH_MAX)
+            let down = all.iter().filter(|(_, last)| last.health == Health::Down);
+            let others = all.iter().filter(|(_, last)| last.health != Health::Down);
+            let found = down.chain(others).take(BRIEF_HEALTH_MAX);
+            Answer::Health {
+                found: found.map(|(key, last)| (*key, brief_view(last))).collect(),
+                is_cut: all.len() > BRIEF_HEALTH_MAX,
+            }
         }
         Question::InHealth(word) => {
-            let mut all = statuses(queries, None).await?;
-            all.retain(|status| health_word(status.health) == word);
-            health_answer(&all, HEALTH_MAX)
+            let all = last_scrapes((queries, shards), HEALTH_MAX + 1)
+                .await?
+                .into_iter();
+            let fitting = all.filter(|(_, last)| health_word(last.health) == word);
+            let keys = fitting.map(|(key, _)| key).take(HEALTH_MAX + 1).collect();
+            health_answer(&statuses(queries, Some(keys)).await?, HEALTH_MAX)
         }
     })
+}
+
+/// The last scrapes of this node's targets, by key. Of those that have had none, all but
+/// `unknown_max` may be left out.
+pub(crate) async fn last_scrapes(
+    (queries, shards): (&mpsc::Sender<Query>, &Shards),
+    unknown_max: usize,
+) -> Option<Vec<(u64, LastScrape)>> {
+    if !shards.is_empty() {
+        return shards.last_scrapes(unknown_max).await.ok();
+    }
+    let brief = |status: &TargetStatus| (status.target.key.0, last_scrape(&health_view(status)));
+    Some(statuses(queries, None).await?.iter().map(brief).collect())
+}
+
+pub(crate) fn last_scrape(view: &HealthView) -> LastScrape {
+    LastScrape {
+        health: match view.health.as_str() {
+            "up" => Health::Up,
+            "down" => Health::Down,
+            _ => Health::Unknown,
+        },
+        at_ms: view.last_scrape_ms,
+        duration_s: view.last_duration_s,
+    }
+}
+
+pub(crate) fn brief_view(last: &LastScrape) -> HealthView {
+    HealthView {
+        health: health_word(last.health).to_owned(),
+        last_error: String::new(),
+        last_scrape_ms: last.at_ms,
+        last_duration_s: last.duration_s,
+    }
 }
 
 fn health_answer(statuses: &[TargetStatus], limit: usize) -> Answer {

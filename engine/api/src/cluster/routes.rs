@@ -7,7 +7,7 @@ use super::view::ClusterView;
 use super::{Fleet, ring, status, what_if};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all, parameter};
-use crate::{Context, Query, ask};
+use crate::{Context, Query, ask, ask_fleet, targets_of};
 use axum::Router;
 use axum::extract::{Query as UrlQuery, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -35,8 +35,9 @@ async fn overview(State(context): State<Context>) -> Result<Response, Response> 
 
 async fn cluster_view(context: &Context) -> Result<(ClusterView, Fleet), Response> {
     let (mut view, fleet) = ask(context, Query::Cluster).await?;
+    let targets = targets_of(context, &fleet).await?;
     run_blocking(move || {
-        status::count_targets(&mut view, &fleet);
+        status::count_among(&mut view, &fleet, &targets);
         (view, fleet)
     })
     .await
@@ -102,8 +103,8 @@ async fn what_if_leaves(
     let Some(leave) = parameter(&parameters, "leave").map(str::to_owned) else {
         return Err(bad_data("missing parameter: what-if?leave=NODE"));
     };
-    let fleet = ask(&context, Query::Fleet).await?;
-    match run_blocking(move || what_if(&fleet, &leave)).await? {
+    let (fleet, targets) = ask_fleet(&context).await?;
+    match run_blocking(move || what_if((&fleet, &targets), &leave)).await? {
         Ok(view) => Ok(success(&view)),
         Err(text) => Err(failure(StatusCode::NOT_FOUND, "not_found", &text)),
     }

@@ -1,9 +1,11 @@
 //! Builds the response of `/api/v1/cluster` from a snapshot of the cluster.
 
 use super::fleet::Fleet;
+use super::targets::FleetTargets;
 use super::view::{
     AlloyPeer, ClusterView, DriftVersion, DriftView, MemberState, MemberView, MoveView, NextChange,
 };
+use ahash::AHashMap;
 use ringscrape_cluster::member::{HeavyTarget, JobId, Member, Stage};
 use ringscrape_cluster::state::snapshot::{self, MemberStatus, Snapshot, WaitsFor};
 use ringscrape_cluster::{Ring, View};
@@ -214,17 +216,27 @@ fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
 
 /// Fills in how many of the targets that this node has discovered each member owns.
 pub fn count_targets(view: &mut ClusterView, fleet: &Fleet) {
+    count_among(view, fleet, &FleetTargets::of(&fleet.targets));
+}
+
+/// Like [`count_targets`], for `targets` instead of those in `fleet`.
+#[doc(hidden)]
+pub fn count_among(view: &mut ClusterView, fleet: &Fleet, targets: &FleetTargets) {
     let mut counts = HashMap::<&str, u64>::new();
-    for target in &fleet.targets {
-        match fleet.owner(target) {
-            Some(owner) => *counts.entry(owner).or_default() += 1,
+    for job in targets.jobs() {
+        let (owners, mut by_index) = (fleet.owners_of(job.job_name()), AHashMap::<u32, u64>::new());
+        job.iter().for_each(|target| match owners.index_of(target) {
+            Some(index) => *by_index.entry(index).or_default() += 1,
             None => {
                 view.targets_unowned += 1;
                 view.targets_refused += u64::from(fleet.is_refused(target));
             }
+        });
+        for (index, count) in by_index {
+            *counts.entry(owners.name(index)).or_default() += count;
         }
     }
-    view.targets = fleet.targets.len() as u64;
+    view.targets = targets.len() as u64;
     for member in &mut view.members {
         member.targets = counts.get(member.name.as_str()).copied().unwrap_or(0);
     }

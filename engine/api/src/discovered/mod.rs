@@ -8,7 +8,7 @@ pub(crate) use explanation::step;
 use crate::cluster::{TargetQuery, owners};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, parameter};
-use crate::{Context, Query, ask, configs};
+use crate::{Context, Query, ask, ask_fleet, configs};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -53,10 +53,9 @@ pub(crate) async fn targets(
     let search = Search::parse(&parameters).map_err(|text| bad_data(&text))?;
     let shows_stored = configs::may_read_texts(&context, &parts).await;
     let jobs = ask(&context, Query::Jobs).await?;
-    let mut fleet = ask(&context, Query::Fleet).await?;
+    let (fleet, targets) = ask_fleet(&context).await?;
     run_blocking(move || {
-        fleet.sort();
-        let Some(found) = search.run(&jobs, &fleet.targets, &has_time()) else {
+        let Some(found) = search.run(&jobs, &targets, &has_time()) else {
             return timed_out();
         };
         let page = found.iter().take(search.limit);
@@ -79,15 +78,19 @@ pub(crate) async fn owner(
         .to_owned();
     let query = TargetQuery::parse(&text).map_err(|text| bad_data(&text))?;
     let jobs = ask(&context, Query::Jobs).await?;
-    let mut fleet = ask(&context, Query::Fleet).await?;
+    let (fleet, targets) = ask_fleet(&context).await?;
     run_blocking(move || {
-        match owners(&mut fleet, &query, parameter(&parameters, "without")) {
+        match owners(
+            (&fleet, &targets),
+            &query,
+            parameter(&parameters, "without"),
+        ) {
             Ok(found) if found.matched > 0 => return success(&found),
             Ok(_) => {}
             Err(text) => return bad_data(&text),
         }
         let search = Search::of(query, REASONS_MAX);
-        let Some(found) = search.run(&jobs, &fleet.targets, &has_time()) else {
+        let Some(found) = search.run(&jobs, &targets, &has_time()) else {
             return timed_out();
         };
         let reasons = found.iter().take(REASONS_MAX).map(|one| {

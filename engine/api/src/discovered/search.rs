@@ -4,11 +4,13 @@
 //! Active targets come first, and the search stops when the page is full.
 
 use crate::DiscoveredJob;
-use crate::cluster::{TargetQuery, labels_contain, target_contains};
+use crate::cluster::{
+    FleetTargets, TargetQuery, by_url, first_sorted, labels_contain, target_contains,
+};
 use crate::parameters::{Parameters, number, parameter};
-use ringscrape_target::{Discovered, Target};
+use ahash::{AHashMap, AHashSet};
+use ringscrape_target::{CompactTarget, Discovered, TargetList};
 use std::collections::HashMap;
-use std::sync::Arc;
 
 const LIMIT_MAX: usize = 100;
 const STATES: [&str; 4] = ["active", "dropped", "invalid", "duplicate"];
@@ -32,7 +34,7 @@ pub(super) struct Found<'a> {
 
 pub(super) enum TargetState<'a> {
     /// An active target, given as its replicas (at least one).
-    Active(&'a [Arc<Target>]),
+    Active(Vec<&'a CompactTarget>),
     Dropped,
     Invalid(String),
     Duplicate,
@@ -82,12 +84,11 @@ impl Search {
         })
     }
 
-    /// Returns the page, plus one extra target if more match; `None` on timeout. The replicas of a
-    /// target must be adjacent in `active`.
+    /// Returns the page, plus one extra target if more match; `None` on timeout.
     pub(super) fn run<'a>(
         &self,
         jobs: &'a [DiscoveredJob],
-        active: &'a [Arc<Target>],
+        active: &'a FleetTargets,
         has_time: &dyn Fn() -> bool,
     ) -> Option<Vec<Found<'a>>> {
         let jobs = jobs.iter().filter(|job| {
@@ -97,7 +98,7 @@ impl Search {
         });
         let by_name: HashMap<_, _> = jobs
             .clone()
-            .map(|job| (&job.config.job_name, job))
+            .map(|job| (job.config.job_name.as_str(), job))
             .collect();
         let (mut page, mut to_skip) = (Vec::new(), self.offset);
         let mut fills_page = |job, discovered, state: TargetState<'a>| {
@@ -113,31 +114,42 @@ impl Search {
             }
             page.len() > self.limit
         };
-        // The labels of each active target before relabelling, by key. Other discovered targets
-        // with the same key are duplicates.
-        let mut originals = HashMap::new();
-        for replicas in active.chunk_by(|a, b| a.common_key == b.common_key) {
-            let first = &replicas[0];
-            let Some(&job) = by_name.get(&first.scrape_config.job_name) else {
+        for list in active.jobs().iter().filter(|_| self.wants("active")) {
+            let Some(&job) = by_name.get(list.job_name()) else {
                 continue;
             };
-            originals.insert(first.common_key, Some(&first.discovered));
-            if self.matches(job, &first.discovered, replicas)
-                && fills_page(job, first.discovered.clone(), TargetState::Active(replicas))
-            {
-                return Some(page);
+            for replicas in self.first_active(job, list) {
+                if fills_page(job, replicas[0].discovered(), TargetState::Active(replicas)) {
+                    return Some(page);
+                }
             }
         }
         for job in jobs.filter(|job| self.wants_inactive_of(job)) {
+            // The active targets by key, until they have been seen. Other discovered targets with
+            // the same key are duplicates.
+            let mut originals = AHashMap::new();
+            if (self.wants("duplicate") || self.wants("invalid"))
+                && let Some(list) = active.of_job(&job.config.job_name)
+            {
+                originals.extend(list.iter().map(|one| (one.common_key, Some(&**one))));
+            }
             for discovered in job.groups.iter().flat_map(|group| group.discovered()) {
                 if !has_time() {
                     return None;
                 }
-                if !self.matches(job, &discovered, &[]) {
+                if !self.matches(job, &|| discovered.clone(), None) {
                     continue;
                 }
+                let is_original = |one: &CompactTarget| one.discovered() == discovered;
                 let state = match discovered.key(&job.config) {
-                    Ok(Some(key)) if originals.get(&key) == Some(&Some(&discovered)) => {
+                    Ok(Some(_)) if !self.wants("duplicate") && !self.wants("invalid") => continue,
+                    Ok(Some(key))
+                        if originals
+                            .get(&key)
+                            .copied()
+                            .flatten()
+                            .is_some_and(is_original) =>
+                    {
                         originals.insert(key, None);
                         continue;
                     }
@@ -156,6 +168,30 @@ impl Search {
         Some(page)
     }
 
+    /// The first matching targets of a job that the page may need, each as its replicas.
+    fn first_active<'a>(
+        &self,
+        job: &DiscoveredJob,
+        list: &'a TargetList,
+    ) -> Vec<Vec<&'a CompactTarget>> {
+        let all = || list.iter().map(|target| &**target);
+        let factor = all().next().map_or(1, |one| one.spot.replica.count.max(1));
+        let needed = self.offset.saturating_add(self.limit + 1);
+        let mut first = first_sorted(
+            all(),
+            needed.saturating_mul(factor.into()),
+            |a, b| by_url(a, b),
+            |target| self.matches(job, &|| target.discovered(), Some(target)),
+        );
+        if factor > 1 {
+            let keys = AHashSet::from_iter(first.iter().map(|one| one.common_key));
+            first = all().filter(|one| keys.contains(&one.common_key)).collect();
+            first.sort_unstable_by(|a, b| by_url(a, b));
+        }
+        let targets = first.chunk_by(|a, b| a.common_key == b.common_key);
+        targets.map(<[_]>::to_vec).collect()
+    }
+
     fn wants(&self, state: &str) -> bool {
         self.state.as_ref().is_none_or(|wanted| wanted == state)
     }
@@ -172,15 +208,15 @@ impl Search {
     fn matches(
         &self,
         job: &DiscoveredJob,
-        discovered: &Discovered,
-        replicas: &[Arc<Target>],
+        discovered: &dyn Fn() -> Discovered,
+        target: Option<&CompactTarget>,
     ) -> bool {
-        let labels = || discovered.labels(&job.config);
+        let labels = || discovered().labels(&job.config);
         let has_text = |text: &String| {
-            replicas.iter().any(|one| target_contains(one, text)) || labels_contain(&labels(), text)
+            target.is_some_and(|one| target_contains(one, text)) || labels_contain(&labels(), text)
         };
         let is_target = |query: &TargetQuery| {
-            replicas.iter().any(|one| query.fits(one)) || query.fits_discovered(&labels)
+            target.is_some_and(|one| query.fits(one)) || query.fits_discovered(&labels)
         };
         self.text.as_ref().is_none_or(has_text) && self.target.as_ref().is_none_or(is_target)
     }

@@ -4,7 +4,7 @@ use crate::cluster::Selector;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::{Action, Rules, Verdict};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -62,8 +62,8 @@ impl SeriesSelector {
     /// because the targets of one job tend to have the same metrics.
     pub(crate) fn rank<'a>(
         &self,
-        targets: impl Iterator<Item = &'a Arc<Target>>,
-    ) -> Vec<&'a Arc<Target>> {
+        targets: impl Iterator<Item = &'a Arc<CompactTarget>>,
+    ) -> Vec<&'a Arc<CompactTarget>> {
         let mut turns = HashMap::<_, usize>::new();
         let (mut ranked, mut changed) = (Vec::new(), HashMap::new());
         for target in targets {
@@ -89,7 +89,7 @@ impl SeriesSelector {
     /// The matchers that the target's own labels meet, less those that they fail. `None` if they
     /// fail one for a label that all its series have unchanged.
     /// `changed` says for each matcher whether series may have another value than their target.
-    fn fit(&self, target: &Target, changed: &[bool]) -> Option<i32> {
+    fn fit(&self, target: &CompactTarget, changed: &[bool]) -> Option<i32> {
         let mut fit = 0;
         for ((name, matcher), is_changed) in self.matchers.iter().zip(changed) {
             if target.labels.get(name).is_empty() {
@@ -160,11 +160,13 @@ mod tests {
         let jobs = config.scrape_configs.iter();
         let all: Vec<_> = jobs
             .flat_map(|job| ringscrape_target::targets(job, &groups).targets)
+            .map(|target| Arc::new(CompactTarget::from(&*target)))
             .collect();
         let ranked = |text| {
             let ranked = SeriesSelector::parse(text).unwrap().rank(all.iter());
-            let name =
-                |one: &Arc<Target>| [one.labels.get("job"), one.labels.get("instance")].concat();
+            let name = |one: &Arc<CompactTarget>| {
+                [one.labels.get("job"), one.labels.get("instance")].concat()
+            };
             Vec::from_iter(ranked.into_iter().map(name)).join(" ")
         };
         assert_eq!(ranked("m{code=\"200\"}"), "ax bx cx ay by cy");

@@ -5,13 +5,13 @@ use super::inspector::{Ask, Refusal, Reply};
 use crate::cluster::{Fleet, TargetQuery};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all};
-use crate::{Context, Query, ask};
+use crate::{Context, Query, ask, ask_fleet};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt;
 use ringscrape_runtime::{clock, task};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -96,15 +96,17 @@ pub(super) async fn find_target(
     context: &Context,
     text: &str,
     job: Option<&str>,
-) -> Result<(Fleet, Arc<Target>), Response> {
+) -> Result<(Fleet, Arc<CompactTarget>), Response> {
     let query = TargetQuery::parse(text).map_err(|text| bad_data(&text))?;
-    let (fleet, job) = (ask(context, Query::Fleet).await?, job.map(str::to_owned));
+    let ((fleet, targets), job) = (ask_fleet(context).await?, job.map(str::to_owned));
     let (fleet, found) = run_blocking(move || {
-        let is_of_job = |one: &Target| {
+        let is_of_job = |one: &CompactTarget| {
             job.as_ref()
                 .is_none_or(|job| *job == one.scrape_config.job_name)
         };
-        let found = (fleet.targets.iter()).filter(|one| query.fits(one) && is_of_job(one));
+        let found = targets
+            .iter()
+            .filter(|one| query.fits(one) && is_of_job(one));
         let found = Vec::from_iter(found.take(3).cloned());
         (fleet, found)
     })
@@ -131,7 +133,7 @@ pub(super) async fn find_target(
 /// Asks the node that scrapes `target`.
 pub(super) async fn ask_owner<T: DeserializeOwned + Send + 'static>(
     context: &Context,
-    (fleet, target): (&Fleet, &Target),
+    (fleet, target): (&Fleet, &CompactTarget),
     ask: Ask,
 ) -> Result<T, Response> {
     if let Some(refusal) = guard(context, &ask) {

@@ -4,15 +4,15 @@
 use super::asking::{LONG, Missing, SHORT, ask_nodes, find_target, guard, to_each};
 use super::inspector::Ask;
 use super::rule;
-use crate::cluster::Fleet;
+use crate::cluster::{Fleet, FleetTargets};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, number, parameter};
-use crate::{Context, Query, ask};
+use crate::{Context, Query, ask, targets_of};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use ringscrape_shard::cardinality::{By, Count, Question, Row, Sort, Stage, Tally};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
@@ -129,7 +129,8 @@ pub(super) async fn count(
             return Err(failure(StatusCode::NOT_FOUND, "not_found", &text));
         }
     }
-    run_blocking(move || success(&view(&question, &answer, &fleet, target))).await
+    let all = targets_of(&context, &fleet).await?;
+    run_blocking(move || success(&view(&question, &answer, (&fleet, &all), target))).await
 }
 
 /// The merged answers of the nodes.
@@ -176,12 +177,17 @@ async fn collect(
     .await
 }
 
-fn view(question: &Question, answer: &Answer, fleet: &Fleet, target: Option<Arc<Target>>) -> Value {
+fn view(
+    question: &Question,
+    answer: &Answer,
+    (fleet, all): (&Fleet, &FleetTargets),
+    target: Option<Arc<CompactTarget>>,
+) -> Value {
     let tally = &answer.tally;
     let mut targets = HashMap::new();
     if question.by == By::Target {
         let keys: HashSet<u64> = tally.rows().iter().map(|row| row.id).collect();
-        let shown = fleet.targets.iter().filter(|one| keys.contains(&one.key.0));
+        let shown = all.iter().filter(|one| keys.contains(&one.key.0));
         targets.extend(shown.map(|one| (one.key.0, &**one)));
     }
     // A row without series is there for its changes.
@@ -234,7 +240,7 @@ fn view(question: &Question, answer: &Answer, fleet: &Fleet, target: Option<Arc<
     })
 }
 
-fn row_view(question: &Question, row: &Row, target: Option<&Target>) -> Value {
+fn row_view(question: &Question, row: &Row, target: Option<&CompactTarget>) -> Value {
     let mut view = json!({"name": row.name, "rule": rule::dropping(question, row, target)});
     if row.is_shortened {
         view["name"] = format!("{}…", row.name).into();

@@ -184,6 +184,11 @@ impl Inspector {
         }
     }
 
+    /// The shards that it asks.
+    pub fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
     /// Whether another node's question is one for [`Inspector::answer`].
     pub fn is_asked(question: &[u8]) -> bool {
         question.starts_with(PREFIX)

@@ -4,7 +4,7 @@
 //! series collide, and all but the first of each would be lost unnoticed.
 
 use ringscrape_shard::cardinality::{By, Question, Row, Stage};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde_json::Value;
 use std::fmt::Write;
@@ -26,7 +26,11 @@ pub(super) struct Rule {
 
 /// The rule for `row`, if one saves anything. `target` is the one that the question or the row
 /// selects.
-pub(super) fn dropping(question: &Question, row: &Row, target: Option<&Target>) -> Option<Rule> {
+pub(super) fn dropping(
+    question: &Question,
+    row: &Row,
+    target: Option<&CompactTarget>,
+) -> Option<Rule> {
     if row.is_shortened
         || question.by == By::Change
         || question.by == By::Target && target.is_none()
@@ -73,7 +77,7 @@ pub(super) fn dropping(question: &Question, row: &Row, target: Option<&Target>) 
 }
 
 /// The conditions that select a target among those of its job, in rules for series or for targets.
-fn selecting(target: &Target, is_for_series: bool) -> Vec<(&str, String)> {
+fn selecting(target: &CompactTarget, is_for_series: bool) -> Vec<(&str, String)> {
     let labels = target.labels.iter().filter(|(name, _)| *name != "job");
     let mut conditions = Vec::from_iter(labels.map(|(name, value)| (name, literal(value))));
     let is_default = target.labels.get("instance") == target.url_parts().authority;

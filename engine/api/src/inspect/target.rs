@@ -12,12 +12,12 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use ringscrape_shard::inspect::{Fetched, InspectError};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde_json::json;
 use std::sync::Arc;
 
-type Found = Result<(Fleet, Arc<Target>), Response>;
+type Found = Result<(Fleet, Arc<CompactTarget>), Response>;
 
 async fn named(context: &Context, parameters: &Parameters) -> Found {
     let text = parameter(parameters, "target").unwrap_or_default();

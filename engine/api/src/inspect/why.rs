@@ -9,7 +9,7 @@ use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::explain::{Explained, SeriesSelector, as_yaml, has_time, parse_rules, try_on_targets};
 use crate::parameters::{Parameters, number, parameter};
 use crate::turns::{BodyError, read_body};
-use crate::{Context, DiscoveredJob, Query, ask, configs};
+use crate::{Context, DiscoveredJob, Query, ask, configs, targets_of};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::request::Parts;
@@ -17,7 +17,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use ringscrape_shard::inspect::InspectError;
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -120,7 +120,7 @@ pub(super) async fn series(
 /// The targets to ask, the likeliest first.
 struct Candidates {
     fleet: Fleet,
-    first: Vec<Arc<Target>>,
+    first: Vec<Arc<CompactTarget>>,
     /// How many there are in all, and how many more belong to stored configurations.
     count: usize,
     stored: usize,
@@ -141,9 +141,10 @@ async fn candidates(context: &Context, parameters: &Parameters) -> Result<Candid
     let text = parameter(parameters, "match")
         .unwrap_or_default()
         .to_owned();
+    let targets = targets_of(context, &fleet).await?;
     let found = in_turn(move || {
         let selector = SeriesSelector::parse(&text)?;
-        let mut ranked = selector.rank(fleet.targets.iter().filter(|one| {
+        let mut ranked = selector.rank(targets.iter().filter(|one| {
             only.is_none_or(|key| key == one.key)
                 && (job.as_ref()).is_none_or(|job| *job == one.scrape_config.job_name)
         }));
@@ -232,7 +233,12 @@ async fn explain(
 }
 
 /// Asks the owner. If it gives no answer, a note says why.
-async fn ask_about(context: &Context, fleet: &Fleet, target: &Target, question: Ask) -> Explained {
+async fn ask_about(
+    context: &Context,
+    fleet: &Fleet,
+    target: &CompactTarget,
+    question: Ask,
+) -> Explained {
     let note = match fleet.owner(target) {
         None => "No node scrapes it.".to_owned(),
         Some(owner) => match ask_node(context, fleet, (owner.to_owned(), question), LONG).await {

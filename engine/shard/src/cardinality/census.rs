@@ -10,7 +10,7 @@ use crate::recent::Recent;
 use ahash::AHashMap;
 use ringscrape_scrape::TargetState;
 use ringscrape_scrape::listing::{Fate, Label, RunKey, SeriesReader, SeriesRun};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::{self as wal, Id};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,7 +26,7 @@ const ROWS_MAX: usize = 16_384;
 /// A target with its last scrape.
 #[derive(Clone, Copy)]
 pub(crate) struct Scraped<'a> {
-    pub(crate) target: &'a Arc<Target>,
+    pub(crate) target: &'a Arc<CompactTarget>,
     /// The labels that the series refer to, unless they were freed: see `logged_target`.
     pub(crate) own: &'a Arc<wal::Target>,
     pub(crate) logged: &'a wal::Layout,
@@ -94,7 +94,7 @@ struct Shared {
 
 /// The targets that have one layout.
 struct Group {
-    members: Vec<(Arc<Target>, Arc<wal::Target>)>,
+    members: Vec<(Arc<CompactTarget>, Arc<wal::Target>)>,
     /// The runs that are not yet in `Census::shared`, and the places of the others there.
     runs: Vec<SeriesRun>,
     places: Vec<usize>,

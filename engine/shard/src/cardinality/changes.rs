@@ -6,7 +6,7 @@ use super::tally::Tally;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_scrape::Outcome;
 use ringscrape_scrape::listing::SeriesReader;
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::{self as wal, Block, Run};
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ pub(crate) struct Origin<'a> {
     pub(crate) is_stored: bool,
 }
 
-impl<'a> From<&'a Target> for Origin<'a> {
-    fn from(target: &'a Target) -> Self {
+impl<'a> From<&'a CompactTarget> for Origin<'a> {
+    fn from(target: &'a CompactTarget) -> Self {
         Self {
             job: &target.scrape_config.job_name,
             key: target.key.0,

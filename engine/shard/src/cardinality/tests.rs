@@ -12,13 +12,13 @@ use ringscrape_model::labels::Labels;
 use ringscrape_scrape::listing::SeriesReader;
 use ringscrape_scrape::matcher::Tables;
 use ringscrape_scrape::{BodyReader, Outcome, Report, TargetState};
-use ringscrape_target::{Target, TargetGroup};
+use ringscrape_target::{CompactTarget, TargetGroup};
 use ringscrape_wal::definition as wal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 struct Fake {
-    target: Arc<Target>,
+    target: Arc<CompactTarget>,
     state: TargetState,
     recent: Recent,
     time_ms: i64,
@@ -36,16 +36,20 @@ fn targets(keys: &str, count: usize) -> Vec<Fake> {
         objects: None,
     };
     let built = ringscrape_target::targets(&config.scrape_configs[0], &[Arc::new(group)]);
-    let fake = |target: &Arc<Target>| Fake {
+    let fake = |target: Arc<CompactTarget>| Fake {
         state: TargetState::new(
             wal::Target::new(target.key.0, target.labels.to_pairs()),
             target.rules(),
         ),
-        target: target.clone(),
+        target,
         recent: Recent::default(),
         time_ms: 0,
     };
-    built.targets.iter().map(fake).collect()
+    built
+        .targets
+        .iter()
+        .map(|one| fake(Arc::new((&**one).into())))
+        .collect()
 }
 
 impl Fake {

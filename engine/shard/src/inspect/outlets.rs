@@ -8,7 +8,7 @@ use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_remote_write::queue::routed::is_for;
 use ringscrape_remote_write::{LastAnswer, RefusedSeries};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::sync::Arc;
 
 /// The most series that a receiver refuses which are copied for one target.
@@ -46,7 +46,7 @@ impl Shards {
     pub async fn receivers(&self, key: u64) -> Result<Vec<Receiver>, InspectError> {
         let receivers = move |shard: &Shard| {
             let entry = find(&shard.scrapes.targets, key)?;
-            quotable(&entry.target)?;
+            quotable(&entry.target.scrape_config)?;
             let is_recent = |error: &&LastAnswer| clock::now_ms() - error.at_ms < ERROR_AGE_MS_MAX;
             let senders = shard.sending.senders().filter(|sender| {
                 (entry.route.endpoints.iter())
@@ -101,7 +101,7 @@ impl Shards {
     }
 
     /// The targets whose last successful scrape left series out because of a limit.
-    pub async fn refusing(&self) -> Result<Vec<(Arc<Target>, Usage)>, InspectError> {
+    pub async fn refusing(&self) -> Result<Vec<(Arc<CompactTarget>, Usage)>, InspectError> {
         let step = |shard: &Shard| Some(shard.scrapes.limits.refusing(&shard.scrapes.targets));
         Ok(self.ask_all::<Vec<_>, _>(move || step).await?.concat())
     }

@@ -11,7 +11,7 @@ use ahash::{AHashMap, AHashSet};
 use ringscrape_model::series_limits::{Budget, SeriesLimits};
 use ringscrape_scrape::Outcome;
 use ringscrape_scrape::admission::{Admitted, exposed_series};
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -48,7 +48,7 @@ pub struct Figures {
     /// Counts the refused samples.
     pub samples: u64,
     /// The targets whose last successful scrape left series out.
-    pub targets: Vec<(Arc<Target>, Usage)>,
+    pub targets: Vec<(Arc<CompactTarget>, Usage)>,
     /// Each job's budgets: its name, `job` or `config`, the budget and the series wanted.
     pub budgets: Vec<(String, &'static str, u64, u64)>,
 }
@@ -107,14 +107,14 @@ pub(crate) struct Limits {
     quiet_until_ns: u64,
 }
 
-fn budgets(target: &Target) -> impl Iterator<Item = Budget> + use<> {
+fn budgets(target: &CompactTarget) -> impl Iterator<Item = Budget> + use<> {
     let limits = target.scrape_config.rules.series_limits();
     [limits.job, limits.config].into_iter().flatten()
 }
 
 impl Limits {
     /// Call this for each target that is assigned to the shard.
-    pub(crate) fn note(&mut self, target: &Target) {
+    pub(crate) fn note(&mut self, target: &CompactTarget) {
         self.may_have_budgets |= budgets(target).next().is_some();
     }
 
@@ -241,7 +241,7 @@ impl Limits {
     }
 
     /// The targets whose last successful scrape left series out.
-    pub(crate) fn refusing(&self, targets: &Targets) -> Vec<(Arc<Target>, Usage)> {
+    pub(crate) fn refusing(&self, targets: &Targets) -> Vec<(Arc<CompactTarget>, Usage)> {
         let entries = self
             .refusing
             .iter()

@@ -1,15 +1,16 @@
 //! What a shard keeps of one target: its schedule, its lifecycle and the state of its scrapes.
 
+use crate::assignment::CompactAssignment;
 use crate::budget::Claim;
 use crate::clients::Client;
-use crate::mailbox::{Addresses, Assignment, ForcedError, HostPort, Until};
+use crate::mailbox::{Addresses, ForcedError, HostPort, Until};
 use crate::recent::{BodyStart, Recent};
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetStatus};
 use ringscrape_cluster::slot::Slots;
 use ringscrape_fetch::{FetchRequest, Phase};
 use ringscrape_scrape::TargetState;
-use ringscrape_target::Target;
+use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::{self as wal, Route};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};
@@ -23,7 +24,7 @@ const FREQUENT_MS: u64 = 10_000;
 /// One target of the shard. It dereferences to its [`Activity`], which is allocated when it is
 /// first written. So adding many targets delays no scrape.
 pub(crate) struct TargetEntry {
-    pub(crate) target: Arc<Target>,
+    pub(crate) target: Arc<CompactTarget>,
     pub(crate) route: Arc<Route>,
     pub(crate) slots: Slots,
     pub(crate) progress: SlotProgress,
@@ -130,7 +131,7 @@ pub(crate) enum Lifecycle {
 #[derive(Debug)]
 pub(crate) struct PlannedEnd {
     pub(crate) until: Until,
-    pub(crate) replacement: Option<Box<Assignment>>,
+    pub(crate) replacement: Option<Box<CompactAssignment>>,
 }
 
 /// The target's last scrape on this node is over. Another node owns it from `until_ms` on.
@@ -208,7 +209,7 @@ pub(crate) struct NameState {
 }
 
 impl TargetEntry {
-    pub(crate) fn new(assignment: Assignment, client: Option<Client>) -> Self {
+    pub(crate) fn new(assignment: CompactAssignment, client: Option<Client>) -> Self {
         let slots = assignment.target.slots();
         let mut entry = Self {
             target: assignment.target.clone(),
@@ -226,7 +227,7 @@ impl TargetEntry {
     }
 
     /// Applies all of an assignment but the target's scrape times.
-    pub(crate) fn assign(&mut self, assignment: Assignment, client: Option<Client>) {
+    pub(crate) fn assign(&mut self, assignment: CompactAssignment, client: Option<Client>) {
         let (own, forced_error) = (assignment.slots, assignment.forced_error);
         if self.state.is_some() {
             self.state().set_rules(assignment.target.rules());
@@ -310,7 +311,7 @@ impl TargetEntry {
     /// The target's status for the API, or `None` if it has been removed.
     pub(crate) fn status(&self) -> Option<TargetStatus> {
         (!self.lifecycle.is_removed()).then(|| TargetStatus {
-            target: self.target.clone(),
+            target: Arc::new(self.target.to_target()),
             health: self.health,
             last_error: self.last_error.clone(),
             last_scrape_ms: self.last_scrape_ms,

@@ -2,20 +2,42 @@
 
 use super::condition::Condition;
 use super::requests::{self, Request, Source};
-use super::{Clustering, handover};
+use super::{ClusterEvent, Clustering, handover};
 use crate::api::Query;
-use crate::api::cluster::peers;
 use crate::control::jobs::Jobs;
 use crate::control::series_budgets;
 use crate::control::shards::Shards;
+use crate::gossip::FromGossip;
 use crate::task;
+use ringscrape_api::cluster::peers;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Holding samples back for this long is reported as a problem.
 const LONG_WAIT: Duration = Duration::from_secs(30);
 
+impl ClusterEvent {
+    /// Whether this is another node's question that neither changes nor relies on the assignments.
+    pub(in crate::control) fn only_reads(&self) -> bool {
+        match self {
+            Self::Gossip(FromGossip::Question { bytes, .. }) => !requests::is_tagged(bytes),
+            _ => false,
+        }
+    }
+}
+
 impl Clustering {
+    /// Waits for the next message of the gossip thread; never completes without a cluster. Cancel
+    /// safe.
+    pub(in crate::control) async fn next_message(clustering: &mut Option<Self>) -> ClusterEvent {
+        match clustering {
+            Some(this) if !this.gossip.messages.is_closed() => {
+                ClusterEvent::Gossip(this.gossip.receive().await)
+            }
+            _ => std::future::pending().await,
+        }
+    }
+
     /// Answers another node, or starts a task that does.
     pub(super) async fn answer(
         &mut self,
@@ -44,8 +66,11 @@ impl Clustering {
             return;
         }
         if !requests::is_tagged(&bytes) {
-            let queries = queries.clone();
-            task::spawn(async move { reply(Ok(peers::answer(&queries, &bytes).await)) });
+            let (queries, inspector) = (queries.clone(), shards.inspector());
+            task::spawn(async move {
+                let node = (&queries, inspector.shards());
+                reply(Ok(peers::answer_with(node, &bytes).await));
+            });
             return;
         }
         match requests::split(bytes) {

@@ -1,11 +1,11 @@
 //! Polls the shards for target costs (samples per second), and provides the costs that this node
 //! publishes.
 
-use crate::api::cluster::refused_targets;
 use crate::control::costs::{FIRST_POLL, Learner, POLL_INTERVAL, Poll, URGENT_POLL};
-use crate::control::jobs::{Jobs, LazyFleet};
+use crate::control::jobs::Jobs;
 use crate::control::shards::{Shards, collect};
 use crate::task;
+use ringscrape_api::cluster::{Fleet, FleetTargets, refused_among};
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::HeavyTarget;
 use ringscrape_runtime::clock;
@@ -107,9 +107,9 @@ impl CostWatch {
 
 /// Logs the targets that fit within no node's limit of samples per second. Visits all targets, so
 /// it uses a blocking thread.
-pub(super) fn log_refused(fleet: LazyFleet) {
+pub(super) fn log_refused(fleet: Fleet, all: FleetTargets) {
     crate::task::blocking(move || {
-        let (targets, first) = refused_targets(&fleet.listed());
+        let (targets, first) = refused_among(&fleet, &all);
         if targets > 0 {
             error!(
                 targets,

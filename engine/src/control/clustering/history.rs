@@ -26,7 +26,7 @@ impl History {
     pub(super) fn record_moves(&mut self, timeline: &Timeline, jobs: &Jobs, now_ms: i64) {
         let has_crashed = |name: &str, at_ms: i64| self.crashes.contains(&(name.into(), at_ms));
         self.moves
-            .observe(timeline, has_crashed, || jobs.targets(), now_ms);
+            .observe_among(timeline, has_crashed, || jobs.targets(), now_ms);
     }
 
     pub(super) fn record(&mut self, event: Event) {

@@ -4,30 +4,30 @@ use super::Clustering;
 use crate::api::Readiness;
 use crate::api::cluster::{Fleet, status};
 use crate::control::cluster_figures::ClusterFigures;
-use crate::control::jobs::{Jobs, LazyFleet};
+use crate::control::jobs::Jobs;
 use ringscrape_runtime::clock;
 
 impl Clustering {
     /// A node is ready once it has its share of the targets.
     pub(in crate::control) fn readiness(&self) -> Readiness {
-        let view = self.timeline.view_at(clock::now_ms());
-        match view.index_of(self.timeline.me()) {
+        let view = self.applied.view_at(clock::now_ms());
+        match view.index_of(self.applied.me()) {
             None => Readiness::Starting,
             Some(_) if self.is_isolated => Readiness::Isolated,
             Some(_) => Readiness::Ready,
         }
     }
 
-    /// A snapshot of all targets and their owners.
-    pub(in crate::control) fn fleet(&self, jobs: &Jobs) -> LazyFleet {
-        jobs.complete(Fleet {
+    /// A snapshot of who owns which targets.
+    pub(in crate::control) fn fleet(&self, jobs: &Jobs) -> Fleet {
+        Fleet {
             me: self.timeline.me().clone(),
             now_ms: clock::now_ms(),
             targets: Vec::new(),
             timeline: Some(self.timeline.clone()),
             local_jobs: jobs.local_names(),
             peers: Some(self.gossip.peers()),
-        })
+        }
     }
 
     /// Fetches the members, without target counts, and the gossip counters. Returns `None` if the

@@ -6,12 +6,12 @@
 
 use super::{Change, Job};
 use crate::control::version::Version;
-use crate::target::Target;
 use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::timeline::JobTimeline;
-use ringscrape_shard::mailbox::{Assignment, Ending, OwnSlots, Removal};
-use ringscrape_target::TargetSet;
+use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::mailbox::{Ending, OwnSlots, Removal};
+use ringscrape_target::{CompactTarget, TargetSet};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ use std::sync::Arc;
 pub(super) struct Unchecked {
     /// Whether all are, and have yet to be listed.
     is_all: bool,
+    /// Whether the shards may have targets that no version has any more.
+    may_have_gone: bool,
     /// Those that the shards had, of which only the ones that have gone need a check.
     sent: Vec<u64>,
     changed: VecDeque<u64>,
@@ -40,6 +42,12 @@ impl Unchecked {
     }
 
     pub(super) fn add_all(&mut self) {
+        (self.is_all, self.may_have_gone) = (true, true);
+    }
+
+    /// Like `add_all`, if only the owners of the targets have changed.
+    pub(super) fn add_found(&mut self) {
+        self.may_have_gone |= self.len() > 0;
         self.is_all = true;
     }
 
@@ -65,7 +73,7 @@ impl Unchecked {
 /// The assignment that a target should have.
 struct DesiredAssignment<'a> {
     version: &'a Version,
-    target: &'a Arc<Target>,
+    target: &'a Arc<CompactTarget>,
     slots: OwnSlots,
 }
 
@@ -97,7 +105,10 @@ impl Job {
                 keys.into_iter()
             };
             self.unchecked = Unchecked {
-                sent: self.sent.keys().collect(),
+                sent: match self.unchecked.may_have_gone {
+                    true => self.sent.keys().collect(),
+                    false => Vec::new(),
+                },
                 found: self.versions.iter().map(keys_of).collect(),
                 ..Unchecked::default()
             };
@@ -106,25 +117,35 @@ impl Job {
         self.check_some(ownership, of_job, count, change);
     }
 
+    /// Makes the next `reconcile` check the owner of every target.
+    pub(in crate::control) fn check_owners(&mut self) {
+        self.unchecked.add_found();
+    }
+
     /// Whether `reconcile` has left targets unchecked.
     pub(in crate::control) fn is_unfinished(&self) -> bool {
         self.unchecked.len() > 0
     }
 
-    /// Continues `reconcile`, which must have had the same `timeline`.
+    /// Continues `reconcile`, which must have had the same `timeline` and `before`.
     pub(in crate::control) fn resume(
         &mut self,
-        timeline: Option<&Timeline>,
+        [timeline, before]: [Option<&Timeline>; 2],
         count: usize,
         change: &mut Change,
     ) {
         let ownership = Ownership {
             timeline,
-            before: None,
+            before,
             now_ms: self.unchecked.now_ms,
         };
-        let of_job = timeline.map(|timeline| timeline.of_job(self.id));
-        self.check_some(ownership, [of_job.as_ref(), None], count, change);
+        let of_job = [timeline, before].map(|one| one.map(|one| one.of_job(self.id)));
+        self.check_some(
+            ownership,
+            of_job.each_ref().map(Option::as_ref),
+            count,
+            change,
+        );
     }
 
     fn check_some(
@@ -158,7 +179,7 @@ impl Job {
         key: u64,
         ownership: Ownership<'_>,
         of_job: [Option<&JobTimeline<'_>>; 2],
-        (removed, added): &mut (Vec<Removal>, Vec<Assignment>),
+        (removed, added): &mut (Vec<Removal>, Vec<CompactAssignment>),
     ) {
         self.sent.settle(key, ownership.now_ms);
         let known = self.sent.get(key);
@@ -173,7 +194,7 @@ impl Job {
             return;
         };
         let second = second.and_then(wanted);
-        let unchanged = |want: &DesiredAssignment<'_>, target: &Target, slots: &OwnSlots| {
+        let unchanged = |want: &DesiredAssignment<'_>, target: &CompactTarget, slots: &OwnSlots| {
             let same = !self.resends_all && !want.version.changes_all && want.slots == *slots;
             same && target.is_same_as(want.target)
         };
@@ -205,7 +226,7 @@ impl Job {
     }
 
     /// Decides what happens to the series of a target that is no longer assigned to this node.
-    fn ending(&self, target: &Target, ownership: Ownership<'_>) -> Ending {
+    fn ending(&self, target: &CompactTarget, ownership: Ownership<'_>) -> Ending {
         let newest = self.versions.last().filter(|_| !self.is_removed);
         let view = ownership.timeline.map(|one| one.view_at(ownership.now_ms));
         let ring = view.and_then(|view| view.job(self.id));
@@ -263,7 +284,7 @@ impl Job {
 
     /// Decides what happens to the series of a target that is replaced by one with the same labels.
     /// In a cluster they are handed over to the new target's owner.
-    fn replacement(&self, target: &Target, ownership: Ownership<'_>, at_ms: i64) -> Ending {
+    fn replacement(&self, target: &CompactTarget, ownership: Ownership<'_>, at_ms: i64) -> Ending {
         let owner = ownership.timeline.and_then(|timeline| {
             let view = timeline.view_at(at_ms);
             let hash = view.job(self.id)?.config_hash;
@@ -273,9 +294,9 @@ impl Job {
         owner.map_or(Ending::Replaced, |node| Ending::HandOverTo(node.into()))
     }
 
-    fn assignment(&self, wanted: &DesiredAssignment<'_>) -> Assignment {
+    fn assignment(&self, wanted: &DesiredAssignment<'_>) -> CompactAssignment {
         let forced = wanted.version.forced_error(wanted.target);
-        Assignment {
+        CompactAssignment {
             target: wanted.target.clone(),
             route: self.route.clone(),
             forced_error: forced.or_else(|| self.limit_error.clone()),

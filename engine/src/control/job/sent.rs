@@ -1,14 +1,14 @@
 //! Remembers the last assignment of each target that was sent to its shard.
 
-use crate::target::Target;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_shard::mailbox::{OwnSlots, Until};
+use ringscrape_target::CompactTarget;
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// The assignment that follows when another ends.
-pub(super) type Next = (Arc<Target>, OwnSlots);
+pub(super) type Next = (Arc<CompactTarget>, OwnSlots);
 
 /// The assignments that the shards have of one job, by target key.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(in crate::control) struct Sent {
 
 /// A target, and the start of the period in which this node scrapes it.
 pub(in crate::control) struct Current {
-    pub(in crate::control) target: Arc<Target>,
+    pub(in crate::control) target: Arc<CompactTarget>,
     pub(in crate::control) from_ms: i64,
 }
 
@@ -82,7 +82,12 @@ impl Sent {
     }
 
     /// Records an assignment. `next` counts only if that has an end.
-    pub(super) fn insert(&mut self, target: Arc<Target>, slots: OwnSlots, next: Option<Next>) {
+    pub(super) fn insert(
+        &mut self,
+        target: Arc<CompactTarget>,
+        slots: OwnSlots,
+        next: Option<Next>,
+    ) {
         let (key, from_ms, next) = (target.key.0, slots.from_ms, next.map(Box::new));
         match slots.until {
             Some(until) => self.ends.insert(key, End { until, next }),
@@ -91,7 +96,7 @@ impl Sent {
         self.current.replace(Current { target, from_ms });
     }
 
-    pub(super) fn remove(&mut self, key: u64) -> Option<Arc<Target>> {
+    pub(super) fn remove(&mut self, key: u64) -> Option<Arc<CompactTarget>> {
         self.ends.remove(&key);
         self.current.take(&key).map(|current| current.target)
     }

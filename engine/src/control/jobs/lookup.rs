@@ -6,12 +6,13 @@ use crate::config::ScrapeConfig;
 use crate::control::job::Job;
 use crate::discovery::JobUpdate;
 use crate::labels::Labels;
-use crate::target::{Target, TargetGroup};
+use crate::target::TargetGroup;
 use ahash::AHashMap;
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_cluster::member::JobId;
 use ringscrape_runtime::clock;
+use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::Route;
 use std::sync::Arc;
 
@@ -181,7 +182,7 @@ impl Jobs {
     }
 
     /// A configured target of a clustered job with these labels.
-    pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<Target>> {
+    pub(in crate::control) fn with_labels(&self, labels: &Labels) -> Option<&Arc<CompactTarget>> {
         // Jobs may be many, so search only the one that the `job` label names, if any.
         let named = self.by_name(labels.get("job"));
         let jobs = named.map_or(&self.jobs[..], std::slice::from_ref).iter();

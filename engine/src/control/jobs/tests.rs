@@ -212,7 +212,7 @@ fn a_job_yields_the_targets_that_a_monitor_has_and_takes_them_back() {
     assert_eq!(count(jobs.update(found(OTHER, 5), 2)), (0, 0));
     assert_eq!(count(jobs.update(found(TRUSTED, 7), 3)), (0, 5));
     assert_eq!(count(jobs.update(found("pods", 9), 4)), (2, 0));
-    assert_eq!(jobs.targets().len(), 2 + 7 + 5);
+    assert_eq!(jobs.targets().iter().count(), 2 + 7 + 5);
     assert_eq!(count(jobs.update(found(TRUSTED, 6), 5)), (1, 1));
     jobs.set_yielding(Yielding::default());
     assert_eq!(count(jobs.apply(&all, 0, 6)), (6, 0));

@@ -2,12 +2,10 @@
 //! caller, who builds them off the control thread.
 
 use super::Jobs;
-use crate::api::cluster::Fleet;
 use crate::api::{DiscoveredJob, JobView};
 use crate::control::job::{Job, Syncs};
-use crate::target::Target;
-use ringscrape_target::TargetSet;
-use std::sync::Arc;
+use ringscrape_api::cluster::FleetTargets;
+use ringscrape_target::TargetList;
 
 /// The metrics of one job, for `/metrics`.
 #[derive(Debug, Clone)]
@@ -21,52 +19,29 @@ pub(in crate::control) struct JobFigures {
     pub(in crate::control) syncs: Syncs,
 }
 
-/// A snapshot of all targets and their owners, whose targets have yet to be listed.
-pub(in crate::control) struct LazyFleet {
-    /// Its `targets` are empty.
-    pub(in crate::control) fleet: Fleet,
-    found: Vec<TargetSet>,
-}
-
-impl LazyFleet {
-    pub(in crate::control) fn listed(self) -> Fleet {
-        Fleet {
-            targets: listed(&self.found),
-            ..self.fleet
-        }
-    }
-}
-
-fn listed(found: &[TargetSet]) -> Vec<Arc<Target>> {
-    let mut targets = Vec::with_capacity(found.iter().map(|set| set.len()).sum());
-    targets.extend(found.iter().flat_map(|set| set.iter()).cloned());
-    targets
-}
-
 impl Jobs {
-    /// All discovered targets, whoever scrapes them, in no order.
-    pub(in crate::control) fn targets(&self) -> Vec<Arc<Target>> {
-        listed(&self.target_sets())
-    }
-
-    /// `fleet` with all discovered targets.
-    pub(in crate::control) fn complete(&self, fleet: Fleet) -> LazyFleet {
-        let found = self.target_sets();
-        LazyFleet { fleet, found }
-    }
-
-    fn target_sets(&self) -> Vec<TargetSet> {
+    /// The discovered targets of each job, whoever scrapes them.
+    pub(in crate::control) fn lists(&self) -> Vec<TargetList> {
         let newest = self.configured().filter_map(|job| job.versions.last());
-        newest.map(|version| version.found.clone()).collect()
+        newest.map(|version| version.found.list()).collect()
     }
 
-    /// A function that lists the jobs with their dropped targets.
-    pub(in crate::control) fn views(&self) -> impl FnOnce() -> Vec<JobView> + Send + use<> {
+    /// All discovered targets, whoever scrapes them.
+    pub(in crate::control) fn targets(&self) -> FleetTargets {
+        FleetTargets::new(self.lists())
+    }
+
+    /// A function that lists the jobs, or `only` one, with their dropped targets.
+    pub(in crate::control) fn views(
+        &self,
+        only: Option<&str>,
+    ) -> impl FnOnce() -> Vec<JobView> + Send + use<> {
         let newest = self
             .in_order()
             .into_iter()
+            .filter(|job| only.is_none_or(|name| name == job.name))
             .filter_map(|job| job.versions.last());
-        let jobs = Vec::from_iter(newest.map(|one| (one.config.clone(), one.found.clone())));
+        let jobs = Vec::from_iter(newest.map(|one| (one.config.clone(), one.found.list())));
         move || {
             let views = jobs.into_iter().map(|(config, found)| JobView {
                 name: config.job_name.clone(),

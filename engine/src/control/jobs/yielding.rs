@@ -5,8 +5,8 @@ use super::Jobs;
 use crate::config::Config;
 use crate::control::job::Job;
 use crate::control::version::Version;
-use crate::target::Target;
 use ahash::AHashSet;
+use ringscrape_target::CompactTarget;
 use std::collections::HashMap;
 
 /// Which jobs yield to which.
@@ -52,7 +52,7 @@ impl Yielding {
 }
 
 /// A target's URL without the scheme: a port serves the same page whichever one a job tries.
-fn page(target: &Target) -> &str {
+fn page(target: &CompactTarget) -> &str {
     let url = &target.scrape_url;
     url.split_once("://").map_or(url, |(_, rest)| rest)
 }

@@ -2,16 +2,19 @@
 
 use super::*;
 use crate::tests::{group, job};
-use crate::{LabelWriter, Object, ObjectList, Target};
+use crate::{LabelWriter, Object, ObjectList};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const JOBS: [&str; 8] = [
+const JOBS: [&str; 11] = [
     "",
     "  relabel_configs: [{source_labels: [__address__], regex: 'h:1', action: drop}]\n",
     "  relabel_configs: [{source_labels: [l], regex: a, target_label: instance, replacement: i}]\n",
     "  relabel_configs: [{source_labels: [l], regex: b, target_label: __scrape_timeout__}]\n",
     "  sample_limit: 1\n",
+    "  series_limit: 1\n",
+    "  lenient_targets: true\n",
+    "  sample_limit: 2\n  clustering: {replication_factor: 2, replica_label: replica}\n",
     "  clustering: {key_labels: [l]}\n",
     "  clustering: {exclude_labels: [instance]}\n",
     "  clustering: {replication_factor: 2, replica_label: replica}\n",
@@ -38,9 +41,19 @@ fn any_group() -> impl Strategy<Value = Arc<TargetGroup>> {
 
 /// All that decides where, when and how each target is scraped.
 fn by_key(set: &TargetSet) -> BTreeMap<u64, String> {
-    let shown = |one: &Target| {
+    let shown = |one: &CompactTarget| {
         let (url, limit) = (one.url_parts(), one.scrape_config.rules.sample_limit);
-        format!("{:?}", (&one.labels, url, one.spot, one.interval_ms, limit))
+        format!(
+            "{:?}",
+            (
+                &one.labels,
+                url,
+                one.spot,
+                one.interval_ms,
+                one.histograms,
+                limit
+            )
+        )
     };
     set.iter().map(|one| (one.key.0, shown(one))).collect()
 }
@@ -76,8 +89,11 @@ proptest! {
             let mut fresh = TargetSet::default();
             fresh.update(&config, identity, &groups, 1);
             prop_assert_eq!(by_key(&set), by_key(&fresh));
-            let is_indexed = |one: &&Arc<Target>| Arc::ptr_eq(one, set.get(one.key.0).unwrap());
+            let is_indexed = |one: &&Arc<CompactTarget>| {
+                Arc::ptr_eq(one, set.get(one.key.0).unwrap())
+            };
             prop_assert_eq!(set.iter().filter(is_indexed).count(), set.len());
+            prop_assert!(set.list().iter().map(Arc::as_ptr).eq(set.iter().map(Arc::as_ptr)));
             prop_assert_eq!(totals(&set), totals(&fresh));
             for key in before.keys().chain(set.keys()) {
                 let [was, is] = [&before, &set].map(|set| set.get(key).map(Arc::as_ptr));
@@ -137,7 +153,8 @@ fn the_parts_of_a_url_are_the_same_whether_stored_or_implied() {
             let compact = set.get(whole.key.0).unwrap();
             assert_eq!(*compact.url_parts(), whole.url);
             assert_eq!(compact.is_https(), whole.url.is_https());
-            assert_eq!(compact.is_loopback(), whole.is_loopback());
+            let is_loopback = ["127.0.0.1", "::1"].contains(&&*whole.url.host);
+            assert_eq!(compact.is_loopback(), is_loopback);
         }
         let is_simple = !matches!(labels.1, "ftp" | "/s");
         assert_eq!(set.iter().any(|one| one.url.is_blank()), is_simple);
@@ -166,7 +183,7 @@ fn only_what_has_changed_is_relabelled_and_reported() {
     let (mut set, mut list) = (TargetSet::default(), ObjectList::default());
     let addresses = Vec::from_iter((0..COUNT).map(|n| format!("l{n}:1")));
     let addresses = Vec::from_iter(addresses.iter().map(String::as_str));
-    let mut update = |text, list: &ObjectList, addresses: &[&str]| {
+    let mut update = |text: &str, list: &ObjectList, addresses: &[&str]| {
         let pods = TargetGroup {
             objects: Some(Arc::new(list.clone())),
             ..TargetGroup::default()
@@ -184,4 +201,59 @@ fn only_what_has_changed_is_relabelled_and_reported() {
     assert_eq!(update("", &list, &addresses[1..]), (1, 7, all - 5));
     let rule = "  relabel_configs: [{source_labels: [__address__], regex: 'h1:1', action: drop}]";
     assert_eq!(update(rule, &list, &addresses[1..]), (all - 5, 1, all - 6));
+    let limit = format!("{rule}\n  sample_limit: 5");
+    let replaced = 2 * (all - 6);
+    assert_eq!(
+        update(&limit, &list, &addresses[1..]),
+        (0, replaced, all - 6)
+    );
+}
+
+#[test]
+fn a_snapshot_stays_as_it_is_and_makes_no_update_copy_the_index() {
+    let (mut set, config) = (TargetSet::default(), job(""));
+    set.update(
+        &config,
+        Identity::Labels,
+        &[group(&[], &["a", "a", "b"])],
+        1,
+    );
+    let (list, index) = (set.list(), Arc::as_ptr(&set.index));
+    set.update(&config, Identity::Labels, &[group(&[], &["c"])], 1);
+    assert_eq!(Arc::as_ptr(&set.index), index);
+    let names = Vec::from_iter(list.iter().map(|one| one.labels.get("instance")));
+    assert_eq!((list.len(), names), (2, vec!["b", "a"]));
+}
+
+#[test]
+fn equal_settings_are_stored_once_whenever_their_targets_come() {
+    let (mut set, config, mut groups) = (TargetSet::default(), job(""), Vec::new());
+    for n in 0..10 {
+        groups.push(group(
+            &[("__zone__", ["x", "y"][n % 2])],
+            &[&format!("h{n}")],
+        ));
+        set.update(&config, Identity::Labels, &groups, 1);
+    }
+    let settings = set.iter().map(|one| std::ptr::from_ref(&one.interval_ms));
+    assert_eq!(AHashSet::from_iter(settings).len(), 2);
+}
+
+proptest! {
+    #[test]
+    fn objects_are_removed_by_key_and_leave_no_sparse_chunks(
+        gone in prop::collection::vec(0..310_u64, 0..900),
+    ) {
+        let key_of = |object: &dyn Object| {
+            let pod = (object as &dyn std::any::Any).downcast_ref::<Pod>();
+            pod.map_or(0, |pod| pod.0 as u64)
+        };
+        let mut list = ObjectList::default();
+        (1..300).for_each(|n| list.push(Arc::new(Pod(n))));
+        gone.iter().for_each(|key| list.remove_sorted(*key, &key_of));
+        let left = Vec::from_iter((1..300).filter(|key| !gone.contains(key)));
+        prop_assert_eq!(&Vec::from_iter(list.iter().map(|one| key_of(&**one))), &left);
+        prop_assert_eq!(list.target_count(), left.len());
+        prop_assert!(list.chunks.len() <= left.len() / 32 + 1);
+    }
 }

@@ -1,6 +1,6 @@
 //! Tests the cluster's API views against a fixed set of members and targets.
 
-use super::pages::{PageQuery, page};
+use super::pages::{LastScrapes, PageQuery, page};
 use super::peers::{self, Answering, Peers};
 use super::*;
 use crate::{ApiOptions, Health, Query, TargetStatus, router};
@@ -85,9 +85,17 @@ fn steady(view: Arc<View>) -> Arc<Timeline> {
     Arc::new(Timeline::new("a".into(), vec![(0, view)]))
 }
 
-fn first_owner(mut fleet: Fleet) -> OwnerView {
+fn owners(fleet: &Fleet, query: &TargetQuery, left: Option<&str>) -> Result<OwnersView, String> {
+    super::owners((fleet, &FleetTargets::of(&fleet.targets)), query, left)
+}
+
+fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> {
+    super::what_if((fleet, &FleetTargets::of(&fleet.targets)), leave)
+}
+
+fn first_owner(fleet: Fleet) -> OwnerView {
     let query = TargetQuery::parse("job=node").unwrap();
-    owners(&mut fleet, &query, None).unwrap().owners.remove(0)
+    owners(&fleet, &query, None).unwrap().owners.remove(0)
 }
 
 /// A timeline in which `b` joined `a` ten seconds ago and `c` joins in ten seconds.
@@ -115,10 +123,10 @@ fn fleet(timeline: Option<Arc<Timeline>>, count: u32) -> Fleet {
 
 #[test]
 fn owners_say_since_when_and_who_is_next() {
-    let mut fleet = fleet(Some(three()), 200);
+    let fleet = fleet(Some(three()), 200);
     let timeline = fleet.timeline.clone().unwrap();
     let query = TargetQuery::parse("job=node").unwrap();
-    let all = owners(&mut fleet, &query, Some("b")).unwrap();
+    let all = owners(&fleet, &query, Some("b")).unwrap();
     assert_eq!((all.matched, all.owners.len()), (200, 100));
     let [old, now, next] = [0, 1, 2].map(|index| &timeline.views()[index].1);
     let mut joined = 0;
@@ -143,7 +151,7 @@ fn owners_say_since_when_and_who_is_next() {
     }
     assert!((10..70).contains(&joined), "{joined}");
     let own = TargetQuery::parse("{job=\"own\"}").unwrap();
-    let own = owners(&mut fleet, &own, None).unwrap();
+    let own = owners(&fleet, &own, None).unwrap();
     assert_eq!(own.owners[0].owner.as_deref(), Some("a"));
     assert!(own.owners[0].why.contains("clustering is off"));
 }
@@ -226,14 +234,15 @@ fn reasons_name_zones_and_budgets() {
         assert_eq!(found.owner.unwrap_or_default(), expected);
         assert!(found.why.contains(reason), "{}", found.why);
     }
-    let mut refusing = zoned(&[("a", "us", 800), ("b", "eu", 899)]);
+    let refusing = zoned(&[("a", "us", 800), ("b", "eu", 899)]);
     let (refused, url) = refused_targets(&refusing);
     assert_eq!((refused, url), (1, refusing.targets[0].scrape_url.clone()));
     let mut status = ClusterView::default();
     status::count_targets(&mut status, &refusing);
     assert_eq!((status.targets_unowned, status.targets_refused), (1, 1));
     let query = PageQuery::parse(&[("state".into(), "unowned".into())].into()).unwrap();
-    let found = page(&mut refusing, &query, &std::collections::HashMap::new());
+    let targets = FleetTargets::of(&refusing.targets);
+    let found = page((&refusing, &targets), &query, &LastScrapes::new());
     assert_eq!(found.matched, 1);
     assert!(
         found.targets[0]

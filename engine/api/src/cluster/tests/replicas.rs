@@ -9,7 +9,7 @@ fn replicas_are_told_apart() {
         let mut fleet = fleet(timeline, 0);
         fleet.targets = targets_of(job, "r", &["10.0.0.1:9100".to_owned()]);
         let query = TargetQuery::parse("http://10.0.0.1:9100/metrics").unwrap();
-        owners(&mut fleet, &query, None).unwrap().owners
+        owners(&fleet, &query, None).unwrap().owners
     };
     let of_two = owners_in(Some(steady(plain(&["a", "b"]))));
     let numbers: Vec<&str> = of_two.iter().map(|one| &*one.labels["replica"]).collect();

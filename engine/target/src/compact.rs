@@ -1,0 +1,275 @@
+//! The form in which a running engine keeps a target: a third of the size of a [`Target`], because
+//! what most targets of a job have in common is stored once.
+
+use crate::{Discovered, Histograms, Object, Target, TargetUrl, url};
+use ringscrape_cluster::member::JobId;
+use ringscrape_cluster::{PlacementKey, Slots, TargetKey};
+use ringscrape_config::{ScrapeConfig, ScrapeRules};
+use ringscrape_model::labels::Labels;
+use std::borrow::Cow;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The most different settings that a job's targets share. Further ones are stored per target.
+const SHARED_MAX: usize = 64;
+
+/// A target. Its fields are those of [`Target`]; it dereferences to the ones that it shares.
+#[derive(Debug, Clone)]
+#[allow(missing_docs)]
+pub struct CompactTarget {
+    pub key: TargetKey,
+    pub common_key: TargetKey,
+    pub spot: PlacementKey,
+    pub labels: Labels,
+    pub scrape_url: String,
+    origin: Origin,
+    settings: Arc<TargetSettings>,
+}
+
+// With the counts of its `Arc` and the allocator's header, a target takes 128 bytes.
+const _: () = assert!(size_of::<CompactTarget>() <= 104);
+
+/// The fields of a [`Target`] that are equal for most targets of a job.
+#[derive(Debug, Clone)]
+#[allow(missing_docs)]
+pub struct TargetSettings {
+    pub job: JobId,
+    pub zone_name: Box<str>,
+    pub scrape_config: Arc<ScrapeConfig>,
+    /// Empty if the target's `scrape_url` implies it; see [`CompactTarget::url_parts`].
+    pub url: TargetUrl,
+    pub histograms: Histograms,
+    pub interval_ms: u64,
+    pub timeout_ms: u64,
+    pub blocked: Option<String>,
+}
+
+/// A [`Discovered`] that needs no allocation of its own.
+#[derive(Clone)]
+enum Origin {
+    Listed { own: Labels, group: Labels },
+    Object(Arc<dyn Object>, usize),
+}
+
+impl PartialEq for Origin {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Listed { own, group }, Self::Listed { own: a, group: b }) => {
+                (own, group) == (a, b)
+            }
+            (Self::Object(a, i), Self::Object(b, j)) => Arc::ptr_eq(a, b) && i == j,
+            _ => false,
+        }
+    }
+}
+
+impl std::fmt::Debug for Origin {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.discovered().fmt(formatter)
+    }
+}
+
+impl Origin {
+    fn discovered(&self) -> Discovered {
+        match self {
+            Self::Listed { own, group } => Discovered::of_group(own, group),
+            Self::Object(object, index) => Discovered::of_object(object, *index),
+        }
+    }
+}
+
+impl std::ops::Deref for CompactTarget {
+    type Target = TargetSettings;
+
+    fn deref(&self) -> &TargetSettings {
+        &self.settings
+    }
+}
+
+impl From<&Target> for CompactTarget {
+    fn from(target: &Target) -> Self {
+        Self::new(target.clone(), Arc::new)
+    }
+}
+
+impl CompactTarget {
+    pub(crate) fn new(
+        target: Target,
+        share: impl FnOnce(TargetSettings) -> Arc<TargetSettings>,
+    ) -> Self {
+        let Discovered { own, group, object } = target.discovered;
+        let is_implied = target.url.is_implied_by(&target.scrape_url);
+        Self {
+            key: target.key,
+            common_key: target.common_key,
+            spot: target.spot,
+            labels: target.labels,
+            scrape_url: target.scrape_url,
+            origin: match object {
+                None => Origin::Listed { own, group },
+                Some(of) => Origin::Object(of.object.clone(), of.index),
+            },
+            settings: share(TargetSettings {
+                job: target.job,
+                zone_name: target.zone_name,
+                scrape_config: target.scrape_config,
+                url: match is_implied {
+                    true => TargetUrl::BLANK,
+                    false => target.url,
+                },
+                histograms: target.histograms,
+                interval_ms: target.interval_ms,
+                timeout_ms: target.timeout_ms,
+                blocked: target.blocked,
+            }),
+        }
+    }
+
+    /// The same target with other job settings, which must relabel it in the same way.
+    pub(crate) fn with_config(&self, config: &Arc<ScrapeConfig>, sharing: &mut Sharing) -> Self {
+        let settings = TargetSettings {
+            scrape_config: config.clone(),
+            ..TargetSettings::clone(self)
+        };
+        Self {
+            settings: sharing.share(settings),
+            ..self.clone()
+        }
+    }
+
+    /// The target in full. Its `url` is empty if `scrape_url` implies it.
+    pub fn to_target(&self) -> Target {
+        Target {
+            key: self.key,
+            common_key: self.common_key,
+            job: self.job,
+            spot: self.spot,
+            zone_name: self.zone_name.clone(),
+            scrape_config: self.scrape_config.clone(),
+            labels: self.labels.clone(),
+            discovered: self.discovered(),
+            url: self.url.clone(),
+            scrape_url: self.scrape_url.clone(),
+            histograms: self.histograms,
+            interval_ms: self.interval_ms,
+            timeout_ms: self.timeout_ms,
+            blocked: self.blocked.clone(),
+        }
+    }
+
+    /// Like [`CompactTarget::to_target`], but always with the parts of the URL.
+    pub(crate) fn to_whole_target(&self) -> Arc<Target> {
+        Arc::new(Target {
+            url: self.url_parts().into_owned(),
+            ..self.to_target()
+        })
+    }
+
+    /// The target as discovery gave it.
+    pub fn discovered(&self) -> Discovered {
+        self.origin.discovered()
+    }
+
+    /// Which of its object's targets this is; 0 for a listed one.
+    pub(crate) fn index_in_object(&self) -> usize {
+        match self.origin {
+            Origin::Listed { .. } => 0,
+            Origin::Object(_, index) => index,
+        }
+    }
+
+    /// The job's scrape rules, with the overrides from this target's labels.
+    pub fn rules(&self) -> Arc<ScrapeRules> {
+        self.histograms.apply(&self.scrape_config.rules)
+    }
+
+    /// The target's scrape schedule.
+    pub fn slots(&self) -> Slots {
+        let (config, replica) = (&self.scrape_config, self.spot.replica);
+        crate::slots(config, self.common_key, self.interval_ms, replica)
+    }
+
+    /// The URL to scrape, in parts.
+    pub fn url_parts(&self) -> Cow<'_, TargetUrl> {
+        self.url.or_implied_by(&self.scrape_url)
+    }
+
+    /// Whether the target is scraped over TLS.
+    pub fn is_https(&self) -> bool {
+        self.scrape_url.starts_with("https://")
+    }
+
+    /// Whether the target's host is a different one on each node.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let host = match self.url.is_blank() {
+            true => url::split_plain(&self.scrape_url).map_or("", |plain| plain.host),
+            false => &self.url.host,
+        };
+        match host.parse::<core::net::IpAddr>() {
+            Ok(address) => address.is_loopback(),
+            Err(_) => host == "localhost" || host.ends_with(".localhost"),
+        }
+    }
+
+    /// Whether two targets with the same key are also equal in all that the key does not cover.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+            || self.is_like(other)
+                && (Arc::ptr_eq(&self.scrape_config, &other.scrape_config)
+                    || self.scrape_config == other.scrape_config)
+    }
+
+    /// Like [`CompactTarget::is_same_as`], whatever the settings of their jobs.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        self.common_key == other.common_key
+            && self.is_scraped_like(other)
+            && self.origin == other.origin
+    }
+
+    /// Whether two targets with the same URL and labels also got the same settings from their
+    /// labels.
+    pub(crate) fn is_scraped_like(&self, other: &Self) -> bool {
+        self.spot == other.spot && self.settings.are_like(&other.settings)
+    }
+}
+
+impl TargetSettings {
+    /// Whether all that depends on a target's labels is equal.
+    fn are_like(&self, other: &Self) -> bool {
+        (self.interval_ms, self.timeout_ms) == (other.interval_ms, other.timeout_ms)
+            && self.histograms == other.histograms
+            && (&self.blocked, &self.zone_name) == (&other.blocked, &other.zone_name)
+            && (self.url.is_blank() && other.url.is_blank() || self.url == other.url)
+    }
+}
+
+/// Gives equal settings the same memory, among the targets of one [`ScrapeConfig`]. Each thread has
+/// a clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sharing {
+    all: Arc<Mutex<Vec<Arc<TargetSettings>>>>,
+    /// A copy of `all` that needs no lock.
+    known: Vec<Arc<TargetSettings>>,
+}
+
+impl Sharing {
+    pub(crate) fn share(&mut self, settings: TargetSettings) -> Arc<TargetSettings> {
+        let find = |among: &[Arc<TargetSettings>]| {
+            among.iter().find(|one| one.are_like(&settings)).cloned()
+        };
+        if let Some(known) = find(&self.known) {
+            return known;
+        }
+        // Settings that name the target's host are of no use to others.
+        if !settings.url.is_blank() || self.known.len() >= SHARED_MAX {
+            return Arc::new(settings);
+        }
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = find(&all).unwrap_or_else(|| {
+            let fresh = Arc::new(settings);
+            all.push(fresh.clone());
+            fresh
+        });
+        self.known.clone_from(&all);
+        shared
+    }
+}
