@@ -11,7 +11,7 @@ use crate::scope::Scope;
 use ringscrape_discovery::prelude::*;
 use tokio::sync::Notify;
 
-/// How much each Kubernetes object adds to the pause between two target updates. Each update scans
+/// How much each Kubernetes object adds to the pause between two target updates. An update may scan
 /// all objects, so larger clusters batch changes for longer.
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);

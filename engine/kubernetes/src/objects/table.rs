@@ -7,8 +7,22 @@
 use super::record::Record;
 use ahash::AHashSet;
 use std::borrow::Borrow;
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+
+/// A table remembers one change for this many of its records. After more changes than that, looking
+/// at all records takes little longer.
+const RECORDS_PER_CHANGE: usize = 16;
+/// The most changes that it remembers, which bounds their memory.
+const CHANGES_MAX: usize = 16_000;
+
+/// A replaced record is removed, and another is added.
+pub(super) enum Change {
+    /// Holds the record's serial number.
+    Removed(u64),
+    Added(Weak<Record>),
+}
 
 #[derive(Default)]
 pub(crate) struct Table {
@@ -18,6 +32,9 @@ pub(crate) struct Table {
     pub(super) serial: u64,
     /// The last serial given to a record, which may not be in the table yet.
     given_serial: u64,
+    /// The number of changes so far, and the latest ones.
+    pub(super) revision: u64,
+    changes: VecDeque<Change>,
 }
 
 impl Table {
@@ -54,22 +71,42 @@ impl Table {
         self.serial = self.serial.max(record.serial);
         match self.records.replace(ByKey(record.clone())) {
             Some(former) if Arc::ptr_eq(&former.0, &record) => return false,
-            Some(former) => former.0.set_outdated(),
+            Some(former) => self.outdate(&former.0),
             None => {}
         }
+        self.note(Change::Added(Arc::downgrade(&record)));
         true
     }
 
     /// Removes a record. Returns whether it was present.
     pub(crate) fn remove(&mut self, key: &str) -> bool {
-        self.records
-            .take(key)
-            .inspect(|former| former.0.set_outdated())
-            .is_some()
+        let former = self.records.take(key);
+        former.inspect(|former| self.outdate(&former.0)).is_some()
+    }
+
+    fn outdate(&mut self, record: &Record) {
+        record.set_outdated();
+        self.note(Change::Removed(record.serial));
+    }
+
+    fn note(&mut self, change: Change) {
+        self.revision += 1;
+        self.changes.push_back(change);
+        let kept = CHANGES_MAX.min(self.len() / RECORDS_PER_CHANGE);
+        let excess = self.changes.len().saturating_sub(kept);
+        self.changes.drain(..excess);
+    }
+
+    /// The changes since `revision`, oldest first; `None` if some are forgotten.
+    pub(super) fn changes_since(&self, revision: u64) -> Option<impl Iterator<Item = &Change>> {
+        let count = usize::try_from(self.revision - revision).ok()?;
+        Some(self.changes.range(self.changes.len().checked_sub(count)?..))
     }
 
     /// Replaces all records by those of a complete list.
     pub(crate) fn replace(&mut self, listed: Vec<Arc<Record>>) {
+        self.revision += 1;
+        self.changes.clear();
         self.serial = listed
             .iter()
             .fold(self.serial, |serial, one| serial.max(one.serial));
