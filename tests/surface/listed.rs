@@ -4,7 +4,7 @@ use ringscrape_tests::command::{cli, run};
 
 #[test]
 #[ignore = "takes minutes"]
-fn a_long_list_of_targets_takes_under_a_kilobyte_for_each() {
+fn a_long_list_of_targets_takes_under_700_bytes_for_each() {
     let flags = ["--targets=20000", "--targets=100000"];
     let sources = ["--source=file", "--source=kubernetes"];
     let output = run(cli(&["load", "listed"]).args(flags).args(sources)).expect(0);
@@ -15,7 +15,7 @@ fn a_long_list_of_targets_takes_under_a_kilobyte_for_each() {
         cell.and_then(|cell| cell.parse().ok()).expect("a size")
     };
     let added_mb = resident_mb(100_000) - resident_mb(20_000);
-    assert!(added_mb < 80, "{}", output.stdout);
+    assert!(added_mb < 56, "{}", output.stdout);
 }
 
 #[test]

@@ -27,6 +27,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The wait after a step: clean-up counts towards it, and discovery is at rest before the next.
 const SETTLE: Duration = Duration::from_secs(6);
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
+/// What the page of targets asks for, and the pause after it.
+const PAGE: &str = "/api/v1/cluster/targets?sort=health&limit=100&per_job=10&scope=all";
+const PAGE_PAUSE: Duration = Duration::from_secs(1);
 const COUNT: &str = "prometheus_target_scrape_pool_targets{";
 
 /// The flags of `ringscrape load listed`.
@@ -87,7 +90,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
     let program = arguments.program.map_or_else(std::env::current_exe, Ok);
     let program = program.map_err(Error::io("find this program"))?;
     sys::catch_signals();
-    let titles = "ms,CPU s,resident MB,peak MB,`/-/ready` ms,`/metrics` ms".split(',');
+    let titles = "ms,CPU s,resident MB,peak MB,`/-/ready` ms,`/metrics` ms,page ms".split(',');
     output::print(&output::table_head(titles.map(String::from).collect()))?;
     for kind in arguments.source {
         for count in &arguments.targets {
@@ -149,10 +152,7 @@ impl Run {
         self.reload("reload with another job", left + 1, 0..0, &other)?;
         self.reload("reload with another rule", left - 1, 1..2, "")?;
         let limit = "  sample_limit: 1000";
-        self.reload("reload with another limit", left - 2, 1..3, limit)?;
-        let web = self.web;
-        let page = move || client::get(web, "/api/v1/cluster/targets").map(drop);
-        self.measure("a page of targets", left - 2, Box::new(page))
+        self.reload("reload with another limit", left - 2, 1..3, limit)
     }
 
     /// Reloads a job that drops the targets `dropped` and has the lines `more`.
@@ -181,15 +181,17 @@ impl Run {
     fn measure(&mut self, step: &str, expected: u32, action: sources::Action) -> Result<(), Error> {
         let (began, before, web) = (Instant::now(), self.engine.usage(), self.web);
         let (is_over, mut metrics_wait) = (AtomicBool::new(false), Duration::ZERO);
-        let (took, ready_wait) = std::thread::scope(|scope| {
-            let probe = scope.spawn(|| {
-                let mut longest = Duration::ZERO;
-                while !is_over.load(Relaxed) {
-                    timed_get(web, "/-/ready", &mut longest);
-                    std::thread::sleep(PROBE_PAUSE);
-                }
-                longest
-            });
+        let probe = |path, pause| {
+            let mut longest = Duration::ZERO;
+            while !is_over.load(Relaxed) {
+                timed_get(web, path, &mut longest);
+                std::thread::sleep(pause);
+            }
+            longest
+        };
+        let (took, [ready_wait, page_wait]) = std::thread::scope(|scope| {
+            let probes = [("/-/ready", PROBE_PAUSE), (PAGE, PAGE_PAUSE)];
+            let probes = probes.map(|(path, pause)| scope.spawn(move || probe(path, pause)));
             let mut is_done = || target_count(&timed_get(web, "/metrics", &mut metrics_wait));
             let done = action().and_then(|()| self.wait_until(&mut || is_done() == expected));
             let took = done.map(|()| began.elapsed());
@@ -197,7 +199,7 @@ impl Run {
                 std::thread::sleep(SETTLE);
             }
             is_over.store(true, Relaxed);
-            (took, probe.join().unwrap_or_default())
+            (took, probes.map(|probe| probe.join().unwrap_or_default()))
         });
         let after = self.engine.usage();
         let cells = [
@@ -207,6 +209,7 @@ impl Run {
             (peak_bytes(self.engine.id()) / 1_000_000).to_string(),
             ready_wait.as_millis().to_string(),
             metrics_wait.as_millis().to_string(),
+            page_wait.as_millis().to_string(),
         ];
         let title = format!("{} {}: {step}", self.count, self.source.name());
         output::print(&output::table_row(&title, cells.into_iter()))
