@@ -1,8 +1,21 @@
-//! Body formats of remote write, and compression of whole requests with the snappy and zstd
-//! libraries.
+//! Body formats of remote write, compression of whole requests with the snappy and zstd libraries,
+//! and the choice of the requests that they get.
 
-use super::zstd::{ZstdSearch, decompress};
 use bytes::Bytes;
+use std::fmt;
+use zstd::zstd_safe::{self, CParameter};
+
+const ZSTD_LEVEL: i32 = 1;
+/// The log2 of the zstd window size, large enough to hold a whole request. This gives smaller
+/// output in less time than the compression level's default window.
+const ZSTD_WINDOW_LOG: u32 = 23;
+/// One more than the level's default, which forgets a scrape's labels before the next scrape in the
+/// request repeats them.
+const ZSTD_HASH_LOG: u32 = 15;
+/// A bound on the uncompressed size, far above that of any request.
+const CONTENT_LEN_MAX: usize = 1 << 30;
+/// The most requests in a row that go to the library before the writer tries again.
+const FALLBACK_REQUESTS_MAX: u32 = 63;
 
 /// The protobuf message type of a request, as set by `protobuf_message`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -62,11 +75,16 @@ impl Compression {
 }
 
 /// A snappy and zstd compressor that reuses its buffers between requests.
-#[derive(Debug)]
 pub struct Compressor {
     snappy: snap::raw::Encoder,
     scratch: Vec<u8>,
-    zstd_search: Option<ZstdSearch>,
+    zstd: Option<zstd::bulk::Compressor<'static>>,
+}
+
+impl fmt::Debug for Compressor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Compressor").finish_non_exhaustive()
+    }
 }
 
 impl Default for Compressor {
@@ -81,15 +99,19 @@ impl Compressor {
         Self {
             snappy: snap::raw::Encoder::new(),
             scratch: Vec::new(),
-            zstd_search: None,
+            zstd: None,
         }
     }
 
     /// Compresses `raw` with the snappy or zstd library. `raw` must be below snappy's 4 GiB limit.
     pub fn compress(&mut self, raw: &[u8], compression: Compression) -> Bytes {
         if compression == Compression::Zstd {
-            let search = self.zstd_search.get_or_insert_with(ZstdSearch::new);
-            return search.compress(raw);
+            self.scratch.clear();
+            self.scratch.reserve(zstd_safe::compress_bound(raw.len()));
+            let zstd = self.zstd.get_or_insert_with(zstd_context);
+            zstd.compress_to_buffer(raw, &mut self.scratch)
+                .expect("BUG: libzstd failed to compress a request");
+            return Bytes::copy_from_slice(&self.scratch);
         }
         let len_max = snap::raw::max_compress_len(raw.len());
         if self.scratch.len() < len_max {
@@ -103,12 +125,71 @@ impl Compressor {
     }
 }
 
+fn zstd_context() -> zstd::bulk::Compressor<'static> {
+    let context = zstd::bulk::Compressor::new(ZSTD_LEVEL);
+    let mut context = context.expect("BUG: no memory for a zstd context");
+    for parameter in [
+        CParameter::WindowLog(ZSTD_WINDOW_LOG),
+        CParameter::HashLog(ZSTD_HASH_LOG),
+    ] {
+        let set = context.set_parameter(parameter);
+        set.expect("BUG: libzstd rejected a parameter");
+    }
+    context
+}
+
+/// Decides which requests go whole to the library, which searches faster than the writer. After
+/// each request that the writer has mostly searched, it gets the next 0, 1, 3, 7 and so on.
+#[derive(Debug, Default)]
+pub(super) struct Fallback {
+    /// How many requests, from the open one on, go to the library.
+    requests_left: u32,
+    /// How many go to it after the next request that was mostly searched.
+    backoff: u32,
+}
+
+impl Fallback {
+    /// Whether the open request goes to the library.
+    pub(super) fn is_active(&self) -> bool {
+        self.requests_left > 0
+    }
+
+    /// Notes that the library has compressed the open request.
+    pub(super) fn count_request(&mut self) {
+        self.requests_left -= 1;
+    }
+
+    /// Gives the open request, which must be empty, to the writer.
+    pub(super) fn interrupt(&mut self) {
+        self.requests_left = 0;
+    }
+
+    /// Notes that a request was mostly searched. Returns how many now go to the library.
+    pub(super) fn back_off(&mut self) -> u32 {
+        self.requests_left = self.backoff;
+        self.backoff = (2 * self.backoff + 1).min(FALLBACK_REQUESTS_MAX);
+        self.requests_left
+    }
+
+    /// Notes that a request needed little searching, and frees the buffers of `library`.
+    pub(super) fn reset(&mut self, library: &mut Compressor) {
+        if std::mem::take(&mut self.backoff) > 0 {
+            *library = Compressor::new();
+        }
+    }
+}
+
 /// Decompresses a body that this crate has made.
 pub(crate) fn uncompress(body: &[u8], compression: Compression) -> Vec<u8> {
     match compression {
         Compression::Snappy => snap::raw::Decoder::new()
             .decompress_vec(body)
             .expect("BUG: a body that we compressed with snappy cannot be decompressed"),
-        Compression::Zstd => decompress(body),
+        Compression::Zstd => {
+            let len = zstd_safe::get_frame_content_size(body);
+            let len = len.ok().flatten().unwrap_or_default() as usize;
+            zstd::bulk::decompress(body, len.min(CONTENT_LEN_MAX))
+                .expect("BUG: cannot decompress a zstd frame that this crate wrote")
+        }
     }
 }

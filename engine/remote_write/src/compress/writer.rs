@@ -4,7 +4,7 @@
 //! cached (see `tests/compress.rs`).
 
 use super::dictionary::{Dictionary, Known, SeriesId};
-use super::library::{Compression, Compressor};
+use super::library::{Compression, Compressor, Fallback};
 use super::precoded::{Packs, Rows};
 use super::search::Search;
 use super::sink::{Buffer, Sink};
@@ -21,8 +21,6 @@ use std::sync::Arc;
 
 /// The library is faster if more than one series in this many has to be searched.
 const SEARCHED_ONE_IN: usize = 3;
-/// The most requests in a row that go to the library before the writer tries again.
-const LIBRARY_REQUESTS_MAX: u32 = 63;
 /// A scrape with this many series would crowd out the others in the dictionary, so packs go first.
 const LARGE_SCRAPE_SERIES: u32 = 10_000;
 /// The most bytes of a series besides its labels.
@@ -72,11 +70,7 @@ pub(super) struct Writer<S> {
     /// The series in the body, and how many of them have been searched for want of a better way.
     series: usize,
     searched: usize,
-    /// The number of requests, from the open one on, that the library compresses. It searches
-    /// faster, so it gets them after a request with too many searched series.
-    library_left: u32,
-    /// How many requests it got the last time. The number doubles until a request is not searched.
-    library_pause: u32,
+    fallback: Fallback,
     /// Empty between scrapes; kept for their capacity.
     blocks: Vec<Arc<Block>>,
     parts: Vec<Part>,
@@ -110,8 +104,8 @@ impl<S: Output> Writer<S> {
     }
 
     pub(super) fn finish(&mut self, library: &mut Compressor, compression: Compression) -> Bytes {
-        let body = if self.library_left > 0 {
-            self.library_left -= 1;
+        let body = if self.fallback.is_active() {
+            self.fallback.count_request();
             library.compress(self.search.pending(), compression)
         } else {
             self.choose_next(library);
@@ -125,16 +119,9 @@ impl<S: Output> Writer<S> {
     /// Decides, at the end of a request that was not the library's, whether the next ones are.
     fn choose_next(&mut self, library: &mut Compressor) {
         if SEARCHED_ONE_IN * self.searched <= self.series {
-            if std::mem::take(&mut self.library_pause) > 0 {
-                // Free the library's buffers.
-                *library = Compressor::new();
-            }
-        } else if !self.dictionary.is_growing() {
-            self.library_left = self.library_pause;
-            self.library_pause = (2 * self.library_pause + 1).min(LIBRARY_REQUESTS_MAX);
-            if self.library_left > 1 {
-                self.dictionary.clear_if_large();
-            }
+            self.fallback.reset(library);
+        } else if !self.dictionary.is_growing() && self.fallback.back_off() > 1 {
+            self.dictionary.clear_if_large();
         }
     }
 
@@ -147,7 +134,7 @@ impl<S: Output> Writer<S> {
         relabelled: Relabelled<'_>,
     ) -> Option<Merged> {
         if self.len() == 0 {
-            self.library_left = 0;
+            self.fallback.interrupt();
         }
         let merged = encode_merged(self.search.input(), scrapes, target, len_max, relabelled)?;
         self.series += merged.samples.iter().sum::<u32>() as usize;
@@ -164,7 +151,7 @@ impl<S: Output> Writer<S> {
         relabelled: Relabelled<'_>,
     ) -> Counts {
         self.series += range.len();
-        if self.library_left > 0 {
+        if self.fallback.is_active() {
             return encode(
                 self.search.input(),
                 scrape,

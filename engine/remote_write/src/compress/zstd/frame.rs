@@ -4,8 +4,8 @@
 
 use super::codes::Sequence;
 use super::literals::{HEAD_LEN_MAX, Kind, LiteralsCoder, TableCache};
-use super::search::decompress;
 use super::sequences::{Precoded, SequencesCoder};
+use crate::compress::library::{Compression, uncompress};
 
 /// The maximum uncompressed size of a zstd block.
 pub(crate) const BLOCK_LEN_MAX: usize = 128 << 10;
@@ -165,7 +165,7 @@ impl FrameCoder {
         let mut frame = self.out[..self.at].to_vec();
         frame[START.len()..][..4].copy_from_slice(&(len as u32).to_le_bytes());
         frame[self.last] |= 1;
-        decompress(&frame)
+        uncompress(&frame, Compression::Zstd)
     }
 
     fn raw(&mut self, source: &[u8]) {

@@ -6,9 +6,8 @@
 //!
 //! The modules, in reading order: `stream` accepts literals and matches, `frame` writes the frame
 //! and its blocks, and `literals` and `sequences` write a block's two sections. `codes` splits a
-//! sequence into symbols, and `tables` chooses their FSE tables. `huffman` and `fse` are the entropy
-//! coders, `cost` estimates their output and `bits` is the bit writer. `search`
-//! wraps libzstd, for data whose matches are not known.
+//! sequence into symbols, and `tables` chooses their FSE tables. `huffman` and `fse` are the
+//! entropy coders, `cost` estimates their output and `bits` is the bit writer.
 
 mod bits;
 mod codes;
@@ -17,13 +16,11 @@ mod frame;
 mod fse;
 mod huffman;
 mod literals;
-mod search;
 mod sequences;
 mod stream;
 mod tables;
 
 pub(super) use codes::Sequence;
 pub(super) use frame::BLOCK_LEN_MAX;
-pub(super) use search::{ZstdSearch, decompress};
 pub(super) use sequences::Precoded;
 pub(super) use stream::{Part, ZstdStream};
