@@ -2,7 +2,6 @@
 
 mod admit;
 mod lenient;
-mod runs;
 
 pub use lenient::Malformed;
 
@@ -21,12 +20,11 @@ use super::target_state::TargetState;
 use super::text_converter::TextConverter;
 use super::timestamps::Judged;
 use crate::matcher::{
-    BodyError, Derivation, Layout, Matcher, Parts, Segment, Source, Tables, kinds,
+    BodyError, Derivation, Layout, Matcher, Parts, Segment, Source, Tables, is_fragmented, kinds,
 };
 use lenient::Lenient;
 use ringscrape_exposition::Dialect;
 use ringscrape_wal::definition::next_id;
-use runs::{is_fragmented, truncate};
 use std::rc::Rc;
 use std::slice;
 
@@ -427,7 +425,7 @@ impl BodyReader {
             error = Some(reason);
             seen = raw;
             scraped = raw + 1;
-            truncate(&mut segments, seen);
+            Segment::truncate(&mut segments, seen);
         }
         let stats = self.stats();
         let scratch = &self.matcher.scratch;
@@ -466,7 +464,7 @@ impl BodyReader {
                 // Cache no line beyond the limit. Cached lines cost the next scrape nothing, so it
                 // would read further, and each scrape would cache more.
                 seen = limits::first_beyond(&layout, seen, limit).map_or(seen, |raw| raw + 1);
-                truncate(&mut segments, seen);
+                Segment::truncate(&mut segments, seen);
             }
             let partial = partial(segments, seen, error);
             return rollback::roll_back(tables, state, &derivation, scratch, partial, report);

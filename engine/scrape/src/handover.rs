@@ -137,7 +137,7 @@ impl TargetState {
                 known.push((block, kept, is_tracked));
             }
         }
-        if layout.is_regrouped() {
+        if layout.is_sorted_by_block() {
             known.sort_unstable_by_key(|(block, kept, _)| (block.id, *kept));
         }
         for (block, kept, is_tracked) in known {

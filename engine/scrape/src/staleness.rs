@@ -35,7 +35,7 @@ impl Stale {
     /// different order from the body. The ranges were collected in body order, so in that case each
     /// holds only a single series.
     fn in_block_order(mut self, before: Option<&Tracking<'_>>) -> Self {
-        if before.is_some_and(|before| before.layout.is_regrouped()) {
+        if before.is_some_and(|before| before.layout.is_sorted_by_block()) {
             self.runs
                 .sort_unstable_by_key(|run| (run.block.id, run.from));
             for run in std::mem::take(&mut self.runs) {

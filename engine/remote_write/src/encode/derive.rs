@@ -16,6 +16,7 @@
 //! override a series' own labels.
 
 use super::generations::Generations;
+use super::labels::SeriesLabels;
 use super::metadata::Metadata;
 use super::oversized::{Oversized, OversizedBlocks};
 use super::references::References;
@@ -143,13 +144,12 @@ impl Deriver {
                 continue;
             };
             let derived = self.block(&run.block, target);
-            let block = derived.as_deref().unwrap_or(&run.block).labels.get();
-            let entries = first..(first + (to - from)).min(block.entries.len() as u32);
-            let is_kept = |index: &u32| {
-                let (bytes, holes) = block.entry(*index);
-                !bytes.is_empty() || !holes.is_empty()
+            let labels = &derived.as_deref().unwrap_or(&run.block).labels;
+            let entries = first..(first + (to - from)).min(labels.count());
+            kept += match labels.table() {
+                Some(table) => count_kept(table, entries),
+                None => count_kept(&*labels.get(), entries),
             };
-            kept += entries.filter(is_kept).count() as u32;
         }
         kept
     }
@@ -352,6 +352,10 @@ impl Deriver {
         self.shapes.insert(shape.clone(), index);
         (shape, index)
     }
+}
+
+fn count_kept(block: &impl SeriesLabels, entries: Range<u32>) -> u32 {
+    entries.filter(|index| !block.is_dropped(*index)).count() as u32
 }
 
 /// Applies external labels and write relabelling to all series of `block`. The result is valid for

@@ -10,11 +10,14 @@
 
 use super::derive::Derivation;
 use super::derived_block::Pattern;
+use super::run::TextRun;
 use super::template::write_identity;
-use super::text_block::TextRun;
 use ahash::RandomState;
 use ringscrape_wal::definition as wal;
 use std::collections::HashSet;
+
+/// The size of the filter of new lines. One old line in this many passes it in vain.
+const FILTER_BITS_PER_LINE: usize = 64;
 
 /// A sample line whose final labels equal those of an earlier line in the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,12 +96,11 @@ pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
 }
 
 /// Finds the lines of a body that have equal labels after relabelling. `fresh` lists the ascending
-/// ranges of new lines, if the other lines are known to differ from each other. All lines are
-/// checked if `fresh` is `None` or if the result depends on the target's label values.
+/// ranges of new lines, if the other lines are known to differ from each other.
 pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Collisions {
     let shared = is_shared(subject.derivation, subject.runs);
     let mut members = match fresh {
-        Some(fresh) if shared => among_fresh(subject, fresh),
+        Some(fresh) if shared && are_apart(subject.runs, fresh) => Vec::new(),
         _ => all_members(subject, shared),
     };
     retain_repeated(&mut members);
@@ -138,67 +140,44 @@ fn all_members<'a>(subject: &Subject<'a>, shared: bool) -> Vec<Member<'a>> {
     members
 }
 
-/// Returns the new sample lines, whose ranges `fresh` lists, plus any other lines whose labels have
-/// the same hash as one of them.
-fn among_fresh<'a>(subject: &Subject<'a>, fresh: &[(u32, u32)]) -> Vec<Member<'a>> {
-    let mut members = Vec::new();
-    let is_fresh = |raw: u32| {
-        let next = fresh.partition_point(|&(_, to)| to <= raw);
-        fresh.get(next).is_some_and(|&(from, _)| from <= raw)
-    };
-    let count: u32 = fresh.iter().map(|(from, to)| to - from).sum();
-    let bits = (count as usize * 16).next_power_of_two().max(64);
-    let mut filter = vec![0u64; bits / 64];
-    let mut hashes = Vec::with_capacity(count as usize);
-    if count == 0 {
-        return members;
-    }
-    let mut next = 0;
-    let mut start = 0;
-    for run in subject.runs {
+/// Whether the labels of each new line have a hash that no other line has. `fresh` lists the
+/// ascending ranges of new lines.
+fn are_apart(runs: &[TextRun], fresh: &[(u32, u32)]) -> bool {
+    let count = fresh.iter().map(|(from, to)| (to - from) as usize).sum();
+    let mut hashes = Vec::with_capacity(count);
+    let (mut fresh, mut start) = (fresh.iter().peekable(), 0);
+    for run in runs {
         let end = start + (run.to - run.from);
-        while let Some(&(from, to)) = fresh.get(next).filter(|(from, _)| *from < end) {
-            for raw in from.max(start)..to.min(end) {
-                let entry = run.from + (raw - start);
-                let Some(kept) = run.derived.kept(entry) else {
-                    continue;
-                };
-                let id = run.derived.ids[kept as usize];
-                let bit = id as usize & (bits - 1);
-                filter[bit / 64] |= 1 << (bit % 64);
-                hashes.push(id);
-                members.push(Member {
-                    hash: u64::from(id),
-                    raw,
-                    run,
-                    entry,
-                    kept,
-                });
-            }
-            if to > end {
+        while let Some(&&(from, to)) = fresh.peek().filter(|(from, _)| *from < end) {
+            let [from, to] = [from.max(start), to.min(end)].map(|raw| run.from + (raw - start));
+            hashes.extend_from_slice(run.derived.ids_of(from, to));
+            if fresh.next_if(|(_, to)| *to <= end).is_none() {
                 break;
             }
-            next += 1;
         }
         start = end;
     }
-    hashes.sort_unstable();
-    each(subject.runs, |raw, run, entry, kept| {
-        let id = run.derived.ids[kept as usize];
-        let bit = id as usize & (bits - 1);
-        let maybe = filter[bit / 64] >> (bit % 64) & 1 == 1;
-        if maybe && hashes.binary_search(&id).is_ok() && !is_fresh(raw) {
-            let hash = u64::from(id);
-            members.push(Member {
-                hash,
-                raw,
-                run,
-                entry,
-                kept,
-            });
+    if hashes.is_empty() {
+        return true;
+    }
+    let words = (count * FILTER_BITS_PER_LINE / 64).next_power_of_two();
+    let place = |id: u32| ((id as usize / 64) & (words - 1), 1_u64 << (id % 64));
+    let mut filter = vec![0; words];
+    for (word, bit) in hashes.iter().map(|id| place(*id)) {
+        filter[word] |= bit;
+    }
+    // The new lines, and the old ones that pass the filter.
+    hashes.clear();
+    for run in runs {
+        for &id in run.derived.ids_of(run.from, run.to) {
+            let (word, bit) = place(id);
+            if filter[word] & bit != 0 {
+                hashes.push(id);
+            }
         }
-    });
-    members
+    }
+    hashes.sort_unstable();
+    hashes.windows(2).all(|pair| pair[0] != pair[1])
 }
 
 /// Keeps the lines whose hash occurs more than once, plus a few false positives.

@@ -7,6 +7,7 @@
 
 use super::derived_block::{DerivedBlock, Pattern, Reject};
 use super::lines::Lines;
+use super::run::BlockPair;
 use super::shape::Shape;
 use super::template::BlockBuilder;
 use super::text_block::TextBlock;
@@ -91,7 +92,7 @@ pub(crate) struct Derivation {
     /// An empty list of series, for a log record that holds nothing but staleness markers.
     pub(crate) empty_layout: Arc<wal::Layout>,
     /// The relabelled blocks, keyed by the text block's id.
-    pub(super) blocks: RefCell<HashMap<Id, Rc<DerivedBlock>, RandomState>>,
+    pub(super) blocks: RefCell<HashMap<Id, Rc<BlockPair>, RandomState>>,
 }
 
 impl Derivation {
@@ -134,14 +135,19 @@ impl Derivation {
         }
     }
 
-    /// Returns the relabelled form of `block`, computing and caching it on first use.
-    pub(crate) fn derived(&self, block: &TextBlock, hasher: &RandomState) -> Rc<DerivedBlock> {
-        if let Some(derived) = self.blocks.borrow().get(&block.id) {
-            return derived.clone();
-        }
-        let derived = Rc::new(self.derive(block, hasher));
-        self.blocks.borrow_mut().insert(block.id, derived.clone());
-        derived
+    /// Returns `block` with its relabelled form, which is computed and cached on first use.
+    pub(super) fn pair(&self, block: &Rc<TextBlock>, hasher: &RandomState) -> Rc<BlockPair> {
+        let known = self.blocks.borrow().get(&block.id).cloned();
+        known.unwrap_or_else(|| self.add(block, self.derive(block, hasher)))
+    }
+
+    pub(super) fn add(&self, block: &Rc<TextBlock>, derived: DerivedBlock) -> Rc<BlockPair> {
+        let pair = Rc::new(BlockPair {
+            block: block.clone(),
+            derived: Rc::new(derived),
+        });
+        self.blocks.borrow_mut().insert(block.id, pair.clone());
+        pair
     }
 
     pub(super) fn derive(&self, block: &TextBlock, hasher: &RandomState) -> DerivedBlock {

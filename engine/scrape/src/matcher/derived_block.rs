@@ -86,6 +86,12 @@ impl DerivedBlock {
         }
     }
 
+    /// The hashes of the series that relabelling kept of the lines `from..to`.
+    #[inline]
+    pub(super) fn ids_of(&self, from: u32, to: u32) -> &[u32] {
+        &self.ids[self.kept_before(from) as usize..self.kept_before(to) as usize]
+    }
+
     /// Whether to compress the labels for speed or for size. Blocks whose series were sorted by
     /// object (see `regroup`) are large enough to be pre-encoded for remote write requests, so they
     /// favour size.

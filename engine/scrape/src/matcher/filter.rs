@@ -85,7 +85,7 @@ impl Filter {
                         let run = &old.runs[run];
                         let derived = match old.derivation.id == derivation.id {
                             true => run.derived.clone(),
-                            false => derivation.derived(&run.block, &matcher.hasher),
+                            false => derivation.pair(&run.block, &matcher.hasher).derived.clone(),
                         };
                         for entry in first..run.to.min(first + segment.len - offset) {
                             let place = (segment.at + offset, Source::Old(from + offset));

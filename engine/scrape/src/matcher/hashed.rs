@@ -1,13 +1,14 @@
 //! A compact form of a block of exposed lines that keeps hashes instead of most of its text.
 //!
-//! A block that only one target uses would hold each series twice, as exposed text and as labels.
+//! A block that few targets use would hold each series twice, as exposed text and as labels.
 //! So its lines are matched by a keyed hash instead, and rebuilt from their labels when the text is
-//! needed. Comments and lines that cannot be rebuilt keep their text.
+//! needed. Lines that cannot be rebuilt keep their text. Each comment is kept once for all blocks.
 
+use super::RC_BYTES;
 use super::derived_block::DerivedBlock;
 use super::interner::Interner;
 use super::lines::Lines;
-use super::template::constant_labels;
+use super::template::{Label, constant_labels};
 use ringscrape_exposition::{self as exposition, Dialect};
 use std::rc::Rc;
 
@@ -31,12 +32,13 @@ pub(crate) struct Hashed {
 /// Everything besides labels that is needed to rebuild the lines. Instances of one exporter usually
 /// share it.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) struct Syntax {
+struct Syntax {
     /// For each sample line, an index into `order_table`, or `KEPT` if its text is stored verbatim.
     orders: Box<[u8]>,
     order_table: Box<[Order]>,
-    /// Text stored verbatim, in line order: a line's leading comments, or everything before its
-    /// value.
+    /// The sample lines that follow comments, in ascending order, each with those comments.
+    comments: Box<[(u32, Comments)]>,
+    /// The lines that are stored verbatim from their name to their value, in ascending order.
     stored: Box<[Stored]>,
     bytes: Box<[u8]>,
 }
@@ -47,9 +49,32 @@ struct Stored {
     entry: u32,
     /// The exclusive end offset in `Syntax::bytes`.
     end: u32,
-    /// The start and end of the name and labels in the stored text, or `None` if only the comments
-    /// are stored.
-    series: Option<(u32, u32)>,
+    /// The length of the name and labels.
+    series_len: u32,
+}
+
+/// All text before a sample line's name.
+type Comments = Rc<Box<[u8]>>;
+
+/// What the hashed blocks of one shard share.
+#[derive(Debug, Default)]
+pub(super) struct Syntaxes {
+    syntaxes: Interner<Syntax>,
+    comments: Interner<Box<[u8]>>,
+}
+
+impl Syntaxes {
+    /// Drops what no block uses.
+    pub(super) fn sweep(&mut self) {
+        self.syntaxes.sweep();
+        self.comments.sweep();
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let comments = &self.comments;
+        self.syntaxes.memory_bytes(Syntax::memory_bytes)
+            + comments.memory_bytes(|text| RC_BYTES + size_of_val(text) + text.len())
+    }
 }
 
 /// The order in which a line's labels were exposed, as indices into their sorted list.
@@ -68,13 +93,13 @@ impl Hashed {
         lines: &Lines,
         derived: &Rc<DerivedBlock>,
         kept_max: usize,
-        syntaxes: &mut Interner<Syntax>,
+        shared: &mut Syntaxes,
     ) -> Option<Self> {
         let count = lines.ends.len();
         let (mut lens, mut orders) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        let (mut stored, mut bytes) = (Vec::new(), Vec::new());
+        let (mut commented, mut stored, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
         let mut table: Vec<Order> = Vec::new();
-        let mut again = Vec::new();
+        let (mut encoded, mut again) = (Vec::new(), Vec::new());
         for entry in 0..count as u32 {
             let prefix = lines.prefix(entry);
             if prefix.last() != Some(&b' ') {
@@ -83,9 +108,10 @@ impl Hashed {
             lens.push(u16::try_from(prefix.len()).ok()?);
             let (start, end) = lines.series_in_prefix(entry);
             let series = &prefix[start as usize..end as usize];
+            let labels = own_labels(derived, entry, &mut encoded);
             let mut writes = |order: &Order| {
                 again.clear();
-                write_series(order, derived, entry, &mut again)
+                write_series(order, &labels, &mut again)
                     .is_some_and(|()| again == prefix[start as usize..])
             };
             // Most lines have the same label order as the previous line.
@@ -93,7 +119,7 @@ impl Hashed {
             let before = before.filter(|&order| table.get(order).is_some_and(&mut writes));
             let order = match before {
                 Some(_) => None,
-                None => order_of(dialect, series, derived, entry).filter(writes),
+                None => order_of(dialect, series, &labels).filter(writes),
             };
             let other = order.and_then(|order| {
                 let known = table.iter().position(|known| *known == order);
@@ -105,16 +131,15 @@ impl Hashed {
                 })
             });
             let known = before.or(other);
-            let kept = match known {
-                Some(_) => &prefix[..start as usize],
-                None => prefix,
-            };
-            if !kept.is_empty() {
-                bytes.extend_from_slice(kept);
+            if start > 0 {
+                commented.push((entry, &prefix[..start as usize]));
+            }
+            if known.is_none() {
+                bytes.extend_from_slice(&prefix[start as usize..]);
                 stored.push(Stored {
                     entry,
                     end: bytes.len() as u32,
-                    series: known.is_none().then_some((start, end)),
+                    series_len: end - start,
                 });
             }
             orders.push(known.map_or(KEPT, |known| known as u8));
@@ -122,7 +147,9 @@ impl Hashed {
         if bytes.len() > kept_max {
             return None;
         }
+        let intern = |&(entry, text): &(u32, &[u8])| (entry, shared.comments.intern(text.into()));
         let syntax = Syntax {
+            comments: commented.iter().map(intern).collect(),
             orders: orders.into(),
             order_table: table.into(),
             stored: stored.into(),
@@ -130,7 +157,7 @@ impl Hashed {
         };
         Some(Self {
             lens: lens.into(),
-            syntax: syntaxes.intern(syntax),
+            syntax: shared.syntaxes.intern(syntax),
             derived: derived.clone(),
         })
     }
@@ -139,18 +166,18 @@ impl Hashed {
     /// labels within that text.
     pub(super) fn push_prefix(&self, entry: u32, out: &mut Vec<u8>) -> (u32, u32) {
         let (base, syntax) = (out.len(), &*self.syntax);
+        out.extend_from_slice(self.comments(entry));
+        let start = (out.len() - base) as u32;
         if let Ok(place) = syntax.stored.binary_search_by_key(&entry, |own| own.entry) {
             let stored = &syntax.stored[place];
             let from = place.checked_sub(1).map_or(0, |at| syntax.stored[at].end);
             out.extend_from_slice(&syntax.bytes[from as usize..stored.end as usize]);
-            if let Some(series) = stored.series {
-                return series;
-            }
+            return (start, start + stored.series_len);
         }
-        let start = (out.len() - base) as u32;
         let order = usize::from(syntax.orders[entry as usize]);
         if let Some(order) = syntax.order_table.get(order) {
-            let written = write_series(order, &self.derived, entry, out);
+            let mut encoded = Vec::new();
+            let written = write_series(order, &own_labels(&self.derived, entry, &mut encoded), out);
             debug_assert!(
                 written.is_some(),
                 "BUG: cannot rebuild a line from its labels"
@@ -158,6 +185,13 @@ impl Hashed {
         }
         // The series ends before the trailing space.
         (start, (out.len() - base) as u32 - 1)
+    }
+
+    /// The comments before sample line `entry`.
+    pub(super) fn comments(&self, entry: u32) -> &[u8] {
+        let comments = &self.syntax.comments;
+        let place = comments.binary_search_by_key(&entry, |own| own.0);
+        place.map_or(&[], |place| &comments[place].1)
     }
 
     /// Restores the text of all lines.
@@ -183,7 +217,7 @@ impl Hashed {
 }
 
 impl Syntax {
-    pub(super) fn memory_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         let orders = self
             .order_table
             .iter()
@@ -191,17 +225,31 @@ impl Syntax {
         size_of::<Self>()
             + self.orders.len()
             + self.bytes.len()
+            + size_of_val(&*self.comments)
             + size_of_val(&*self.stored)
             + orders.sum::<usize>()
     }
 }
 
-/// Determines the order in which the text `series` lists its labels.
-fn order_of(dialect: Dialect, series: &[u8], derived: &DerivedBlock, entry: u32) -> Option<Order> {
-    let (block, index) = derived.series(derived.kept(entry)?);
-    let block = block.labels.get();
+/// The labels of sample line `entry` besides the target's, or none if relabelling dropped it.
+fn own_labels<'a>(derived: &DerivedBlock, entry: u32, encoded: &'a mut Vec<u8>) -> Vec<Label<'a>> {
+    encoded.clear();
+    encoded.reserve(256);
+    if let Some((block, index)) = derived.kept(entry).map(|kept| derived.series(kept)) {
+        if let Some(table) = block.labels.table() {
+            table.append(index, encoded, |_, _| {});
+        } else {
+            let plain = block.labels.get();
+            encoded.extend_from_slice(&plain.bytes[plain.entry(index).0]);
+        }
+    }
     let mut labels = Vec::with_capacity(16);
-    labels.extend(constant_labels(&block.bytes[block.entry(index).0]));
+    labels.extend(constant_labels(encoded));
+    labels
+}
+
+/// Determines the order in which the text `series` lists its labels.
+fn order_of(dialect: Dialect, series: &[u8], labels: &[Label<'_>]) -> Option<Order> {
     let mut order = Order {
         labels: Vec::new(),
         trailing_comma: series.ends_with(b",}"),
@@ -221,16 +269,7 @@ fn order_of(dialect: Dialect, series: &[u8], derived: &DerivedBlock, entry: u32)
 }
 
 /// Rebuilds a series' text from its labels, followed by a space.
-fn write_series(
-    order: &Order,
-    derived: &DerivedBlock,
-    entry: u32,
-    out: &mut Vec<u8>,
-) -> Option<()> {
-    let (block, index) = derived.series(derived.kept(entry)?);
-    let block = block.labels.get();
-    let mut labels = Vec::with_capacity(16);
-    labels.extend(constant_labels(&block.bytes[block.entry(index).0]));
+fn write_series(order: &Order, labels: &[Label<'_>], out: &mut Vec<u8>) -> Option<()> {
     let (_, metric) = labels.iter().find(|(name, _)| *name == b"__name__")?;
     out.extend_from_slice(metric);
     for (number, place) in order.labels.iter().enumerate() {

@@ -36,25 +36,41 @@ pub(super) fn resolve_part(
         new: Vec::new(),
         series: None,
     });
-    for segment in segments {
-        match segment.source {
-            Source::New(from) => {
-                for index in from..from + segment.len {
-                    in_force = fresh.declared_kind(index).unwrap_or(in_force);
-                    if fresh.kind_matters(index) {
-                        let group = group_of(&mut groups, fresh, index, in_force);
-                        groups[group].new.push(index);
-                        fresh.set_kind(index, groups[group].kind);
-                    }
-                }
-            }
-            Source::Old(from) => {
-                let declared = old.and_then(|old| last_declared(old, from, from + segment.len));
-                in_force = declared.unwrap_or(in_force);
+    // Few lines depend on the type, so it is searched backwards from them.
+    let mut passed = 0;
+    for (segment, at) in segments.iter().zip(0..) {
+        let Source::New(from) = segment.source else {
+            continue;
+        };
+        let lines = from..from + segment.len;
+        if !lines.clone().any(|index| fresh.kind_matters(index)) {
+            continue;
+        }
+        in_force = declared_in(&segments[passed..at], old, fresh).unwrap_or(in_force);
+        passed = at + 1;
+        for index in lines {
+            in_force = fresh.declared_kind(index).unwrap_or(in_force);
+            if fresh.kind_matters(index) {
+                let group = group_of(&mut groups, fresh, index, in_force);
+                groups[group].new.push(index);
+                fresh.set_kind(index, groups[group].kind);
             }
         }
     }
-    in_force
+    declared_in(&segments[passed..], old, fresh).unwrap_or(in_force)
+}
+
+/// The last TYPE that these lines declare.
+fn declared_in(segments: &[Segment], old: Option<&Layout>, fresh: &Fresh) -> Option<FamilyKind> {
+    segments
+        .iter()
+        .rev()
+        .find_map(|segment| match segment.source {
+            Source::New(from) => (from..from + segment.len)
+                .rev()
+                .find_map(|index| fresh.declared_kind(index)),
+            Source::Old(from) => last_declared(old?, from, from + segment.len),
+        })
 }
 
 /// Returns the index in `groups` of the metric type to parse line `index` under: the type under

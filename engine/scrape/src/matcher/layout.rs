@@ -4,9 +4,9 @@
 use super::collide::{Collisions, Same};
 use super::derive::Derivation;
 use super::derived_block::Pattern;
-use super::text_block::TextRun;
+use super::run::{TextRun, is_regrouped, is_scattered};
 use ringscrape_exposition::Dialect;
-use ringscrape_wal::definition::{self as wal, Id};
+use ringscrape_wal::definition::{self as wal, Id, next_id};
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ pub(crate) struct Layout {
     /// The number of sample lines that relabelling kept, including those that repeat another line's
     /// labels.
     pub(crate) kept: u32,
+    /// Its key in `Tables::layouts`.
+    pub(super) hash: u64,
     log_id: Id,
     logged: OnceCell<Logged>,
 }
@@ -45,6 +47,19 @@ pub(crate) struct Logged {
     pub(crate) len: u32,
     /// The series of the logged values, followed by the automatic series (`up`, `scrape_*`).
     pub(crate) layout: Arc<wal::Layout>,
+}
+
+/// Series that are consecutive both in the body and in a block, which has at most 1,000.
+#[derive(Clone, Copy)]
+struct Piece<'a> {
+    /// What `sort_by_block` sorts by.
+    key: u64,
+    block: &'a Arc<wal::Block>,
+    /// The index of the first series in the block.
+    entry: u16,
+    count: u16,
+    /// The index of the first series among those that are logged, in body order.
+    position: u32,
 }
 
 /// Maps the indices of sample lines, queried in ascending order, to indices among the values that
@@ -71,7 +86,7 @@ impl Positions<'_> {
 
 impl Layout {
     pub(super) fn new(
-        log_id: Id,
+        hash: u64,
         derivation: Rc<Derivation>,
         dialect: Dialect,
         runs: Vec<TextRun>,
@@ -96,7 +111,8 @@ impl Layout {
             collisions,
             tail,
             kept,
-            log_id,
+            hash,
+            log_id: next_id(),
             logged: OnceCell::new(),
         }
     }
@@ -242,19 +258,21 @@ impl Layout {
 
     fn build_logged(&self) -> Logged {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
-        let mut runs: Vec<wal::Run> = Vec::new();
-        let is_regrouped = self.is_regrouped();
-        let mut duplicates = self
-            .collisions
-            .same
-            .iter()
-            .filter(|same| same.duplicate)
-            .peekable();
+        let mut pieces = Vec::with_capacity(self.runs.len());
+        let mut len = 0;
+        let same = self.collisions.same.iter();
+        let mut duplicates = same.clone().filter(|same| same.duplicate).peekable();
+        let is_sorted = self.is_sorted_by_block();
+        let repeated = same.filter(|same| is_sorted && !same.duplicate);
+        let mut repeated: Vec<u32> = repeated.flat_map(|same| [same.first, same.raw]).collect();
+        repeated.sort_unstable();
         for (run, &start) in self.runs.iter().zip(&self.starts) {
+            let derived = &*run.derived;
+            let is_whole = derived.all_kept() && derived.places.is_empty() && repeated.is_empty();
             let mut from = run.from;
             while from < run.to {
-                // Take the longest range of lines that contains no duplicate. If relabelling drops
-                // some lines of this block, take only one line at a time.
+                // Take the longest range of lines that contains no duplicate, or only one line if
+                // the next may not follow it in the record.
                 let raw = start + (from - run.from);
                 while duplicates.next_if(|same| same.raw < raw).is_some() {}
                 let mut to = match duplicates.peek() {
@@ -265,27 +283,48 @@ impl Layout {
                     from += 1;
                     continue;
                 }
-                if !run.derived.all_kept() {
+                if !is_whole {
                     to = from + 1;
                 }
-                if let Some(kept) = run.derived.kept(from) {
-                    let len = to - from;
+                if let Some(kept) = derived.kept(from) {
+                    let count = to - from;
                     match ranges.last_mut() {
-                        Some(last) if last.1 == raw => last.1 += len,
-                        _ => ranges.push((raw, raw + len)),
+                        Some(last) if last.1 == raw => last.1 += count,
+                        _ => ranges.push((raw, raw + count)),
                     }
-                    if !is_regrouped {
-                        push_run(&mut runs, &run.derived.blocks[0], kept, kept + len);
-                    }
+                    let (block, entry) = derived.series(kept);
+                    pieces.push(Piece {
+                        // Series with several samples come last, in body order.
+                        key: match repeated.binary_search(&raw) {
+                            Ok(_) => 1 << 63 | u64::from(raw),
+                            Err(_) => block.id.get() << 16 | u64::from(entry),
+                        },
+                        block,
+                        entry: entry as u16,
+                        count: count as u16,
+                        position: len,
+                    });
+                    len += count;
                 }
                 from = to;
             }
         }
-        let len = ranges.iter().map(|(from, to)| to - from).sum::<u32>();
-        let order = match is_regrouped {
-            true => self.sort_by_block(&ranges, len, &mut runs),
+        let order = match is_sorted {
+            true => sort_by_block(&mut pieces, len),
             false => Box::default(),
         };
+        let follows = |a: &Piece<'_>, b: &Piece<'_>| {
+            Arc::ptr_eq(a.block, b.block) && a.entry + a.count == b.entry
+        };
+        let mut runs = Vec::with_capacity(pieces.chunk_by(follows).count() + 1);
+        runs.extend(pieces.chunk_by(follows).map(|pieces| {
+            let (first, last) = (&pieces[0], &pieces[pieces.len() - 1]);
+            wal::Run {
+                block: first.block.clone(),
+                from: first.entry.into(),
+                to: (last.entry + last.count).into(),
+            }
+        }));
         let automatic = &self.derivation.automatic;
         let count = automatic.labels.count();
         runs.push(wal::Run {
@@ -305,39 +344,10 @@ impl Layout {
         }
     }
 
-    /// Whether the series are stored in the log in a different order from that of the body's lines.
-    pub(crate) fn is_regrouped(&self) -> bool {
-        self.runs.iter().any(|run| !run.derived.places.is_empty())
-    }
-
-    /// Appends the `len` series of the line ranges `ranges` to `runs`, sorted by the block that
-    /// holds them, and returns the new position of each. Series with several samples come last, in
-    /// body order.
-    fn sort_by_block(
-        &self,
-        ranges: &[(u32, u32)],
-        len: u32,
-        runs: &mut Vec<wal::Run>,
-    ) -> Box<[u32]> {
-        let repeated = self.collisions.same.iter().filter(|same| !same.duplicate);
-        let mut repeated: Vec<u32> = repeated.flat_map(|same| [same.first, same.raw]).collect();
-        repeated.sort_unstable();
-        let mut series = Vec::with_capacity(len as usize);
-        for raw in ranges.iter().flat_map(|&(from, to)| from..to) {
-            let (block, entry) = self.kept(raw).expect("BUG: a dropped series is logged");
-            let key = match repeated.binary_search(&raw) {
-                Ok(_) => 1 << 63 | u64::from(raw),
-                Err(_) => block.id.get() << 16 | u64::from(entry),
-            };
-            series.push((key, block, entry, series.len() as u32));
-        }
-        series.sort_unstable_by_key(|(key, ..)| *key);
-        let mut order = vec![0; series.len()];
-        for ((_, block, entry, position), place) in series.into_iter().zip(0..) {
-            push_run(runs, block, entry, entry + 1);
-            order[position as usize] = place;
-        }
-        order.into()
+    /// Whether a record has the series in the order of their blocks instead of the body's. It then
+    /// has far fewer runs.
+    pub(crate) fn is_sorted_by_block(&self) -> bool {
+        is_scattered(&self.runs, self.len) || is_regrouped(&self.runs)
     }
 
     /// Whether this layout was relabelled by the relabelling cache (`Derivation`) with ID
@@ -366,6 +376,17 @@ impl Layout {
             + self.tail.as_ref().map_or(0, |tail| tail.len())
             + logged
     }
+}
+
+/// Sorts `pieces`, which have `len` series, and returns the new position of each series.
+fn sort_by_block(pieces: &mut [Piece<'_>], len: u32) -> Box<[u32]> {
+    pieces.sort_unstable_by_key(|piece| piece.key);
+    let mut order = vec![0; len as usize];
+    let positions = |piece: &Piece<'_>| piece.position..piece.position + u32::from(piece.count);
+    for (position, place) in pieces.iter().flat_map(positions).zip(0..) {
+        order[position as usize] = place;
+    }
+    order.into()
 }
 
 /// Appends the series `from..to` of `block` to the list of ranges `runs`, extending the last range

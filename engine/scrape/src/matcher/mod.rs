@@ -15,10 +15,14 @@
 //! Protobuf, and text that is converted, are first written as lines. `origins` saves that work for
 //! bytes that were there last time.
 //!
-//! **Memory.** Similar bodies use the same blocks (`sharing`). Blocks that targets do not share are
+//! **Memory.** Similar bodies use the same blocks (`sharing`). Blocks that few targets share are
 //! compacted (`usage`, `sweep`): hashes replace their text (`hashed`) and their labels are
 //! compressed. The series of a large body are first sorted by the object that they describe, such
 //! as a pod (`regroup`).
+//!
+//! **Change.** New lines form a new block, and the others stay where they are. Once a body's runs
+//! are very short, its record lists the series block by block. Its lines are copied to new blocks
+//! only if the old ones have become tiny or mostly unused (`run`).
 //!
 //! Failures are handled in `body_reader`. See also `staleness`, `limits` and `timestamps`.
 
@@ -36,6 +40,7 @@ mod origins;
 mod preview;
 mod regroup;
 mod resync;
+mod run;
 mod scratch;
 mod shape;
 mod sharing;
@@ -51,11 +56,11 @@ pub(crate) use derived_block::Reject;
 pub(crate) use filter::Filter;
 pub(crate) use layout::{Layout, push_run};
 pub(crate) use origins::Sources;
+pub(crate) use run::{TextRun, is_fragmented};
 pub(crate) use scratch::{HistogramFault, RawExemplar, RawHistogram, Scratch, Segment, Source};
 pub use sweep::MemoryUse;
 pub(crate) use tables::Parts;
 pub use tables::Tables;
-pub(crate) use text_block::TextRun;
 pub(crate) use walk::written::LINE_END;
 pub(crate) use walk::{BodyError, Matcher};
 

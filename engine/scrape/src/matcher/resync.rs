@@ -78,62 +78,58 @@ impl Used {
 /// line of the body is neither the next expected one nor one of the few after that.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Pairs of hash and line index plus one, where zero marks a free slot. The length is a power
-    /// of two.
-    slots: Vec<(u32, u32)>,
+    /// For each bucket, its first line's index plus one, or zero. The length is a power of two.
+    heads: Vec<u32>,
+    /// For each line, its hash and the next line of its bucket, like `heads`. Chains are built
+    /// without a branch, which matters because one new line has all lines indexed.
+    links: Vec<(u32, u32)>,
 }
 
 impl Index {
     /// Empties the index and keeps its allocation.
     pub(crate) fn clear(&mut self) {
-        self.slots.clear();
+        self.heads.clear();
     }
 
     /// Bytes of memory that this holds.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.slots.capacity() * size_of::<(u32, u32)>()
+        4 * self.heads.capacity() + 8 * self.links.capacity()
     }
 
     /// Whether `build` was called since the last `clear`.
     pub(crate) fn is_built(&self) -> bool {
-        !self.slots.is_empty()
+        !self.heads.is_empty()
     }
 
     /// Indexes all sample lines of `layout`.
     pub(crate) fn build(&mut self, layout: &Layout) {
-        let capacity = (layout.len() as usize * 2).next_power_of_two().max(16);
-        self.slots.clear();
-        self.slots.resize(capacity, (0, 0));
-        let mut raw = 0;
-        for run in &layout.runs {
-            for index in run.from..run.to {
-                raw += 1;
-                let hash = run.block.hashes[index as usize] as u32;
-                let free = self.probe(hash).find(|&slot| self.slots[slot].1 == 0);
-                if let Some(slot) = free {
-                    self.slots[slot] = (hash, raw);
-                }
+        let mut raw = layout.len();
+        self.heads.clear();
+        self.heads.resize((raw as usize).next_power_of_two(), 0);
+        self.links.resize(raw as usize, (0, 0));
+        let (heads, links) = (&mut self.heads[..], &mut self.links[..]);
+        for run in layout.runs.iter().rev() {
+            let hashes = &run.block.hashes[run.from as usize..run.to as usize];
+            for &hash in hashes.iter().rev() {
+                let next = std::mem::replace(&mut heads[hash as usize & (heads.len() - 1)], raw);
+                raw -= 1;
+                links[raw as usize] = (hash as u32, next);
             }
         }
     }
 
     /// The index of the first sample line with this hash for which `accept` returns true.
     pub(crate) fn find(&self, hash: u32, mut accept: impl FnMut(u32) -> bool) -> Option<u32> {
-        for slot in self.probe(hash) {
-            let (have, raw) = self.slots[slot];
-            if raw == 0 {
-                return None;
+        let mut next = self.heads[hash as usize & (self.heads.len() - 1)];
+        for _ in 0..PROBES_MAX {
+            let raw = next.checked_sub(1)?;
+            let (have, after) = self.links[raw as usize];
+            if have == hash && accept(raw) {
+                return Some(raw);
             }
-            if have == hash && accept(raw - 1) {
-                return Some(raw - 1);
-            }
+            next = after;
         }
         None
-    }
-
-    fn probe(&self, hash: u32) -> impl Iterator<Item = usize> + use<> {
-        let mask = self.slots.len() - 1;
-        (0..PROBES_MAX).map(move |step| (hash as usize + step) & mask)
     }
 }
 

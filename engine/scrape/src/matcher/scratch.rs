@@ -25,6 +25,16 @@ pub(crate) struct Segment {
     pub(crate) source: Source,
 }
 
+impl Segment {
+    /// Truncates `segments` so that they cover only the first `len` sample lines.
+    pub(crate) fn truncate(segments: &mut Vec<Self>, len: u32) {
+        segments.retain(|segment| segment.at < len);
+        if let Some(last) = segments.last_mut() {
+            last.len = last.len.min(len - last.at);
+        }
+    }
+}
+
 /// An exemplar as exposed. Its labels are stored in `Scratch::arena`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawExemplar {

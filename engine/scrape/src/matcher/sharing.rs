@@ -127,10 +127,11 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(fresh: &'a Fresh) -> Self {
+        let comments = (0..fresh.len()).map(|line| fresh.comments(line));
         Self {
             fresh,
             open: fresh.hashes().zip(0..).collect(),
-            comments: (0..fresh.len()).map(|line| fresh.comments(line)).collect(),
+            comments: comments.filter(|text| !text.is_empty()).collect(),
             places: vec![None; fresh.len() as usize],
         }
     }
@@ -163,11 +164,7 @@ impl<'a> Search<'a> {
     /// Whether the body has the comments of these lines of `block`. A block's metadata is sent for
     /// every target that uses it.
     fn has_comments(&self, block: &TextBlock, entries: &[u32]) -> bool {
-        let mut prefix = Vec::new();
-        entries.iter().all(|entry| {
-            prefix.clear();
-            let (series_start, _) = block.push_prefix(*entry, &mut prefix);
-            let comments = &prefix[..series_start as usize];
+        block.all_comments(entries, |comments| {
             !comments.contains(&b'#') || self.comments.contains(comments)
         })
     }

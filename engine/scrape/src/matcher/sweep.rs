@@ -2,10 +2,11 @@
 //! blocks, compacts unshared ones and reports usage.
 
 use super::RC_BYTES;
-use super::hashed::Syntax;
 use super::tables::{RECENT_MAX, Tables};
+use super::usage::Verdict;
 use super::{Layout, Scratch, TextRun};
 use ringscrape_wal::definition::{Block, Family, Id, StoredLabels};
+use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
 /// After each scrape, at least this many lines are compacted, if that many are waiting for
@@ -42,21 +43,22 @@ impl Tables {
     /// Drops the blocks and layouts that no target uses any more. The log keeps its own references.
     ///
     /// Blocks that few or no targets have shared since the last call are queued for compaction
-    /// during the next scrapes: hashes replace their text, and their labels are compressed.
+    /// during the next scrapes: hashes replace their text, and their labels are compressed. Those
+    /// that many targets have come to share get their text back.
     pub fn sweep(&mut self) {
         self.recent.borrow_mut().clear();
         self.layouts.retain(|_, layouts| {
             layouts.retain(|layout| Rc::strong_count(layout) > 1);
             !layouts.is_empty()
         });
+        for derivation in self.derivations.values() {
+            let mut blocks = derivation.blocks.borrow_mut();
+            blocks.retain(|_, pair| Rc::strong_count(pair) > 1);
+        }
         self.texts.retain(|_, blocks| {
             blocks.retain(|block| Rc::strong_count(block) > 1);
             !blocks.is_empty()
         });
-        for derivation in self.derivations.values() {
-            let mut blocks = derivation.blocks.borrow_mut();
-            blocks.retain(|_, derived| Rc::strong_count(derived) > 1);
-        }
         self.index.sweep();
         self.syntaxes.sweep();
         StoredLabels::clear_cache();
@@ -74,14 +76,17 @@ impl Tables {
             }
         }
         for layout in self.layouts.values().flatten() {
-            for TextRun { block, derived, .. } in &layout.runs {
-                let lens = (block.len(), layout.len());
-                if block.usage.take_unshared(lens) && block.may_drop_text() {
-                    self.texts_to_drop
-                        .push((Rc::downgrade(block), Rc::downgrade(derived)));
+            for run in &layout.runs {
+                let lens = (run.block.len(), layout.len());
+                match run.block.usage.take(lens) {
+                    Verdict::Compact if run.block.may_drop_text() => {
+                        self.texts_to_drop.push(Rc::downgrade(&run.pair));
+                    }
+                    Verdict::Restore => drop(run.block.lines()),
+                    Verdict::Compact | Verdict::Leave => {}
                 }
-                if derived.usage.take_unshared(lens) {
-                    self.labels_to_compress.push(Rc::downgrade(derived));
+                if run.derived.usage.take(lens) == Verdict::Compact {
+                    self.labels_to_compress.push(Rc::downgrade(&run.pair));
                 }
             }
         }
@@ -95,9 +100,11 @@ impl Tables {
         if Rc::strong_count(&layout) > 2 {
             return;
         }
-        let hash = self.layout_hash(&layout.derivation, &layout.runs, &layout.stamped);
-        if let Some(known) = self.layouts.get_mut(&hash) {
-            known.retain(|other| !Rc::ptr_eq(other, &layout));
+        if let Entry::Occupied(mut known) = self.layouts.entry(layout.hash) {
+            known.get_mut().retain(|other| !Rc::ptr_eq(other, &layout));
+            if known.get().is_empty() {
+                known.remove();
+            }
         }
     }
 
@@ -119,9 +126,9 @@ impl Tables {
             _ => return,
         };
         for run in runs {
-            // No other layout shares the text block if it has exactly two references: from
-            // `self.texts` and from `run`.
-            if is_large || Rc::strong_count(&run.block) == 2 {
+            // No other layout shares the text block if it and its pair have two references each:
+            // one from these tables, and one from the pair or from `run`.
+            if is_large || Rc::strong_count(&run.block) + Rc::strong_count(&run.pair) == 4 {
                 self.compact_soon(run);
             }
         }
@@ -147,10 +154,9 @@ impl Tables {
         }
     }
 
-    fn compact_soon(&mut self, TextRun { block, derived, .. }: &TextRun) {
-        self.texts_to_drop
-            .push((Rc::downgrade(block), Rc::downgrade(derived)));
-        self.labels_to_compress.push(Rc::downgrade(derived));
+    fn compact_soon(&mut self, run: &TextRun) {
+        self.texts_to_drop.push(Rc::downgrade(&run.pair));
+        self.labels_to_compress.push(Rc::downgrade(&run.pair));
     }
 
     /// Frees the spare buffers and excess table capacity.
@@ -171,22 +177,22 @@ impl Tables {
     pub(super) fn compact_some(&mut self, scraped: usize) {
         let mut left = 2 * scraped + LINES_PER_STEP;
         while left > 0
-            && let Some((text, derived)) = self.texts_to_drop.pop()
+            && let Some(pair) = self.texts_to_drop.pop()
         {
-            if let Some((text, derived)) = text.upgrade().zip(derived.upgrade()) {
-                self.bytes_freed += text.drop_text(&derived, &mut self.syntaxes);
-                left = left.saturating_sub(text.len() as usize);
+            if let Some(pair) = pair.upgrade() {
+                self.bytes_freed += pair.block.drop_text(&pair.derived, &mut self.syntaxes);
+                left = left.saturating_sub(pair.block.len() as usize);
             }
         }
         while left > 0
-            && let Some(derived) = self.labels_to_compress.pop()
+            && let Some(pair) = self.labels_to_compress.pop()
         {
-            let Some(derived) = derived.upgrade() else {
+            let Some(pair) = pair.upgrade() else {
                 continue;
             };
-            for block in &derived.blocks {
+            for block in &pair.derived.blocks {
                 let is_new = !block.labels.is_compressed();
-                let freed = block.labels.compress(derived.prefer());
+                let freed = block.labels.compress(pair.derived.prefer());
                 if is_new && freed > 0 {
                     self.bytes_freed += freed;
                     left = left.saturating_sub(block.labels.count() as usize);
@@ -228,11 +234,12 @@ impl Tables {
             memory.hashed_bytes += hashed;
         }
         memory.hashed_bytes += self.index.memory_bytes();
-        memory.hashed_bytes += self.syntaxes.memory_bytes(Syntax::memory_bytes);
+        memory.hashed_bytes += self.syntaxes.memory_bytes();
         for derivation in self.derivations.values() {
-            for derived in derivation.blocks.borrow().values() {
+            for pair in derivation.blocks.borrow().values() {
+                let derived = &pair.derived;
                 memory.derived_blocks += 1;
-                memory.derived_bytes += derived.memory_bytes();
+                memory.derived_bytes += RC_BYTES + size_of_val(&**pair) + derived.memory_bytes();
                 for block in &derived.blocks {
                     if derived.places.is_empty() || regrouped.insert(block.id) {
                         memory.derived_bytes += block_bytes(block);

@@ -3,16 +3,14 @@
 
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
-use super::derived_block::DerivedBlock;
-use super::hashed::Syntax;
-use super::interner::Interner;
+use super::hashed::Syntaxes;
 use super::layout::Layout;
 use super::regroup::Regrouping;
+use super::run::{BlockPair, TextRun};
 use super::scratch::{Scratch, Segment, Source};
 use super::shape::Shape;
 use super::sharing::{self, BlockIndex, Placed};
-use super::text_block::{Fresh, TextBlock, TextRun};
-use super::usage::SERIES_PER_TARGET_MIN;
+use super::text_block::{Fresh, TextBlock};
 use ahash::RandomState;
 use ringscrape_exposition::Dialect;
 use ringscrape_model::settings::ScrapeRules;
@@ -37,15 +35,15 @@ pub struct Tables {
     pub(super) derivations: HashMap<(SeriesRules, Shape), Rc<Derivation>, RandomState>,
     pub(super) layouts: HashMap<u64, Vec<Rc<Layout>>, RandomState>,
     pub(super) index: BlockIndex,
-    pub(super) syntaxes: Interner<Syntax>,
+    pub(super) syntaxes: Syntaxes,
     pub(super) scratch: Vec<Scratch>,
     pool: Rc<ScrapePool>,
     pub(super) recent: Recent,
     pub(crate) regrouping: Regrouping,
     /// Unshared blocks whose text is to be dropped. The next field lists blocks whose labels are to
     /// be compressed.
-    pub(super) texts_to_drop: Vec<(Weak<TextBlock>, Weak<DerivedBlock>)>,
-    pub(super) labels_to_compress: Vec<Weak<DerivedBlock>>,
+    pub(super) texts_to_drop: Vec<Weak<BlockPair>>,
+    pub(super) labels_to_compress: Vec<Weak<BlockPair>>,
     /// Bytes of text, labels and large buffers that were freed since `take_bytes_freed`.
     pub(super) bytes_freed: usize,
 }
@@ -174,8 +172,9 @@ impl Tables {
         blocks: &[Placed],
     ) -> Vec<TextRun> {
         let fresh_len = blocks.last().map_or(0, |last| last.start + last.len);
-        let mut runs: Vec<TextRun> = Vec::new();
-        let derive = |block: &Rc<TextBlock>| derivation.derived(block, &self.hasher);
+        let old_runs = old.map_or(0, |old| old.runs.len());
+        let mut runs: Vec<TextRun> = Vec::with_capacity(old_runs + segments.len() + blocks.len());
+        let derive = |block: &Rc<TextBlock>| derivation.pair(block, &self.hasher);
         let known = old.is_some_and(|old| old.derivation.id == derivation.id);
         if !known || fresh_len >= self.regrouping.series_min {
             let old = old.filter(|_| !known).into_iter().flat_map(|old| &old.runs);
@@ -184,18 +183,16 @@ impl Tables {
                 .chain(blocks.iter().map(|new| &new.block));
             self.derive_together(derivation, texts.collect());
         }
-        let mut push =
-            |block: &Rc<TextBlock>, derived: Option<&Rc<_>>, from: u32, to: u32| match runs
-                .last_mut()
-            {
-                Some(last) if last.block.id == block.id && last.to == from => last.to = to,
-                _ => runs.push(TextRun {
-                    derived: derived.map_or_else(|| derive(block), Rc::clone),
-                    block: block.clone(),
-                    from,
-                    to,
-                }),
-            };
+        let mut push = |block: &Rc<TextBlock>, pair: Option<&Rc<_>>, from: u32, to: u32| match runs
+            .last_mut()
+        {
+            Some(last) if last.block.id == block.id && last.to == from => last.to = to,
+            _ => runs.push(TextRun {
+                pair: pair.map_or_else(|| derive(block), Rc::clone),
+                from,
+                to,
+            }),
+        };
         for segment in segments {
             match (segment.source, old) {
                 (Source::Old(from), Some(layout)) => {
@@ -204,8 +201,8 @@ impl Tables {
                     while left > 0 {
                         let text = &layout.runs[run];
                         let count = left.min(text.to - entry);
-                        let derived = known.then_some(&text.derived);
-                        push(&text.block, derived, entry, entry + count);
+                        let pair = known.then_some(&text.pair);
+                        push(&text.block, pair, entry, entry + count);
                         left -= count;
                         run += 1;
                         entry = layout.runs.get(run).map_or(0, |next| next.from);
@@ -233,9 +230,9 @@ impl Tables {
     /// by object, such as a pod (see `regroup`). Does nothing unless these blocks have enough lines
     /// in total.
     fn derive_together(&self, derivation: &Derivation, mut texts: Vec<&Rc<TextBlock>>) {
-        let mut known = derivation.blocks.borrow_mut();
         let mut seen = ahash::AHashSet::new();
-        texts.retain(|text| !known.contains_key(&text.id) && seen.insert(text.id));
+        let is_known = |id: &Id| derivation.blocks.borrow().contains_key(id);
+        texts.retain(|text| !is_known(&text.id) && seen.insert(text.id));
         if texts.iter().map(|text| text.len()).sum::<u32>() < self.regrouping.series_min {
             return;
         }
@@ -245,7 +242,7 @@ impl Tables {
         let mut derived: Vec<_> = derived.collect();
         self.regrouping.apply(&texts, &mut derived);
         for (text, derived) in texts.iter().zip(derived) {
-            known.insert(text.id, Rc::new(derived));
+            derivation.add(text, derived);
         }
     }
 
@@ -266,8 +263,6 @@ impl Tables {
         for run in old.into_iter().flat_map(|old| &old.runs) {
             run.block.taken.set(Some(pass));
         }
-        // Another target that uses a block gets its text back, which is faster to compare.
-        let wants_text = old.is_none() && fresh.len() < SERIES_PER_TARGET_MIN;
         let is_small = fresh.len() < self.regrouping.series_min;
         let places = match reuse {
             Reuse::Lines if is_small => self.index.find((derivation, dialect), fresh, pass),
@@ -275,13 +270,13 @@ impl Tables {
         };
         let indexed = is_small.then_some(derivation);
         let Some(places) = places else {
-            return self.intern(dialect, fresh, pass, wants_text, indexed);
+            return self.intern(dialect, fresh, pass, indexed);
         };
         let mut rest = Fresh::default();
         for (line, _) in (0..).zip(&places).filter(|(_, place)| place.is_none()) {
             rest.push_from(fresh, line);
         }
-        let own = self.intern(dialect, &rest, pass, wants_text, indexed);
+        let own = self.intern(dialect, &rest, pass, indexed);
         let lines = |own: Placed| (0..own.len).map(move |entry| (own.block.clone(), entry));
         let mut own = own.into_iter().flat_map(lines);
         let place = |place: Option<_>| place.or_else(|| own.next()).expect("BUG: a line is lost");
@@ -295,7 +290,6 @@ impl Tables {
         dialect: Dialect,
         fresh: &Fresh,
         pass: Id,
-        wants_text: bool,
         indexed: Option<Id>,
     ) -> Vec<Placed> {
         let (mut blocks, pass) = (Vec::new(), Some(pass));
@@ -308,12 +302,7 @@ impl Tables {
                     && fresh.equals(from, to, block)
             });
             let block = match found {
-                Some(block) => {
-                    if wants_text {
-                        block.lines();
-                    }
-                    block.clone()
-                }
+                Some(block) => block.clone(),
                 None => {
                     let block = Rc::new(fresh.block(dialect, from, to));
                     known.push(block.clone());
@@ -334,16 +323,12 @@ impl Tables {
         blocks
     }
 
-    pub(super) fn layout_hash(
-        &self,
-        derivation: &Derivation,
-        runs: &[TextRun],
-        stamped: &[u32],
-    ) -> u64 {
+    fn layout_hash(&self, derivation: &Derivation, runs: &[TextRun], stamped: &[u32]) -> u64 {
         let mut hasher = self.hasher.build_hasher();
         (derivation.id, stamped).hash(&mut hasher);
         for run in runs {
-            (run.block.id, run.from, run.to).hash(&mut hasher);
+            let lines = u128::from(run.from) << 32 | u128::from(run.to);
+            hasher.write_u128(lines << 64 | u128::from(run.block.id.get()));
         }
         hasher.finish()
     }
@@ -373,7 +358,7 @@ impl Tables {
         }
         drop(equal);
         let layout = Rc::new(Layout::new(
-            next_id(),
+            hash,
             derivation.clone(),
             parts.dialect,
             parts.runs,

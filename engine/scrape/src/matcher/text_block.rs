@@ -3,8 +3,7 @@
 
 use super::RC_BYTES;
 use super::derived_block::DerivedBlock;
-use super::hashed::{Hashed, Syntax};
-use super::interner::Interner;
+use super::hashed::{Hashed, Syntaxes};
 use super::lines::Lines;
 use super::origins::Origins;
 use super::usage::Usage;
@@ -50,20 +49,9 @@ pub(crate) struct TextBlock {
     form: RefCell<Form>,
     /// Set once replacing the text with hashes has turned out to save too little memory.
     keeps_text: Cell<bool>,
-    /// Identifies the latest pass of building a layout that used this block, so that one layout
-    /// does not use the block twice.
+    /// Identifies the latest pass over a layout that met this block, so that the pass does not use
+    /// or count it twice.
     pub(super) taken: Cell<Option<Id>>,
-}
-
-/// Consecutive sample lines of a text block.
-#[derive(Debug, Clone)]
-pub(crate) struct TextRun {
-    pub(crate) block: Rc<TextBlock>,
-    pub(crate) derived: Rc<DerivedBlock>,
-    /// The index in the block of the first line.
-    pub(crate) from: u32,
-    /// The index in the block after the last line.
-    pub(crate) to: u32,
 }
 
 /// How the lines of a block are matched.
@@ -107,18 +95,15 @@ impl TextBlock {
         matches!(*self.form.borrow(), Form::Hashed(_))
     }
 
-    /// Drops the text if most of it can be rebuilt from the labels in `derived`. Returns the bytes
+    /// Drops the text if most series can be rebuilt from the labels in `derived`. Returns the bytes
     /// freed.
-    pub(super) fn drop_text(
-        &self,
-        derived: &Rc<DerivedBlock>,
-        syntaxes: &mut Interner<Syntax>,
-    ) -> usize {
+    pub(super) fn drop_text(&self, derived: &Rc<DerivedBlock>, syntaxes: &mut Syntaxes) -> usize {
         if !self.may_drop_text() {
             return 0;
         }
         let lines = self.lines();
-        let kept_max = lines.text.len() / 2;
+        let series = lines.series.iter().map(|(start, end)| end - start);
+        let kept_max = series.sum::<u32>() as usize / 2;
         let Some(hashed) = Hashed::new(self.dialect, &lines, derived, kept_max, syntaxes) else {
             self.keeps_text.set(true);
             return 0;
@@ -133,7 +118,7 @@ impl TextBlock {
     pub(super) fn drop_any_text(
         &self,
         derived: &Rc<DerivedBlock>,
-        syntaxes: &mut Interner<Syntax>,
+        syntaxes: &mut Syntaxes,
     ) -> bool {
         let lines = self.lines();
         let hashed = Hashed::new(self.dialect, &lines, derived, usize::MAX, syntaxes);
@@ -163,6 +148,17 @@ impl TextBlock {
         out.clear();
         let (start, end) = self.push_prefix(index, out);
         &out[start as usize..end as usize]
+    }
+
+    /// Whether `accept` holds for the comments before each of these sample lines.
+    pub(super) fn all_comments(&self, indices: &[u32], accept: impl Fn(&[u8]) -> bool) -> bool {
+        let form = self.form.borrow();
+        indices.iter().all(|&index| match &*form {
+            Form::Text(lines) => {
+                accept(&lines.prefix(index)[..lines.series_in_prefix(index).0 as usize])
+            }
+            Form::Hashed(hashed) => accept(hashed.comments(index)),
+        })
     }
 
     /// Whether `prefix`, whose hash is `hash`, is everything before the value of sample line

@@ -3,16 +3,28 @@
 
 use std::cell::Cell;
 
-/// A block that several targets use is still compacted, like an unshared one, if their common body
-/// has at least this many series for each of these targets.
-pub(super) const SERIES_PER_TARGET_MIN: u32 = 5_000;
+/// A block that fewer targets use is compacted. With its text and plain labels it takes five times
+/// the memory, and so few scrapes do not keep those in the CPU's cache.
+const TARGETS_MIN: u32 = 16;
+/// A block that more targets use is still compacted if their common body has at least this many
+/// series for each of these targets.
+const SERIES_PER_TARGET_MIN: u32 = 5_000;
+
+/// What should become of a block.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Compact,
+    Leave,
+    /// It should have its text, which is faster to compare.
+    Restore,
+}
 
 /// How much one block is used, recounted in each `Tables::sweep`.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     /// The sum over all targets of the block's lines that each exposes.
     lines: Cell<u32>,
-    was_unshared: Cell<bool>,
+    was_rare: Cell<bool>,
 }
 
 impl Usage {
@@ -22,16 +34,22 @@ impl Usage {
         self.lines.set(self.lines.get().saturating_add(more));
     }
 
-    /// Finishes counting for this call of `Tables::sweep`. Returns whether the block was unshared
-    /// in both this sweep and the previous one. Further calls in the same sweep return false.
-    pub(super) fn take_unshared(&self, (block_len, layout_len): (u32, u32)) -> bool {
+    /// Finishes counting for this call of `Tables::sweep`. Further calls in the same sweep return
+    /// `Leave`. A block is compacted once it was rare in two sweeps in a row, and restored only
+    /// with twice the targets, so that it does not go back and forth.
+    pub(super) fn take(&self, (block_len, layout_len): (u32, u32)) -> Verdict {
         let lines = self.lines.take();
         if lines == 0 {
-            return false;
+            return Verdict::Leave;
         }
         // A target that exposes half of the lines counts as half a target.
         let targets = lines / block_len;
-        let is_unshared = targets <= 1 || layout_len / targets >= SERIES_PER_TARGET_MIN;
-        self.was_unshared.replace(is_unshared) && is_unshared
+        let needed = TARGETS_MIN.max(layout_len / SERIES_PER_TARGET_MIN + 1);
+        let is_rare = targets < needed;
+        match self.was_rare.replace(is_rare) {
+            true if is_rare => Verdict::Compact,
+            _ if targets >= 2 * needed => Verdict::Restore,
+            _ => Verdict::Leave,
+        }
     }
 }

@@ -187,10 +187,10 @@ fn own_body(target: usize) -> String {
 }
 
 #[test]
-fn text_that_only_one_target_uses_is_replaced_by_hashes() {
+fn text_that_few_targets_use_is_replaced_by_hashes() {
     let mut tables = Tables::new();
     let rules = Arc::new(ScrapeRules::default());
-    let mut states: Vec<_> = (0..4)
+    let mut states: Vec<_> = (0..18)
         .map(|id| TargetState::new(target(id, &[("instance", "i")]), rules.clone()))
         .collect();
     let mut scrape = |tables: &mut Tables, number: usize, body: &str, timestamp_ms: i64| {
@@ -198,8 +198,8 @@ fn text_that_only_one_target_uses_is_replaced_by_hashes() {
         assert_eq!(outcome.error, None);
         outcome.stats
     };
-    // Targets 2 and 3 are replicas.
-    let bodies = [own_body(0), own_body(1), own_body(2), own_body(2)];
+    // The targets from 2 on are replicas.
+    let bodies = Vec::from_iter((0..18).map(|target| own_body(target.min(2))));
     let mut before = Default::default();
     for round in 1..=40 {
         for (number, body) in bodies.iter().enumerate() {

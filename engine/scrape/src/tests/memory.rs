@@ -98,3 +98,48 @@ fn unlike_targets_share_their_comments_until_they_go() {
     h.tables.sweep();
     assert!(bytes(h.tables.memory_use()) < help.len());
 }
+
+#[test]
+fn text_comes_back_once_many_targets_share_it() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let (body, mut states) = (pods(0..5), Vec::new());
+    let mut hashed_with = |targets: usize| {
+        while states.len() < targets {
+            h.scrape(&body);
+            let labels = [("instance", "i"), ("job", "j")];
+            let next = TargetState::new(target(states.len() as u64, &labels), Arc::default());
+            states.push(std::mem::replace(&mut h.state, next));
+        }
+        for _ in 0..3 {
+            h.tables.sweep();
+            let scratch = h.tables.take_scratch();
+            h.tables.give_scratch(scratch);
+        }
+        let memory = h.tables.memory_use();
+        (memory.hashed_blocks > 0, memory.text_bytes > 0)
+    };
+    assert_eq!(hashed_with(15), (true, false));
+    assert_eq!(hashed_with(31), (true, false));
+    assert_eq!(hashed_with(32), (false, true));
+}
+
+#[test]
+fn blocks_with_different_lines_share_their_comments() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let (help, mut states) = ("h".repeat(10_000), Vec::new());
+    for key in 0..10 {
+        let lines = (0..=key).map(|line| format!("a{{host=\"{key}\",line=\"{line}\"}} 1\n"));
+        h.scrape(&format!("# HELP a {help}\n{}", String::from_iter(lines)));
+        let next = TargetState::new(target(key, &[("instance", "i")]), Arc::default());
+        states.push(std::mem::replace(&mut h.state, next));
+    }
+    for _ in 0..3 {
+        h.tables.sweep();
+        h.scrape("");
+    }
+    let memory = h.tables.memory_use();
+    assert_eq!(
+        (memory.text_bytes, memory.hashed_bytes / help.len()),
+        (0, 1)
+    );
+}

@@ -16,6 +16,7 @@ mod prometheus;
 mod protobuf;
 mod protobuf_random;
 mod recognised;
+mod scattered;
 mod semantics;
 mod sharing;
 

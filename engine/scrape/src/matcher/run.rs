@@ -1,0 +1,67 @@
+//! Runs: the ranges of lines in text blocks that a body consists of.
+
+use super::derived_block::DerivedBlock;
+use super::text_block::TextBlock;
+use ringscrape_wal::definition::next_id;
+use std::ops::Deref;
+use std::rc::Rc;
+
+/// How many runs, or blocks, any body may have besides those that its size allows.
+const RUNS_SPARE: usize = 64;
+/// A body is rebuilt if its blocks have on average fewer of its lines than this, because a block
+/// takes as much memory as that many lines.
+const BLOCK_LINES_MIN: usize = 8;
+/// A body is rebuilt if its blocks hold more than twice its lines plus this slack.
+const LINES_SPARE: usize = 200;
+
+/// A text block with its series under one `Derivation`.
+#[derive(Debug)]
+pub(crate) struct BlockPair {
+    pub(crate) block: Rc<TextBlock>,
+    pub(crate) derived: Rc<DerivedBlock>,
+}
+
+/// Consecutive sample lines of a text block. A body whose series change has up to one for each
+/// line, so it is kept small.
+#[derive(Debug, Clone)]
+pub(crate) struct TextRun {
+    pub(super) pair: Rc<BlockPair>,
+    /// The index in the block of the first line.
+    pub(crate) from: u32,
+    /// The index in the block after the last line.
+    pub(crate) to: u32,
+}
+
+impl Deref for TextRun {
+    type Target = BlockPair;
+
+    #[inline]
+    fn deref(&self) -> &BlockPair {
+        &self.pair
+    }
+}
+
+/// Whether most neighbours among these `len` lines are in different blocks.
+pub(super) fn is_scattered(runs: &[TextRun], len: u32) -> bool {
+    runs.len() > RUNS_SPARE + len as usize / 2
+}
+
+/// Whether the series of a run were sorted by object (see `regroup`).
+pub(super) fn is_regrouped(runs: &[TextRun]) -> bool {
+    runs.iter().any(|run| !run.derived.places.is_empty())
+}
+
+/// Whether the `len` lines of `runs` should be copied to new blocks.
+pub(crate) fn is_fragmented(runs: &[TextRun], len: u32) -> bool {
+    let (pass, mut blocks, mut held) = (Some(next_id()), 0, 0);
+    for run in runs {
+        if run.block.taken.replace(pass) != pass {
+            blocks += 1;
+            held += run.block.len() as usize;
+        }
+    }
+    held > LINES_SPARE + 2 * len as usize
+        || blocks > RUNS_SPARE + len as usize / BLOCK_LINES_MIN
+        // Only lines that are new together can be sorted by object.
+        || (is_scattered(runs, len) && is_regrouped(runs))
+}
