@@ -106,11 +106,16 @@ impl Compressor {
     /// Compresses `raw` with the snappy or zstd library. `raw` must be below snappy's 4 GiB limit.
     pub fn compress(&mut self, raw: &[u8], compression: Compression) -> Bytes {
         if compression == Compression::Zstd {
-            self.scratch.clear();
-            self.scratch.reserve(zstd_safe::compress_bound(raw.len()));
             let zstd = self.zstd.get_or_insert_with(zstd_context);
-            zstd.compress_to_buffer(raw, &mut self.scratch)
-                .expect("BUG: libzstd failed to compress a request");
+            // Room for the worst case is made only for a request that needs it.
+            let is_done = [raw.len() / 4, zstd_safe::compress_bound(raw.len())]
+                .iter()
+                .any(|room| {
+                    self.scratch.clear();
+                    self.scratch.reserve_exact(*room);
+                    zstd.compress_to_buffer(raw, &mut self.scratch).is_ok()
+                });
+            assert!(is_done, "BUG: libzstd failed to compress a request");
             return Bytes::copy_from_slice(&self.scratch);
         }
         let len_max = snap::raw::max_compress_len(raw.len());
@@ -190,6 +195,24 @@ pub(crate) fn uncompress(body: &[u8], compression: Compression) -> Vec<u8> {
             let len = len.ok().flatten().unwrap_or_default() as usize;
             zstd::bulk::decompress(body, len.min(CONTENT_LEN_MAX))
                 .expect("BUG: cannot decompress a zstd frame that this crate wrote")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use xxhash_rust::xxh3::xxh3_64;
+
+    #[test]
+    fn one_compressor_takes_any_bytes_in_any_order() {
+        let random = (0..20_000_u64).flat_map(|at| xxh3_64(&at.to_le_bytes()).to_le_bytes());
+        let mut compressor = Compressor::new();
+        for raw in [Vec::new(), vec![7; 100_000], random.collect(), vec![1]] {
+            for compression in [Compression::Zstd, Compression::Snappy] {
+                let body = compressor.compress(&raw, compression);
+                assert!(uncompress(&body, compression) == raw);
+            }
         }
     }
 }
