@@ -32,8 +32,7 @@ pub(super) struct Stale {
 
 impl Stale {
     /// Sorts and merges the ranges of stale series (`runs`) if the log stores the series in a
-    /// different order from the body. The ranges were collected in body order, so in that case each
-    /// holds only a single series.
+    /// different order from the body.
     fn in_block_order(mut self, before: Option<&Tracking<'_>>) -> Self {
         if before.is_some_and(|before| before.layout.is_sorted_by_block()) {
             self.runs

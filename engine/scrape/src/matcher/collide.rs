@@ -100,7 +100,7 @@ pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
 pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Collisions {
     let shared = is_shared(subject.derivation, subject.runs);
     let mut members = match fresh {
-        Some(fresh) if shared && are_apart(subject.runs, fresh) => Vec::new(),
+        Some(fresh) if shared => with_hashes(subject.runs, &repeated_hashes(subject.runs, fresh)),
         _ => all_members(subject, shared),
     };
     retain_repeated(&mut members);
@@ -140,9 +140,29 @@ fn all_members<'a>(subject: &Subject<'a>, shared: bool) -> Vec<Member<'a>> {
     members
 }
 
-/// Whether the labels of each new line have a hash that no other line has. `fresh` lists the
+/// The lines whose labels have one of these sorted hashes.
+fn with_hashes<'a>(runs: &'a [TextRun], hashes: &[u32]) -> Vec<Member<'a>> {
+    let mut members = Vec::new();
+    if !hashes.is_empty() {
+        each(runs, |raw, run, entry, kept| {
+            let id = run.derived.ids[kept as usize];
+            if hashes.binary_search(&id).is_ok() {
+                members.push(Member {
+                    hash: id.into(),
+                    raw,
+                    run,
+                    entry,
+                    kept,
+                });
+            }
+        });
+    }
+    members
+}
+
+/// The sorted hashes of labels that a new line has in common with any other line. `fresh` lists the
 /// ascending ranges of new lines.
-fn are_apart(runs: &[TextRun], fresh: &[(u32, u32)]) -> bool {
+fn repeated_hashes(runs: &[TextRun], fresh: &[(u32, u32)]) -> Vec<u32> {
     let count = fresh.iter().map(|(from, to)| (to - from) as usize).sum();
     let mut hashes = Vec::with_capacity(count);
     let (mut fresh, mut start) = (fresh.iter().peekable(), 0);
@@ -158,7 +178,7 @@ fn are_apart(runs: &[TextRun], fresh: &[(u32, u32)]) -> bool {
         start = end;
     }
     if hashes.is_empty() {
-        return true;
+        return hashes;
     }
     let words = (count * FILTER_BITS_PER_LINE / 64).next_power_of_two();
     let place = |id: u32| ((id as usize / 64) & (words - 1), 1_u64 << (id % 64));
@@ -167,17 +187,25 @@ fn are_apart(runs: &[TextRun], fresh: &[(u32, u32)]) -> bool {
         filter[word] |= bit;
     }
     // The new lines, and the old ones that pass the filter.
-    hashes.clear();
+    let mut passed = Vec::with_capacity(2 * hashes.len());
     for run in runs {
         for &id in run.derived.ids_of(run.from, run.to) {
             let (word, bit) = place(id);
             if filter[word] & bit != 0 {
-                hashes.push(id);
+                passed.push(id);
             }
         }
     }
-    hashes.sort_unstable();
-    hashes.windows(2).all(|pair| pair[0] != pair[1])
+    passed.sort_unstable();
+    let equal = passed.windows(2).filter(|pair| pair[0] == pair[1]);
+    let mut repeated: Vec<u32> = equal.map(|pair| pair[0]).collect();
+    if !repeated.is_empty() {
+        // In a large body, some old lines have equal hashes by chance.
+        hashes.sort_unstable();
+        repeated.dedup();
+        repeated.retain(|id| hashes.binary_search(id).is_ok());
+    }
+    repeated
 }
 
 /// Keeps the lines whose hash occurs more than once, plus a few false positives.

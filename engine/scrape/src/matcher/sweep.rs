@@ -125,7 +125,7 @@ impl Tables {
             }
             _ => return,
         };
-        for run in runs {
+        for run in runs.iter().filter(|run| !run.block.usage.was_common()) {
             // No other layout shares the text block if it and its pair have two references each:
             // one from these tables, and one from the pair or from `run`.
             if is_large || Rc::strong_count(&run.block) + Rc::strong_count(&run.pair) == 4 {

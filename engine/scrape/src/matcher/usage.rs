@@ -25,6 +25,7 @@ pub(super) struct Usage {
     /// The sum over all targets of the block's lines that each exposes.
     lines: Cell<u32>,
     was_rare: Cell<bool>,
+    was_common: Cell<bool>,
 }
 
 impl Usage {
@@ -46,10 +47,16 @@ impl Usage {
         let targets = lines / block_len;
         let needed = TARGETS_MIN.max(layout_len / SERIES_PER_TARGET_MIN + 1);
         let is_rare = targets < needed;
+        self.was_common.set(targets >= 2 * needed);
         match self.was_rare.replace(is_rare) {
             true if is_rare => Verdict::Compact,
-            _ if targets >= 2 * needed => Verdict::Restore,
+            _ if self.was_common() => Verdict::Restore,
             _ => Verdict::Leave,
         }
+    }
+
+    /// Whether the verdict of the last sweep was `Restore`.
+    pub(super) fn was_common(&self) -> bool {
+        self.was_common.get()
     }
 }

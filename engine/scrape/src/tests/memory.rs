@@ -124,6 +124,24 @@ fn text_comes_back_once_many_targets_share_it() {
 }
 
 #[test]
+fn a_large_body_that_many_targets_share_keeps_its_text_when_another_comes() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let body = String::from_iter((0..20_000).map(|line| format!("m{{n=\"{line}\"}} 1\n")));
+    h.scrape(&body);
+    assert_eq!(h.tables.memory_use().text_bytes, 0);
+    // Each reference to a layout counts as a target.
+    let _targets = vec![h.state.layout.clone(); 40];
+    h.tables.sweep();
+    h.state = TargetState::new(
+        target(2, &[("instance", "i"), ("job", "j")]),
+        Arc::default(),
+    );
+    h.scrape(&(body + "own 1\n"));
+    let memory = h.tables.memory_use();
+    assert!(memory.hashed_blocks <= 1, "{memory:?}");
+}
+
+#[test]
 fn blocks_with_different_lines_share_their_comments() {
     let mut h = Harness::new(ScrapeRules::default());
     let (help, mut states) = ("h".repeat(10_000), Vec::new());
