@@ -6,6 +6,9 @@ use super::{Control, Event};
 use crate::api::Query;
 use std::pin::pin;
 
+/// With this many events postponed, the messages of the gossip thread stay in their channel.
+const POSTPONED_MAX: usize = 16;
+
 impl Event {
     /// Whether it changes nothing, and may see a change that has reached the shards only in part.
     fn only_reads(&self) -> bool {
@@ -29,11 +32,14 @@ impl Control {
     pub(super) async fn answer_until(&mut self, end: impl Future<Output = ()>) {
         let mut end = pin!(end);
         loop {
+            let has_room = self.postponed.len() < POSTPONED_MAX;
             let event = tokio::select! {
                 () = &mut end => return,
                 Some(query) = self.asked.recv() => Event::Query(query),
                 Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
-                event = Clustering::next_message(&mut self.clustering) => Event::Cluster(event),
+                event = Clustering::next_message(&mut self.clustering), if has_room => {
+                    Event::Cluster(event)
+                }
             };
             match event {
                 event if !event.only_reads() => self.postponed.push_back(event),

@@ -252,25 +252,25 @@ impl Control {
             .shared::<ringscrape_kubernetes::MonitorJobs>();
         let outcome = loop {
             let have_room = self.shards.have_room();
-            let event = match self.postponed.pop_front() {
-                Some(event) => event,
-                None => tokio::select! {
-                    Some(event) = self.shards.next() => Event::Shards(event),
-                    event = Clustering::next(&mut self.clustering) => Event::Cluster(event),
-                    Some(update) = self.updates.recv() => Event::Discovered(update),
-                    () = self.relabelling.turn() => Event::Relabel,
-                    () = have_room, if self.jobs.is_unfinished() => Event::Resume,
-                    stored = Service::next(&mut self.service) => Event::Stored(stored),
-                    () = monitors.changed() => Event::Monitors,
-                    () = self.clock_steps.next_large() => Event::ClockSetBack,
-                    () = self.series_budgets.due() => Event::SeriesBudgets,
-                    Some(query) = self.asked.recv() => Event::Query(query),
-                    Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
-                    _ = hangup.recv() => Event::Hangup,
-                    Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
-                    _ = terminate.recv() => Event::Stop("SIGTERM"),
-                    _ = interrupt.recv() => Event::Stop("SIGINT"),
-                },
+            // The cluster's events keep their order.
+            let is_next = !(self.postponed.iter()).any(|one| matches!(one, Event::Cluster(_)));
+            let event = tokio::select! {
+                Some(event) = async { self.postponed.pop_front() } => event,
+                Some(event) = self.shards.next() => Event::Shards(event),
+                event = Clustering::next(&mut self.clustering), if is_next => Event::Cluster(event),
+                Some(update) = self.updates.recv() => Event::Discovered(update),
+                () = self.relabelling.turn() => Event::Relabel,
+                () = have_room, if self.jobs.is_unfinished() => Event::Resume,
+                stored = Service::next(&mut self.service) => Event::Stored(stored),
+                () = monitors.changed() => Event::Monitors,
+                () = self.clock_steps.next_large() => Event::ClockSetBack,
+                () = self.series_budgets.due() => Event::SeriesBudgets,
+                Some(query) = self.asked.recv() => Event::Query(query),
+                Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
+                _ = hangup.recv() => Event::Hangup,
+                Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
+                _ = terminate.recv() => Event::Stop("SIGTERM"),
+                _ = interrupt.recv() => Event::Stop("SIGINT"),
             };
             let changed = match self.handle(event).await {
                 Ok(Continue(changed)) => changed,

@@ -22,7 +22,7 @@ use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::error;
 
 /// How long shards may take to finish their logs after the flush deadline: an fsync may be slow.
@@ -31,6 +31,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A large change puts about this many messages into a mailbox at a time. A question to the shard,
 /// such as that of `/metrics`, waits behind them.
 pub(super) const QUEUED_MAX: usize = 16;
+/// How long a change waits for a shard that has more, before it uses the rest of the mailbox.
+const ROOM_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A part of a change for one shard.
 pub(super) enum Targets {
@@ -47,6 +49,8 @@ pub(crate) struct Shards {
     access: AccessReader,
     old_logs: OldLogProgress,
     inspector: Inspector,
+    /// When a shard was last sent targets.
+    assigned_at: Instant,
 }
 
 /// An input for [`Shards::handle`].
@@ -73,6 +77,7 @@ impl Shards {
             access: AccessReader::default(),
             old_logs: OldLogProgress::default(),
             inspector: Inspector::default(),
+            assigned_at: Instant::now(),
         }
     }
 
@@ -220,26 +225,20 @@ impl Shards {
         messages
     }
 
-    pub(super) async fn assign(&self, shard: ShardIndex, targets: Targets) {
+    pub(super) async fn assign(&mut self, shard: ShardIndex, targets: Targets) {
+        self.assigned_at = Instant::now();
         match targets {
             Targets::Remove(removals) => self.send(shard, ToShard::Remove(removals)).await,
             Targets::Add(assignments) => self.threads[shard].add(assignments).await,
         }
     }
 
-    /// Completes when no shard has more than [`QUEUED_MAX`] messages to read. Cancel safe.
+    /// Completes when no shard has more than [`QUEUED_MAX`] messages to read, or one has held up
+    /// the others for too long. Cancel safe.
     pub(super) fn have_room(&self) -> impl Future<Output = ()> + use<> {
-        let needed = MAILBOX_MESSAGES_MAX - QUEUED_MAX;
-        let busy = (self.threads.iter()).filter(|shard| shard.mailbox.capacity() < needed);
-        let busy = Vec::from_iter(busy.map(|shard| shard.mailbox.clone()));
-        async move {
-            // Let the tasks that complete answers run.
-            tokio::task::yield_now().await;
-            for mailbox in busy {
-                // Ignore the error: a shard that has ended reports that itself.
-                drop(mailbox.reserve_many(needed).await);
-            }
-        }
+        let busy = self.threads.iter().filter(|shard| is_busy(&shard.mailbox));
+        let busy = busy.map(|shard| shard.mailbox.clone()).collect();
+        until_read(busy, self.assigned_at + ROOM_WAIT_MAX)
     }
 
     /// Asks for the statuses of all targets or those of `job`, with the ones that are still in the
@@ -359,6 +358,19 @@ impl Shards {
     }
 }
 
+fn is_busy(mailbox: &mpsc::Sender<ToShard>) -> bool {
+    MAILBOX_MESSAGES_MAX - mailbox.capacity() > QUEUED_MAX && !mailbox.is_closed()
+}
+
+/// Waits until no mailbox is busy. It reserves no places, because questions would wait behind that.
+async fn until_read(mailboxes: Vec<mpsc::Sender<ToShard>>, deadline: Instant) {
+    // Let the tasks that complete answers run.
+    tokio::task::yield_now().await;
+    while mailboxes.iter().any(is_busy) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// Waits for the answers of all shards. Returns `None` if any is missing, because a partial sum
 /// would look like a counter reset.
 pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T>> {
@@ -397,4 +409,27 @@ pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
             crate::task::blocking(move || drop(reply.send(combine(answers))));
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_for_a_busy_shard_leaves_room_for_questions_and_has_an_end() {
+        let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        for _ in 0..=QUEUED_MAX {
+            mailbox.try_send(ToShard::Resume).unwrap();
+        }
+        until_read(vec![mailbox.clone()], Instant::now()).await;
+        let far = Instant::now() + Duration::from_secs(86_400);
+        let mut waiting = std::pin::pin!(until_read(vec![mailbox.clone()], far));
+        for _ in 0..3 {
+            let waited = timeout(Duration::from_millis(1), &mut waiting).await;
+            assert!(waited.is_err());
+            mailbox.try_send(ToShard::Resume).unwrap();
+        }
+        while messages.try_recv().is_ok() {}
+        waiting.await;
+    }
 }

@@ -14,6 +14,8 @@ use tokio::sync::mpsc;
 
 /// How long another node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long this node's shards may take.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of targets in one health answer.
 const HEALTH_MAX: usize = 2_000;
 /// Maximum number of targets in an answer without error texts (about 110 bytes each).
@@ -167,7 +169,8 @@ pub(crate) async fn last_scrapes(
     unknown_max: usize,
 ) -> Option<Vec<(u64, LastScrape)>> {
     if !shards.is_empty() {
-        return shards.last_scrapes(unknown_max).await.ok();
+        let asked = tokio::time::timeout(SHARDS_TIMEOUT, shards.last_scrapes(unknown_max));
+        return asked.await.ok()?.ok();
     }
     let brief = |status: &TargetStatus| (status.target.key.0, last_scrape(&health_view(status)));
     Some(statuses(queries, None).await?.iter().map(brief).collect())
