@@ -233,11 +233,15 @@ fn measure(
     logs: &Logs,
     work_dir: &WorkDir,
 ) -> Result<Run, Error> {
-    let (dir, compression) = (work_dir.of("sender"), receiver.compression());
+    let dir = work_dir.of("sender");
     let mut running = receiver.start(logs.address, &work_dir.of("receiver"))?;
-    last.send(&logs.before, &dir, logs.address, compression)?;
+    last.send(&logs.before, &dir, logs.address)?;
     let before = running.totals()?;
-    let sent = build.send(&logs.backlog, &dir, logs.address, compression)?;
+    let sent = build.send(&logs.backlog, &dir, logs.address)?;
+    let (compression, live_bytes_per_sample) = match sent.is_zstd {
+        true => ("zstd", logs.live_zstd),
+        false => ("snappy", logs.live_snappy),
+    };
     let after = running.totals()?;
     let taken = after.samples.saturating_sub(before.samples);
     Ok(Run {
@@ -246,10 +250,7 @@ fn measure(
         compression,
         samples: sent.samples,
         samples_missing: sent.samples_failed + sent.samples.saturating_sub(taken),
-        live_bytes_per_sample: match compression {
-            "zstd" => logs.live_zstd,
-            _ => logs.live_snappy,
-        },
+        live_bytes_per_sample,
         bytes_per_sample: sent.bytes as f64 / sent.samples.max(1) as f64,
         seconds: sent.seconds,
         receiver_cpu_seconds: after.cpu_seconds - before.cpu_seconds,

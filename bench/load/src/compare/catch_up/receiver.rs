@@ -82,14 +82,6 @@ impl Receiver {
         format!("{name} {}", self.version).trim_end().to_owned()
     }
 
-    /// The best compression that it takes.
-    pub(super) fn compression(&self) -> &'static str {
-        match self.kind {
-            Kind::Prometheus => "snappy",
-            Kind::VictoriaMetrics => "zstd",
-        }
-    }
-
     /// Starts it with no data in `dir`, and waits until it is ready.
     pub(super) fn start(&self, address: SocketAddr, dir: &Path) -> Result<Running, Error> {
         empty(dir)?;

@@ -29,6 +29,8 @@ pub(super) struct Sent {
     pub(super) samples: u64,
     pub(super) samples_failed: u64,
     pub(super) bytes: u64,
+    /// Whether the receiver has taken zstd rather than snappy.
+    pub(super) is_zstd: bool,
     /// From the start of the process until the last sample was acknowledged.
     pub(super) seconds: f64,
     pub(super) cpu_seconds: f64,
@@ -82,12 +84,11 @@ impl Build {
         written: &Path,
         dir: &Path,
         receiver: SocketAddr,
-        compression: &str,
     ) -> Result<Sent, Error> {
         empty(dir)?;
         copy(written, dir).map_err(Error::io(format!("copy {}", written.display())))?;
         let url = url(receiver);
-        let config = format!("remote_write:\n  - url: {url}\n    compression: {compression}\n");
+        let config = format!("remote_write:\n  - url: {url}\n");
         self.start(&config, dir)?.wait_until_sent()
     }
 }
@@ -122,12 +123,21 @@ impl Running {
                 && sum(&page, "ringscrape_remote_storage_left_samples") == 0
                 && sum(&page, "prometheus_remote_storage_samples_pending") == 0
             {
+                sent.is_zstd = is_zstd(&page);
                 return Ok(sent);
             }
         }
         let text = format!("no sample of the backlog was acknowledged for {STALL_TIMEOUT:?}");
         Err(Error::Child(text))
     }
+}
+
+/// Whether no shard has fallen back to snappy, by a page of metrics.
+fn is_zstd(page: &[u8]) -> bool {
+    String::from_utf8_lossy(page).lines().any(|line| {
+        line.starts_with("ringscrape_remote_storage_compression{")
+            && line.ends_with("compression=\"snappy\"} 0")
+    })
 }
 
 /// Copies the contents of a directory.
