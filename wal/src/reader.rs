@@ -138,8 +138,8 @@ impl LogReader {
         found
     }
 
-    /// Reads the record of `outline`, and nothing after it. If it is `None`, nothing has been
-    /// reported, and [`LogReader::next`] tells why.
+    /// Reads the record of `outline`, and nothing after it. If it is `None`, `take_damage` or
+    /// [`LogReader::next`] tells why.
     #[doc(hidden)]
     pub fn read_outlined(&mut self, outline: &Outline) -> Option<Entry> {
         let readable = Readable {
@@ -148,7 +148,6 @@ impl LogReader {
             next: outline.end,
         };
         let found = self.next(&readable, outline.position, &mut |_| true);
-        self.damage.clear();
         let is_same = |entry: &Entry| {
             entry.position == outline.position && entry.scrape.timestamp_ms == outline.timestamp_ms
         };

@@ -111,7 +111,7 @@ impl<S: LogSource> LogSource for Filtered<'_, S> {
         self.0.passes_all().then(|| self.1.outline(reader, from))?
     }
 
-    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
         // A filter that has come since does not apply, as to all that has been read before it.
         self.1.read_outlined(outline, is_grouped)
     }

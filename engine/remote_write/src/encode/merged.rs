@@ -4,8 +4,9 @@
 //! scrapes, and the fields are in the order of their first samples. So samples stay in order even
 //! if the same labels come from two blocks, and `unmerge` needs only each scrape's sample count.
 //!
-//! A staleness marker has a field of its own, after the values of its scrape. If relabelling gives
-//! a new series the labels of one that has ended, a receiver keeps the value, not the marker.
+//! A staleness marker has a field of its own, after the values of its scrape. Relabelling may give
+//! a new series the labels of one that has ended. Its first sample then has a field of its own too,
+//! so that the marker comes between that and the later ones, as it does without merging.
 
 use super::labels::{TargetLabels, put_labels};
 use super::positions;
@@ -61,6 +62,16 @@ fn put_scrapes(
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
 ) -> Option<Merged> {
     let mut columns = Columns::new(scrapes)?;
+    // Backwards, because ending fields makes the next scrape's series look new.
+    for (index, scrape) in scrapes.iter().enumerate().rev() {
+        if scrape
+            .stale
+            .iter()
+            .any(|run| relabelled(&run.block).is_some())
+        {
+            columns.end_new_in(index);
+        }
+    }
     let mut merged = Merged {
         samples: vec![0; scrapes.len()],
         saved_bytes: 0,
@@ -149,6 +160,17 @@ impl<'a> Columns<'a> {
             }
         }
         is_new
+    }
+
+    /// Lets the fields that begin in a scrape end there.
+    fn end_new_in(&mut self, index: usize) {
+        let (is_new, len) = (self.new_in(index), self.scrapes[index].layout.len);
+        if let Some(next) = self.next.get_mut(index) {
+            let next = next.get_or_insert_with(|| Vec::from_iter(0..len));
+            for (position, _) in next.iter_mut().zip(is_new).filter(|(_, is_new)| *is_new) {
+                *position = ABSENT;
+            }
+        }
     }
 
     /// The `samples` fields of the series at `position` of scrape `first`, up to the first scrape

@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// Reading ahead begins at a record of this age.
 const BACKLOG_AGE_MS: i64 = 60_000;
+/// The work of finding that a group's records are gone, as a number of samples to encode.
+const LOST_GROUP_SAMPLES: u32 = 1_000;
 
 impl ShardQueue {
     /// Whether more records may be read ahead. Not before a stop, because those that were sent
@@ -59,7 +61,7 @@ impl ShardQueue {
         let group = self.ahead.first();
         let Some(first) = group.first() else {
             self.ahead.pop(0);
-            return 0;
+            return LOST_GROUP_SAMPLES;
         };
         let samples = self.merge(&group, now).unwrap_or_else(|| {
             let (read, samples) = self.add(first, self.ahead.first_taken(), now);

@@ -15,7 +15,6 @@ use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
-use ringscrape_wal::tail::Entry;
 use std::collections::BTreeMap;
 use std::mem::swap;
 use std::sync::Arc;
@@ -83,7 +82,7 @@ impl<S: LogSource> LogSource for Before<'_, S> {
         (outline.position < self.end).then_some(outline)
     }
 
-    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
         self.source.read_outlined(outline, is_grouped)
     }
 

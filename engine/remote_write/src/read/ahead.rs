@@ -20,8 +20,8 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 16 << 20;
 /// The memory of a record besides its values and labels.
 const RECORD_BYTES: usize = 256;
-/// How much of the log is read ahead. It is read a second time, which should be from the page
-/// cache, and after a crash it may be sent again.
+/// The size in the log of the records that are read ahead. They are read a second time, which
+/// should be from the page cache, and after a restart they may be sent again.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How far one target may get ahead of another. A receiver refuses samples that are much older than
 /// the newest that it has of any series; in Prometheus, by an hour.
@@ -236,7 +236,7 @@ impl ReadAhead {
             && let first = &mut group.records[0]
             && first.scrape.is_some()
             && first.taken == 0
-            && let Some(read) = source.read_outlined(&first.outline, true)
+            && let Some(Next::Record(read)) = source.read_outlined(&first.outline, true)
         {
             // It has begun the backlog, and was read whole. Its series are merged with those of the
             // others only if they come from the same reader.
@@ -250,18 +250,18 @@ impl ReadAhead {
                     return true;
                 }
                 self.has_read_outlined = true;
-                let read = source.read_outlined(outline, is_grouped);
-                // An ordinary read finds a record that has moved, and reports errors and damage.
-                let read = read.or_else(|| match source.next(outline.position) {
-                    Next::Record(read) if read.position == source.place_of(outline.position) => {
-                        Some(read)
-                    }
-                    other => {
-                        is_pending = matches!(other, Next::Pending);
-                        None
-                    }
-                });
-                *scrape = read.map(|read| read.scrape);
+                let (read, position) = match source.read_outlined(outline, is_grouped) {
+                    Some(read) => (read, outline.position),
+                    // An ordinary read finds a record that has moved, and reports errors.
+                    None => (
+                        source.next(outline.position),
+                        source.place_of(outline.position),
+                    ),
+                };
+                match read {
+                    Next::Record(read) if read.position == position => *scrape = Some(read.scrape),
+                    other => is_pending = matches!(other, Next::Pending),
+                }
                 is_pending || scrape.is_some()
             },
         );

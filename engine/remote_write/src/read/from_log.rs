@@ -14,7 +14,7 @@ use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::{DiskRead, Readable, Segments};
 use ringscrape_wal::storage::Storage;
-use ringscrape_wal::tail::{Entry, TailRead};
+use ringscrape_wal::tail::TailRead;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -171,8 +171,11 @@ impl LogSource for FromLog<'_> {
         }
     }
 
-    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
-        self.reader.outlined[usize::from(is_grouped)].read_outlined(outline)
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
+        // After a disk failure the record is in memory or elsewhere, and its old place may be bad.
+        let has_no_copy = self.log.place_of(outline.position) == outline.position
+            && matches!(self.log.tail_after(outline.position), TailRead::Behind);
+        self.reader.read_outlined(outline, is_grouped, has_no_copy)
     }
 
     fn close_outlined(&mut self) {
@@ -233,8 +236,8 @@ impl LogSource for FromFiles<'_> {
         self.reader.outline(other, self.segments, from)
     }
 
-    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
-        self.reader.outlined[usize::from(is_grouped)].read_outlined(outline)
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
+        self.reader.read_outlined(outline, is_grouped, true)
     }
 
     fn close_outlined(&mut self) {
@@ -316,6 +319,22 @@ impl EndpointReader {
         let outline = self.files.next_outline(&readable, from, &mut wanted)?;
         (self.behind, self.stuck_at) = (true, None);
         (outline.position < all_until || has(&outline.route, identities)).then_some(outline)
+    }
+
+    /// See `LogSource::read_outlined`. Damage counts only if the record `has_no_copy`.
+    fn read_outlined(
+        &mut self,
+        outline: &Outline,
+        is_grouped: bool,
+        has_no_copy: bool,
+    ) -> Option<Next> {
+        let reader = &mut self.outlined[usize::from(is_grouped)];
+        let (entry, mut damage) = (reader.read_outlined(outline), reader.take_damage());
+        if entry.is_none() && has_no_copy && !damage.is_empty() {
+            self.passed_over.append(&mut damage);
+            return Some(Next::Skip { next: outline.end });
+        }
+        entry.map(Next::Record)
     }
 
     fn close_outlined(&mut self) {

@@ -26,10 +26,10 @@ pub trait LogSource {
         None
     }
 
-    /// The record of an outline, or `None` if `next` is to be called instead. `is_grouped` says
-    /// that several records of its target are read in a row.
+    /// The record of an outline, `Skip` if it is damaged, or `None` if `next` is to be called
+    /// instead. `is_grouped` says that several records of its target are read in a row.
     #[doc(hidden)]
-    fn read_outlined(&mut self, _outline: &Outline, _is_grouped: bool) -> Option<Entry> {
+    fn read_outlined(&mut self, _outline: &Outline, _is_grouped: bool) -> Option<Next> {
         None
     }
 

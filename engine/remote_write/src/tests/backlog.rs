@@ -192,6 +192,28 @@ fn a_staleness_marker_follows_the_value_of_a_new_series_with_the_same_labels() {
 }
 
 #[test]
+fn a_series_that_relabelling_continues_stays_in_order_around_the_marker() {
+    let (old, new) = (source(0, 1), source(0, 1));
+    let mut scrapes = [1, 2, 3, 4].map(|at_ms| new.scrape(at_ms, || 1.0));
+    scrapes[0] = old.scrape(1, || 1.0);
+    scrapes[1].stale = [model::whole(&old.block)].into();
+    let (labels, mut raw) = (TargetLabels::new(&old.target), Vec::new());
+    let relabelled = &mut |_: &_| Some(old.block.clone());
+    encode_merged(
+        &mut raw,
+        &scrapes.each_ref(),
+        &labels,
+        usize::MAX,
+        relabelled,
+    )
+    .unwrap();
+    let body = snap::raw::Encoder::new().compress_vec(&raw).unwrap();
+    let times = |one: &TimeSeries| Vec::from_iter(one.samples.iter().map(|(_, at_ms)| *at_ms));
+    let times = Vec::from_iter(decode_as_sent(&body).series.iter().map(times));
+    assert_eq!(times, [vec![1], vec![2], vec![2], vec![3, 4]]);
+}
+
+#[test]
 fn records_that_are_read_ahead_take_no_memory_for_their_values() {
     let memory_bytes = |series| {
         let mut bench = Bench::new(with_samples(20 * series as u32));

@@ -289,6 +289,30 @@ fn records_that_are_damaged_while_outlined_are_reported_and_the_rest_is_sent() {
 }
 
 #[test]
+fn damaged_labels_are_reported_once_for_each_record() {
+    let mut world = World::new(Rng(5), [6; 20].into_iter(), 1 << 20);
+    world.scrape_all(20, 0);
+    let path = dir().join(format!("{:020}.wal", 1));
+    let mut bytes = world.storage.get(&path).unwrap();
+    // Outlines are made without the blocks, which have the series' names.
+    let names = Vec::from_iter((0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"__name__")));
+    for at in &names[names.len() / 2..] {
+        bytes[*at] ^= 1;
+    }
+    world.storage.set(&path, bytes);
+    world.reader = EndpointReader::new("test", world.storage.clone(), dir().into());
+    world.finish();
+    let damage = world.reader.take_damage();
+    let mut starts = Vec::from_iter(damage.iter().map(|one| one.from));
+    starts.sort_unstable();
+    starts.dedup();
+    assert!(
+        !damage.is_empty() && starts.len() == damage.len(),
+        "{damage:?}"
+    );
+}
+
+#[test]
 fn outlined_records_wait_for_a_file_that_is_away() {
     let mut world = World::new(Rng(3), [6; 20].into_iter(), 1 << 20);
     world.log.set_watched();

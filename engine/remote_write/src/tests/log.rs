@@ -57,10 +57,10 @@ impl LogSource for Log {
     }
 
     /// Fails for every third record.
-    fn read_outlined(&mut self, outline: &Outline, _: bool) -> Option<Entry> {
+    fn read_outlined(&mut self, outline: &Outline, _: bool) -> Option<Next> {
         let at = (self.entries).binary_search_by_key(&outline.position, |entry| entry.position);
         let at = at.ok().filter(|at| at % 3 > 0)?;
-        Some(self.entries[at].clone())
+        Some(Next::Record(self.entries[at].clone()))
     }
 
     fn next(&mut self, from: Position) -> Next {
@@ -93,7 +93,7 @@ impl LogSource for Counted {
         self.0.outline(reader, from)
     }
 
-    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Entry> {
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
         self.0.read_outlined(outline, is_grouped)
     }
 }
