@@ -4,8 +4,9 @@
 //! open batch if it can be, and otherwise added record by record. Only the body differs: a payload
 //! lists every record, and undoes the merging before it is split.
 
-use super::open_batch::{Added, BATCH_BYTES_MAX};
+use super::open_batch::Added;
 use super::positions::ReadPoint;
+use super::size::BATCH_BYTES_MAX;
 use super::stats::DropCause;
 use super::{Now, ShardQueue};
 use crate::encode::positions;

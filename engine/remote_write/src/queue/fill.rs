@@ -1,7 +1,8 @@
 //! Adds log records to the open batch, and closes the batch when it is full or due.
 
-use super::open_batch::{Added, BATCH_BYTES_MAX};
+use super::open_batch::Added;
 use super::positions::ReadPoint;
+use super::size::BATCH_BYTES_MAX;
 use super::window::{Batch, Kind, State};
 use super::{Now, Request, ShardQueue};
 use crate::compress::request::OpenRequest;

@@ -1,13 +1,10 @@
 //! The batch that is being filled, and what is known of the records in it.
 
 use super::batch::{Payload, RecordSlice, Span};
-use super::size::SizeLimit;
+use super::size::{BATCH_BYTES_MAX, SizeLimit};
 use crate::compress::request::{Compressor, OpenRequest};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
-
-/// Uncompressed bytes at which a batch is full.
-pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The batch that is currently being filled with samples.
 #[derive(Debug, Default)]

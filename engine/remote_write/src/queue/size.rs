@@ -4,6 +4,9 @@
 //! each accepted request doubles the limit again, and the pause grows whenever doubling leads to
 //! another 413.
 
+/// Uncompressed bytes at which a batch is full.
+pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
+
 /// The initial pause after a 413 before the limit may grow again.
 const PAUSE_MS_MIN: u64 = 1_000;
 /// The longest pause after a 413 before the request size limit may grow again. If the receiver's
@@ -98,7 +101,7 @@ impl SizeLimit {
         self.has_grown = true;
         self.samples = self.samples.saturating_mul(2).min(self.configured);
         self.bytes = Some(bytes.saturating_mul(2));
-        if self.samples == self.configured && bytes >= super::open_batch::BATCH_BYTES_MAX {
+        if self.samples == self.configured && bytes >= BATCH_BYTES_MAX {
             self.bytes = None;
         }
     }
