@@ -45,6 +45,10 @@ impl DefinitionEncoder {
         }
     }
 
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.plain.capacity() + self.packed.capacity()
+    }
+
     /// Appends a frame with the payload that `archive` writes. Returns false and appends nothing if
     /// it is too large.
     pub(crate) fn append(

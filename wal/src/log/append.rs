@@ -169,6 +169,13 @@ impl ShardLog {
         }
     }
 
+    /// Frees spare memory that a burst, new targets or a segment's index have left, and returns
+    /// its size. Call it every few seconds.
+    #[doc(hidden)]
+    pub fn shrink(&mut self) -> usize {
+        self.pool.shrink() + self.encoder.shrink()
+    }
+
     /// An empty buffer, sized a little above the last write.
     fn buffer(&mut self) -> Vec<u8> {
         match self.buffers.pop() {

@@ -5,10 +5,13 @@ use crate::codec::record::RecordSummary;
 use crate::error::DamageKind;
 use crate::format::Kind;
 use ahash::AHashMap;
+use ringscrape_base::varint::put_varint;
 use std::collections::BTreeMap;
 
 /// The most records for which an index reserves memory in advance.
 const EXPECTED_MAX: u64 = 1 << 16;
+/// What a record usually takes in `PackedRecords`.
+const PACKED_BYTES: usize = 4;
 
 /// The index of a segment. All offsets are frame offsets, in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,7 +155,7 @@ pub(crate) struct IndexBuilder {
     blocks: Vec<u32>,
     layouts: Vec<u32>,
     keyframes: Vec<u32>,
-    routes: BTreeMap<u32, RouteIndex>,
+    routes: BTreeMap<u32, PackedRecords>,
     last_records: AHashMap<u32, u32>,
     timestamp_ms_min: i64,
     timestamp_ms_max: i64,
@@ -202,13 +205,17 @@ impl IndexBuilder {
     }
 
     pub(crate) fn record(&mut self, offset: u32, record: &RecordSummary) {
+        self.last_records.insert(record.references.target, offset);
+        self.add(offset, record);
+    }
+
+    /// Like `record`, for a caller that passes each target's last record to `finish_with`.
+    pub(crate) fn add(&mut self, offset: u32, record: &RecordSummary) {
         if record.references.keyframe == 0 {
             self.keyframes.push(offset);
         }
         let route = self.route(record.references.route);
-        route.offsets.push(offset);
-        route.samples.push(record.samples);
-        self.last_records.insert(record.references.target, offset);
+        route.push(offset, record.samples);
         self.timestamp_ms_min = self.timestamp_ms_min.min(record.timestamp_ms);
         self.timestamp_ms_max = self.timestamp_ms_max.max(record.timestamp_ms);
         self.records += 1;
@@ -227,27 +234,84 @@ impl IndexBuilder {
         self.timestamp_ms_max
     }
 
-    pub(crate) fn finish(self) -> Index {
-        let mut last_records: Vec<_> = self.last_records.into_iter().collect();
+    pub(crate) fn finish(mut self) -> Index {
+        let last_records = self.last_records.drain().collect();
+        self.finish_with(last_records)
+    }
+
+    pub(crate) fn finish_with(self, mut last_records: Vec<(u32, u32)>) -> Index {
         last_records.sort_unstable();
+        let routes = self.routes.into_iter();
         Index {
             targets: self.targets,
             blocks: self.blocks,
             layouts: self.layouts,
             keyframes: self.keyframes,
-            routes: self.routes.into_values().collect(),
+            routes: routes.map(|(at, records)| records.unpack(at)).collect(),
             last_records,
             timestamp_ms_min: self.timestamp_ms_min,
             timestamp_ms_max: self.timestamp_ms_max,
         }
     }
 
-    fn route(&mut self, offset: u32) -> &mut RouteIndex {
+    fn route(&mut self, offset: u32) -> &mut PackedRecords {
         let expected = self.expected / (self.routes.len() + 1);
-        self.routes.entry(offset).or_insert_with(|| RouteIndex {
-            route: offset,
-            offsets: Vec::with_capacity(expected),
-            samples: Vec::with_capacity(expected),
+        self.routes.entry(offset).or_insert_with(|| PackedRecords {
+            bytes: Vec::with_capacity(expected * PACKED_BYTES),
+            ..PackedRecords::default()
         })
+    }
+}
+
+/// The records of one route while their segment is open, which can be more than a million.
+#[derive(Debug, Default)]
+struct PackedRecords {
+    /// Two varints for each record: its distance from the one before, and its samples.
+    bytes: Vec<u8>,
+    count: usize,
+    last_offset: u32,
+}
+
+impl PackedRecords {
+    fn push(&mut self, offset: u32, samples: u32) {
+        let distance = offset.wrapping_sub(std::mem::replace(&mut self.last_offset, offset));
+        put_varint(&mut self.bytes, distance.into());
+        put_varint(&mut self.bytes, samples.into());
+        self.count += 1;
+    }
+
+    fn unpack(self, route: u32) -> RouteIndex {
+        let varints = self.bytes.split_inclusive(|byte| *byte < 0x80);
+        let add = |value: u32, byte: &u8| value << 7 | u32::from(byte & 0x7f);
+        let mut numbers = varints.map(|varint| varint.iter().rfold(0, add));
+        let mut index = RouteIndex {
+            route,
+            offsets: Vec::with_capacity(self.count),
+            samples: Vec::with_capacity(self.count),
+        };
+        let mut offset = 0_u32;
+        while let Some((distance, samples)) = numbers.next().zip(numbers.next()) {
+            offset = offset.wrapping_add(distance);
+            index.offsets.push(offset);
+            index.samples.push(samples);
+        }
+        index
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn packed_records_come_back(numbers: Vec<(u32, u32, u32)>) {
+            let sized = numbers.iter().map(|(a, b, shift)| (a >> (shift % 32), b >> (shift % 31)));
+            let (offsets, samples): (Vec<u32>, Vec<u32>) = sized.clone().unzip();
+            let mut packed = PackedRecords::default();
+            sized.for_each(|(offset, samples)| packed.push(offset, samples));
+            prop_assert_eq!(packed.unpack(7), RouteIndex { route: 7, offsets, samples });
+        }
     }
 }

@@ -8,19 +8,16 @@ use std::sync::Arc;
 
 const VALUE_BYTES: usize = size_of::<f64>();
 /// The most bytes that reading two packed values can touch. Each value's length is stored in 4
-/// bits, so it is at most 15. This many zero bytes pad the end of the buffer.
+/// bits, so it is at most 15.
 const PAIR_WINDOW: usize = 2 * 15 + VALUE_BYTES;
 
 /// The base values from which a target's later records store their differences.
 #[derive(Debug)]
 pub(super) struct Keyframe {
-    /// The offset of the keyframe's record in the segment.
-    pub(super) offset: u32,
-    count: u32,
     series: Series,
-    /// A 4-bit byte length for each value, padding, then the values without their low zero bytes.
-    /// Most values are integers, which have several such bytes.
-    packed: Vec<u8>,
+    /// A 4-bit byte length for each value, then the values without their low zero bytes. Most
+    /// values are integers, which have several such bytes. Unused bytes may follow.
+    packed: Box<[u8]>,
 }
 
 #[derive(Debug)]
@@ -40,14 +37,12 @@ pub(super) struct Buffers {
 }
 
 impl Keyframe {
-    /// Stores the values of `scrape`, whose record is at `offset`, as the target's new keyframe.
-    /// Reuses the memory of the `previous` one.
-    pub(super) fn new(scrape: &Scrape, offset: u32, previous: Option<Self>) -> Self {
+    /// Stores the values of `scrape` as the target's new keyframe. Reuses the memory of the
+    /// `previous` one.
+    pub(super) fn new(scrape: &Scrape, previous: Option<Self>) -> Self {
         let mut packed = previous.map(|previous| previous.packed).unwrap_or_default();
         pack(&scrape.values, &mut packed);
         Self {
-            offset,
-            count: scrape.layout.len,
             series: Series::Layout(scrape.layout.clone()),
             packed,
         }
@@ -66,7 +61,11 @@ impl Keyframe {
             self.series = Series::Spans(spans(own).collect());
         }
         let Buffers { values, mapped } = buffers;
-        values.resize(self.count as usize, 0.0);
+        let count = match &self.series {
+            Series::Layout(own) => own.len,
+            Series::Spans(own) => own.iter().map(|span| span.to - span.from).sum(),
+        };
+        values.resize(count as usize, 0.0);
         unpack(&self.packed, values);
         let Series::Spans(own) = &self.series else {
             return Some(values);
@@ -80,7 +79,7 @@ impl Keyframe {
             Series::Layout(_) => 0,
             Series::Spans(spans) => size_of_val(&**spans),
         };
-        size_of::<Self>() + spans + self.packed.capacity()
+        size_of::<Self>() + spans + self.packed.len()
     }
 }
 
@@ -92,31 +91,45 @@ fn spans(layout: &Layout) -> impl Iterator<Item = Span> + '_ {
     })
 }
 
-fn pack(values: &[f64], out: &mut Vec<u8>) {
+/// Where the values begin. Each is read and written as the word that ends with it, so a word must
+/// fit before the first.
+fn values_start(count: usize) -> usize {
+    count.div_ceil(2).max(VALUE_BYTES)
+}
+
+fn pack(values: &[f64], out: &mut Box<[u8]>) {
     let len = |value: &f64| VALUE_BYTES - value.to_bits().trailing_zeros() as usize / 8;
-    let mut end = values.len().div_ceil(2) + VALUE_BYTES + values.iter().map(len).sum::<usize>();
-    let size = end + PAIR_WINDOW;
-    if !(size..2 * size).contains(&out.capacity()) {
-        // Leave spare capacity, because the next keyframe will differ slightly in size.
-        *out = Vec::with_capacity(size + size / 32 + 16);
+    let mut end = values_start(values.len()) + values.iter().map(len).sum::<usize>();
+    if !(end..2 * end + 16).contains(&out.len()) {
+        // Leave spare bytes, because the next keyframe will differ slightly in size. The allocator
+        // hands out 8 bytes less than a multiple of 16.
+        *out = vec![0; (end + end / 32 + 8).next_multiple_of(16) - 8].into();
     }
-    out.clear();
-    out.resize(size, 0);
     // Each value is written as 8 bytes that overlap the preceding value with their low zero bytes.
     // Write the values last to first, so that the preceding value then overwrites those zeros.
-    for (index, value) in values.iter().enumerate().rev() {
+    for value in values.iter().rev() {
         out[end - VALUE_BYTES..end].copy_from_slice(&value.to_le_bytes());
-        out[index / 2] |= (len(value) as u8) << (index % 2 * 4);
         end -= len(value);
+    }
+    for (lens, pair) in out.iter_mut().zip(values.chunks(2)) {
+        *lens = (len(&pair[0]) | pair.get(1).map_or(0, len) << 4) as u8;
     }
 }
 
 fn unpack(packed: &[u8], values: &mut [f64]) {
     let masks: [u64; 16] = std::array::from_fn(|len| !u64::MAX.unbounded_shr(8 * len as u32));
-    let (lens, mut bytes) = packed.split_at(values.len().div_ceil(2));
+    let lens = &packed[..values.len().div_ceil(2)];
+    let mut bytes = &packed[values_start(values.len()) - VALUE_BYTES..];
+    // The last values are read from a padded copy.
+    let last = &bytes[bytes.len().saturating_sub(PAIR_WINDOW)..];
+    let mut padded = [0; 2 * PAIR_WINDOW];
+    padded[..last.len()].copy_from_slice(last);
     let mut next = |lens: u8| {
         // Read whole words, with no branch on the length and only one bounds check per pair.
-        let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().expect("BUG: buffer is not padded");
+        let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().unwrap_or_else(|| {
+            let rest = &padded[last.len() - bytes.len()..];
+            rest.first_chunk().expect("BUG: the padding is too short")
+        });
         let mut at = 0;
         let pair = [lens & 15, lens >> 4].map(|len| {
             at += usize::from(len);
@@ -142,7 +155,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packed_values_come_back_bit_for_bit(words: Vec<(u64, u32)>, mut packed: Vec<u8>) {
+        fn packed_values_come_back_bit_for_bit(words: Vec<(u64, u32)>, mut packed: Box<[u8]>) {
             let bits = words.iter().map(|(word, shift)| word.unbounded_shl(shift % 70));
             let values: Vec<f64> = bits.clone().map(f64::from_bits).collect();
             pack(&values, &mut packed);

@@ -32,6 +32,11 @@ impl Encoder {
             blocks: Vec::new(),
         }
     }
+
+    /// Frees what only definitions and indexes need. Returns the size of its buffers.
+    pub(crate) fn shrink(&mut self) -> usize {
+        std::mem::replace(&mut self.definitions, DefinitionEncoder::new()).buffer_bytes()
+    }
 }
 
 /// The writer's state for one target in the open segment.
@@ -39,6 +44,9 @@ impl Encoder {
 struct WrittenTarget {
     /// The frame offset of the target's definition.
     at: u32,
+    /// The frame offsets of the target's last record and of its latest keyframe; 0 before the first.
+    last_record_at: u32,
+    keyframe_at: u32,
     /// The target's latest keyframe: the values that its following records are delta-encoded
     /// against.
     keyframe: Option<Keyframe>,
@@ -167,7 +175,8 @@ impl SegmentWriter {
             "BUG: a scrape must have exactly one value per series"
         );
         let start = self.end();
-        let first_of_target = !self.targets.contains_key(&scrape.target.id);
+        let target = self.targets.get(&scrape.target.id).map(|state| state.at);
+        let first_of_target = target.is_none();
         let route = match self.routes.get(&scrape.route.id) {
             Some(at) => *at,
             None => {
@@ -178,14 +187,16 @@ impl SegmentWriter {
                 at
             }
         };
-        let target = match self.targets.get(&scrape.target.id) {
-            Some(state) => state.at,
+        let target = match target {
+            Some(at) => at,
             None => {
                 let at = self.define(encoder, Kind::Target, |out| {
                     archive_target(&scrape.target, out)
                 })?;
                 let state = WrittenTarget {
                     at,
+                    last_record_at: 0,
+                    keyframe_at: 0,
                     keyframe: None,
                     since_keyframe: 0,
                 };
@@ -228,7 +239,11 @@ impl SegmentWriter {
     /// Appends the index and the trailer, and returns the index's offset. Returns `None` if the
     /// index is too large, in which case the segment ends without one.
     pub(crate) fn finish(&mut self, encoder: &mut Encoder) -> Option<u32> {
-        let index = std::mem::replace(&mut self.index, IndexBuilder::new()).finish();
+        let targets = self.targets.values();
+        let last_records = targets.map(|state| (state.at, state.last_record_at));
+        let last_records = last_records.filter(|(_, record)| *record > 0).collect();
+        let index = std::mem::replace(&mut self.index, IndexBuilder::new());
+        let index = index.finish_with(last_records);
         let offset = self.define(encoder, Kind::Index, |out| index.archive(out))?;
         append_trailer(&mut self.buffer, self.seed, self.seq, offset);
         self.seq += 1;
@@ -252,7 +267,7 @@ impl SegmentWriter {
         {
             base = keyframe.base(&scrape.layout, &mut encoder.bases);
             if base.is_some() {
-                references.keyframe = keyframe.offset;
+                references.keyframe = state.keyframe_at;
             }
         }
         // Keyframes use no feature of record format version 2, so mark them as version 1. Older
@@ -277,9 +292,11 @@ impl SegmentWriter {
             return None;
         }
         self.seq += 1;
+        state.last_record_at = offset;
         let is_keyframe = references.keyframe == 0;
         if is_keyframe {
-            state.keyframe = Some(Keyframe::new(scrape, offset, state.keyframe.take()));
+            state.keyframe = Some(Keyframe::new(scrape, state.keyframe.take()));
+            state.keyframe_at = offset;
             state.since_keyframe = 1;
         } else {
             state.since_keyframe += 1;
@@ -289,7 +306,7 @@ impl SegmentWriter {
             timestamp_ms: scrape.timestamp_ms,
             samples: scrape.layout.len.saturating_add(stale_count(scrape)),
         };
-        self.index.record(offset, &summary);
+        self.index.add(offset, &summary);
         Some(is_keyframe)
     }
 
