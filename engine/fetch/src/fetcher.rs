@@ -21,6 +21,7 @@ use super::request::FetchRequest;
 use super::response::{Head, ResponseError};
 use super::wake::LoopWaker;
 use super::{BodySink, Now};
+use addresses::Peer;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -46,7 +47,7 @@ struct Entry<C> {
     /// Whether this target is in the list of targets with an idle connection (`Fetcher::idle`).
     in_idle: bool,
     /// The address connected to, or to be tried first.
-    address: Option<SocketAddr>,
+    address: Peer,
     exchange: Option<Box<Exchange>>,
 }
 
@@ -165,7 +166,7 @@ impl<D: Driver> Fetcher<D> {
                 generation: 0,
                 queued: false,
                 in_idle: false,
-                address: None,
+                address: Peer::None,
                 exchange: None,
             });
         }
@@ -185,7 +186,7 @@ impl<D: Driver> Fetcher<D> {
             let position = addresses.iter().position(|a| *a == address);
             position.filter(|_| request.allows(address.ip()))
         };
-        let first_address = entry.address.and_then(known);
+        let first_address = entry.address.get().and_then(known);
         let is_same_route = entry.channel.as_deref().and_then(Channel::route) == request.route();
         let mut exchange = Box::new(Exchange::new(request, addresses, now));
         exchange.first_address = first_address.unwrap_or(0);
@@ -247,7 +248,7 @@ impl<D: Driver> Fetcher<D> {
         if exchange.stage == Stage::Connecting {
             // The next scrape starts with the address after the one that timed out.
             let next = (exchange.first_address + exchange.tried + 1) % exchange.addresses.len();
-            entry.address = Some(exchange.addresses[next]);
+            entry.address = exchange.addresses[next].into();
         }
         let error = FetchError::Timeout(exchange.phase());
         self.fail(id, exchange, false, error, sink);
@@ -258,7 +259,7 @@ impl<D: Driver> Fetcher<D> {
         let Some(entry) = self.entries.get_mut(id as usize) else {
             return;
         };
-        entry.address = None;
+        entry.address = Peer::None;
         match entry.exchange.take() {
             Some(exchange) => self.end(id, exchange, false),
             None => self.close(id),

@@ -6,8 +6,35 @@ use crate::driver::Driver;
 use crate::error::FetchError;
 use crate::exchange::Stage;
 use crate::{BodySink, Now};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::sync::Arc;
+
+/// An `Option<SocketAddr>` in half the space, because each target has one.
+#[derive(Debug)]
+pub(super) enum Peer {
+    None,
+    V4(SocketAddrV4),
+    V6(Box<SocketAddrV6>),
+}
+
+impl Peer {
+    pub(super) fn get(&self) -> Option<SocketAddr> {
+        match self {
+            Self::None => None,
+            Self::V4(address) => Some((*address).into()),
+            Self::V6(address) => Some((**address).into()),
+        }
+    }
+}
+
+impl From<SocketAddr> for Peer {
+    fn from(address: SocketAddr) -> Self {
+        match address {
+            SocketAddr::V4(address) => Self::V4(address),
+            SocketAddr::V6(address) => Self::V6(Box::new(address)),
+        }
+    }
+}
 
 impl<D: Driver> Fetcher<D> {
     /// Delivers the addresses requested by [`BodySink::need_address`]. They are ignored if the
@@ -47,7 +74,8 @@ impl<D: Driver> Fetcher<D> {
         };
         let reason = match result {
             Ok(addresses) if !addresses.is_empty() => {
-                let last_used = addresses.iter().position(|one| Some(*one) == entry.address);
+                let peer = entry.address.get();
+                let last_used = addresses.iter().position(|one| Some(*one) == peer);
                 steps::set_addresses(&mut exchange, addresses);
                 exchange.first_address = last_used.unwrap_or(0);
                 return self.run(id, exchange, now, sink);

@@ -66,7 +66,7 @@ impl<D: Driver> Fetcher<D> {
         let received = match self.driver.receive(connection) {
             Ok(received) => received,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Some(Turn::Wait)),
-            Err(error) => return Err(connection_error(entry.address, &error, exchange)),
+            Err(error) => return Err(connection_error(entry.address.get(), &error, exchange)),
         };
         let range = received.start..received.end;
         let has_ended = range.is_empty();

@@ -59,7 +59,7 @@ impl<D: Driver> Fetcher<D> {
             }
             let entry = &mut self.entries[id as usize];
             entry.generation = entry.generation.wrapping_add(1);
-            entry.address = Some(address);
+            entry.address = address.into();
             let token = u64::from(entry.generation) << 32 | u64::from(id);
             if self.connections >= self.limits.connections_max && !self.close_an_idle_connection() {
                 exchange
@@ -127,7 +127,7 @@ impl<D: Driver> Fetcher<D> {
         exchange: &mut Exchange,
         error: &io::Error,
     ) -> Result<(), FetchError> {
-        let address = self.entries[id as usize].address;
+        let address = self.entries[id as usize].address.get();
         if exchange.stage != Stage::Connecting {
             return Err(connection_error(address, error, exchange));
         }
@@ -205,7 +205,7 @@ impl<D: Driver> Fetcher<D> {
                         Ok(received) => received,
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                         Err(error) => {
-                            return Err(connection_error(entry.address, &error, exchange));
+                            return Err(connection_error(entry.address.get(), &error, exchange));
                         }
                     };
                     (input.lent, input.range) = (received.buffer, received.start..received.end);
