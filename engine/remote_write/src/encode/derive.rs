@@ -29,6 +29,7 @@ use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
@@ -68,6 +69,9 @@ pub struct Deriver {
     /// The index of the next new shape. An index is not used again while a cache has it.
     next_shape: u32,
     targets: Generations<Id, Arc<KnownTarget>>,
+    /// The cached targets that only their record holds, oldest first. They are evicted soon after
+    /// it, because a sweep would find those of thousands of small targets.
+    short_lived: VecDeque<(Id, Weak<Target>)>,
     blocks: Generations<(Id, u32), Arc<Block>>,
     references: Generations<(Id, u32), Arc<References>>,
     /// The original blocks from which cached values were computed. `sweep` evicts a value once its
@@ -90,6 +94,7 @@ impl Deriver {
             shapes: AHashMap::new(),
             next_shape: 0,
             targets: Generations::new(TARGETS_MAX),
+            short_lived: VecDeque::new(),
             blocks: Generations::new(DERIVED_BYTES_MAX),
             references: Generations::new(REFERENCES_BYTES_MAX),
             sources: AHashMap::new(),
@@ -173,8 +178,17 @@ impl Deriver {
 
     /// Like `target`, but `sweep` evicts the entry once the target has been dropped.
     pub(crate) fn shared_target(&mut self, target: &Arc<Target>) -> Arc<KnownTarget> {
-        let known = self.targets.get(&target.id);
-        known.unwrap_or_else(|| self.add_target(target, Some(Arc::downgrade(target))))
+        if let Some(known) = self.targets.get(&target.id) {
+            return known;
+        }
+        if Arc::strong_count(target) == 1 {
+            let is_gone = |(_, source): &mut (Id, Weak<Target>)| source.strong_count() == 0;
+            while let Some((id, _)) = self.short_lived.pop_front_if(is_gone) {
+                self.targets.remove(&id);
+            }
+            (self.short_lived).push_back((target.id, Arc::downgrade(target)));
+        }
+        self.add_target(target, Some(Arc::downgrade(target)))
     }
 
     /// See `ShardQueue::set_former`.
@@ -290,6 +304,7 @@ impl Deriver {
         let exists = |target: &Weak<Target>| target.strong_count() > 0;
         self.targets
             .retain(&|_, known| known.source.as_ref().is_none_or(exists));
+        self.short_lived = VecDeque::new();
         self.shapes.retain(|shape, _| Arc::strong_count(shape) > 1);
         let room = 2 * self.shapes.len();
         self.shapes.shrink_to(room);

@@ -17,7 +17,9 @@ pub struct TargetLabels {
 impl TargetLabels {
     /// Encodes the labels of `target`.
     pub fn new(target: &Target) -> Self {
-        let mut bytes = Vec::new();
+        // A label has three tags and three lengths, each usually of one byte.
+        let sizes = (target.labels.iter()).map(|(name, value)| name.len() + value.len() + 6);
+        let mut bytes = Vec::with_capacity(sizes.sum());
         let mut ends = Vec::with_capacity(target.labels.len());
         for (name, value) in &target.labels {
             put_label(&mut bytes, name, value);

@@ -225,10 +225,12 @@ fn nothing_stays_of_targets_that_are_gone() {
         let known = deriver.shared_target(&stays);
         let derived = deriver.block(&shared, &known);
         let bytes = deriver.memory_bytes();
-        for number in 1..100 {
-            let known = deriver.shared_target(&target(number, &labels(number)));
+        let others = Vec::from_iter((1..100).map(|number| target(number, &labels(number))));
+        for other in &others {
+            let known = deriver.shared_target(other);
             deriver.block(&shared, &known);
         }
+        drop(others);
         assert!(deriver.memory_bytes() > 50 * bytes);
         deriver.sweep();
         assert_eq!(deriver.memory_bytes(), bytes);
@@ -237,6 +239,17 @@ fn nothing_stays_of_targets_that_are_gone() {
             [&again, &derived].map(|one| one.as_ref().map(std::sync::Arc::as_ptr));
         assert_eq!(again, derived);
     }
+}
+
+#[test]
+fn targets_that_end_with_their_records_do_not_wait_for_a_sweep() {
+    let mut deriver = deriver(&map(&[]), &Rules::default());
+    let mut bytes_after = |number| {
+        deriver.shared_target(&target(number, &map(&[("job", "node")])));
+        deriver.memory_bytes()
+    };
+    let bytes = bytes_after(0);
+    assert!((1..100).all(|number| bytes_after(number) == bytes));
 }
 
 /// Sends a block of 200 series of a target with a label `long`. Returns them, how many were too
