@@ -60,6 +60,9 @@ pub(super) struct Pace {
     /// The time of the last lag check, and the log's end at that time.
     mark: (Instant, Position),
     lagging: bool,
+    /// Whether the running write is to be synced as soon as it ends. That keeps syncs in step with
+    /// writes if both have the same interval.
+    syncs_next_write: bool,
 }
 
 impl Pace {
@@ -72,6 +75,7 @@ impl Pace {
             saved_at: now,
             mark: (now, Position::default()),
             lagging: true,
+            syncs_next_write: false,
         }
     }
 
@@ -92,6 +96,7 @@ impl Pace {
         };
         let keep_at = since + HOUSEKEEPING_INTERVAL;
         let sync_at = match self.policy {
+            SyncPolicy::Every(_) if self.syncs_next_write => view.unsynced.then_some(now),
             SyncPolicy::Every(interval) => view.unsynced.then(|| self.synced_at + interval),
             SyncPolicy::Always | SyncPolicy::Never => None,
         };
@@ -107,11 +112,17 @@ impl Pace {
                 .filter(|at| *at > now)
                 .min(),
         };
-        if due.write {
-            self.wrote_at = now;
-        }
         if due.sync {
             self.synced_at = now;
+            self.syncs_next_write = false;
+        }
+        // Housekeeping begins with a write. Counting it keeps the two in step.
+        let keeps_writing = due.housekeep && view.pending_bytes > 0 && !view.suspended;
+        if due.write || keeps_writing {
+            self.wrote_at = now;
+        }
+        if keeps_writing && !view.unsynced && !self.lagging {
+            self.syncs_next_write = self.policy == SyncPolicy::Every(HOUSEKEEPING_INTERVAL);
         }
         if due.housekeep {
             self.kept_at = now;
@@ -162,13 +173,16 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Times, in ms after the start, at which writes are due.
+    /// Times, in ms after the start, at which writes are due. Housekeeping writes too.
     fn writes(view_at: impl Fn(u64) -> LogState, until_ms: u64) -> Vec<u64> {
         let start = Instant::now();
         let mut pace = Pace::new(SyncPolicy::default(), start);
         (0..until_ms)
             .step_by(10)
-            .filter(|at| pace.due(start + ms(*at), view_at(*at)).write)
+            .filter(|at| {
+                let due = pace.due(start + ms(*at), view_at(*at));
+                due.write || due.housekeep && view_at(*at).pending_bytes > 0
+            })
             .collect()
     }
 
@@ -179,7 +193,7 @@ mod tests {
             low_water: Some(position(at.saturating_sub(300) as u32)),
             ..view()
         };
-        assert_eq!(writes(follows, 5_000), [250, 1_250, 2_250, 3_250, 4_250]);
+        assert_eq!(writes(follows, 5_000), [250, 1_000, 2_000, 3_000, 4_000]);
         let lags = |at: u64| LogState {
             end: position(at as u32),
             low_water: Some(position(0)),
@@ -187,6 +201,23 @@ mod tests {
         };
         // It takes a second to detect that the endpoint lags; only then do writes become frequent.
         assert_eq!(writes(lags, 2_000), [250, 1_000, 1_250, 1_500, 1_750]);
+    }
+
+    #[test]
+    fn syncs_fall_into_step_with_writes_if_their_intervals_are_equal() {
+        let syncs = |interval_ms| {
+            let start = Instant::now();
+            let mut pace = Pace::new(SyncPolicy::Every(ms(interval_ms)), start);
+            pace.synced_at += ms(600);
+            let mut unsynced = false;
+            Vec::from_iter((0..5_000).step_by(10).filter(|at| {
+                let due = pace.due(start + ms(*at), LogState { unsynced, ..view() });
+                unsynced = (unsynced && !due.sync) || due.write || due.housekeep;
+                due.sync
+            }))
+        };
+        assert_eq!(syncs(1_000), [1_600, 2_010, 3_010, 4_010]);
+        assert_eq!(syncs(2_000), [2_600, 4_600]);
     }
 
     #[test]
