@@ -20,6 +20,11 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A change is followed by this many thorough checks: a file that is gone takes two, and a second
+/// change may have left the directory's time as it was.
+const THOROUGH_AFTER_CHANGE: u64 = 3;
+/// Without a change, one in this many checks is thorough, for what directories do not show.
+const THOROUGH_ONE_IN: u64 = 30;
 /// The state files that are kept open however low the limit on open files is.
 const STATE_FILES_MAX: usize = 12;
 /// Files and directories that are not copied back: they are unfinished, or were set aside.
@@ -46,6 +51,8 @@ struct Handles {
     lock: File,
     /// All files except the lock and the shards' logs, by path.
     files: BTreeMap<PathBuf, OpenFile>,
+    /// The directories in which those files were looked for.
+    dirs: Vec<PathBuf>,
     /// Whether the folder was lost and is not complete again.
     is_lost: bool,
     is_read_only: bool,
@@ -61,6 +68,14 @@ struct OpenFile {
     was_missing: bool,
 }
 
+/// What the last checks have seen of the folder's directories.
+#[derive(Debug, Default)]
+struct Seen {
+    /// The device, inode and time of change of each. Deleting or renaming a file changes the time.
+    dirs: Vec<Option<(u64, u64, i64, i64)>>,
+    unchanged_checks: u64,
+}
+
 impl WatchedFolder {
     /// `open_files_max` bounds the segments that are kept open, for each shard and once more for
     /// the logs of earlier shard counts and of other nodes.
@@ -72,6 +87,7 @@ impl WatchedFolder {
             handles: Mutex::new(Handles {
                 lock: storage.lock,
                 files: BTreeMap::new(),
+                dirs: Vec::new(),
                 is_lost: false,
                 is_read_only: false,
                 error: String::new(),
@@ -90,17 +106,37 @@ impl WatchedFolder {
     pub(crate) fn watch(self: &Arc<Self>) -> io::Result<()> {
         let folder = Arc::downgrade(self);
         let watch = move || {
+            let mut seen = Seen::default();
             loop {
                 std::thread::sleep(CHECK_INTERVAL);
                 let Some(folder) = folder.upgrade() else {
                     return;
                 };
-                // `claim` logs its errors.
-                let _ = folder.claim();
+                folder.check_if_changed(&mut seen);
             }
         };
         let thread = std::thread::Builder::new().name("storage".to_owned());
         thread.spawn(watch).map(drop)
+    }
+
+    /// Checks the folder thoroughly, unless it is in order and its directories are as before.
+    fn check_if_changed(&self, seen: &mut Seen) {
+        let state = |of: fs::Metadata| (of.dev(), of.ino(), of.ctime(), of.ctime_nsec());
+        let dirs = {
+            let handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
+            Vec::from_iter((handles.dirs.iter()).map(|dir| fs::metadata(dir).ok().map(state)))
+        };
+        let is_same = dirs == seen.dirs
+            && self.is_usable.load(Relaxed)
+            && access(&self.path, AccessFlags::W_OK).is_ok();
+        seen.dirs = dirs;
+        seen.unchanged_checks = u64::from(is_same) * (seen.unchanged_checks + 1);
+        if seen.unchanged_checks < THOROUGH_AFTER_CHANGE
+            || seen.unchanged_checks.is_multiple_of(THOROUGH_ONE_IN)
+        {
+            // `claim` logs its errors.
+            let _ = self.claim();
+        }
     }
 
     /// The number of unsent samples that the shards could not write when they stopped.
@@ -181,7 +217,9 @@ impl WatchedFolder {
     /// Opens the files that are new or were replaced, and closes those that are gone.
     fn open_files(&self, handles: &mut Handles) {
         let mut before = std::mem::take(&mut handles.files);
-        for path in list(&self.path, STATE_FILES_MAX + self.open_files_max) {
+        let (files, dirs) = list(&self.path, STATE_FILES_MAX + self.open_files_max);
+        handles.dirs = dirs;
+        for path in files {
             let file = match before.remove(&path).map(|open| open.file) {
                 Some(file) if is_at(&file, &path) => Some(file),
                 known => File::open(&path).ok().or(known),
@@ -260,15 +298,22 @@ fn restore_file(file: &File, path: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Up to `count_max` files of the folder that this watch copies back, those near the top first.
-fn list(folder: &Path, count_max: usize) -> Vec<PathBuf> {
+/// Up to `count_max` files of the folder that this watch copies back, those near the top first,
+/// and the directories that were read.
+fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let wal = folder.join("wal");
     let tops = [folder.to_owned(), folder.join("service"), wal.clone()];
     let mut dirs = VecDeque::from(tops);
     dirs.push_back(folder.join("adopted"));
-    let mut files = Vec::new();
+    let (mut files, mut read) = (Vec::new(), Vec::new());
     while let Some(dir) = dirs.pop_front().filter(|_| files.len() < count_max) {
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+        let entries = fs::read_dir(&dir);
+        // Making a missing directory changes its parent.
+        let is_absent = matches!(&entries, Err(error) if error.kind() == ErrorKind::NotFound);
+        if !is_absent || dir == folder {
+            read.push(dir.clone());
+        }
+        for entry in entries.into_iter().flatten().flatten() {
             let (path, name) = (entry.path(), entry.file_name());
             let extension = path.extension().and_then(|text| text.to_str());
             let is_skipped = extension.is_some_and(|text| SKIPPED_EXTENSIONS.contains(&text))
@@ -286,7 +331,7 @@ fn list(folder: &Path, count_max: usize) -> Vec<PathBuf> {
         }
     }
     files.truncate(count_max);
-    files
+    (files, read)
 }
 
 /// Why no file can be made in `folder`, unless it is for lack of space.
@@ -342,7 +387,7 @@ mod tests {
         ] {
             write(dir.path(), name, "");
         }
-        assert_eq!(list(dir.path(), 9), [dir.path().join("service/a")]);
+        assert_eq!(list(dir.path(), 9).0, [dir.path().join("service/a")]);
     }
 
     #[test]
@@ -369,6 +414,33 @@ mod tests {
             assert!(KEPT.iter().all(|name| path.join(name).exists()), "{part}");
         }
         assert_eq!(folder.deleted.load(Relaxed), 3);
+    }
+
+    #[test]
+    fn after_a_quiet_time_the_next_check_notices_a_new_file_and_a_deletion() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
+        let (folder, mut seen) = (watched(&path), Seen::default());
+        let mut check_after = |change: &dyn Fn()| {
+            while seen.unchanged_checks <= THOROUGH_AFTER_CHANGE {
+                folder.check_if_changed(&mut seen);
+            }
+            // The times of files advance in ticks.
+            std::thread::sleep(Duration::from_millis(20));
+            change();
+            folder.check_if_changed(&mut seen);
+        };
+        let new = "adopted/01/wal/shard-000/new-file";
+        check_after(&|| write(&path, new, new));
+        assert!((folder.handles.lock().unwrap().files).contains_key(&path.join(new)));
+        for (before, name) in (0..).zip(["lock", "wal/shards", "service", ""]) {
+            let gone = path.join(name);
+            check_after(&|| {
+                (fs::remove_file(&gone).or_else(|_| fs::remove_dir_all(&gone))).unwrap()
+            });
+            assert_eq!(folder.deleted.load(Relaxed), before + 1, "{name}");
+            assert!(gone.exists() && path.join(new).exists(), "{name}");
+        }
     }
 
     #[test]
