@@ -3,10 +3,14 @@
 //! After a small step nothing is done: each target waits for the slot after its last one, so that
 //! its samples stay in order.
 
-use crate::Shard;
 use crate::schedule::SlotProgress;
 use crate::targets::{Lifecycle, TargetEntry};
-use ringscrape_cluster::now::{CLOCK_WAIT_MS_MAX, Now, SetBack};
+use crate::{Shard, scrapes};
+use ringscrape_cluster::now::{CLOCK_WAIT_MS_MAX, ClockWatch, Now, SetBack};
+use tokio::sync::mpsc::UnboundedSender;
+
+/// A shorter step is not worth a warning.
+const REPORTED_MS_MIN: i64 = 1_000;
 
 pub(super) fn in_ms(now: ringscrape_fetch::Now) -> Now {
     Now {
@@ -16,9 +20,25 @@ pub(super) fn in_ms(now: ringscrape_fetch::Now) -> Now {
 }
 
 impl Shard {
+    /// Reports steps from now on, and one that came after `since` while this shard was starting.
+    pub(super) fn watch_clock(&mut self, reports: UnboundedSender<SetBack>, since: Now) {
+        self.clock_reports = Some(reports);
+        self.report_step(ClockWatch::new(since).observe(in_ms(scrapes::now())));
+    }
+
+    fn report_step(&self, step: Option<SetBack>) {
+        if let Some(step) = step.filter(|step| step.is_large || step.step_ms >= REPORTED_MS_MIN)
+            && let Some(reports) = &self.clock_reports
+        {
+            // Ignore the error: the control loop may be stopping.
+            let _ = reports.send(step);
+        }
+    }
+
     /// Checks the clock. Call it first in each iteration of the loop.
     pub(super) fn follow_clock(&mut self, now: ringscrape_fetch::Now) {
         let step = self.clock_watch.observe(in_ms(now));
+        self.report_step(step);
         let Some(step) = step.filter(|step| step.is_large) else {
             return;
         };
@@ -63,8 +83,12 @@ fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
         return;
     }
     entry.forget_times();
-    entry.last_scrape_ms = entry.last_scrape_ms.map(corrected);
-    entry.owner_crashed_ms = entry.owner_crashed_ms.map(corrected);
+    if let Some(start) = &mut entry.last_start {
+        start.timestamp_ms = corrected(start.timestamp_ms);
+    }
+    if let Some(trouble) = entry.trouble.existing() {
+        trouble.owner_crashed_ms = trouble.owner_crashed_ms.map(corrected);
+    }
     if let Some(running) = &mut entry.running {
         running.timestamp_ms = corrected(running.timestamp_ms).min(now_ms);
     }

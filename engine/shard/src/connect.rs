@@ -13,7 +13,7 @@ impl Scrapes {
         let now_ms = self.now.monotonic_ns / 1_000_000;
         let entry = &mut self.targets.slab[index];
         entry.wait_for(None);
-        let access = match &entry.client {
+        let access = match &entry.link.client {
             None => None,
             Some(client) => match self.targets.clients.access(client, index, now_ms) {
                 None => return entry.wait_for(Some(Phase::Credentials)),
@@ -33,11 +33,11 @@ impl Scrapes {
             Ok(request) => request,
             Err(error) => return self.fetch_failed(index, error),
         };
-        let host = entry.host.take().unwrap_or_else(|| {
+        let host = entry.link.host.take().unwrap_or_else(|| {
             let url = entry.target.url_parts();
             Host::new(&url.host, url.port)
         });
-        match entry.host.insert(host) {
+        match entry.link.host.insert(host) {
             Host::Address(addresses) => {
                 let addresses = addresses.clone();
                 fetcher.start(index as u32, request, addresses, self.now, self);
@@ -54,7 +54,7 @@ impl Scrapes {
     pub(super) fn fetch_failed(&mut self, index: usize, error: FetchError) {
         match (error, self.targets.slab.get_mut(index)) {
             (FetchError::NeedsTls, Some(entry)) => {
-                entry.client = self.targets.clients.of(&entry.target, true);
+                entry.link.client = self.targets.clients.of(&entry.target, true);
                 entry.wait_for(Some(Phase::Credentials));
                 self.targets.clients.woken.push(index);
             }
@@ -110,10 +110,10 @@ impl TargetEntry {
                 unix_socket: self.target.url.unix_socket.clone(),
                 access,
             })?);
-            self.request = Some(request.clone());
+            self.link.request = Some(request.clone());
             if !request.is_direct() {
                 let (host, port) = request.peer();
-                self.host = Some(Host::new(host, port));
+                self.link.host = Some(Host::new(host, port));
             }
         }
         Ok(request)

@@ -112,8 +112,8 @@ impl Shards {
                 target: Arc::new(entry.target.to_target()),
                 scrapes: entry.recent.figures(entry.last_duration_s),
                 results: entry.recent.results(),
-                last_error: entry.last_error.clone(),
-                last_scrape_ms: entry.last_scrape_ms,
+                last_error: entry.trouble.last_error.clone(),
+                last_scrape_ms: entry.last_scrape_ms(),
                 error_body: shard.scrapes.error_bodies.text(key),
                 limit: Usage::of(entry),
             })

@@ -103,7 +103,7 @@ use log::{SyncPolicy, prepare, restore, shard_dir};
 use mailbox::{EndpointLink, FromShard, ShardIndex, ToShard};
 use old_logs::OldShardLogs;
 use orders::Order;
-use ringscrape_cluster::now::ClockWatch;
+use ringscrape_cluster::now::{ClockWatch, SetBack};
 use ringscrape_fetch::{Epoll, FetcherLimits, Sockets, Uring};
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::scrape::Scrape;
@@ -192,6 +192,8 @@ struct Shard {
     /// When the current iteration began.
     turn_began_ms: u64,
     clock_watch: ClockWatch,
+    /// Where this shard reports steps back of the wall clock, if it was asked to.
+    clock_reports: Option<mpsc::UnboundedSender<SetBack>>,
 }
 
 impl Shard {
@@ -281,6 +283,7 @@ impl Shard {
             turn_at_ms: clock::monotonic_ms(),
             turn_began_ms: clock::monotonic_ms(),
             clock_watch: ClockWatch::new(clock_step::in_ms(scrapes::now())),
+            clock_reports: None,
             options,
         })
     }
@@ -380,7 +383,7 @@ impl Shard {
                 budget::refresh_limit();
             }
             self.sweep_series();
-            self.scrapes.targets.clients.sweep();
+            self.scrapes.targets.sweep();
             self.scrapes.names.cache.sweep(now_ms);
             self.scrapes.expire_handovers(now_ms);
             self.scrapes.sweep_notes(now_ms);
@@ -410,8 +413,9 @@ impl Shard {
 
     /// Returns the memory used by a burst, a backlog or new targets to the operating system.
     fn release_memory(&mut self) {
-        self.bytes_freed += self.log.borrow().pool().shrink();
+        self.bytes_freed += self.log.borrow_mut().shrink();
         self.bytes_freed += self.scrapes.tables.take_bytes_freed();
+        self.bytes_freed += self.scrapes.tables.free_scratch();
         let caught_up = self.sending.take_caught_up();
         if self.bytes_freed >= FREED_BYTES_MIN || caught_up || memory::has_grown() {
             self.bytes_freed = 0;

@@ -27,8 +27,8 @@ impl Scrapes {
         self.count_missed(index, missed);
         let entry = &mut self.targets.slab[index];
         entry.was_paused = false;
-        if entry.is_active() {
-            entry.owner_crashed_ms = None;
+        if entry.trouble.owner_crashed_ms.is_some() {
+            entry.trouble.owner_crashed_ms = None;
         }
         if let Some(replacement) = replacement {
             self.targets.replace(index, *replacement, until.at_ms);
@@ -162,7 +162,7 @@ impl Scrapes {
         }
         // The new owner needs the route if it has to end the series.
         let route = entry.route.clone();
-        let known = match entry.last_scrape_ms {
+        let known = match entry.last_scrape_ms() {
             Some(at_ms) => (entry.state().hand_over(&mut self.tables, at_ms))
                 .map(|scrape| Arc::new(Scrape { route, ..scrape })),
             None => self.handovers.take(entry.target.key.0),
@@ -208,7 +208,7 @@ impl Scrapes {
             let entry = self
                 .targets
                 .find(key)
-                .and_then(|index| Some((index, self.targets.slab[index].last_scrape_ms?)));
+                .and_then(|index| Some((index, self.targets.slab[index].last_scrape_ms()?)));
             match entry {
                 // A handover that arrives while the target's first scrape is still running is in
                 // time.
@@ -244,7 +244,7 @@ impl Scrapes {
         let entry = &mut self.targets.slab[index];
         let was_paused = std::mem::take(&mut entry.was_paused);
         let figures = &mut self.figures;
-        if entry.owner_crashed_ms.is_some() {
+        if entry.trouble.owner_crashed_ms.is_some() {
             figures.slots_missed_takeover += missed;
         } else if was_paused {
             figures.slots_missed_held += missed;

@@ -43,7 +43,7 @@ impl Scrapes {
         self.moves.moved.remove(&key);
         if goes_on {
             let next = |last_ms| entry.slots.time_ms(entry.slots.number_at(last_ms) + 1);
-            let at_ms = entry.last_scrape_ms.map_or(now_ms, next);
+            let at_ms = entry.last_scrape_ms().map_or(now_ms, next);
             self.moves.left_ms = self.moves.left_ms.max(at_ms);
             self.log_note(key, &Note::Left { at_ms }, now_ms.min(at_ms));
         }

@@ -8,11 +8,12 @@ use crate::assignment::CompactAssignment;
 use crate::figures::ShardFigures;
 use crate::log::folder::Folder;
 use crate::status::Health;
+use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_remote_write::post::ShardPoster;
 use ringscrape_runtime::task;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 /// A message from the control loop to a shard.
 #[derive(Debug)]
@@ -38,6 +39,8 @@ pub enum Order {
     LastFigures(oneshot::Sender<ShardFigures>),
     /// Watch the log's files, which lie in this folder.
     WatchLog(Arc<dyn Folder>),
+    /// Report the steps back of the wall clock since this reading.
+    WatchClock(mpsc::UnboundedSender<SetBack>, Now),
     /// Work on this question between scrapes.
     Inspect(crate::slices::Task),
     /// Post the requests that this shard puts into the channel of a new or changed endpoint.
@@ -86,6 +89,7 @@ impl Shard {
                 }
                 Order::Aggregation(message) => self.take_aggregation_message(message),
                 Order::WatchLog(folder) => self.driver.watch(folder),
+                Order::WatchClock(reports, since) => self.watch_clock(reports, since),
                 Order::Post(poster) => drop(task::spawn(poster.run())),
                 Order::LastFigures(answer) => self.last_figures = Some(answer),
             }

@@ -10,13 +10,13 @@ use ringscrape_scrape::{BodyReader, Failure, Outcome, Report, ScrapeError, fail}
 pub(super) fn outcome(
     tables: &mut Tables,
     entry: &mut TargetEntry,
-    reader: Option<BodyReader>,
+    reader: Option<Box<BodyReader>>,
     result: Result<FetchStats, FetchError>,
     report: Report,
 ) -> (Outcome, &'static str) {
     let is_stored = entry.target.scrape_config.rules.is_stored();
-    let is_cut = reader.as_ref().is_some_and(BodyReader::is_past_limit);
-    if let Some(lines) = reader.as_ref().and_then(BodyReader::malformed) {
+    let is_cut = reader.as_deref().is_some_and(BodyReader::is_past_limit);
+    if let Some(lines) = reader.as_deref().and_then(BodyReader::malformed) {
         malformed::note(&entry.target, lines);
     }
     let outcome = match (result, reader) {
@@ -34,7 +34,7 @@ pub(super) fn outcome(
                 other => Failure::Other(other.to_string()),
             };
             let stored = is_stored.then(|| entry.target.url_parts());
-            entry.last_error = error_text::fetch_error(&error, stored.as_deref());
+            entry.trouble.last_error = error_text::fetch_error(&error, stored.as_deref());
             return (fail(tables, entry.state(), failure, &report), error.cause());
         }
     };
@@ -49,13 +49,13 @@ pub(super) fn outcome(
         Some(ScrapeError::Incomplete) => "closed",
         Some(ScrapeError::Failed(_)) => "failed",
     };
-    entry.last_error = outcome
-        .error
-        .as_ref()
-        .map(|error| error_text::scrape_error(error, is_stored))
-        .unwrap_or_default();
+    if let Some(error) = &outcome.error {
+        entry.trouble.last_error = error_text::scrape_error(error, is_stored);
+    } else if let Some(trouble) = entry.trouble.existing() {
+        trouble.last_error = String::new();
+    }
     if is_cut {
-        entry.last_error += "; the rest of the body was not read";
+        entry.trouble.last_error += "; the rest of the body was not read";
     }
     (outcome, cause)
 }

@@ -45,7 +45,7 @@ impl Shard {
             let (_, inflow) = route.or_insert((&entry.route, Inflow::default()));
             inflow.add(Inflow {
                 samples_per_s: f64::from(entry.series) * 1e3 / entry.slots.interval_ms() as f64,
-                newest_ms: entry.last_scrape_ms.unwrap_or(0),
+                newest_ms: entry.last_scrape_ms().unwrap_or(0),
             });
         }
         let mut by_endpoint = AHashMap::<&str, Inflow>::new();

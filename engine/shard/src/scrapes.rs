@@ -5,7 +5,7 @@ use super::error_text;
 use super::handovers::Handovers;
 use super::lookups::Lookups;
 use super::series_limits::Limits;
-use super::targets::{Lifecycle, NameState, RunningScrape, Targets};
+use super::targets::{Lifecycle, NameState, RunningScrape, Start, Targets};
 use crate::Fetcher;
 use crate::budget::Claim;
 use crate::cardinality::changes::Changes;
@@ -25,6 +25,7 @@ use ringscrape_scrape::{BodyReader, Failure, Outcome, Report, ScrapeError, end_o
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
+use std::num::NonZeroU64;
 use std::rc::Rc;
 use tokio::sync::mpsc;
 
@@ -179,7 +180,7 @@ impl Scrapes {
             };
             // Keep the marker's timestamp after the last scrape, but avoid the future: there it
             // would collide with a scrape if the target came back.
-            let earliest_ms = entry.last_scrape_ms.map_or(i64::MIN, |ms| ms + 1);
+            let earliest_ms = entry.last_scrape_ms().map_or(i64::MIN, |ms| ms + 1);
             Some((index, at_ms.min(now_ms).max(earliest_ms)))
         });
         for (index, at_ms) in Vec::from_iter(removed) {
@@ -194,7 +195,7 @@ impl Scrapes {
     fn end_series(&mut self, fetcher: &mut Fetcher, index: usize, stale_at_ms: Option<i64>) {
         fetcher.forget(index as u32);
         let entry = &mut self.targets.slab[index];
-        if entry.last_scrape_ms.is_none() {
+        if entry.last_scrape_ms().is_none() {
             self.handovers.restore(entry.state());
         }
         if let Some(end_ms) = stale_at_ms
@@ -234,12 +235,13 @@ impl Scrapes {
         self.count_missed(index, begun.missed);
         self.figures.slot_lateness.record(begun.late_ms * 1_000);
         let entry = &mut self.targets.slab[index];
-        if let Some(crashed_ms) = entry.owner_crashed_ms.take() {
+        if let Some(crashed_ms) = entry.trouble.owner_crashed_ms {
+            entry.trouble.owner_crashed_ms = None;
             let after_ms = now_ms.saturating_sub(crashed_ms).max(0).unsigned_abs();
             self.figures.takeover.record(after_ms * 1_000);
             entry.recent.was_there |= entry.recent.layout.is_none();
         }
-        if entry.last_scrape_ms.is_none() {
+        if entry.last_scrape_ms().is_none() {
             let last = self.handovers.last_scrape(entry.target.key.0).cloned();
             let mut handover = self.handovers.inherited(entry.target.key.0).cloned();
             if self.handovers.restore(entry.state()) {
@@ -252,11 +254,14 @@ impl Scrapes {
             self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
         }
         let entry = &mut self.targets.slab[index];
-        if let previous_us @ 1.. = std::mem::replace(&mut entry.last_start_us, started_us) {
-            let intervals = &mut self.figures.intervals;
-            intervals.record(entry.slots.interval_ms(), started_us - previous_us);
+        let start = Start {
+            timestamp_ms: begun.timestamp_ms,
+            monotonic_us: NonZeroU64::new(started_us).unwrap_or(NonZeroU64::MIN),
+        };
+        if let Some(previous) = entry.last_start.replace(start) {
+            let since_us = start.monotonic_us.get() - previous.monotonic_us.get();
+            (self.figures.intervals).record(entry.slots.interval_ms(), since_us);
         }
-        entry.last_scrape_ms = Some(begun.timestamp_ms);
         entry.running = Some(Box::new(RunningScrape {
             timestamp_ms: begun.timestamp_ms,
             started_us,
@@ -266,7 +271,7 @@ impl Scrapes {
             name: NameState::default(),
             body_start: BodyStart::default(),
         }));
-        if let Some(reason) = entry.forced_error.clone() {
+        if let Some(reason) = entry.trouble.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
             let error = FetchError::Body { cause, message };
             return self.finish(index, Err(error));
@@ -321,7 +326,7 @@ impl Scrapes {
             .after(entry, paid, &outcome, self.now.monotonic_ns);
         if let Some(reason) = &running.name.dns_failure {
             let is_stored = entry.target.scrape_config.rules.is_stored();
-            error_text::add_dns_failure(&mut entry.last_error, reason, is_stored);
+            error_text::add_dns_failure(&mut entry.trouble.last_error, reason, is_stored);
         }
         let sizes = (running.claim.peak_bytes, body_bytes);
         self.charges.note(entry, &outcome, cause, sizes);
@@ -333,7 +338,7 @@ impl Scrapes {
             Health::Up
         } else {
             self.failure_log
-                .add(&entry.target, &entry.last_error, now_ms);
+                .add(&entry.target, &entry.trouble.last_error, now_ms);
             Health::Down
         };
         if let Some(zeros) = entry.state().zero_samples(&mut outcome) {
@@ -416,7 +421,8 @@ impl BodySink for Scrapes {
             && let Some(mut running) = entry.running.take()
         {
             self.limits.before(entry);
-            running.reader = Some(BodyReader::begin(&mut self.tables, entry.state(), dialect));
+            let reader = BodyReader::begin(&mut self.tables, entry.state(), dialect);
+            running.reader = Some(Box::new(reader));
             entry.running = Some(running);
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! The table of a shard's targets: applies assignments and tracks each target's lifecycle.
 
 mod entry;
+mod parts;
 
 use super::clients::Clients;
 use super::costs::Costs;
@@ -8,15 +9,20 @@ use crate::assignment::CompactAssignment;
 use crate::mailbox::CostReport;
 use crate::schedule::SlotProgress;
 use crate::status::{TargetMetadata, TargetStatus};
-pub(super) use entry::{Departure, Host, Lifecycle, NameState, RunningScrape, TargetEntry};
+use ahash::AHashMap;
+pub(super) use entry::{Departure, Host, Lifecycle, NameState, RunningScrape, Start, TargetEntry};
 use hashbrown::HashTable;
 use ringscrape_cluster::now::CLOCK_WAIT_MS_MAX;
+use ringscrape_config::ScrapeConfig;
 use ringscrape_fetch::{FetchRequest, RequestSettings};
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The table is shrunk only after more than this many removals; fewer would free too little memory.
 const SHRUNK_MIN: usize = 100;
+
+/// The `Weak` keeps another job's configuration from getting the same address.
+type JobSettings = (Weak<ScrapeConfig>, Arc<RequestSettings>);
 
 /// All targets of one shard.
 #[derive(Default)]
@@ -30,7 +36,8 @@ pub(super) struct Targets {
     by_placement_key: HashMap<u64, usize>,
     costs: Costs,
     pub(super) clients: Clients,
-    settings: Vec<Arc<RequestSettings>>,
+    /// The request settings, by the address of a job's configuration and the timeout.
+    settings: AHashMap<(*const ScrapeConfig, u64), JobSettings>,
     /// Targets removed since the table was last shrunk.
     removed: usize,
 }
@@ -111,7 +118,7 @@ impl Targets {
         if entry.from_ms > now_ms.max(own.from_ms) && entry.running.is_none() && !is_anew {
             // An assignment that has not begun now starts earlier, so the slots that it would have
             // skipped are its own. Those of an earlier assignment must not be scraped again.
-            entry.progress = match entry.last_scrape_ms {
+            entry.progress = match entry.last_scrape_ms() {
                 Some(last_ms) => SlotProgress::after(&entry.slots, last_ms),
                 None => SlotProgress::starting_at(&entry.slots, first_ms),
             };
@@ -144,6 +151,12 @@ impl Targets {
         if self.by_placement_key.get(&entry.target.spot.key.0) == Some(&index) {
             self.by_placement_key.remove(&entry.target.spot.key.0);
         }
+    }
+
+    /// Frees the clients and request settings that no target uses.
+    pub(super) fn sweep(&mut self) {
+        self.clients.sweep();
+        (self.settings).retain(|_, (_, settings)| Arc::strong_count(settings) > 1);
     }
 
     /// Shrinks the table if many targets were removed, and returns whether it did.
@@ -215,29 +228,23 @@ impl Targets {
             + self.by_key.capacity() * size_of::<u32>()
     }
 
-    /// Returns a target's HTTP request, built on first use. Targets with equal request settings
-    /// share one copy of them.
+    /// Returns a target's HTTP request, built on first use. A job's targets share its settings.
     pub(super) fn request(&mut self, index: usize) -> Result<Arc<FetchRequest>, String> {
         let entry = &mut self.slab[index];
         let target = &entry.target;
-        if let Some(request) = &entry.request {
+        if let Some(request) = &entry.link.request {
             return Ok(request.clone());
         }
-        let fresh = RequestSettings::new(&target.scrape_config.rules, target.timeout_ms);
-        let settings = match self.settings.iter().find(|have| ***have == fresh) {
-            Some(settings) => settings.clone(),
-            None => {
-                self.settings
-                    .retain(|settings| Arc::strong_count(settings) > 1);
-                let settings = Arc::new(fresh);
-                self.settings.push(settings.clone());
-                settings
-            }
-        };
+        let (job, timeout_ms) = (&target.scrape_config, target.timeout_ms);
+        let known = self.settings.entry((Arc::as_ptr(job), timeout_ms));
+        let (_, settings) = known.or_insert_with(|| {
+            let settings = RequestSettings::new(&job.rules, timeout_ms);
+            (Arc::downgrade(job), Arc::new(settings))
+        });
         let url = target.url_parts();
-        let made = FetchRequest::new(&url.authority, &url.path_and_query, settings);
+        let made = FetchRequest::new(&url.authority, &url.path_and_query, settings.clone());
         let made = Arc::new(made.map_err(|error| error.to_string())?);
-        entry.request = Some(made.clone());
+        entry.link.request = Some(made.clone());
         Ok(made)
     }
 }

@@ -205,7 +205,7 @@ fn a_target_is_handed_over_after_its_last_slot_and_dropped_when_ownership_ends()
     assert_eq!((&*to, scrapes.len()), ("b", 1));
     assert_eq!(
         scrapes[0].timestamp_ms,
-        shard.entry().last_scrape_ms.unwrap()
+        shard.entry().last_scrape_ms().unwrap()
     );
     assert!(shard.entry().lifecycle.is_past_last_slot());
     shard.at(until_ms - 1_000);
@@ -466,6 +466,7 @@ fn the_largest_target_fails_when_memory_is_full() {
     let entry = shard.entry();
     assert!(
         entry
+            .trouble
             .last_error
             .contains("is the largest, with a body and series of 3.0 MiB")
     );

@@ -1,44 +1,43 @@
-//! Notices, logs and counts steps back of the wall clock.
+//! Logs and counts steps back of the wall clock.
 
-use ringscrape_cluster::now::{ClockWatch, Now, SetBack};
+use super::shards::Shards;
+use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_runtime::clock;
-use std::time::Duration;
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use ringscrape_shard::orders::Order;
+use tokio::sync::mpsc;
 use tracing::warn;
 
-/// Steps that are shorter than this interval may pass unnoticed.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
 pub(super) struct ClockSteps {
-    watch: ClockWatch,
-    checks: Interval,
+    steps: mpsc::UnboundedReceiver<SetBack>,
     /// The number of steps so far.
     pub(super) count: u64,
 }
 
 impl ClockSteps {
-    pub(super) fn new() -> Self {
-        let mut checks = interval(CHECK_INTERVAL);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self {
-            watch: ClockWatch::new(now()),
-            checks,
-            count: 0,
+    /// Asks the first shard for the steps. It checks the clock at least once a second anyway.
+    pub(super) fn new(shards: &Shards) -> Self {
+        let (reports, steps) = mpsc::unbounded_channel();
+        let now = Now {
+            unix_ms: clock::now_ms(),
+            monotonic_ms: clock::monotonic_ms(),
+        };
+        if let Some(shard) = shards.threads().first() {
+            // Ignore the error: a shard that has ended reports that itself.
+            let _ = shard.orders().send(Order::WatchClock(reports, now));
         }
+        Self { steps, count: 0 }
     }
 
     /// Waits for a step so large that scraping does not wait for the clock. Cancel safe.
     pub(super) async fn next_large(&mut self) {
-        loop {
-            self.checks.tick().await;
-            if let Some(step) = self.watch.observe(now()) {
-                self.count += 1;
-                log(step);
-                if step.is_large {
-                    return;
-                }
+        while let Some(step) = self.steps.recv().await {
+            self.count += 1;
+            log(step);
+            if step.is_large {
+                return;
             }
         }
+        std::future::pending().await
     }
 }
 
@@ -55,12 +54,5 @@ fn log(step: SetBack) {
             "the system clock was set back: scraping waits until it has caught up, so that samples \
              stay in order"
         ),
-    }
-}
-
-fn now() -> Now {
-    Now {
-        unix_ms: clock::now_ms(),
-        monotonic_ms: clock::monotonic_ms(),
     }
 }

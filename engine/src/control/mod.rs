@@ -198,7 +198,7 @@ impl Control {
             routes: Routes::open(&options.storage_path),
             endpoints,
             aggregation,
-            clock_steps: ClockSteps::new(),
+            clock_steps: ClockSteps::new(&shards),
             series_budgets: SeriesBudgets::new(),
             folder,
             figures: ControlFigures::new(),

@@ -124,10 +124,15 @@ impl Scratch {
 
     /// Frees large buffers for new lines, which only first scrapes need. Returns the bytes freed.
     pub(super) fn free_large(&mut self) -> usize {
+        self.free_fresh(FRESH_BYTES_MAX)
+    }
+
+    /// Frees the buffers for new lines that have more than `bytes_max`. Returns the bytes freed.
+    pub(super) fn free_fresh(&mut self, bytes_max: usize) -> usize {
         let mut freed = 0;
         for fresh in [&mut self.fresh, &mut self.fresh_spare] {
             let bytes = fresh.memory_bytes();
-            if bytes > FRESH_BYTES_MAX {
+            if bytes > bytes_max {
                 *fresh = Fresh::default();
                 freed += bytes;
             }

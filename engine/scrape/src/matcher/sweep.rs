@@ -159,6 +159,13 @@ impl Tables {
         self.labels_to_compress.push(Rc::downgrade(&run.pair));
     }
 
+    /// Frees the spare buffers for new lines, which have the size that the largest first scrape
+    /// needed. Returns the bytes freed.
+    #[doc(hidden)]
+    pub fn free_scratch(&mut self) -> usize {
+        self.scratch.iter_mut().map(|one| one.free_fresh(0)).sum()
+    }
+
     /// Frees the spare buffers and excess table capacity.
     pub fn trim(&mut self) {
         self.scratch = Vec::new();

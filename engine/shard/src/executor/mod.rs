@@ -209,7 +209,10 @@ type AnyResult = Box<dyn Any + Send>;
 async fn blocking_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     if !is_on_tokio() {
         // A panic would end glommio's only helper thread, and this task would wait for ever.
-        let work = || catch_unwind(AssertUnwindSafe(work));
+        let work = || {
+            uring::name_helper();
+            catch_unwind(AssertUnwindSafe(work))
+        };
         let done = glommio::executor().spawn_blocking(work).await;
         return done.unwrap_or_else(|panic| resume_unwind(panic));
     }

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 
 /// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
 /// log writes through the page cache.
-const IO_MEMORY_BYTES: usize = 128 << 10;
+const IO_MEMORY_BYTES: usize = 64 << 10;
 /// Queue depth of the executor's io_uring rings. Scrape sockets do not use these rings.
 pub(super) const RING_DEPTH: usize = 256;
 const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -27,6 +27,8 @@ const ROUNDS_MAX: usize = 4;
 thread_local! {
     /// Whether this thread was started by `start`.
     static IS_HERE: Cell<bool> = const { Cell::new(false) };
+    /// Whether `name_helper` was called on this thread.
+    static IS_NAMED: Cell<bool> = const { Cell::new(false) };
     /// Whether the main task waits for glommio to have a turn.
     static WANTS_TURN: Cell<bool> = const { Cell::new(false) };
     /// Whether another task has run since this was last cleared.
@@ -59,6 +61,15 @@ pub(super) fn start(
 
 pub(super) fn is_here() -> bool {
     IS_HERE.get()
+}
+
+/// Names glommio's helper thread, which calls this. It has inherited the shard's name, so tools
+/// would count its work as the shard's.
+pub(super) fn name_helper() {
+    if !IS_NAMED.replace(true) {
+        // Without `/proc` it keeps its name, which does no harm.
+        let _ = std::fs::write("/proc/thread-self/comm", "log-helper");
+    }
 }
 
 /// Starts a task, which runs in glommio's turns.

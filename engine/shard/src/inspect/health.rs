@@ -35,7 +35,7 @@ impl Shards {
             }
             let last = LastScrape {
                 health: entry.health,
-                at_ms: entry.last_scrape_ms,
+                at_ms: entry.last_scrape_ms(),
                 duration_s: entry.last_duration_s,
             };
             Some((entry.target.key.0, last))

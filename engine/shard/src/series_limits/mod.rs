@@ -120,7 +120,7 @@ impl Limits {
 
     /// When to try a due scrape again, if it must first be known which series have a place.
     pub(crate) fn put_off(&self, entry: &mut TargetEntry, now_ms: i64) -> Option<i64> {
-        if self.has_read_log || entry.last_scrape_ms.is_some() {
+        if self.has_read_log || entry.last_scrape_ms().is_some() {
             return None;
         }
         entry.state().admitted()?;
@@ -218,7 +218,7 @@ impl Limits {
             if !limits.has_budget() || has_left {
                 continue;
             }
-            let mut wanted = match entry.last_scrape_ms {
+            let mut wanted = match entry.last_scrape_ms() {
                 Some(_) => entry.admitted().map_or(0, Admitted::wanted),
                 None => (handovers.inherited(key)).map_or(0, |last| exposed_series(&last.layout)),
             };

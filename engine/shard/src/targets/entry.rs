@@ -1,18 +1,20 @@
 //! What a shard keeps of one target: its schedule, its lifecycle and the state of its scrapes.
 
+use super::parts::{Link, OnDemand, Trouble};
 use crate::assignment::CompactAssignment;
 use crate::budget::Claim;
 use crate::clients::Client;
-use crate::mailbox::{Addresses, ForcedError, HostPort, Until};
+use crate::mailbox::{Addresses, HostPort, Until};
 use crate::recent::{BodyStart, Recent};
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetStatus};
 use ringscrape_cluster::slot::Slots;
-use ringscrape_fetch::{FetchRequest, Phase};
+use ringscrape_fetch::Phase;
 use ringscrape_scrape::TargetState;
 use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::{self as wal, Route};
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock};
 
@@ -41,24 +43,16 @@ pub(crate) struct TargetEntry {
 
 /// What most targets need only from their first scrape on.
 pub(crate) struct Activity {
-    pub(crate) forced_error: Option<Box<ForcedError>>,
-    /// The state kept between scrapes. Like `request` and `host`, it is created on first use.
+    /// The state kept between scrapes. It is created on first use.
     state: Option<TargetState>,
     /// The target's id in the log, while `state` lacks the target's labels.
     resting_id: Option<wal::Id>,
-    /// When a crashed previous owner was last known to be alive. Cleared at the first scrape.
-    pub(crate) owner_crashed_ms: Option<i64>,
-    pub(crate) request: Option<Arc<FetchRequest>>,
-    pub(crate) host: Option<Host>,
-    /// The HTTP client (credentials, TLS, proxy); `None` for plain HTTP without such settings.
-    pub(crate) client: Option<Client>,
+    pub(crate) link: OnDemand<Link>,
+    pub(crate) trouble: OnDemand<Trouble>,
     pub(crate) running: Option<Box<RunningScrape>>,
     pub(crate) health: Health,
-    pub(crate) last_error: String,
-    pub(crate) last_scrape_ms: Option<i64>,
+    pub(crate) last_start: Option<Start>,
     pub(crate) last_duration_s: f64,
-    /// Start of the last scrape on the monotonic clock; 0 before the first.
-    pub(crate) last_start_us: u64,
     /// The number of series in the last scrape, including automatic ones such as `up`.
     pub(crate) series: u32,
     /// The size of the last body and its series, by which the memory budget ranks targets.
@@ -68,20 +62,22 @@ pub(crate) struct Activity {
     pub(crate) recent: Recent,
 }
 
+/// When a scrape began.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Start {
+    pub(crate) timestamp_ms: i64,
+    pub(crate) monotonic_us: NonZeroU64,
+}
+
 const NO_ACTIVITY: Activity = Activity {
-    forced_error: None,
     state: None,
     resting_id: None,
-    owner_crashed_ms: None,
-    request: None,
-    host: None,
-    client: None,
+    link: OnDemand::NONE,
+    trouble: OnDemand::NONE,
     running: None,
     health: Health::Unknown,
-    last_error: String::new(),
-    last_scrape_ms: None,
+    last_start: None,
     last_duration_s: 0.0,
-    last_start_us: 0,
     series: 0,
     held_bytes: 0,
     usual_bytes: 0,
@@ -182,8 +178,9 @@ pub(crate) struct RunningScrape {
     pub(crate) timestamp_ms: i64,
     /// When the scrape started, on the monotonic clock.
     pub(crate) started_us: u64,
-    /// Reads the body. Set when the response head arrives.
-    pub(crate) reader: Option<ringscrape_scrape::BodyReader>,
+    /// Reads the body. Set when the response head arrives. Boxed, because it is large and thousands
+    /// of scrapes may be waiting for theirs.
+    pub(crate) reader: Option<Box<ringscrape_scrape::BodyReader>>,
     /// The memory that `reader` may use.
     pub(crate) claim: Claim,
     /// Set while the fetch cannot start for lack of credentials.
@@ -232,13 +229,17 @@ impl TargetEntry {
         if self.state.is_some() {
             self.state().set_rules(assignment.target.rules());
         }
-        if self.is_active() || client.is_some() || forced_error.is_some() {
-            (self.request, self.host) = (None, None);
-            self.client = client;
-            self.forced_error = forced_error.map(Box::new);
+        if self.is_active() {
+            self.link = OnDemand::NONE;
+        }
+        if client.is_some() {
+            self.link.client = client;
+        }
+        if forced_error.is_some() || self.trouble.forced_error.is_some() {
+            self.trouble.forced_error = forced_error.map(Box::new);
         }
         if own.after_crash {
-            self.owner_crashed_ms = Some(own.from_ms);
+            self.trouble.owner_crashed_ms = Some(own.from_ms);
         }
         (self.target, self.route) = (assignment.target, assignment.route);
         self.from_ms = own.from_ms;
@@ -254,6 +255,11 @@ impl TargetEntry {
     /// that has not begun: the target may have moved away from this node and be about to move back.
     pub(crate) fn is_scraped_here(&self, now_ms: i64) -> bool {
         self.from_ms <= now_ms && !self.lifecycle.is_past_last_slot()
+    }
+
+    /// The timestamp of the last scrape that has begun.
+    pub(crate) fn last_scrape_ms(&self) -> Option<i64> {
+        self.last_start.map(|start| start.timestamp_ms)
     }
 
     pub(crate) fn state(&mut self) -> &mut TargetState {
@@ -279,14 +285,15 @@ impl TargetEntry {
             LazyLock::new(|| wal::Target::new(0, Box::default()));
         let is_small = self.series < SMALL_SERIES && self.slots.interval_ms() > FREQUENT_MS;
         let activity = &mut **self;
+        activity.trouble.free_if_empty();
         let Some(state) = &mut activity.state else {
             return;
         };
         state.free_unused();
         if is_small && activity.resting_id.is_none() {
             activity.resting_id = Some(state.replace_target(NOBODY.clone()).id);
-            if activity.client.is_none() {
-                (activity.request, activity.host) = (None, None);
+            if activity.link.client.is_none() {
+                activity.link = OnDemand::NONE;
             }
         }
     }
@@ -313,8 +320,8 @@ impl TargetEntry {
         (!self.lifecycle.is_removed()).then(|| TargetStatus {
             target: Arc::new(self.target.to_target()),
             health: self.health,
-            last_error: self.last_error.clone(),
-            last_scrape_ms: self.last_scrape_ms,
+            last_error: self.trouble.last_error.clone(),
+            last_scrape_ms: self.last_scrape_ms(),
             last_duration_s: self.last_duration_s,
         })
     }

@@ -18,6 +18,7 @@ fn a_target_takes_little_memory_before_its_first_scrape() {
     }
     assert!(!shard.entry().is_active());
     assert!(size_of::<TargetEntry>() <= 88);
+    assert!(size_of_val(&**shard.entry()) <= 200);
 }
 
 #[test]

@@ -1,0 +1,83 @@
+//! The parts of a target's state that many targets lack. Each takes memory only once it is written.
+
+use super::Host;
+use crate::clients::Client;
+use crate::mailbox::ForcedError;
+use ringscrape_fetch::FetchRequest;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+/// How a target is reached. `request` and `host` are built on first use.
+#[derive(Default)]
+pub(crate) struct Link {
+    /// The HTTP client (credentials, TLS, proxy); `None` for plain HTTP without such settings.
+    pub(crate) client: Option<Client>,
+    pub(crate) request: Option<Arc<FetchRequest>>,
+    pub(crate) host: Option<Host>,
+}
+
+/// What is wrong with a target.
+#[derive(Default)]
+pub(crate) struct Trouble {
+    pub(crate) forced_error: Option<Box<ForcedError>>,
+    /// When a crashed previous owner was last known to be alive. Cleared at the first scrape.
+    pub(crate) owner_crashed_ms: Option<i64>,
+    pub(crate) last_error: String,
+}
+
+/// A part that can be left out while it is empty.
+pub(crate) trait Part: Default + 'static {
+    const EMPTY: &'static Self;
+}
+
+impl Part for Link {
+    const EMPTY: &'static Self = &Self {
+        client: None,
+        request: None,
+        host: None,
+    };
+}
+
+impl Part for Trouble {
+    const EMPTY: &'static Self = &Self {
+        forced_error: None,
+        owner_crashed_ms: None,
+        last_error: String::new(),
+    };
+}
+
+/// Reads as an empty `T` until it is written.
+pub(crate) struct OnDemand<T>(Option<Box<T>>);
+
+impl<T: Part> OnDemand<T> {
+    pub(super) const NONE: Self = Self(None);
+
+    /// The part, unless it is known to be empty.
+    pub(crate) fn existing(&mut self) -> Option<&mut T> {
+        self.0.as_deref_mut()
+    }
+}
+
+impl OnDemand<Trouble> {
+    pub(super) fn free_if_empty(&mut self) {
+        self.0.take_if(|one| {
+            one.forced_error.is_none()
+                && one.owner_crashed_ms.is_none()
+                && one.last_error.is_empty()
+        });
+    }
+}
+
+impl<T: Part> Deref for OnDemand<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_deref().unwrap_or(T::EMPTY)
+    }
+}
+
+impl<T: Part> DerefMut for OnDemand<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.get_or_insert_default()
+    }
+}
