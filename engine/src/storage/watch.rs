@@ -51,7 +51,8 @@ struct Handles {
     lock: File,
     /// All files except the lock and the shards' logs, by path.
     files: BTreeMap<PathBuf, OpenFile>,
-    /// The directories in which those files were looked for.
+    /// The directories in which those files were looked for. Empty if any of them or of the files
+    /// could not be read, so that the next check tries again.
     dirs: Vec<PathBuf>,
     /// Whether the folder was lost and is not complete again.
     is_lost: bool,
@@ -122,11 +123,14 @@ impl WatchedFolder {
     /// Checks the folder thoroughly, unless it is in order and its directories are as before.
     fn check_if_changed(&self, seen: &mut Seen) {
         let state = |of: fs::Metadata| (of.dev(), of.ino(), of.ctime(), of.ctime_nsec());
+        // NFS answers from its cache unless the directory is opened.
+        let read = |dir| File::open(dir).and_then(|dir| dir.metadata()).ok();
         let dirs = {
             let handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
-            Vec::from_iter((handles.dirs.iter()).map(|dir| fs::metadata(dir).ok().map(state)))
+            Vec::from_iter((handles.dirs.iter()).map(|dir| read(dir).map(state)))
         };
-        let is_same = dirs == seen.dirs
+        let is_same = !dirs.is_empty()
+            && dirs == seen.dirs
             && self.is_usable.load(Relaxed)
             && access(&self.path, AccessFlags::W_OK).is_ok();
         seen.dirs = dirs;
@@ -222,7 +226,10 @@ impl WatchedFolder {
         for path in files {
             let file = match before.remove(&path).map(|open| open.file) {
                 Some(file) if is_at(&file, &path) => Some(file),
-                known => File::open(&path).ok().or(known),
+                known => {
+                    let opened = File::open(&path).inspect_err(|_| handles.dirs.clear());
+                    opened.ok().or(known)
+                }
             };
             let was_missing = false;
             let open = file.map(|file| (path, OpenFile { file, was_missing }));
@@ -299,13 +306,13 @@ fn restore_file(file: &File, path: &Path) -> io::Result<()> {
 }
 
 /// Up to `count_max` files of the folder that this watch copies back, those near the top first,
-/// and the directories that were read.
+/// and the directories that were read, unless one could not be.
 fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let wal = folder.join("wal");
     let tops = [folder.to_owned(), folder.join("service"), wal.clone()];
     let mut dirs = VecDeque::from(tops);
     dirs.push_back(folder.join("adopted"));
-    let (mut files, mut read) = (Vec::new(), Vec::new());
+    let (mut files, mut read, mut has_failed) = (Vec::new(), Vec::new(), false);
     while let Some(dir) = dirs.pop_front().filter(|_| files.len() < count_max) {
         let entries = fs::read_dir(&dir);
         // Making a missing directory changes its parent.
@@ -313,7 +320,12 @@ fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
         if !is_absent || dir == folder {
             read.push(dir.clone());
         }
-        for entry in entries.into_iter().flatten().flatten() {
+        has_failed |= entries.is_err() && !is_absent;
+        for entry in entries.into_iter().flatten() {
+            let Ok(entry) = entry else {
+                has_failed = true;
+                continue;
+            };
             let (path, name) = (entry.path(), entry.file_name());
             let extension = path.extension().and_then(|text| text.to_str());
             let is_skipped = extension.is_some_and(|text| SKIPPED_EXTENSIONS.contains(&text))
@@ -331,7 +343,7 @@ fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
         }
     }
     files.truncate(count_max);
-    (files, read)
+    (files, if has_failed { Vec::new() } else { read })
 }
 
 /// Why no file can be made in `folder`, unless it is for lack of space.
@@ -441,6 +453,16 @@ mod tests {
             assert_eq!(folder.deleted.load(Relaxed), before + 1, "{name}");
             assert!(gone.exists() && path.join(new).exists(), "{name}");
         }
+    }
+
+    #[test]
+    fn checks_stay_thorough_while_a_directory_cannot_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, mut seen) = (watched(dir.path()), Seen::default());
+        fs::remove_dir_all(dir.path().join("adopted")).unwrap();
+        std::os::unix::fs::symlink("adopted", dir.path().join("adopted")).unwrap();
+        (0..10).for_each(|_| folder.check_if_changed(&mut seen));
+        assert_eq!(seen.unchanged_checks, 0);
     }
 
     #[test]
