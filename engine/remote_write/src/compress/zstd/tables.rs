@@ -12,8 +12,8 @@ const TABLES_MAX: usize = 12;
 /// A better table is built for at most one large block in this many, and more often while there are
 /// fewer tables.
 const BLOCKS_PER_TABLE: u64 = 32;
-/// A block of this many sequences is large. Its table also gets the symbols of other blocks, whereas
-/// that of a small block is quick to build and short to describe.
+/// A block of this many sequences is large. Its table also gets the symbols of other blocks,
+/// whereas that of a small block is quick to build and short to describe.
 const LARGE_SEQUENCES: u32 = 256;
 
 /// A new table must save this many bits.
@@ -28,6 +28,8 @@ struct Summary {
     symbols: u64,
     costs: [u8; SYMBOLS_MAX],
     description_bits: u32,
+    /// Whether it was built for a large block.
+    is_general: bool,
     /// The number of the latest block that used it.
     used: u64,
 }
@@ -39,7 +41,7 @@ pub(super) struct Tables {
     chosen: usize,
     /// Whether the frame's previous block used the chosen table, so that it can be repeated.
     is_described: bool,
-    /// The number of the current block, and of the latest large one for which a table was considered.
+    /// The number of the current block, and of the latest large one that might have got a table.
     block: u64,
     considered: u64,
     /// A bit for each symbol that a table has been built for.
@@ -108,7 +110,8 @@ impl Tables {
         u64::from(known_bits) > bits + (bits / 64).max(GAIN_BITS_MIN)
     }
 
-    /// Builds a table, in place of the least recently used one if there is no room.
+    /// Builds a table. That of a small block replaces the last such one, so that an endpoint with
+    /// small requests keeps only one. Otherwise the least recently used one makes room.
     fn build(&mut self, counts: &Counts, log_max: u32) -> usize {
         let is_general = is_large(counts);
         self.seen |= symbols_of(counts);
@@ -116,17 +119,23 @@ impl Tables {
         for (symbol, count) in counts.iter_mut().enumerate() {
             *count = (*count).max(u32::from(is_general && self.seen >> symbol & 1 == 1));
         }
-        if self.tables.len() == TABLES_MAX {
-            let oldest = (0..TABLES_MAX).min_by_key(|index| self.summaries[*index].used);
-            self.tables.swap_remove(oldest.unwrap_or(0));
-            self.summaries.swap_remove(oldest.unwrap_or(0));
+        let summaries = self.summaries.iter();
+        let small = summaries.clone().position(|summary| !summary.is_general);
+        let oldest = summaries.zip(0..).min_by_key(|(summary, _)| summary.used);
+        let oldest = oldest.filter(|_| self.tables.len() == TABLES_MAX);
+        let replaced = (small.filter(|_| !is_general)).or(oldest.map(|(_, index)| index));
+        if let Some(index) = replaced {
+            self.tables.swap_remove(index);
+            self.summaries.swap_remove(index);
         }
+        self.tables.reserve_exact(1);
         let fse = Fse::new(&counts, log_max);
         let rounded = |cost: u32| (cost >> (cost::SHIFT - SHIFT - 1)).div_ceil(2) as u8;
         self.summaries.push(Summary {
             symbols: symbols_of(&counts),
             costs: std::array::from_fn(|symbol| fse.cost(symbol).map_or(0, rounded)),
             description_bits: 8 * fse.description().len() as u32,
+            is_general,
             used: 0,
         });
         self.tables.push(fse);
