@@ -44,7 +44,7 @@ impl Encoder {
 struct WrittenTarget {
     /// The frame offset of the target's definition.
     at: u32,
-    /// The frame offsets of the target's last record and of its latest keyframe; 0 before the first.
+    /// The frame offsets of the target's last record and latest keyframe; 0 before the first.
     last_record_at: u32,
     keyframe_at: u32,
     /// The target's latest keyframe: the values that its following records are delta-encoded

@@ -4,7 +4,7 @@ use super::parts::{Link, OnDemand, Trouble};
 use crate::assignment::CompactAssignment;
 use crate::budget::Claim;
 use crate::clients::Client;
-use crate::mailbox::{Addresses, HostPort, Until};
+use crate::mailbox::{HostPort, Until};
 use crate::recent::{BodyStart, Recent};
 use crate::schedule::{SlotProgress, Timer};
 use crate::status::{Health, TargetStatus};
@@ -13,7 +13,6 @@ use ringscrape_fetch::Phase;
 use ringscrape_scrape::TargetState;
 use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::{self as wal, Route};
-use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock};
@@ -162,14 +161,6 @@ impl Lifecycle {
     pub(crate) fn is_removed(&self) -> bool {
         matches!(self, Self::Removed { .. })
     }
-}
-
-/// The host that a scrape connects to.
-pub(crate) enum Host {
-    /// The target's URL contains an IP address.
-    Address(Addresses),
-    /// The URL has a host name, which must be resolved.
-    Name(HostPort),
 }
 
 /// A scrape that has started and is not yet logged.
@@ -324,18 +315,5 @@ impl TargetEntry {
             last_scrape_ms: self.last_scrape_ms(),
             last_duration_s: self.last_duration_s,
         })
-    }
-}
-
-impl Host {
-    /// Parses `host` as an IP address, which needs no lookup, or else keeps it as a name.
-    pub(crate) fn new(host: &str, port: u16) -> Host {
-        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-            Ok(ip) => Host::Address([SocketAddr::new(ip, port)].into()),
-            Err(_) => Host::Name(HostPort {
-                host: host.into(),
-                port,
-            }),
-        }
     }
 }

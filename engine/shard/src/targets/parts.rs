@@ -1,9 +1,9 @@
 //! The parts of a target's state that many targets lack. Each takes memory only once it is written.
 
-use super::Host;
 use crate::clients::Client;
-use crate::mailbox::ForcedError;
+use crate::mailbox::{Addresses, ForcedError, HostPort};
 use ringscrape_fetch::FetchRequest;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -14,6 +14,27 @@ pub(crate) struct Link {
     pub(crate) client: Option<Client>,
     pub(crate) request: Option<Arc<FetchRequest>>,
     pub(crate) host: Option<Host>,
+}
+
+/// The host that a scrape connects to.
+pub(crate) enum Host {
+    /// The target's URL contains an IP address.
+    Address(Addresses),
+    /// The URL has a host name, which must be resolved.
+    Name(HostPort),
+}
+
+impl Host {
+    /// Parses `host` as an IP address, which needs no lookup, or else keeps it as a name.
+    pub(crate) fn new(host: &str, port: u16) -> Host {
+        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) => Host::Address([SocketAddr::new(ip, port)].into()),
+            Err(_) => Host::Name(HostPort {
+                host: host.into(),
+                port,
+            }),
+        }
+    }
 }
 
 /// What is wrong with a target.
