@@ -13,7 +13,7 @@ use crate::recovery::Recovered;
 use crate::scrape::{Position, Scrape};
 use crate::segment::header::Replaced;
 use crate::segment::writer::{Encoder, SegmentWriter};
-use crate::segments::{Deletion, DiskRead, Segments, start_of};
+use crate::segments::{DiskRead, Segments, start_of};
 use crate::stats::LogStats;
 use crate::tail::{Tail, TailRead};
 use append::BUFFER_BYTES_MAX;
@@ -64,6 +64,8 @@ pub struct ShardLog {
     low_water: Position,
     /// See `keep_from`.
     kept_from: Option<Position>,
+    /// See `keep_unread_from`.
+    unread_from: Option<Position>,
     written: Position,
     synced: Position,
     stats: LogStats,
@@ -109,6 +111,7 @@ impl ShardLog {
             cursors: CursorSet::default(),
             low_water: Position::default(),
             kept_from: None,
+            unread_from: None,
             written: start,
             synced: start,
             stats: LogStats::default(),
@@ -426,18 +429,6 @@ impl ShardLog {
     /// after a disk failure.
     pub fn place_of(&self, position: Position) -> Position {
         self.cursors.place_of(position)
-    }
-
-    /// Drops from memory the records before `low_water`, which every endpoint has acknowledged.
-    /// Returns the closed segments that may be deleted.
-    pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
-        self.low_water = self.low_water.max(low_water);
-        self.tail.drop_before(low_water, &self.pool);
-        let low_water = self.kept_from.map_or(low_water, |kept| kept.min(low_water));
-        self.cursors.forget_moves(low_water);
-        let deletions = self.segments.release(low_water);
-        self.stats.segments_released += deletions.len() as u64;
-        deletions
     }
 
     /// Writes the open segment's index and closes the segment. At shutdown, call this and then

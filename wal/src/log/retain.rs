@@ -1,5 +1,5 @@
-//! Applies the whole log's size and age limits, and reports how close each endpoint's backlog is to
-//! them.
+//! Frees what every reader has, applies the whole log's size and age limits, and reports how close
+//! each endpoint's backlog is to them.
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
@@ -12,6 +12,25 @@ impl ShardLog {
     #[doc(hidden)]
     pub fn keep_from(&mut self, from: Option<Position>) {
         self.kept_from = from.map(|from| self.place_of(from));
+    }
+
+    /// Keeps in memory what that reader has not read, because it may not be in a file yet.
+    #[doc(hidden)]
+    pub fn keep_unread_from(&mut self, from: Option<Position>) {
+        self.unread_from = from.map(|from| self.place_of(from));
+    }
+
+    /// Drops from memory the records before `low_water`, which every endpoint has acknowledged.
+    /// Returns the closed segments that may be deleted.
+    pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
+        self.low_water = self.low_water.max(low_water);
+        let read = self.unread_from.map_or(low_water, |at| at.min(low_water));
+        self.tail.drop_before(read, &self.pool);
+        let low_water = self.kept_from.map_or(low_water, |kept| kept.min(low_water));
+        self.cursors.forget_moves(low_water);
+        let deletions = self.segments.release(low_water);
+        self.stats.segments_released += deletions.len() as u64;
+        deletions
     }
 
     /// How close each endpoint's backlog is to the whole log's size and age limits, and to the

@@ -160,6 +160,26 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
 }
 
 #[test]
+fn release_keeps_what_a_reader_without_a_cursor_has_not_read() {
+    let mut bench = Bench::new(LogOptions::default());
+    append(&mut bench, 0..5);
+    bench.flush();
+    append(&mut bench, 5..10);
+    let from = bench.appended[2].0;
+    bench.log.keep_from(Some(from));
+    bench.log.keep_unread_from(Some(from));
+    // All are acknowledged, but the last five are not written.
+    let end = bench.log.end();
+    assert_eq!(bench.log.release(end), []);
+    append(&mut bench, 10..12);
+    assert_follows(&bench, from, 2..12);
+    let end = bench.log.end();
+    bench.log.keep_unread_from(Some(end));
+    bench.log.release(end);
+    assert_eq!(bench.log.stats().tail_records, 0);
+}
+
+#[test]
 fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
     let options = LogOptions {
         segment_bytes_max: 5_000,

@@ -171,6 +171,7 @@ impl Shard {
         }
         if self.aggregating.tasks.is_empty() {
             self.log.borrow_mut().keep_from(None);
+            self.log.borrow_mut().keep_unread_from(None);
         }
     }
 
@@ -210,6 +211,7 @@ impl Shard {
             task.close_if_complete(self.options.shard, now_ms);
         }
         log.keep_from(tasks.iter().map(Task::needs_log_from).min());
+        log.keep_unread_from(tasks.iter().map(Task::unread_from).min());
         if more {
             // A rule with a long backlog must not keep the others waiting.
             tasks.rotate_left(1);

@@ -130,6 +130,12 @@ impl Task {
         self.resume.0
     }
 
+    /// The rule has read all records before this position.
+    pub(super) fn unread_from(&self) -> Position {
+        let wanted = self.collector.as_ref().and_then(Collector::wanted);
+        wanted.unwrap_or(self.resume.0)
+    }
+
     /// Makes a reader of the records that the endpoint's queue reads, and of the notes.
     pub(super) fn prepare(&mut self, sending: &Sending, log: &ShardLog, options: &ShardOptions) {
         if self.reader.is_some() || !log.adopted() {
