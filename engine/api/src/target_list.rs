@@ -14,6 +14,9 @@ use ringscrape_shard::inspect::LastScrape;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+const SHARD_SILENT: &str =
+    "A shard of this node did not answer, so its targets are filtered and sorted as unknown.";
+
 /// The health of targets by key, and what went wrong while it was collected.
 #[derive(Default)]
 struct Collected {
@@ -44,7 +47,10 @@ pub(super) async fn list(
     };
     if let Some(question) = about_all {
         let node = (&context.queries, context.inspector.shards());
-        own = peers::last_scrapes(node, 0).await.unwrap_or_default();
+        match peers::last_scrapes(node, 0).await {
+            Some(last_scrapes) => own = last_scrapes,
+            None => collected.warnings.extend([SHARD_SILENT.to_owned()]),
+        }
         let others = fleet.other_members().into_iter();
         collected
             .ask_peers(

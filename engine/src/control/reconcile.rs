@@ -217,6 +217,9 @@ impl Control {
             if sent > 0 && sent % at_once == 0 {
                 self.answer_until(self.shards.have_room()).await;
             }
+            if let Some(drained) = self.shards.if_nearly_full(shard) {
+                self.answer_until(drained).await;
+            }
             self.shards.assign(shard, targets).await;
         }
         if !self.jobs.is_unfinished() {

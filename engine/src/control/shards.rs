@@ -241,6 +241,15 @@ impl Shards {
         until_read(busy, self.assigned_at + ROOM_WAIT_MAX)
     }
 
+    /// If the shard's mailbox is nearly full, a future that completes when it no longer is. Sending
+    /// more would fill it, and then nothing could be answered until the shard goes on.
+    pub(super) fn if_nearly_full(
+        &self,
+        shard: ShardIndex,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        until_not_full(&self.threads[shard].mailbox)
+    }
+
     /// Asks for the statuses of all targets or those of `job`, with the ones that are still in the
     /// shards' mailboxes.
     pub(super) async fn all_statuses(
@@ -362,6 +371,18 @@ fn is_busy(mailbox: &mpsc::Sender<ToShard>) -> bool {
     MAILBOX_MESSAGES_MAX - mailbox.capacity() > QUEUED_MAX && !mailbox.is_closed()
 }
 
+fn until_not_full(mailbox: &mpsc::Sender<ToShard>) -> Option<impl Future<Output = ()> + use<>> {
+    let is_full = |mailbox: &mpsc::Sender<ToShard>| {
+        mailbox.capacity() < MAILBOX_MESSAGES_MAX / 4 && !mailbox.is_closed()
+    };
+    let mailbox = is_full(mailbox).then(|| mailbox.clone())?;
+    Some(async move {
+        while is_full(&mailbox) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+}
+
 /// Waits until no mailbox is busy. It reserves no places, because questions would wait behind that.
 async fn until_read(mailboxes: Vec<mpsc::Sender<ToShard>>, deadline: Instant) {
     // Let the tasks that complete answers run.
@@ -431,5 +452,17 @@ mod tests {
         }
         while messages.try_recv().is_ok() {}
         waiting.await;
+    }
+
+    #[tokio::test]
+    async fn a_change_leaves_room_in_the_mailbox_of_a_stalled_shard() {
+        let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        while until_not_full(&mailbox).is_none() {
+            mailbox.try_send(ToShard::Resume).unwrap();
+        }
+        assert!(mailbox.capacity() > QUEUED_MAX);
+        let drained = until_not_full(&mailbox).unwrap();
+        messages.try_recv().unwrap();
+        drained.await;
     }
 }
