@@ -59,13 +59,16 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     if !built.is_empty() {
         return;
     }
-    let target = run::target_dir(root);
-    match pack(
+    run_with(
         root,
-        &target.join("release/ringscrape"),
-        &target.join("debian"),
-        "gzip",
-    ) {
+        &run::target_dir(root).join("release/ringscrape"),
+        report,
+    );
+}
+
+/// Packages `program` as a `.deb`.
+pub(crate) fn run_with(root: &Path, program: &Path, report: &mut Report) {
+    match pack(root, program, &run::target_dir(root).join("debian"), "gzip") {
         Ok(package) => {
             run::say(&package.display().to_string());
             report.step("package", &[]);

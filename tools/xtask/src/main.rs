@@ -8,6 +8,7 @@ mod counts;
 mod deb;
 mod deny;
 mod fuzz;
+mod guided;
 mod image;
 mod instructions;
 mod licences;
@@ -46,7 +47,8 @@ Commands:
                    bench/micro/instructions.toml, or update that file; needs valgrind
   packages         install the Debian packages that the tests use
   licences FILE    write the licence texts of the program's dependencies to a file
-  deb              build a Debian package of the program, under target/debian
+  guided           build the program with profile-guided optimisation, under target/guided
+  deb [PROGRAM]    build a Debian package of the program (or of this build), under target/debian
   image [PROGRAM]  build a container image of the program (or of this build), under target/image
 ";
 
@@ -73,6 +75,8 @@ fn main() -> ExitCode {
         ["instructions", "--update"] => instructions::run(&root, Purpose::Update, &mut report),
         ["cost"] => cost::write(&root, &mut report),
         ["deb"] => deb::run(&root, &mut report),
+        ["deb", program] => deb::run_with(&root, Path::new(program), &mut report),
+        ["guided"] => guided::run(&root, &mut report),
         ["image"] => image::run(&root, &mut report),
         ["image", program] => image::run_with(&root, Path::new(program), &mut report),
         ["packages"] => packages::run(&mut report),

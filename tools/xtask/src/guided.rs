@@ -1,0 +1,122 @@
+//! Builds the program with profile-guided optimisation, as `target/guided/ringscrape`.
+//!
+//! Only this workspace's crates get the profile. The compiler optimises code that the training does
+//! not reach for size, which would slow down libraries such as those for TLS and JSON.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::report::Report;
+use crate::run;
+
+/// The arguments of `ringscrape load compare` for all of the training.
+const TRAINING: &str = "--agent ringscrape --scrape-interval 1s --warmup 2s --windows 1";
+/// Its other arguments, for each part.
+const LOADS: [&str; 4] = [
+    "--scenario real --scenario real-snappy --scenario real-protobuf --record-interval 1s \
+     --targets 200 --window-seconds 10",
+    "--scenario 1000x1000 --scenario 5000x100 --scenario churn --scenario busy \
+     --scenario 1000x1000-https --scenario aggregate --targets 200 --window-seconds 4",
+    "--scenario ksm --unlike --targets 2 --window-seconds 4",
+    "--scenario 1000x1000 --remote-write-2.0 --targets 200 --window-seconds 4",
+];
+const LISTS: &str = "load listed --targets 20000 --source file --source kubernetes";
+
+pub(crate) fn run(root: &Path, report: &mut Report) {
+    report.step("guided build", build_all(root).err().as_slice());
+}
+
+fn build_all(root: &Path) -> Result<(), String> {
+    let merger = profile_merger()?;
+    let folder = run::target_dir(root).join("guided");
+    let (raw, merged) = (folder.join("raw"), folder.join("merged.profdata"));
+    let _ = fs::remove_dir_all(&folder);
+    fs::create_dir_all(&folder).map_err(|error| about(&folder, &error))?;
+
+    let flag = format!("-Cprofile-generate={}", raw.display());
+    let counting = build(root, &flag, &folder.join("counting"))?;
+    let loads = LOADS.map(|load| format!("load compare {TRAINING} {load}"));
+    for arguments in loads.iter().map(String::as_str).chain([LISTS]) {
+        checked(Command::new(&counting).args(arguments.split_whitespace()))?;
+    }
+    checked(
+        Command::new(merger)
+            .args(["merge", "-o"])
+            .arg(&merged)
+            .arg(&raw),
+    )?;
+    let flag = format!("-Cprofile-use={}", merged.display());
+    let program = build(root, &flag, &folder.join("ringscrape"))?;
+    run::say(&program.display().to_string());
+    Ok(())
+}
+
+/// Builds the program with one more flag for the workspace's crates, and copies it to `to`.
+fn build(root: &Path, flag: &str, to: &Path) -> Result<PathBuf, String> {
+    // The wrapper's path goes into the names of symbols, so both builds must have the same one.
+    let wrapper = to.with_file_name("rustc-wrapper");
+    fs::write(&wrapper, "#!/bin/sh\nexec \"$@\" \"$GUIDED_FLAG\"\n")
+        .and_then(|()| fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)))
+        .map_err(|error| about(&wrapper, &error))?;
+    // Cargo does not see that the flag changes.
+    checked(&mut run::cargo(
+        root,
+        &["clean", "--release", "--workspace"],
+    ))?;
+    let mut cargo = run::cargo(root, &["build", "--release", "--locked"]);
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
+    checked(cargo.env("GUIDED_FLAG", flag))?;
+    let built = run::target_dir(root).join("release/ringscrape");
+    fs::copy(built, to).map_err(|error| about(to, &error))?;
+    Ok(to.to_owned())
+}
+
+/// Finds an `llvm-profdata` of the compiler's version of LLVM, in the toolchain or in `PATH`.
+fn profile_merger() -> Result<PathBuf, String> {
+    let compiler = run::output(Command::new("rustc").args(["--version", "--verbose"]))?;
+    let major = llvm_major(&compiler).ok_or("rustc does not name its version of LLVM")?;
+    let libraries = run::output(Command::new("rustc").args(["--print", "target-libdir"]))?;
+    let own = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
+    let fits = |program: &PathBuf| {
+        let version = run::output(Command::new(program).args(["merge", "--version"]));
+        version.is_ok_and(|version| llvm_major(&version) == Some(major))
+    };
+    let found = [own, "llvm-profdata".into()].into_iter().find(fits);
+    found.ok_or_else(|| {
+        format!("llvm-profdata of LLVM {major} is missing; run: rustup component add llvm-tools")
+    })
+}
+
+fn llvm_major(version: &str) -> Option<u32> {
+    let (_, rest) = version.split_once("LLVM version")?;
+    let (major, _) = rest.trim_start_matches([':', ' ']).split_once('.')?;
+    major.parse().ok()
+}
+
+fn checked(command: &mut Command) -> Result<(), String> {
+    match run::shown(command).pop() {
+        Some(complaint) => Err(format!("{}: {complaint}", run::text_of(command))),
+        None => Ok(()),
+    }
+}
+
+fn about(path: &Path, error: &std::io::Error) -> String {
+    format!("cannot write {}: {error}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_tools_name_their_version() {
+        assert_eq!(
+            llvm_major("release: 1.95.0\nLLVM version: 22.1.2\n"),
+            Some(22)
+        );
+        assert_eq!(llvm_major("LLVM:\n  LLVM version 14.0.6\n"), Some(14));
+        assert_eq!(llvm_major("llvm-profdata: Unknown command!"), None);
+    }
+}
