@@ -137,10 +137,10 @@ impl Shards {
                         quotable(&one.target.scrape_config).map(|()| scraped(shard, one))
                     }) {
                         Err(error) => return Some(Err(error)),
-                        Ok(None) => return Some(Ok(Vec::new())),
-                        Ok(Some(one)) => {
+                        Ok(Some(one)) if one.knows(stage) => {
                             left = Some((one.logged_target(), one.runs(stage).into_iter()));
                         }
+                        Ok(_) => return Some(Ok(Vec::new())),
                     }
                     return None;
                 };

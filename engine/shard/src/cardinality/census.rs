@@ -57,6 +57,13 @@ impl Scraped<'_> {
         })
     }
 
+    /// Whether the series at `stage` are known. Another node's record has only those that the rules
+    /// have left.
+    pub(crate) fn knows(&self, stage: Stage) -> bool {
+        let rules = &self.target.scrape_config.rules.metric_relabel_configs;
+        stage == Stage::After || self.body.is_some() || rules.is_empty()
+    }
+
     fn layout_key(&self, stage: Stage) -> LayoutKey {
         match self.body_for(stage) {
             Some((state, recent)) => (self.logged.id, state.exposed_id(), recent.samples),

@@ -171,6 +171,22 @@ fn a_flood_of_values_takes_bounded_space_and_a_second_count_is_exact() {
 }
 
 #[test]
+fn the_record_of_another_node_does_not_tell_what_the_rules_got() {
+    for (keys, is_known) in [
+        ("", true),
+        ("metric_relabel_configs: [{action: drop}]", false),
+    ] {
+        let mut all = targets(keys, 1);
+        all[0].scrape(&mut Tables::default(), "a 1\n");
+        let mut scraped = all[0].scraped();
+        assert!(scraped.knows(Stage::Before));
+        scraped.body = None;
+        assert!(scraped.knows(Stage::After));
+        assert_eq!(scraped.knows(Stage::Before), is_known);
+    }
+}
+
+#[test]
 fn before_the_rules_a_series_has_the_labels_that_the_rules_get() {
     let body = "a{job=\"x\",exported_job=\"y\",e=\"\"} 1\nb{instance=\"\"} 1\n\
                 # TYPE h histogram\nh_bucket{le=\"1\"} 1\n";
