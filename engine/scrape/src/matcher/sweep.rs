@@ -2,7 +2,7 @@
 //! blocks, compacts unshared ones and reports usage.
 
 use super::RC_BYTES;
-use super::tables::{RECENT_MAX, Tables};
+use super::tables::{LARGE_SERIES_MIN, RECENT_MAX, Tables};
 use super::usage::Verdict;
 use super::{Layout, Scratch, TextRun};
 use ringscrape_wal::definition::{Block, Family, Id, StoredLabels};
@@ -12,9 +12,6 @@ use std::rc::Rc;
 /// After each scrape, at least this many lines are compacted, if that many are waiting for
 /// compaction.
 const LINES_PER_STEP: usize = 256;
-/// If a new target has at least this many series, its cached text and labels are compacted
-/// immediately, without waiting for other targets that might share them.
-const LARGE_SERIES_MIN: u32 = 20_000;
 
 /// Memory use in bytes by purpose, excluding allocator overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

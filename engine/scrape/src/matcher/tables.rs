@@ -25,6 +25,10 @@ use std::rc::{Rc, Weak};
 const SCRATCH_KEPT: usize = 8;
 /// A scratch buffer with room for more samples than this is not kept.
 const SCRATCH_SAMPLES_MAX: usize = 1 << 18;
+/// If a new target has at least this many series, its cached text and labels are compacted
+/// immediately, without waiting for other targets that might share them. It shares only whole
+/// blocks, because a few such targets would fill the index of lines.
+pub(super) const LARGE_SERIES_MIN: u32 = 20_000;
 
 /// One shard's shared text blocks, relabelling caches (`Derivation`) and layouts. Not shared
 /// between threads.
@@ -263,7 +267,7 @@ impl Tables {
         for run in old.into_iter().flat_map(|old| &old.runs) {
             run.block.taken.set(Some(pass));
         }
-        let is_small = fresh.len() < self.regrouping.series_min;
+        let is_small = fresh.len() < LARGE_SERIES_MIN;
         let places = match reuse {
             Reuse::Lines if is_small => self.index.find((derivation, dialect), fresh, pass),
             _ => None,

@@ -52,6 +52,23 @@ fn hosts_that_each_lack_another_line_keep_only_their_own() {
     assert!((kept as usize) < exposed * 2 / 3, "{kept} of {exposed}");
 }
 
+#[test]
+fn hosts_with_10_000_series_share_them_too() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());
+    for key in 0..4 {
+        states.push(std::mem::replace(&mut h.state, host(key)));
+        let lines = (0..10_000).filter(|line| line % 100 != key);
+        h.scrape(&String::from_iter(
+            lines.map(|line| format!("m{{n=\"{line}\"}} 1\n")),
+        ));
+        let runs = &h.last.as_ref().unwrap().layout.runs;
+        blocks.extend((runs.iter()).map(|run| (run.block.id, run.block.labels.count())));
+    }
+    let kept: u32 = blocks.iter().map(|(_, len)| len).sum();
+    assert!(kept < 11_000, "{kept}");
+}
+
 proptest! {
     #[test]
     fn shared_lines_change_no_sample_marker_or_metadata(
@@ -60,8 +77,12 @@ proptest! {
                 0..2 * FAMILIES, 0..8_u8),
             1..12,
         ),
+        regroups in any::<bool>(),
     ) {
         let mut h = Harness::new(ScrapeRules::default());
+        if regroups {
+            regroup_everything(&mut h.tables);
+        }
         let mut states: Vec<_> = (0..4).map(host).collect();
         let model = |state: &TargetState| Model::new(state.target().clone(), Arc::default());
         let mut models: Vec<_> = states.iter().map(model).collect();
@@ -82,7 +103,8 @@ proptest! {
             let helped: BTreeSet<_> = helped.map(|rest| rest[..2].to_owned()).collect();
             prop_assert!(described(&h).is_superset(&helped));
             ever[key].extend(helped);
-            prop_assert!(described(&h).is_subset(&ever[key]));
+            // A regrouped block has the metadata of all the text blocks that its series came from.
+            prop_assert!(regroups || described(&h).is_subset(&ever[key]));
             match chore {
                 0 => h.tables.sweep(),
                 1 => h.tables.compact_all(),
