@@ -11,14 +11,15 @@ use std::process::Command;
 use crate::report::Report;
 use crate::run;
 
-/// The arguments of `ringscrape load compare` for all of the training.
-const TRAINING: &str = "--agent ringscrape --scrape-interval 1s --warmup 2s --windows 1";
-/// Its other arguments, for each part.
+/// The arguments that all loads of the training have in common.
+const TRAINING: &str =
+    "load compare --agent ringscrape --scrape-interval 1s --warmup 2s --windows 1";
+/// The other arguments of each.
 const LOADS: [&str; 4] = [
     "--scenario real --scenario real-snappy --scenario real-protobuf --record-interval 1s \
      --targets 200 --window-seconds 10",
     "--scenario 1000x1000 --scenario 5000x100 --scenario churn --scenario busy \
-     --scenario 1000x1000-https --scenario aggregate --targets 200 --window-seconds 4",
+     --scenario 1000x1000-https --scenario aggregate --targets 100 --window-seconds 6",
     "--scenario ksm --unlike --targets 2 --window-seconds 4",
     "--scenario 1000x1000 --remote-write-2.0 --targets 200 --window-seconds 4",
 ];
@@ -37,10 +38,10 @@ fn build_all(root: &Path) -> Result<(), String> {
 
     let flag = format!("-Cprofile-generate={}", raw.display());
     let counting = build(root, &flag, &folder.join("counting"))?;
-    let loads = LOADS.map(|load| format!("load compare {TRAINING} {load}"));
-    for arguments in loads.iter().map(String::as_str).chain([LISTS]) {
-        checked(Command::new(&counting).args(arguments.split_whitespace()))?;
+    for load in LOADS {
+        train(&counting, load)?;
     }
+    checked(Command::new(&counting).args(LISTS.split_whitespace()))?;
     checked(
         Command::new(merger)
             .args(["merge", "-o"])
@@ -51,6 +52,18 @@ fn build_all(root: &Path) -> Result<(), String> {
     let program = build(root, &flag, &folder.join("ringscrape"))?;
     run::say(&program.display().to_string());
     Ok(())
+}
+
+/// Runs one of `LOADS`. The counting build is slow, so on a busy machine its scrapes may time out.
+/// The comparison then fails, but has run to its end, and has written its report.
+fn train(counting: &Path, load: &str) -> Result<(), String> {
+    let report = counting.with_file_name("training.json");
+    let _ = fs::remove_file(&report);
+    let mut command = Command::new(counting);
+    command.args(TRAINING.split_whitespace());
+    command.args(load.split_whitespace());
+    let result = checked(command.arg("--report").arg(&report));
+    result.or_else(|error| report.exists().then_some(()).ok_or(error))
 }
 
 /// Builds the program with one more flag for the workspace's crates, and copies it to `to`.

@@ -94,10 +94,14 @@ proptest! {
             };
             let body = body(key as u64, copies, |family| family != without_help);
             let report = report_at(h.now_ms + STEP_MS, body.as_bytes());
-            let want = models[key].scrape(Dialect::Text, body.as_bytes(), &report);
+            let mut want = models[key].scrape(Dialect::Text, body.as_bytes(), &report);
             std::mem::swap(&mut h.state, &mut states[key]);
-            let have = h.scrape(&body);
+            let mut have = h.scrape(&body);
             std::mem::swap(&mut h.state, &mut states[key]);
+            if regroups {
+                have.samples.sort_by(|a, b| a.0.cmp(&b.0));
+                want.samples.sort_by(|a, b| a.0.cmp(&b.0));
+            }
             prop_assert_eq!(have, want);
             let helped = body.lines().filter_map(|line| line.strip_prefix("# HELP "));
             let helped: BTreeSet<_> = helped.map(|rest| rest[..2].to_owned()).collect();
