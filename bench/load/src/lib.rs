@@ -13,8 +13,7 @@ pub mod units;
 mod body;
 pub mod gofloat;
 mod profile;
-#[doc(hidden)]
-pub mod protobuf;
+mod protobuf;
 mod replay;
 pub mod scheme;
 

@@ -110,14 +110,14 @@ fn load(command: LoadCommand) -> Result<ExitCode, ringscrape_load::Error> {
     use ringscrape_load::{compare, fleet, portrait, record, sink};
     match command {
         LoadCommand::Record(arguments) => record::run(arguments),
-        LoadCommand::Fleet(arguments) => fleet::run(arguments),
-        LoadCommand::Sink(arguments) => sink::run(arguments),
-        LoadCommand::Compare(arguments) => compare::run(arguments),
+        LoadCommand::Fleet(arguments) => fleet::command(arguments),
+        LoadCommand::Sink(arguments) => sink::command(arguments),
+        LoadCommand::Compare(arguments) => compare::command(arguments),
         LoadCommand::Saturate(arguments) => compare::saturate::run(arguments),
         LoadCommand::Drill(arguments) => ringscrape_load::faults::run(arguments),
         LoadCommand::CatchUp(arguments) => compare::catch_up::run(arguments),
         LoadCommand::Listed(arguments) => ringscrape_load::listed::run(arguments),
-        LoadCommand::Breakdown(arguments) => compare::breakdown::run(arguments),
+        LoadCommand::Breakdown(arguments) => compare::breakdown::command(arguments),
         LoadCommand::Profile(arguments) => portrait::run(arguments),
     }
 }

@@ -177,11 +177,11 @@ pub(crate) enum LoadCommand {
     /// Record successive answers of real exporters, for `load fleet` and `load compare` to replay.
     Record(ringscrape_load::record::RecordArgs),
     /// Serve simulated scrape targets whose samples `load sink` can verify.
-    Fleet(ringscrape_load::FleetArgs),
+    Fleet(ringscrape_load::fleet::Arguments),
     /// Receive remote write 1.0 and 2.0 and verify the samples scraped from `load fleet`.
-    Sink(ringscrape_load::SinkArgs),
+    Sink(ringscrape_load::sink::Arguments),
     /// Run several agents under the same load and compare their resource use.
-    Compare(ringscrape_load::CompareArgs),
+    Compare(ringscrape_load::compare::Arguments),
     /// Find the highest sample rate that each agent sustains on one core.
     ///
     /// The rate is doubled until the agent falls behind, and then narrowed down by bisection.
@@ -198,7 +198,7 @@ pub(crate) enum LoadCommand {
     /// Measure the time and memory that ringscrape needs for a long list of targets.
     Listed(ringscrape_load::listed::Arguments),
     /// Profile an agent and show its CPU time per sample for each stage. Requires `perf`.
-    Breakdown(ringscrape_load::BreakdownArgs),
+    Breakdown(ringscrape_load::compare::breakdown::Arguments),
     /// Print statistics about the responses of each simulated exporter profile.
     Profile(ringscrape_load::ProfileArgs),
 }

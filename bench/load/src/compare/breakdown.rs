@@ -48,9 +48,6 @@ pub struct BreakdownArgs {
     /// Give each target its own label values, so that no two share a series.
     #[arg(long)]
     pub unlike: bool,
-    /// Replay the answers that `load record` put into this directory. May be repeated.
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["series", "profile", "unlike"])]
-    pub pages: Vec<PathBuf>,
     /// Time to wait before measuring, once every target has been delivered.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub warmup: Duration,
@@ -64,11 +61,29 @@ pub struct BreakdownArgs {
     pub into: Option<PathBuf>,
 }
 
+/// All flags of `ringscrape load breakdown`.
+#[doc(hidden)]
+#[derive(Args, Clone, Debug)]
+pub struct Arguments {
+    #[command(flatten)]
+    args: BreakdownArgs,
+    /// Replay the answers that `load record` put into this directory. May be repeated.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["series", "profile", "unlike"])]
+    pages: Vec<PathBuf>,
+}
+
 /// Runs `ringscrape load breakdown`, which prints a Markdown table.
 ///
 /// # Errors
 /// perf is missing or not permitted, the agent exits, or the `--into` file has no markers.
 pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
+    let pages = Vec::new();
+    command(Arguments { args, pages })
+}
+
+/// Like [`run`], with all flags.
+#[doc(hidden)]
+pub fn command(Arguments { args, pages }: Arguments) -> Result<ExitCode, Error> {
     sys::catch_signals();
     perf::require()?;
     let mut agent = agents::select(std::slice::from_ref(&args.agent))?.remove(0);
@@ -86,9 +101,9 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
         },
         ..Load::default()
     };
-    if !args.pages.is_empty() {
-        let recording = Recording::read(&args.pages, false)?;
-        load.fleet.replay(recording.into());
+    if !pages.is_empty() {
+        let recording = Recording::read(&pages, false)?;
+        load.bodies = Some(load.fleet.replay(recording.into(), false));
     }
     let mut bench = Bench::start(&agent, &load, dir)?;
     bench.cold_start()?;
@@ -115,7 +130,7 @@ pub fn run(args: BreakdownArgs) -> Result<ExitCode, Error> {
         args.targets,
         load.fleet.series,
         args.scrape_interval,
-        match (args.unlike, args.pages.is_empty()) {
+        match (args.unlike, pages.is_empty()) {
             (true, _) => ", unlike",
             (false, false) => ", recorded pages",
             (false, true) => "",

@@ -10,6 +10,9 @@ use crate::sink::{ProtocolUse, SinkReport};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Run {
     pub(super) windows: Vec<Window>,
+    /// For each window, the share of the CPU time that threads other than shards used. Empty for
+    /// an agent without shards.
+    pub(super) outside_shards: Vec<f64>,
     pub(super) cold: ColdStart,
     pub(super) received: SinkReport,
     pub(super) jitter: Spread,
@@ -57,10 +60,6 @@ pub struct Measured {
     /// CPU seconds in user mode plus kernel per million samples, as the median over the measurement
     /// windows.
     pub cpu_seconds_per_million: f64,
-    /// The share of the CPU time, from 0 to 1, that threads other than shards used. `None` for an
-    /// agent without shards.
-    #[serde(default)]
-    pub outside_shards: Option<f64>,
     /// Resident memory of the agent at the end of a window.
     pub resident_mib: f64,
     /// Resident memory per series.
@@ -130,9 +129,6 @@ pub struct Window {
     pub user_seconds: f64,
     /// CPU seconds in the kernel.
     pub system_seconds: f64,
-    /// The share of the CPU time that threads other than shards used, if the agent has shards.
-    #[serde(default)]
-    pub outside_shards: Option<f64>,
     /// Resident memory at the end of the window, in bytes.
     pub resident_bytes: u64,
     /// Bytes written to storage.
@@ -167,7 +163,6 @@ impl Measured {
         });
         let reasons: Vec<String> = runs.iter().filter_map(complaint).collect();
         let resident_bytes = of(&|window| window.resident_bytes as f64);
-        let outside: Vec<f64> = windows.iter().filter_map(|w| w.outside_shards).collect();
         Measured {
             name: name.to_owned(),
             verified: reasons.is_empty(),
@@ -183,7 +178,6 @@ impl Measured {
             user_seconds_per_million: per_sample(&|window| window.user_seconds) * 1e6,
             system_seconds_per_million: per_sample(&|window| window.system_seconds) * 1e6,
             cpu_seconds_per_million,
-            outside_shards: (!outside.is_empty()).then(|| median(outside)),
             resident_mib: resident_bytes / f64::from(1 << 20),
             resident_bytes_per_series: resident_bytes / series.max(1) as f64,
             wire_bytes_per_sample: per_sample(&|window| window.wire_bytes as f64),
@@ -226,6 +220,12 @@ impl Measured {
             windows,
         }
     }
+}
+
+/// The median of `Run::outside_shards`.
+pub(super) fn outside_shards(runs: &[Run]) -> Option<f64> {
+    let shares = Vec::from_iter(runs.iter().flat_map(|run| run.outside_shards.clone()));
+    (!shares.is_empty()).then(|| median(shares))
 }
 
 fn complaint(run: &Run) -> Option<String> {

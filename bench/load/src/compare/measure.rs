@@ -2,7 +2,7 @@
 //! each measurement window.
 
 use std::path::Path;
-use std::sync::Barrier;
+use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use super::agents::Agent;
@@ -13,6 +13,7 @@ use super::{CompareArgs, Planned};
 use crate::error::Error;
 use crate::fleet::{self, Fleet, FleetArgs};
 use crate::process::{self, Process};
+use crate::replay::Bodies;
 use crate::sink::{Sink, SinkArgs, SinkReport};
 use crate::sys;
 
@@ -30,6 +31,8 @@ const AUTOMATIC_SERIES: u64 = 5;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Load {
     pub(super) fleet: FleetArgs,
+    /// The bodies that the targets replay, unless they generate theirs.
+    pub(super) bodies: Option<Arc<Bodies>>,
     pub(super) sink: SinkArgs,
     /// Ask for remote write 2.0 in the configuration.
     pub(super) remote_write_v2: bool,
@@ -71,28 +74,26 @@ impl Bench {
             file_sd: Some(file_sd.clone()),
             ..load.fleet.clone()
         };
-        let fleet = Fleet::start(&fleet_args)?;
+        let fleet = Fleet::serving(&fleet_args, load.bodies.clone())?;
+        let bodies = load.bodies.as_deref();
         let sink_args = SinkArgs {
             listen: ([127, 0, 0, 1], 0).into(),
             expect_targets: u64::from(fleet_args.targets),
             // Recorded answers differ in their numbers of series, and the sink knows them.
-            expect_series: match (fleet_args.recording(), &load.rule) {
+            expect_series: match (bodies, &load.rule) {
                 (Some(_), _) => 0,
                 (None, Some(_)) => RAW_SERIES,
                 (None, None) => fleet_args.series.into(),
             },
             allow_foreign: load.sink.allow_foreign || load.rule.is_some(),
-            recording: fleet_args.recording().cloned(),
             scrape_interval: fleet_args.scrape_interval,
             ..load.sink.clone()
         };
-        let sink = Sink::start(&sink_args)?;
-        let second = match load.second_endpoint {
-            true => Some(Sink::start(&sink_args)?),
-            false => None,
-        };
+        let start_sink = || Sink::verifying(&sink_args, bodies.map(|all| all.recording.clone()));
+        let sink = start_sink()?;
+        let second = load.second_endpoint.then(start_sink).transpose()?;
         let (config, scrape_config) = (dir.join("config.yml"), dir.join("scrape.yml"));
-        let mut text = fleet::config(&fleet_args, &file_sd, Some(&sink.url()));
+        let mut text = fleet::config(&fleet_args, bodies, &file_sd, Some(&sink.url()));
         if let Some(second) = &second {
             text.push_str(&format!("  - url: {}\n", second.url()));
         }
@@ -107,11 +108,8 @@ impl Bench {
         }
         fleet::write(&config, &text)?;
         // vmagent, which reads this file, scrapes only text and refuses `scrape_protocols`.
-        let as_text = FleetArgs {
-            protobuf: false,
-            ..fleet_args.clone()
-        };
-        fleet::write(&scrape_config, &fleet::config(&as_text, &file_sd, None))?;
+        let as_text = fleet::config(&fleet_args, None, &file_sd, None);
+        fleet::write(&scrape_config, &as_text)?;
         let listen = process::free_address(0)?;
         let mut arguments = agent.arguments(&[
             ("{config}", config.display().to_string()),
@@ -206,7 +204,6 @@ impl Bench {
         self.sink.window()?;
         let (before, then) = (self.process.usage(), Instant::now());
         let cores = CoreTimes::of_all();
-        let threads = self.process.cpu_of_all_and_shards();
         let scraped = |bench: &Self| match bench.aggregated {
             Some(samples) => (bench.fleet.report(None)).map(|own| Some(own.completed * samples)),
             None => Ok(None),
@@ -218,12 +215,7 @@ impl Bench {
         let seconds = then.elapsed().as_secs_f64();
         let stolen = cores.stolen_since(CoreTimes::of_all());
         let now = self.process.usage();
-        let threads = threads.zip(self.process.cpu_of_all_and_shards());
-        let outside_shards = threads
-            .filter(|(before, now)| now.0 > before.0)
-            .map(|(before, now)| (1.0 - (now.1 - before.1) / (now.0 - before.0)).max(0.0));
         Ok(Window {
-            outside_shards,
             seconds,
             samples: scraped.map_or(received.samples, |(now, before)| now - before),
             user_seconds: now.user_seconds - before.user_seconds,
@@ -251,6 +243,7 @@ pub(super) fn run(
 ) -> Result<Run, Error> {
     let load = Load {
         fleet: planned.fleet.clone(),
+        bodies: planned.bodies.clone(),
         sink: SinkArgs {
             accept: planned.accept.clone(),
             ..SinkArgs::default()
@@ -266,9 +259,15 @@ pub(super) fn run(
     bench.pause(args.warmup)?;
     let begin = Instant::now();
     let length = Duration::from_secs(args.window_seconds.into());
-    let mut windows = Vec::new();
+    let (mut windows, mut outside_shards) = (Vec::new(), Vec::new());
     for _ in 0..args.windows {
+        let threads = bench.process.cpu_of_all_and_shards();
         windows.push(bench.window(length)?);
+        let threads = threads.zip(bench.process.cpu_of_all_and_shards());
+        let share = threads
+            .filter(|(before, now)| now.0 > before.0)
+            .map(|(before, now)| (1.0 - (now.1 - before.1) / (now.0 - before.0)).max(0.0));
+        outside_shards.extend(share);
     }
     let slots = bench.fleet.report(Some(begin.elapsed()))?;
     let log_stacks = match args.log_cpu {
@@ -289,6 +288,7 @@ pub(super) fn run(
     let served = bench.fleet.stop()?;
     Ok(Run {
         windows,
+        outside_shards,
         cold,
         received,
         jitter: slots.jitter,

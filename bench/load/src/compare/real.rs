@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::scenario::{Choice, Replay};
 use super::setup::WorkDir;
-use super::{CompareArgs, Planned, Scenario};
+use super::{Arguments, Planned};
 use crate::error::Error;
 use crate::fleet::FleetArgs;
 use crate::output;
@@ -29,13 +30,13 @@ pub(super) struct Pages {
 
 impl Pages {
     /// The programs of `--pages`, or else the installed ones, which are recorded now.
-    pub(super) fn of(args: &CompareArgs, work_dir: &WorkDir) -> Result<Pages, Error> {
-        if !args.scenarios.iter().any(|scenario| scenario.is_real()) {
+    pub(super) fn of(args: &Arguments, work_dir: &WorkDir) -> Result<Pages, Error> {
+        if !(args.choices.0.iter()).any(|choice| matches!(choice, Choice::Replayed(_))) {
             return Ok(Pages::default());
         }
         let mut paths = args.pages.clone();
         if paths.is_empty() {
-            let others = args.scenarios.contains(&Scenario::RealOthers);
+            let others = args.choices.0.contains(&Choice::Replayed(Replay::Others));
             let (interval, dir) = (args.record_interval, work_dir.of("recorded-pages"));
             paths.push(record_installed(&args.programs, others, interval, &dir)?);
         }
@@ -47,19 +48,19 @@ impl Pages {
     }
 
     /// The loads of a scenario, each as its name and the folders of its programs.
-    pub(super) fn loads(&self, scenario: Scenario) -> Result<Vec<(String, Vec<PathBuf>)>, Error> {
+    pub(super) fn loads(&self, scenario: Replay) -> Result<Vec<(String, Vec<PathBuf>)>, Error> {
+        let name = Choice::Replayed(scenario).name();
         let alone = |folder: &PathBuf| {
             let name = format!("real-{}", replay::program_name(folder));
             (name, vec![folder.clone()])
         };
         let loads: Vec<_> = match scenario {
-            Scenario::RealOthers => self.others.iter().map(alone).collect(),
-            _ => vec![(scenario.name(), self.together.clone())],
+            Replay::Others => self.others.iter().map(alone).collect(),
+            _ => vec![(name.clone(), self.together.clone())],
         };
         if loads.iter().all(|(_, folders)| folders.is_empty()) {
             return Err(Error::Invalid(format!(
-                "no program of the scenario {} was found: give --programs or --pages",
-                scenario.name()
+                "no program of the scenario {name} was found: give --programs or --pages"
             )));
         }
         Ok(loads)
@@ -68,33 +69,36 @@ impl Pages {
 
 /// Reads the programs in `folders` and prepares the bodies of their targets.
 pub(super) fn plan(
-    scenario: Scenario,
+    scenario: Replay,
     name: String,
     folders: &[PathBuf],
-    args: &CompareArgs,
+    args: &Arguments,
 ) -> Result<Planned, Error> {
     output::note(&format!("{name}: preparing the targets' answers …"));
     let recording = Arc::new(Recording::read(folders, args.alike)?);
     let usual = match scenario {
-        Scenario::RealOthers => (SERIES_MAX / recording.series_per_target(1)).clamp(1, TARGETS),
+        Replay::Others => (SERIES_MAX / recording.series_per_target(1)).clamp(1, TARGETS),
         _ => TARGETS,
     };
     let mut fleet = FleetArgs {
-        targets: args.targets.unwrap_or(usual),
-        scrape_interval: args.scrape_interval.unwrap_or(Duration::from_secs(10)),
-        protobuf: scenario == Scenario::RealProtobuf,
+        targets: args.common.targets.unwrap_or(usual),
+        scrape_interval: args
+            .common
+            .scrape_interval
+            .unwrap_or(Duration::from_secs(10)),
         unlike: !args.alike,
         cache_mib: CACHE_MIB,
         ..FleetArgs::default()
     };
-    fleet.replay(recording);
+    let bodies = Some(fleet.replay(recording, scenario == Replay::Protobuf));
     let accept = match scenario {
-        Scenario::RealSnappy => vec![Protocol::Snappy1],
-        _ => args.accept.clone(),
+        Replay::Snappy => vec![Protocol::Snappy1],
+        _ => args.common.accept.clone(),
     };
     Ok(Planned {
         name,
         fleet,
+        bodies,
         accept,
         rule: None,
     })

@@ -4,9 +4,14 @@ use super::figures::Measured;
 use crate::fleet::{FleetArgs, Spread};
 use crate::output::{table_head, table_row};
 
-/// The table of one scenario.
-pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Measured]) -> String {
-    let Some((first, others)) = agents.split_first() else {
+/// The table of one scenario. Each agent comes with its `figures::outside_shards`.
+pub(super) fn markdown(
+    name: &str,
+    fleet: &FleetArgs,
+    rounds: u32,
+    agents: &[(Measured, Option<f64>)],
+) -> String {
+    let Some(((first, _), others)) = agents.split_first() else {
         return String::new();
     };
     let mut out = format!(
@@ -17,10 +22,10 @@ pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Mea
         fleet.scrape_interval,
         first.windows.len()
     );
-    let names = agents.iter().map(|agent| agent.name.clone());
+    let names = agents.iter().map(|(agent, _)| agent.name.clone());
     let ratios = others
         .iter()
-        .map(|m| format!("{} / {}", m.name, first.name));
+        .map(|(m, _)| format!("{} / {}", m.name, first.name));
     out += &table_head(names.chain(ratios).collect());
     let columns: Vec<Vec<Cell>> = agents.iter().map(column).collect();
     for (row, (title, _, base)) in columns[0].iter().enumerate() {
@@ -34,7 +39,7 @@ pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Mea
 /// The row's title, the cell's text, and the number to compute ratios from, or NaN.
 type Cell = (&'static str, String, f64);
 
-fn column(m: &Measured) -> Vec<Cell> {
+fn column((m, outside_shards): &(Measured, Option<f64>)) -> Vec<Cell> {
     let text = |title, text: String| (title, text, f64::NAN);
     let number = |title, decimals: usize, value: f64| (title, format!("{value:.decimals$}"), value);
     let pair = |decimals: usize, a: f64, b: f64| format!("{a:.decimals$} / {b:.decimals$}");
@@ -57,7 +62,7 @@ fn column(m: &Measured) -> Vec<Cell> {
         number("… system", 3, m.system_seconds_per_million),
         text(
             "… share of threads other than shards",
-            (m.outside_shards).map_or(String::new(), |share| format!("{:.1} %", share * 100.0)),
+            outside_shards.map_or(String::new(), |share| format!("{:.1} %", share * 100.0)),
         ),
         text("resident MiB", format!("{:.1}", m.resident_mib)),
         number("resident bytes per series", 0, m.resident_bytes_per_series),
@@ -111,8 +116,8 @@ mod tests {
 
     #[test]
     fn every_row_has_a_cell_for_each_agent_and_ratio() {
-        let mut agents = vec![Measured::default(); 2];
-        agents[1].reason = "a|b".into();
+        let mut agents = vec![(Measured::default(), None); 2];
+        agents[1].0.reason = "a|b".into();
         let text = markdown("x", &FleetArgs::default(), 2, &agents);
         let rows: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
         assert_eq!(rows.len(), column(&agents[0]).len() + 2);

@@ -109,7 +109,7 @@ pub fn run(args: DemoArgs) -> Result<ExitCode, Error> {
     let config = dir.join("ringscrape.yml");
     fleet::write(
         &config,
-        &fleet::config(&fleet_args, &file_sd, Some(&sink.url())),
+        &fleet::config(&fleet_args, None, &file_sd, Some(&sink.url())),
     )?;
     let program = engines::program(args.engine.as_ref())?;
     let engines = Engines::start(args.nodes, &program, &config, &dir, args.web_port)?;

@@ -51,22 +51,6 @@ pub struct FleetArgs {
     /// Percentage of series replaced per scrape with `--profile churn`.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_percent)]
     pub churn_percent: f64,
-    /// Replay the answers that `load record` put into this directory. May be repeated.
-    ///
-    /// The targets take turns among the programs, and differ as hosts do. Give `load sink` the
-    /// same --pages and --alike.
-    #[arg(long, value_name = "PATH")]
-    #[arg(conflicts_with_all = ["series", "profile", "unlike", "format", "prerender"])]
-    pub pages: Vec<PathBuf>,
-    /// With --pages, let all targets of a program give its answers unchanged.
-    #[arg(long, requires = "pages")]
-    pub alike: bool,
-    /// With --pages, also offer protobuf, and ask for it in the generated configuration.
-    #[arg(long, requires = "pages")]
-    pub protobuf: bool,
-    /// The bodies to replay, once they are prepared.
-    #[arg(skip)]
-    pub(crate) bodies: Option<Arc<Bodies>>,
     /// Exposition format of the responses.
     #[arg(long, value_enum, default_value_t = ExpositionFormat::Auto)]
     pub format: ExpositionFormat,
@@ -146,6 +130,41 @@ pub struct FleetArgs {
     pub faults: FaultArgs,
 }
 
+/// All flags of `ringscrape load fleet`.
+#[doc(hidden)]
+#[derive(Args, Clone, Debug)]
+pub struct Arguments {
+    #[command(flatten)]
+    fleet: FleetArgs,
+    /// Replay the answers that `load record` put into this directory. May be repeated.
+    ///
+    /// The targets take turns among the programs, and differ as hosts do. Give `load sink` the
+    /// same --pages and --alike.
+    #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["series", "profile", "unlike", "format", "prerender"])]
+    pages: Vec<PathBuf>,
+    /// With --pages, let all targets of a program give its answers unchanged.
+    #[arg(long, requires = "pages")]
+    alike: bool,
+    /// With --pages, also offer protobuf, and ask for it in the generated configuration.
+    #[arg(long, requires = "pages")]
+    protobuf: bool,
+}
+
+impl Arguments {
+    /// The fleet, and the bodies of `--pages`.
+    pub(super) fn prepared(self) -> Result<(FleetArgs, Option<Arc<Bodies>>), Error> {
+        let mut fleet = self.fleet;
+        fleet.check()?;
+        if self.pages.is_empty() {
+            return Ok((fleet, None));
+        }
+        let recording = Recording::read(&self.pages, self.alike)?;
+        let bodies = fleet.replay(recording.into(), self.protobuf);
+        Ok((fleet, Some(bodies)))
+    }
+}
+
 impl Default for FleetArgs {
     fn default() -> FleetArgs {
         crate::units::default_args()
@@ -153,12 +172,12 @@ impl Default for FleetArgs {
 }
 
 impl FleetArgs {
-    /// Prepares the bodies with which the targets replay `recording`.
-    pub(crate) fn replay(&mut self, recording: Arc<Recording>) {
+    /// Prepares the bodies with which the targets replay `recording`, and sets `series`.
+    pub(crate) fn replay(&mut self, recording: Arc<Recording>, protobuf: bool) -> Arc<Bodies> {
         self.series = recording.series_per_target(self.targets);
         let targets = self.first_target..self.first_target + self.targets;
         let bytes_max = (self.cache_mib as usize) << 20;
-        let bodies = Bodies::new(recording, targets, self.protobuf, bytes_max);
+        let bodies = Bodies::new(recording, targets, protobuf, bytes_max);
         if !bodies.is_complete {
             output::note(&format!(
                 "fleet: the answers take more than {} MiB; the rest is written for each scrape, \
@@ -166,26 +185,11 @@ impl FleetArgs {
                 self.cache_mib
             ));
         }
-        self.bodies = Some(Arc::new(bodies));
-    }
-
-    /// The recording that the targets replay.
-    pub(crate) fn recording(&self) -> Option<&Arc<Recording>> {
-        self.bodies.as_ref().map(|bodies| &bodies.recording)
-    }
-
-    /// These flags, with the bodies of `--pages` prepared.
-    pub(super) fn prepared(&self) -> Result<FleetArgs, Error> {
-        self.check()?;
-        let mut args = self.clone();
-        if args.bodies.is_none() && !args.pages.is_empty() {
-            args.replay(Arc::new(Recording::read(&self.pages, self.alike)?));
-        }
-        Ok(args)
+        Arc::new(bodies)
     }
 
     /// Checks the rules that clap cannot express.
-    fn check(&self) -> Result<(), Error> {
+    pub(super) fn check(&self) -> Result<(), Error> {
         if self.scrape_interval.is_zero() {
             return Err(Error::Invalid("--scrape-interval must be above 0".into()));
         }

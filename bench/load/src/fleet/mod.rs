@@ -10,8 +10,11 @@ mod slots;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use args::Arguments;
 pub use args::{ExpositionFormat, FleetArgs};
 pub use faults::FaultArgs;
 pub use report::{FleetReport, OffGrid, Spread};
@@ -22,6 +25,7 @@ pub(crate) use sd::{bind, config, read_instance, write, write_ready};
 use crate::error::Error;
 use crate::http::server::{Settings, serve};
 use crate::http::thread::ServerThread;
+use crate::replay::Bodies;
 use crate::{output, sys};
 
 /// A set of simulated scrape targets, served by one thread of this process. Dropping it stops the
@@ -41,7 +45,12 @@ impl Fleet {
     /// `Invalid` when flags contradict each other or the limit of open files is too low; `Io` when
     /// a port is taken or a file cannot be written.
     pub fn start(args: &FleetArgs) -> Result<Fleet, Error> {
-        let args = &args.prepared()?;
+        Fleet::serving(args, None)
+    }
+
+    /// Like `start`. With `bodies`, the targets replay those.
+    pub(crate) fn serving(args: &FleetArgs, bodies: Option<Arc<Bodies>>) -> Result<Fleet, Error> {
+        args.check()?;
         sys::need_open_files(
             u64::from(args.connections.unwrap_or(args.targets)) + u64::from(args.ports) + 64,
             &format!("a fleet of {} targets (one connection each)", args.targets),
@@ -52,9 +61,9 @@ impl Fleet {
             .transpose()?;
         let listeners = sd::listen(args)?;
         let addresses = listeners.addresses.clone();
-        let file_sd = sd::file_sd(args, &listeners);
-        sd::write_files(args, &file_sd)?;
-        let mut handler = serve::FleetHandler::new(args, file_sd.clone());
+        let file_sd = sd::file_sd(args, bodies.as_deref(), &listeners);
+        sd::write_files(args, bodies.as_deref(), &file_sd)?;
+        let mut handler = serve::FleetHandler::new(args, bodies, file_sd.clone());
         let settings = Settings {
             tls,
             body_bytes_max: 0,
@@ -113,9 +122,19 @@ impl Fleet {
 /// The flags are invalid, the limit on open files is too low, a port is in use, or a file or the
 /// report cannot be written.
 pub fn run(args: FleetArgs) -> Result<ExitCode, Error> {
-    let args = args.prepared()?;
+    run_with(&args, None)
+}
+
+/// Like [`run`], with all flags.
+#[doc(hidden)]
+pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
+    let (args, bodies) = arguments.prepared()?;
+    run_with(&args, bodies)
+}
+
+fn run_with(args: &FleetArgs, bodies: Option<Arc<Bodies>>) -> Result<ExitCode, Error> {
     sys::catch_signals();
-    let fleet = Fleet::start(&args)?;
+    let fleet = Fleet::serving(args, bodies)?;
     output::note(&format!(
         "fleet: {} targets x {} series on {} port(s); target list at http://{}/sd, scrape \
          report at http://{}/report; exits after {:?}",

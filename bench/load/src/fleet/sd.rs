@@ -9,7 +9,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::args::FleetArgs;
 use crate::error::Error;
-use crate::replay::TARGET_LABELS;
+use crate::replay::{Bodies, TARGET_LABELS};
 use crate::units::prometheus_duration;
 
 /// The sockets of the simulated targets.
@@ -89,7 +89,7 @@ pub(super) fn path(target: u32) -> String {
 }
 
 /// All targets in the JSON that file_sd and http_sd share.
-pub(super) fn file_sd(args: &FleetArgs, listeners: &Listeners) -> String {
+pub(super) fn file_sd(args: &FleetArgs, bodies: Option<&Bodies>, listeners: &Listeners) -> String {
     let mut out = String::with_capacity(args.targets as usize * 140);
     out.push('[');
     for target in 0..args.targets {
@@ -98,7 +98,7 @@ pub(super) fn file_sd(args: &FleetArgs, listeners: &Listeners) -> String {
             _ => listeners.addresses[target as usize % listeners.addresses.len()],
         };
         let number = args.first_target + target;
-        let labels = match args.recording() {
+        let labels = match bodies.map(|bodies| &bodies.recording) {
             None => format!("\"instance\":\"{}\",", instance(number)),
             Some(recording) => (TARGET_LABELS.iter().zip(recording.target_labels(number)))
                 .map(|(name, value)| format!("\"{name}\":\"{value}\","))
@@ -132,8 +132,13 @@ pub(super) fn without(list: &str, absent: usize, turn: usize) -> String {
 }
 
 /// A Prometheus configuration that scrapes the targets in `file_sd` and sends the samples to
-/// `remote_write_url`, if given.
-pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<&str>) -> String {
+/// `remote_write_url`, if given. It asks for protobuf if there are `bodies` that offer it.
+pub(crate) fn config(
+    args: &FleetArgs,
+    bodies: Option<&Bodies>,
+    file_sd: &Path,
+    remote_write_url: Option<&str>,
+) -> String {
     let interval = prometheus_duration(args.scrape_interval);
     let mut out = format!(
         "global:\n  scrape_interval: {interval}\n  scrape_timeout: {interval}\n\
@@ -141,7 +146,7 @@ pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<
         args.job,
         file_sd.display()
     );
-    if args.protobuf {
+    if bodies.is_some_and(|bodies| bodies.protobuf) {
         out.push_str("    scrape_protocols: [PrometheusProto, PrometheusText0.0.4]\n");
         // Otherwise Prometheus 3.5 drops the classic buckets of a histogram that has native ones.
         out.push_str("    always_scrape_classic_histograms: true\n");
@@ -161,7 +166,11 @@ pub(crate) fn config(args: &FleetArgs, file_sd: &Path, remote_write_url: Option<
 }
 
 /// Writes the target list for `--file-sd` and the configuration for `--write-config`.
-pub(super) fn write_files(args: &FleetArgs, list: &str) -> Result<(), Error> {
+pub(super) fn write_files(
+    args: &FleetArgs,
+    bodies: Option<&Bodies>,
+    list: &str,
+) -> Result<(), Error> {
     let mut list_path = args.file_sd.clone();
     if let Some(path) = &args.write_config {
         // Without --file-sd, the target list is written next to the configuration.
@@ -170,7 +179,7 @@ pub(super) fn write_files(args: &FleetArgs, list: &str) -> Result<(), Error> {
             std::path::absolute(beside).map_err(Error::io("find the working directory"))?;
         write(
             path,
-            &config(args, &beside, args.remote_write_url.as_deref()),
+            &config(args, bodies, &beside, args.remote_write_url.as_deref()),
         )?;
     }
     match list_path {
@@ -216,7 +225,7 @@ mod tests {
             targets: 7,
             ..FleetArgs::default()
         };
-        let list = file_sd(&args, &listen(&args).unwrap());
+        let list = file_sd(&args, None, &listen(&args).unwrap());
         let read = |text: &str| -> Vec<serde_json::Value> { serde_json::from_str(text).unwrap() };
         let all = read(&list);
         assert_eq!(read(&without(&list, 0, 3)), all);
@@ -238,7 +247,8 @@ mod tests {
         args.faults.down = 50.0;
         let listeners = listen(&args).unwrap();
         let closed = listeners.closed.as_ref().unwrap().1.to_string();
-        let list: serde_json::Value = serde_json::from_str(&file_sd(&args, &listeners)).unwrap();
+        let list: serde_json::Value =
+            serde_json::from_str(&file_sd(&args, None, &listeners)).unwrap();
         let list = list.as_array().unwrap();
         assert_eq!(list.len(), 50);
         let refusing = list

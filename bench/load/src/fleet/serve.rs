@@ -1,6 +1,7 @@
 //! Answers a scrape request with the target's next body, or with its injected fault.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -14,6 +15,7 @@ use crate::body::{self, Churn, Encoder, Format, SharedPart, Skeleton, gzip_aroun
 use crate::http::request::Request;
 use crate::http::server::{Delivery, Handler, Reply, wall_ns};
 use crate::profile::{Profile, families};
+use crate::replay::Bodies;
 use crate::scheme::{CYCLE_MAX, place};
 use crate::sys;
 
@@ -35,6 +37,8 @@ struct Target {
 /// Answers the HTTP requests to the simulated targets.
 pub(super) struct FleetHandler {
     args: FleetArgs,
+    /// The bodies to replay. Without them, bodies are generated.
+    bodies: Option<Arc<Bodies>>,
     file_sd: String,
     skeleton: Skeleton,
     encoder: Encoder,
@@ -53,14 +57,18 @@ pub(super) struct FleetHandler {
 }
 
 impl FleetHandler {
-    pub(super) fn new(args: &FleetArgs, file_sd: String) -> FleetHandler {
+    pub(super) fn new(
+        args: &FleetArgs,
+        bodies: Option<Arc<Bodies>>,
+        file_sd: String,
+    ) -> FleetHandler {
         let churn = match args.profile {
             Profile::Churn => Churn::from_percent(args.churn_percent),
             _ => None,
         };
         // Two of the series are reserved for verification: the count of responses, and the number
         // of responses after which the bodies repeat.
-        let generated = args.bodies.as_ref().map_or(args.series as usize - 2, |_| 1);
+        let generated = bodies.as_ref().map_or(args.series as usize - 2, |_| 1);
         let families = families(args.profile, generated);
         let mut skeleton = Skeleton::new(&families, CYCLE_MAX, churn);
         drop(families);
@@ -87,6 +95,7 @@ impl FleetHandler {
         skeleton.set_cycle(cycle);
         let mut handler = FleetHandler {
             args: args.clone(),
+            bodies,
             file_sd,
             skeleton,
             encoder,
@@ -157,7 +166,7 @@ impl FleetHandler {
         }
         let gzip = !self.args.no_gzip && accepts_gzip(request.headers.accept_encoding);
         let number = self.args.first_target + target;
-        let mut reply = match &self.args.bodies {
+        let mut reply = match &self.bodies {
             Some(bodies) => {
                 let protobuf = contains(request.headers.accept, b"vnd.google.protobuf");
                 let response = bodies.response(number, n, protobuf, gzip);
@@ -195,7 +204,7 @@ impl FleetHandler {
 
     /// The `instance` label of the target at this place in the fleet.
     fn instance(&self, target: usize) -> String {
-        let Some(recording) = self.args.recording() else {
+        let Some(Bodies { recording, .. }) = self.bodies.as_deref() else {
             return sd::instance(target as u32);
         };
         let [instance, ..] = recording.target_labels(self.args.first_target + target as u32);

@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 2048;
 pub(crate) struct Bodies {
     pub(crate) recording: Arc<Recording>,
     /// Whether protobuf is served to scrapers that ask for it.
-    protobuf: bool,
+    pub(crate) protobuf: bool,
     /// For each program, the level of compression that comes nearest to its own.
     levels: Vec<i32>,
     /// By [`Bodies::owner`] and index of the answer.

@@ -145,11 +145,8 @@ fn scraped(bodies: &Bodies, target: u32, n: u64) -> Vec<OwnedSeries> {
 fn findings(damage: impl Fn(&mut Vec<OwnedSeries>)) -> Findings {
     let dir = three_pages();
     let bodies = bodies(dir.path(), false, 1 << 20);
-    let args = SinkArgs {
-        pages: vec![dir.path().to_owned()],
-        ..SinkArgs::default()
-    };
-    let mut verifier = args.verifier().unwrap();
+    let recording = Some(bodies.recording.clone());
+    let mut verifier = SinkArgs::default().verifier(recording).unwrap();
     for target in 0..4 {
         let mut before: Vec<OwnedSeries> = Vec::new();
         for n in 1..=8 {

@@ -37,15 +37,6 @@ pub struct SinkArgs {
     /// Name of a label that the scraper adds besides `job` and `instance`. May be repeated.
     #[arg(long = "target-label", value_name = "NAME")]
     pub target_labels: Vec<String>,
-    /// Verify a fleet that replays the answers in this directory. May be repeated.
-    #[arg(long, value_name = "PATH", conflicts_with = "expect_series")]
-    pub pages: Vec<PathBuf>,
-    /// With --pages, verify a fleet that runs with --alike.
-    #[arg(long, requires = "pages")]
-    pub alike: bool,
-    /// The recording to verify against, if it has been read already.
-    #[arg(skip)]
-    pub(crate) recording: Option<Arc<Recording>>,
     /// Do not report series from other sources than a fleet as errors.
     #[arg(long)]
     pub allow_foreign: bool,
@@ -89,6 +80,28 @@ pub struct SinkArgs {
     pub down_for: Duration,
 }
 
+/// All flags of `ringscrape load sink`.
+#[doc(hidden)]
+#[derive(Args, Clone, Debug)]
+pub struct Arguments {
+    #[command(flatten)]
+    pub(super) sink: SinkArgs,
+    /// Verify a fleet that replays the answers in this directory. May be repeated.
+    #[arg(long, value_name = "PATH", conflicts_with = "expect_series")]
+    pages: Vec<PathBuf>,
+    /// With --pages, verify a fleet that runs with --alike.
+    #[arg(long, requires = "pages")]
+    alike: bool,
+}
+
+impl Arguments {
+    /// Reads the recording of `--pages`.
+    pub(super) fn recording(&self) -> Result<Option<Arc<Recording>>, Error> {
+        let read = || Recording::read(&self.pages, self.alike).map(Arc::new);
+        (!self.pages.is_empty()).then(read).transpose()
+    }
+}
+
 impl Default for SinkArgs {
     fn default() -> SinkArgs {
         crate::units::default_args()
@@ -96,13 +109,11 @@ impl Default for SinkArgs {
 }
 
 impl SinkArgs {
-    /// A verifier for the load that the flags describe.
-    pub(crate) fn verifier(&self) -> Result<Verifier, Error> {
+    /// A verifier for a generated load, or for one that replays `recording`.
+    pub(crate) fn verifier(&self, recording: Option<Arc<Recording>>) -> Result<Verifier, Error> {
         let mut expect = self.expectations()?;
-        let recording = match &self.recording {
-            Some(recording) => recording.clone(),
-            None if self.pages.is_empty() => return Ok(Verifier::new(expect)),
-            None => Arc::new(Recording::read(&self.pages, self.alike)?),
+        let Some(recording) = recording else {
+            return Ok(Verifier::new(expect));
         };
         expect.target_labels.extend(TARGET_LABELS.map(String::from));
         Ok(Verifier::new(expect).replaying(recording))

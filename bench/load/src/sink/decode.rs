@@ -11,9 +11,9 @@ use ringscrape_base::varint::{put_varint, varint_len};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use super::protobuf::DecodeError;
-use super::protobuf::{Field, Reader, Result};
 pub use super::symbols::SymbolTable;
 use super::symbols::Symbols;
+use crate::protobuf::{Field, Reader, Result};
 use crate::scheme::identity;
 
 /// One time series of a request.

@@ -11,6 +11,11 @@ mod table;
 mod targets;
 pub mod verify;
 
+/// The error of the protobuf decoder.
+pub mod protobuf {
+    pub use crate::protobuf::DecodeError;
+}
+
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +25,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-pub use crate::protobuf;
+#[doc(hidden)]
+pub use args::Arguments;
 pub use args::SinkArgs;
 pub use protocol::Protocol;
 pub use report::{
@@ -31,6 +37,7 @@ use crate::error::Error;
 use crate::fleet;
 use crate::http::server::{Settings, serve};
 use crate::http::thread::ServerThread;
+use crate::replay::Recording;
 use crate::{output, sys};
 
 /// The maximum size of a compressed request body.
@@ -50,9 +57,17 @@ impl Sink {
     /// # Errors
     /// `Io` if the address is in use, `Invalid` if a flag has an invalid value.
     pub fn start(args: &SinkArgs) -> Result<Sink, Error> {
+        Sink::verifying(args, None)
+    }
+
+    /// Like `start`, for a fleet that may replay a recording.
+    pub(crate) fn verifying(
+        args: &SinkArgs,
+        recording: Option<Arc<Recording>>,
+    ) -> Result<Sink, Error> {
         sys::raise_open_files();
         let down = Arc::new(AtomicBool::new(false));
-        let mut handler = serve::SinkHandler::new(args, down.clone())?;
+        let mut handler = serve::SinkHandler::new(args, args.verifier(recording)?, down.clone());
         let listener = fleet::bind(args.listen, 1024)?;
         let address = listener
             .local_addr()
@@ -132,8 +147,18 @@ impl Sink {
 /// # Errors
 /// A flag has an invalid value, the address is in use, or the report cannot be written.
 pub fn run(args: SinkArgs) -> Result<ExitCode, Error> {
+    run_with(&args, None)
+}
+
+/// Like [`run`], with all flags.
+#[doc(hidden)]
+pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
+    run_with(&arguments.sink, arguments.recording()?)
+}
+
+fn run_with(args: &SinkArgs, recording: Option<Arc<Recording>>) -> Result<ExitCode, Error> {
     sys::catch_signals();
-    let sink = Sink::start(&args)?;
+    let sink = Sink::verifying(args, recording)?;
     output::note(&format!(
         "sink: accepting remote write at {}; report at http://{}/report; exits after {:?}",
         sink.url(),

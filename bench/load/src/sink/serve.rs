@@ -9,7 +9,6 @@ use super::args::SinkArgs;
 use super::protocol::{Decompressor, Protocol};
 use super::report::{ProtocolUse, SinkReport, SinkWindow};
 use super::verify::Verifier;
-use crate::error::Error;
 use crate::fleet::Spread;
 use crate::http::request::Request;
 use crate::http::server::{Delivery, Handler, Reply, wall_ns};
@@ -41,11 +40,15 @@ pub(super) struct SinkHandler {
 }
 
 impl SinkHandler {
-    pub(super) fn new(args: &SinkArgs, forced_down: Arc<AtomicBool>) -> Result<SinkHandler, Error> {
-        Ok(SinkHandler {
+    pub(super) fn new(
+        args: &SinkArgs,
+        verifier: Verifier,
+        forced_down: Arc<AtomicBool>,
+    ) -> SinkHandler {
+        SinkHandler {
             args: args.clone(),
             forced_down,
-            verifier: args.verifier()?,
+            verifier,
             decompressor: Decompressor::new(),
             used: Protocol::ALL.map(|protocol| ProtocolUse {
                 protocol: protocol.name().to_owned(),
@@ -58,7 +61,7 @@ impl SinkHandler {
             faults: 0,
             wire_bytes: 0,
             window: (0, 0, 0),
-        })
+        }
     }
 
     fn age(&self) -> Duration {

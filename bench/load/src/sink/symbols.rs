@@ -4,7 +4,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::protobuf::{DecodeError, Field, Reader, Result};
+use crate::protobuf::{DecodeError, Field, Reader, Result};
 
 /// The number of the protobuf field that holds one symbol of a request. Source:
 /// `prompb/io/prometheus/write/v2/types.proto`.

@@ -185,21 +185,21 @@ fn write_logs(
         file_sd: Some(file_sd.clone()),
         ..FleetArgs::default()
     };
-    fleet_args.replay(recording.clone());
+    let bodies = fleet_args.replay(recording.clone(), false);
     output::note("preparing the targets' answers …");
-    let fleet = Fleet::start(&fleet_args)?;
+    let fleet = Fleet::serving(&fleet_args, Some(bodies))?;
     let sink = |protocol| {
-        Sink::start(&SinkArgs {
+        let args = SinkArgs {
             listen: ([127, 0, 0, 1], 0).into(),
             accept: vec![protocol],
-            recording: Some(recording.clone()),
             scrape_interval: interval,
             ..SinkArgs::default()
-        })
+        };
+        Sink::verifying(&args, Some(recording.clone()))
     };
     let (snappy, zstd) = (sink(Protocol::Snappy1)?, sink(Protocol::Zstd1)?);
     let address = process::free_address(0)?;
-    let config = fleet::config(&fleet_args, &file_sd, Some(&sender::url(address)));
+    let config = fleet::config(&fleet_args, None, &file_sd, Some(&sender::url(address)));
 
     let length = interval * (WARM_UP_SCRAPES + LIVE_SCRAPES) + arguments.outage;
     output::note(&format!("scraping for {length:?} …"));
