@@ -18,17 +18,27 @@ jobs:
           - {architecture: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
     # The program needs at least the C library that it was built with.
-    container: rust:1.95-bookworm
+    container:
+      image: rust:1.95-bookworm
+      # The training of the guided build must be able to use io_uring.
+      options: --security-opt seccomp=unconfined
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag names the version
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Install what the guided build needs
+        run: |
+          rustup component add llvm-tools
+          apt-get update
+          apt-get install --yes --no-install-recommends \
+            prometheus prometheus-node-exporter etcd-server victoria-metrics
       - name: Build
         run: |
           RINGSCRAPE_COMMIT=$(printf %.8s "$GITHUB_SHA")
           export RINGSCRAPE_COMMIT
-          cargo xtask deb
-          cargo xtask image
+          cargo xtask guided
+          cargo xtask deb target/guided/ringscrape
+          cargo xtask image target/guided/ringscrape
           mkdir built
           cp target/debian/*.deb built/
           cp target/image/ringscrape.tar built/ringscrape-image-${{ matrix.architecture }}.tar
