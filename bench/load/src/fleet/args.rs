@@ -140,14 +140,14 @@ pub struct Arguments {
     ///
     /// The targets take turns among the programs, and differ as hosts do. Give `load sink` the
     /// same --pages and --alike.
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", help_heading = "Recorded pages")]
     #[arg(conflicts_with_all = ["series", "profile", "unlike", "format", "prerender"])]
     pages: Vec<PathBuf>,
     /// With --pages, let all targets of a program give its answers unchanged.
-    #[arg(long, requires = "pages")]
+    #[arg(long, requires = "pages", help_heading = "Recorded pages")]
     alike: bool,
     /// With --pages, also offer protobuf, and ask for it in the generated configuration.
-    #[arg(long, requires = "pages")]
+    #[arg(long, requires = "pages", help_heading = "Recorded pages")]
     protobuf: bool,
 }
 
