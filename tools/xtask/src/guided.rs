@@ -55,7 +55,7 @@ fn build_all(root: &Path) -> Result<(), String> {
 }
 
 /// Runs one of `LOADS`. The counting build is slow, so on a busy machine its scrapes may time out.
-/// The comparison then fails, but has run to its end, and has written its report.
+/// The comparison then fails, which does not matter if it has reported on every scenario.
 fn train(counting: &Path, load: &str) -> Result<(), String> {
     let report = counting.with_file_name("training.json");
     let _ = fs::remove_file(&report);
@@ -63,7 +63,12 @@ fn train(counting: &Path, load: &str) -> Result<(), String> {
     command.args(TRAINING.split_whitespace());
     command.args(load.split_whitespace());
     let result = checked(command.arg("--report").arg(&report));
-    result.or_else(|error| report.exists().then_some(()).ok_or(error))
+    let text = fs::read_to_string(&report).unwrap_or_default();
+    let written: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    match written["scenarios"].as_array().map(Vec::len) {
+        Some(count) if count == load.matches("--scenario ").count() => Ok(()),
+        _ => result,
+    }
 }
 
 /// Builds the program with one more flag for the workspace's crates, and copies it to `to`.
