@@ -13,6 +13,8 @@ use std::rc::{Rc, Weak};
 const INDEXED_ONE_IN: u64 = 4;
 /// The most lines in the index.
 const INDEXED_MAX: usize = 14 << 10;
+/// Bodies with this many new lines may fill only half of the index, or a few would leave no room.
+const MANY_LINES: u32 = 4_000;
 /// A block is not used if the lines in common are on average fewer than this in a row.
 const RUN_LEN_MIN: usize = 3;
 
@@ -39,9 +41,14 @@ pub(super) struct BlockIndex {
 }
 
 impl BlockIndex {
-    pub(super) fn add(&mut self, derivation: Id, block: &Rc<TextBlock>) {
+    /// Adds a block of a body that has `new_lines` in all.
+    pub(super) fn add(&mut self, derivation: Id, block: &Rc<TextBlock>, new_lines: u32) {
+        let room = match new_lines < MANY_LINES {
+            true => INDEXED_MAX,
+            false => INDEXED_MAX / 2,
+        };
         for key in keys(derivation, block.hashes.iter().copied()) {
-            if self.blocks.len() < INDEXED_MAX {
+            if self.blocks.len() < room {
                 self.blocks.insert(key, Rc::downgrade(block));
             }
         }

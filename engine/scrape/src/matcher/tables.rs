@@ -315,7 +315,7 @@ impl Tables {
             };
             block.taken.set(pass);
             if let Some(derivation) = indexed {
-                self.index.add(derivation, &block);
+                self.index.add(derivation, &block, fresh.len());
             }
             blocks.push(Placed {
                 start: from,

@@ -52,21 +52,37 @@ fn hosts_that_each_lack_another_line_keep_only_their_own() {
     assert!((kept as usize) < exposed * 2 / 3, "{kept} of {exposed}");
 }
 
-#[test]
-fn hosts_with_10_000_series_share_them_too() {
-    let mut h = Harness::new(ScrapeRules::default());
+/// How many series are stored for four new hosts that each lack another hundredth of `count`.
+fn kept_of_four(h: &mut Harness, count: u64) -> u32 {
     let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());
     for key in 0..4 {
         states.push(std::mem::replace(&mut h.state, host(key)));
-        let lines = (0..10_000).filter(|line| line % 100 != key);
+        let lines = (0..count).filter(|line| line % 100 != key);
         h.scrape(&String::from_iter(
             lines.map(|line| format!("m{{n=\"{line}\"}} 1\n")),
         ));
         let runs = &h.last.as_ref().unwrap().layout.runs;
         blocks.extend((runs.iter()).map(|run| (run.block.id, run.block.labels.count())));
     }
-    let kept: u32 = blocks.iter().map(|(_, len)| len).sum();
+    blocks.iter().map(|(_, len)| len).sum()
+}
+
+#[test]
+fn hosts_with_10_000_series_share_them_too() {
+    let kept = kept_of_four(&mut Harness::new(ScrapeRules::default()), 10_000);
     assert!(kept < 11_000, "{kept}");
+}
+
+#[test]
+fn large_bodies_that_share_nothing_leave_room_for_small_ones() {
+    let (mut h, mut states) = (Harness::new(ScrapeRules::default()), Vec::new());
+    for key in 10..14 {
+        states.push(std::mem::replace(&mut h.state, host(key)));
+        let lines = (0..16_000).map(|line| format!("own{key}{{n=\"{line}\"}} 1\n"));
+        h.scrape(&String::from_iter(lines));
+    }
+    let kept = kept_of_four(&mut h, 1_000);
+    assert!(kept < 1_100, "{kept}");
 }
 
 proptest! {
