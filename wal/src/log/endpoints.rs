@@ -224,6 +224,17 @@ impl ShardLog {
         });
     }
 
+    /// Adds the `samples` of a cut that `lost` has announced before they were counted.
+    #[doc(hidden)]
+    pub fn count_skipped(&mut self, cut: &Cut, samples: u64) {
+        self.capped.losses.push(Loss {
+            endpoint: cut.endpoint.clone(),
+            cap: cut.cap,
+            until: Position::default(),
+            samples,
+        });
+    }
+
     /// Returns the endpoints' sample losses since the last call, so that they can be passed to the
     /// endpoints' senders.
     pub fn take_losses(&mut self) -> Vec<Loss> {

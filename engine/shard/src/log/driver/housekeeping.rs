@@ -80,20 +80,26 @@ impl<D: Disk> Shared<D> {
             self.log.borrow_mut().counted(&asked, &samples);
         }
         let cuts = self.log.borrow_mut().cut(now_ms);
-        for cut in cuts {
-            self.count_cut(cut).await;
+        // The queues skip the records at once. Counting takes time, and what a queue sent meanwhile
+        // would arrive although it is counted as lost.
+        let skip = |cut: Cut| {
+            let mut log = self.log.borrow_mut();
+            log.lost(&cut, 0);
+            (log.cursors().parts(&cut.endpoint), cut)
+        };
+        for (parts, cut) in Vec::from_iter(cuts.into_iter().map(skip)) {
+            self.count_cut(cut, parts).await;
         }
     }
 
-    async fn count_cut(&self, cut: Cut) {
+    async fn count_cut(&self, cut: Cut, parts: Vec<Part>) {
         let dir = self.options.dir.clone();
-        let parts = self.log.borrow().cursors().parts(&cut.endpoint);
         let count = move |storage: &dyn Storage| {
             let samples = unsent_samples(storage, &dir, &cut, &parts);
             (samples.unwrap_or(cut.samples_max), cut)
         };
         let (samples, cut) = self.disk.blocking(count).await;
-        self.log.borrow_mut().lost(&cut, samples);
+        self.log.borrow_mut().count_skipped(&cut, samples);
         if samples > 0 {
             warn!(
                 endpoint = &*cut.endpoint,

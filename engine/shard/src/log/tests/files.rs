@@ -4,7 +4,7 @@ use crate::executor::{self, Io, Task};
 use crate::log::driver::{Driver, DriverOptions};
 use crate::log::*;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Layout, Route, Run, Target};
-use ringscrape_wal::log::{LogOptions, ShardLog};
+use ringscrape_wal::log::{EndpointCap, LogOptions, Loss, ShardLog};
 use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::segments::{DiskRead, Segments};
@@ -219,6 +219,45 @@ fn what_one_run_writes_the_next_one_reads() {
             assert!(prepare(&dir).unwrap() >= end.segment);
         });
     }
+}
+
+#[test]
+fn a_queue_is_told_to_skip_all_that_a_cap_deletes_before_any_of_it_is_counted() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = shard_dir(temp.path(), 0);
+    executor::run_test(Io::Epoll, move || async move {
+        let small = LogOptions {
+            segment_bytes_max: 20_000,
+            ..LogOptions::default()
+        };
+        let (source, run) = (
+            Source::new("e", 100),
+            Running::start(&dir, SyncPolicy::Always, small),
+        );
+        run.until("adopted", ShardLog::adopted).await;
+        let end = run.log.borrow().end();
+        run.log.borrow_mut().cursors_mut().configure(["e"], end, 0);
+        for number in 0..100 {
+            run.log.borrow_mut().append(source.scrape(number), now_ms());
+        }
+        let end = run.log.borrow().end();
+        run.until("synced", |log| log.synced_end() >= end).await;
+        run.log.borrow_mut().set_endpoint_caps(vec![EndpointCap {
+            endpoint: "e".into(),
+            former: Vec::new(),
+            bytes_max: Some(1_000),
+            age_ms_max: None,
+        }]);
+        run.until("deleted", |log| log.stats().segments_released > 1)
+            .await;
+        let losses = run.log.borrow_mut().take_losses();
+        let first_count = losses.iter().position(|loss| loss.samples > 0).unwrap();
+        assert!(first_count > 1, "{losses:?}");
+        let skips = |loss: &Loss| loss.until > Position::default();
+        assert!(losses[..first_count].iter().all(skips), "{losses:?}");
+        assert!(!skips(&losses[first_count]), "{losses:?}");
+        run.stop().await;
+    });
 }
 
 /// A mounted file system; unmounted when dropped.
