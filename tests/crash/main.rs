@@ -221,12 +221,13 @@ fn repeated_without_cause(
                 let between = interruptions
                     .iter()
                     .filter(|interruption| (first..=again).contains(&interruption.to));
+                let since = |time: Instant| time.saturating_duration_since(first);
                 let between: Vec<_> = between
-                    .map(|one| (one.signal, one.from.saturating_duration_since(first)))
+                    .map(|one| (one.signal, since(one.from), one.held_since.map(since)))
                     .collect();
                 let after = again - first;
                 without.push(format!(
-                    "again after {after:?}, and since the first: {between:?}"
+                    "again after {after:?}; signals and starts of refusals since: {between:?}"
                 ));
             }
         }
