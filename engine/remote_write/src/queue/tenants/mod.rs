@@ -233,12 +233,19 @@ impl TenantQueues {
         out: &mut Vec<Request>,
     ) -> Polled {
         self.mark_hanging(now);
+        let requests = out.len();
         let (head, again) = self.deal(source, now);
         let round = self.take_turns(now, free, out);
         self.awaits_answer = round.awaits_answer;
         // An old log is left as soon as it is sent, and a stop may come at any poll.
         let is_urgent = self.is_flushing || self.holds.is_suspended;
-        if is_urgent || now.monotonic_ms >= self.checkpoint_at_ms {
+        // A cap counts as lost all that the positions do not show as sent.
+        let caps = &self.options.endpoint.queue;
+        let is_capped = caps.disk_usage_bytes_max > 0 || caps.sample_age_limit_ms > 0;
+        if is_urgent
+            || (is_capped && out.len() > requests)
+            || now.monotonic_ms >= self.checkpoint_at_ms
+        {
             self.checkpoint_at_ms = now.monotonic_ms + CHECKPOINT_MS;
             self.checkpoint();
             self.forget_idle(now);
