@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 mod crashes;
 mod replicas;
+mod upgrade;
 
 const SHARDS: usize = 2;
 const TARGETS: usize = 30;
@@ -29,7 +30,8 @@ const LEAD_MS: i64 = 3_000;
 const LATE_MS: i64 = 7;
 
 /// The configuration with one version of the test's only job. 0: defaults; 1: another interval and
-/// fewer targets; 2: an extra label; 3: not clustered; 4: two replicas.
+/// fewer targets; 2: an extra label; 3: not clustered; 4: two replicas; 5: another path;
+/// 6: one replica with a label.
 fn config(version: usize) -> Config {
     let more = [
         "",
@@ -38,6 +40,8 @@ fn config(version: usize) -> Config {
         "  relabel_configs: [{target_label: more, replacement: x}]\n",
         "  clustering: {enabled: false}\n",
         "  clustering: {replication_factor: 2, replica_label: r}\n",
+        "  metrics_path: /other\n",
+        "  clustering: {replica_label: r}\n",
     ];
     let text = format!("scrape_configs:\n- job_name: j\n{}", more[version]);
     Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap()

@@ -124,6 +124,11 @@ impl Version {
         }
     }
 
+    /// The hash that these settings have where keys include the URL, unless it is their own.
+    pub(super) fn hash_by_url(&self) -> Option<u64> {
+        (self.identity != Identity::UrlAndLabels).then_some(!self.hash)
+    }
+
     pub(super) fn replace_found(&mut self, found: TargetSet) {
         let count = self.found.len();
         free(std::mem::replace(&mut self.found, found), count);

@@ -185,7 +185,17 @@ impl CompactTarget {
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
         let (config, replica) = (&self.scrape_config, self.spot.replica);
-        crate::slots(config, self.common_key, self.interval_ms, replica)
+        let key = crate::phase_key(config, self.key, self.common_key);
+        crate::slots(config, key, self.interval_ms, replica)
+    }
+
+    /// How much earlier the target is scraped than it is with the key of its URL: nothing, or one
+    /// step of the grid.
+    pub fn lead_ms(&self) -> i64 {
+        let (config, replica) = (&self.scrape_config, self.spot.replica);
+        let by_url = crate::slots(config, self.common_key, self.interval_ms, replica);
+        let own_ms = self.slots().phase_ms();
+        by_url.next_ms(own_ms) - own_ms
     }
 
     /// The URL to scrape, in parts.

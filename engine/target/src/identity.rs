@@ -132,6 +132,26 @@ mod tests {
     }
 
     #[test]
+    fn the_key_tells_whether_a_target_is_scraped_at_even_points_of_the_grid() {
+        let addresses = Vec::from_iter((0..200).map(|n| format!("h{n}:1")));
+        let groups = [group(
+            &[],
+            &Vec::from_iter(addresses.iter().map(|one| &**one)),
+        )];
+        let job = job("  metrics_path: /other\n  scrape_interval: 12800ms\n");
+        let mut set = TargetSet::default();
+        set.update(&job, Identity::Labels, &groups, 1);
+        let built = set.in_order(0, |one| {
+            assert_eq!(one.slots().phase_ms() as u64 / 200 % 2, one.key.0 % 2);
+            assert!([0, 200].contains(&one.lead_ms()));
+            let whole = one.to_whole_target();
+            assert_eq!(whole.slots(), one.slots());
+            whole
+        });
+        assert_eq!(built.targets.len(), 200);
+    }
+
+    #[test]
     fn targets_with_the_same_labels_have_the_keys_of_their_urls() {
         for text in JOBS {
             for addresses in [["h:1", "h:2"], ["h:3", "h:1"], ["h:2", "h:3"]] {

@@ -62,7 +62,7 @@ pub struct Target {
     /// engine leaves the URL out, unless other targets of the job have the same labels.
     pub key: TargetKey,
     /// Stable hash of job, URL and final labels without the replica label. All replicas of the
-    /// target share it, and it determines their scrape times.
+    /// target share it, and it determines their scrape times, up to one step of the grid.
     pub common_key: TargetKey,
     /// The id by which the cluster knows the target's job.
     pub job: JobId,
@@ -115,7 +115,8 @@ impl Target {
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
         let (config, replica) = (&self.scrape_config, self.spot.replica);
-        slots(config, self.common_key, self.interval_ms, replica)
+        let key = phase_key(config, self.key, self.common_key);
+        slots(config, key, self.interval_ms, replica)
     }
 
     /// The URL to scrape, in parts.
@@ -202,9 +203,23 @@ pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTa
     set.in_order(usize::MAX, |target| target.to_whole_target())
 }
 
-fn slots(config: &ScrapeConfig, common_key: TargetKey, interval_ms: u64, of: Replica) -> Slots {
+/// The key that chooses a target's point on the grid of scrape times: that of `common_key` or the
+/// one before it.
+///
+/// The lowest bit of `key` chooses the shard. If it also tells whether the point is even, each
+/// shard wakes up half as often, which saves a tenth of the CPU.
+///
+/// Replicas keep their points: their keys differ from `common_key` in release 0.1.0 too.
+fn phase_key(config: &ScrapeConfig, key: TargetKey, common_key: TargetKey) -> TargetKey {
+    match config.replica_label.is_empty() {
+        true => TargetKey(common_key.0.saturating_sub((key.0 ^ common_key.0) & 1)),
+        false => common_key,
+    }
+}
+
+fn slots(config: &ScrapeConfig, phase_key: TargetKey, interval_ms: u64, of: Replica) -> Slots {
     match config.rules.options().offset_ms {
-        None => Slots::of_replica(common_key, interval_ms, of),
+        None => Slots::of_replica(phase_key, interval_ms, of),
         Some(offset_ms) => Slots::at_offset(offset_ms, interval_ms),
     }
 }

@@ -211,10 +211,10 @@ impl Job {
                 || known_next.is_none_or(|(target, slots)| !unchanged(second, target, slots))
         });
         if sends_first {
-            added.push(self.assignment(&first));
+            added.push(self.assignment(&first, ownership));
         }
         if let Some(second) = second.as_ref().filter(|_| sends_second) {
-            added.push(self.assignment(second));
+            added.push(self.assignment(second, ownership));
         }
         // An equal copy of the target is not sent, but recorded: the next check is then quick.
         let is_copy = known.is_some_and(|known| !Arc::ptr_eq(&known.target, first.target));
@@ -294,14 +294,39 @@ impl Job {
         owner.map_or(Ending::Replaced, |node| Ending::HandOverTo(node.into()))
     }
 
-    fn assignment(&self, wanted: &DesiredAssignment<'_>) -> CompactAssignment {
+    fn assignment(
+        &self,
+        wanted: &DesiredAssignment<'_>,
+        ownership: Ownership<'_>,
+    ) -> CompactAssignment {
         let forced = wanted.version.forced_error(wanted.target);
         CompactAssignment {
             target: wanted.target.clone(),
             route: self.route.clone(),
             forced_error: forced.or_else(|| self.limit_error.clone()),
-            slots: wanted.slots.clone(),
+            slots: self.shifted_slots(wanted, ownership),
         }
+    }
+
+    /// The slots as the shard is to get them. Where the kind of key changes, a target's slots may
+    /// move a little. The boundary moves with them, so that none is missed or scraped twice.
+    fn shifted_slots(&self, wanted: &DesiredAssignment<'_>, ownership: Ownership<'_>) -> OwnSlots {
+        let mut slots = wanted.slots.clone();
+        let (Some(timeline), Some(other)) = (ownership.timeline, wanted.version.hash_by_url())
+        else {
+            return slots;
+        };
+        let is_by_url = |at_ms| {
+            let ring = timeline.view_at(at_ms).job(self.id);
+            ring.is_some_and(|ring| ring.config_hash == other)
+        };
+        if is_by_url(slots.from_ms.saturating_sub(1)) {
+            slots.from_ms = slots.from_ms.saturating_sub(wanted.target.lead_ms());
+        }
+        if let Some(until) = slots.until.as_mut().filter(|until| is_by_url(until.at_ms)) {
+            until.at_ms -= wanted.target.lead_ms();
+        }
+        slots
     }
 
     fn drop_versions(&mut self, ownership: Ownership<'_>, of_job: [Option<&JobTimeline<'_>>; 2]) {

@@ -1,0 +1,71 @@
+//! Tests the assignments when a cluster changes its kind of target keys.
+
+use super::*;
+use ringscrape_cluster::slot::GRID_MS_MAX;
+use ringscrape_cluster::{Slots, TargetKey};
+
+/// The argument of `config` with which a target's key depends on the kind.
+const OTHER_PATH: usize = 5;
+/// That with which it does not, but differs from the key that chooses its slots.
+const LABELLED_REPLICA: usize = 6;
+const INTERVAL_MS: i64 = 60_000;
+
+fn set_identity(node: &mut Node, identity: Identity, now_ms: i64) -> Vec<JobVersion> {
+    node.jobs.set_identity(identity, now_ms);
+    node.versions()
+}
+
+/// For each target, the times of its scrapes in the two intervals before and after `at_ms`, when
+/// the keys change from the first kind to the second.
+fn scrape_times(job: usize, [before, after]: [Identity; 2], at_ms: i64) -> BTreeMap<u64, Vec<i64>> {
+    let mut node = Node::new("a", job, 1_000);
+    let old = view(&[("a", &set_identity(&mut node, before, 1_000))]);
+    node.timeline(vec![(0, old.clone())], 2_000);
+    let new = view(&[("a", &set_identity(&mut node, after, at_ms - LEAD_MS))]);
+    node.timeline(vec![(0, old), (at_ms, new)], at_ms - LEAD_MS);
+    let mut times = BTreeMap::<u64, Vec<i64>>::new();
+    for (key, (assignment, _)) in &node.assigned {
+        let slots = assignment.target.slots();
+        let first = slots.number_from(at_ms - 2 * INTERVAL_MS);
+        let all = (first..first + 4).map(|number| slots.time_ms(number));
+        let of_target = times.entry(assignment.target.common_key.0).or_default();
+        of_target.extend(all.filter(|slot_ms| !node.scrapes(*key, *slot_ms).is_empty()));
+        of_target.sort_unstable();
+    }
+    times
+}
+
+#[test]
+fn no_slot_is_missed_or_doubled_wherever_the_change_falls() {
+    let kinds = [Identity::UrlAndLabels, Identity::Labels];
+    for kinds in [kinds, [kinds[1], kinds[0]]] {
+        let mut shifted = 0;
+        for at_ms in (10 * INTERVAL_MS..11 * INTERVAL_MS).step_by(230) {
+            let times = scrape_times(OTHER_PATH, kinds, at_ms);
+            assert_eq!(times.len(), TARGETS);
+            for times in times.values() {
+                assert!(times.len() >= 3, "{times:?}");
+                for pair in times.windows(2) {
+                    let off_ms = (pair[1] - pair[0]).abs_diff(INTERVAL_MS);
+                    assert!(off_ms < GRID_MS_MAX, "{kinds:?} at {at_ms}: {times:?}");
+                    shifted += usize::from(off_ms > 0);
+                }
+            }
+        }
+        assert!(shifted > 0);
+    }
+}
+
+#[test]
+fn a_replica_keeps_its_slots() {
+    let kinds = [Identity::UrlAndLabels, Identity::Labels];
+    for kinds in [kinds, [kinds[1], kinds[0]]] {
+        let times = scrape_times(LABELLED_REPLICA, kinds, 10 * INTERVAL_MS);
+        assert_eq!(times.len(), TARGETS);
+        for (common_key, times) in times {
+            let slots = Slots::new(TargetKey(common_key), INTERVAL_MS as u64);
+            let first = slots.number_from(8 * INTERVAL_MS);
+            assert_eq!(times, [0, 1, 2, 3].map(|more| slots.time_ms(first + more)));
+        }
+    }
+}
