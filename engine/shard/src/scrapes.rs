@@ -5,7 +5,7 @@ use super::error_text;
 use super::handovers::Handovers;
 use super::lookups::Lookups;
 use super::series_limits::Limits;
-use super::targets::{Lifecycle, NameState, RunningScrape, Start, Targets};
+use super::targets::{Lifecycle, NameState, RunningScrape, Start, TargetEntry, Targets};
 use crate::Fetcher;
 use crate::budget::Claim;
 use crate::cardinality::changes::Changes;
@@ -93,6 +93,15 @@ impl Scrapes {
         self.poll_lookups(fetcher);
         let mut due = std::mem::take(&mut self.due);
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
+        // Targets of one program have about as many series. Next to each other they find their
+        // lines in the CPU's cache, and compress better. Timeouts and leaving targets go first.
+        due.sort_by_cached_key(|due| {
+            let entry = self.targets.slab.get(due.id as usize);
+            let begins = |entry: &&TargetEntry| {
+                entry.running.is_none() && matches!(entry.lifecycle, Lifecycle::Assigned)
+            };
+            entry.filter(begins).map(|entry| entry.series)
+        });
         for due in due.drain(..) {
             let index = due.id as usize;
             let Some(entry) = self.targets.slab.get_mut(index) else {
