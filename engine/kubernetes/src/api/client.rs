@@ -2,7 +2,7 @@
 //! clients of one [`Cluster`] share.
 
 use super::access::{Cluster, Connections};
-use crate::objects::json::OBJECT_BYTES_MAX;
+use crate::objects::splitter::OBJECT_BYTES_MAX;
 use bytes::Bytes;
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::http_client::{Auth, Source as Credential};
@@ -73,14 +73,11 @@ impl ApiClient {
     }
 
     /// Gets one object.
-    pub(super) async fn get(&mut self, path: &str) -> Result<Value> {
+    pub(super) async fn get(&mut self, path: &str) -> Result<Vec<u8>> {
         let (mut response, mut body) = (self.open(path, &[], JSON).await?, Vec::new());
         let read = tokio::time::timeout(SILENCE_MAX, response.read(&mut body, OBJECT_BYTES_MAX));
         read.await.map_err(|_| silent(SILENCE_MAX))??;
-        Ok(
-            serde_json::from_slice(&body)
-                .map_err(|cause| format!("{path} is not JSON: {cause}"))?,
-        )
+        Ok(body)
     }
 }
 

@@ -5,11 +5,12 @@
 
 use super::client::{ApiClient, JSON, next_chunk, silent};
 use super::store::Store;
-use crate::objects::json::{self, Splitter};
+use crate::objects::json::{Json, Parser};
 use crate::objects::read;
 use crate::objects::record::{Record, Writer};
 use crate::objects::resource::Resource;
-use ringscrape_discovery::prelude::*;
+use crate::objects::splitter::Splitter;
+use ringscrape_discovery::prelude::{Json as _, *};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::time::Instant;
@@ -186,7 +187,7 @@ impl<'a> Reflector<'a> {
         self.polling = POLLING.end.min(polling * 4);
         while began.elapsed() < polling {
             let records = match self.client.get(&path).await {
-                Ok(object) => self.record(&object).map(|record| vec![record]),
+                Ok(mut text) => (self.parse(&mut Parser::new(), &mut text)).map(|one| vec![one]),
                 Err(error) if error.status == Some(404) => Ok(Vec::new()),
                 Err(error) => Err(error),
             };
@@ -290,17 +291,21 @@ impl<'a> Reflector<'a> {
         mut response: Response,
         records: &mut Vec<Arc<Record>>,
     ) -> Result<Value> {
-        let mut splitter = Splitter::of_list();
+        let (mut splitter, mut parser) = (Splitter::of_list(), Parser::new());
         while let Some(chunk) = next_chunk(&mut response).await? {
             let mut rest = &*chunk;
             while let Some(text) = splitter.next(&mut rest)? {
-                records.push(self.record(&json::parse(self.store.query.resource, text)?)?);
+                records.push(self.parse(&mut parser, text)?);
             }
         }
         Ok(splitter.list_metadata()?)
     }
 
-    fn record(&mut self, object: &Value) -> Result<Arc<Record>> {
+    fn parse(&mut self, parser: &mut Parser, text: &mut [u8]) -> Result<Arc<Record>> {
+        parser.read(text, |object| self.record(object))?
+    }
+
+    fn record(&mut self, object: Json<'_>) -> Result<Arc<Record>> {
         let record = read::record(self.store.query.resource, object, &mut self.writer);
         if let Some(bytes) = &mut self.stored_bytes {
             *bytes += record.bytes();
@@ -308,7 +313,8 @@ impl<'a> Reflector<'a> {
                 return Err("too many objects: set `namespaces` or `selectors`".into());
             }
         }
-        let is_truncated = object["metadata"]["annotations"][OVER_CAPACITY] == "truncated";
+        let annotations = object.get("metadata").get("annotations");
+        let is_truncated = annotations.str(OVER_CAPACITY) == "truncated";
         if is_truncated && !std::mem::replace(&mut self.has_warned_of_truncation, true) {
             tracing::warn!(
                 endpoints = record.key(),
@@ -369,38 +375,44 @@ impl<'a> Reflector<'a> {
     }
 
     fn take_events(&mut self, splitter: &mut Splitter, mut chunk: &[u8]) -> Result<()> {
+        let mut parser = Parser::new();
         while let Some(text) = splitter.next(&mut chunk)? {
-            let event = json::parse(self.store.query.resource, text)?;
-            let object = &event["object"];
-            match event["type"].as_str() {
-                Some(kind @ ("ADDED" | "MODIFIED")) => {
-                    let counter = if kind == "ADDED" {
-                        &self.added
-                    } else {
-                        &self.updated
-                    };
-                    counter.fetch_add(1, Relaxed);
-                    let record = self.record(object)?;
-                    self.store.lock().insert(record);
-                }
-                Some("DELETED") => {
-                    self.deleted.fetch_add(1, Relaxed);
-                    self.store.lock().remove(&read::key(&object["metadata"]));
-                }
-                Some("BOOKMARK") => {}
-                Some("ERROR") => {
-                    let (code, message) = (object.number("code"), object.text("message"));
-                    return Err(Error {
-                        status: code.try_into().ok(),
-                        ..format!("the server sent error {code}: {message:.300}").into()
-                    });
-                }
-                _ => return Err("the answer is not a stream of watch events".into()),
-            }
-            if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
-                version.clone_into(&mut self.version);
-            }
+            parser.read(text, |event| self.take_event(event))??;
             self.backoff.reset();
+        }
+        Ok(())
+    }
+
+    fn take_event(&mut self, event: Json<'_>) -> Result<()> {
+        let object = event.get("object");
+        let metadata = object.get("metadata");
+        match event.str("type") {
+            kind @ ("ADDED" | "MODIFIED") => {
+                let counter = if kind == "ADDED" {
+                    &self.added
+                } else {
+                    &self.updated
+                };
+                counter.fetch_add(1, Relaxed);
+                let record = self.record(object)?;
+                self.store.lock().insert(record);
+            }
+            "DELETED" => {
+                self.deleted.fetch_add(1, Relaxed);
+                self.store.lock().remove(&read::key(metadata));
+            }
+            "BOOKMARK" => {}
+            "ERROR" => {
+                let (code, message) = (object.number("code"), object.str("message"));
+                return Err(Error {
+                    status: code.try_into().ok(),
+                    ..format!("the server sent error {code}: {message:.300}").into()
+                });
+            }
+            _ => return Err("the answer is not a stream of watch events".into()),
+        }
+        if let Some(version) = metadata.get("resourceVersion").as_str() {
+            version.clone_into(&mut self.version);
         }
         Ok(())
     }

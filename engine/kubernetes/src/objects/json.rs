@@ -1,214 +1,145 @@
-//! Splits a streamed list or watch response into objects, and parses each without the fields that
-//! no label needs. It streams because a list of all pods can be gigabytes.
+//! Parses the JSON of one object into simd-json's tape, and reads values from it without copying.
 
-use super::resource::Resource;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
-use std::fmt;
+use simd_json::{Buffers, Node, StaticNode, Tape};
+use std::borrow::Cow;
 
-/// The size limit for one object: ten times etcd's default limit.
-pub(crate) const OBJECT_BYTES_MAX: usize = 16 << 20;
+/// The deepest nesting that is accepted: more than the 10,000 levels of Go's JSON.
+const DEPTH_MAX: usize = 16_384;
+/// The same for a copy, which is made and read recursively.
+const COPY_DEPTH_MAX: usize = 100;
 
-/// Incrementally extracts the JSON objects at one nesting depth of a byte stream.
-#[derive(Default)]
-pub(crate) struct Splitter {
-    object_depth: usize,
-    depth: usize,
-    is_in_array: bool,
-    is_in_object: bool,
-    is_in_string: bool,
-    is_escaped: bool,
-    object: Vec<u8>,
-    /// The input outside the extracted objects, such as a list's `metadata`.
-    envelope: Vec<u8>,
+/// Buffers that grow to several times the largest object, so keep them only while objects arrive.
+pub(crate) struct Parser {
+    buffers: Buffers,
+    tape: Tape<'static>,
 }
 
-impl Splitter {
-    /// Creates a splitter for a list: `{"metadata": {..}, "items": [{..}, {..}]}`.
-    pub(crate) fn of_list() -> Self {
+impl Parser {
+    pub(crate) fn new() -> Self {
         Self {
-            object_depth: 2,
-            ..Self::default()
+            buffers: Buffers::with_max_depth(0, DEPTH_MAX),
+            tape: Tape(Vec::new()),
         }
     }
 
-    /// Creates a splitter for a watch, which is a stream of event objects.
-    pub(crate) fn of_watch() -> Self {
-        Self {
-            is_in_array: true,
-            ..Self::default()
-        }
-    }
-
-    /// Consumes `input` up to the end of the next object and returns that object, or `None` if more
-    /// input is needed.
-    pub(crate) fn next(&mut self, input: &mut &[u8]) -> Result<Option<&[u8]>, String> {
-        if self.object.len().max(self.envelope.len()) > OBJECT_BYTES_MAX {
-            return Err(format!("an object has more than {OBJECT_BYTES_MAX} bytes"));
-        }
-        while !self.is_in_object {
-            let Some(&byte) = input.split_off_first() else {
-                return Ok(None);
-            };
-            self.scan_envelope(byte)?;
-        }
-        let end = input
-            .iter()
-            .position(|byte| self.step(*byte) && self.depth == self.object_depth);
-        let (part, rest) = input.split_at(end.map_or(input.len(), |end| end + 1));
-        self.object.extend_from_slice(part);
-        *input = rest;
-        self.is_in_object = end.is_none();
-        Ok(end.map(|_| self.object.as_slice()))
-    }
-
-    fn scan_envelope(&mut self, byte: u8) -> Result<(), String> {
-        if self.is_in_array && self.depth == self.object_depth {
-            match byte {
-                b'{' => {
-                    self.is_in_object = true;
-                    self.object.clear();
-                    self.object.push(byte);
-                }
-                b']' if self.depth > 0 => {
-                    self.is_in_array = false;
-                    self.envelope.push(byte);
-                }
-                b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
-                _ => return Err("the answer is not the JSON of Kubernetes objects".into()),
-            }
-        } else {
-            self.is_in_array = byte == b'[' && !self.is_in_string && self.depth == 1;
-            self.envelope.push(byte);
-        }
-        self.step(byte);
-        Ok(())
-    }
-
-    /// Tracks string and nesting state. Returns whether `byte` closes an object or an array.
-    #[inline(always)]
-    fn step(&mut self, byte: u8) -> bool {
-        if self.is_in_string {
-            self.is_in_string = self.is_escaped || byte != b'"';
-            self.is_escaped = !self.is_escaped && byte == b'\\';
-            return false;
-        }
-        match byte {
-            b'"' => self.is_in_string = true,
-            b'{' | b'[' => self.depth += 1,
-            b'}' | b']' => {
-                self.depth = self.depth.saturating_sub(1);
-                return true;
-            }
-            _ => {}
-        }
-        false
-    }
-
-    /// Returns the list's `metadata`. Call it after the whole body has been consumed.
-    pub(crate) fn list_metadata(&self) -> Result<Value, String> {
-        let list: Value = serde_json::from_slice(&self.envelope)
-            .map_err(|cause| format!("the list is incomplete or not JSON: {cause}"))?;
-        match list.get("items").is_some() && list["metadata"]["resourceVersion"].is_string() {
-            true => Ok(list["metadata"].clone()),
-            false => Err("the answer is not a list of Kubernetes objects".into()),
-        }
+    /// Parses `text`, which it overwrites, and returns what `read` makes of it.
+    pub(crate) fn read<T>(
+        &mut self,
+        text: &mut [u8],
+        read: impl FnOnce(Json<'_>) -> T,
+    ) -> Result<T, String> {
+        let mut tape = std::mem::replace(&mut self.tape, Tape(Vec::new())).reset();
+        simd_json::fill_tape(text, &mut self.buffers, &mut tape)
+            .map_err(|cause| format!("an object is not valid: {cause}"))?;
+        let result = read(Json(&tape.0));
+        self.tape = tape.reset();
+        Ok(result)
     }
 }
 
-/// Parses an object or an event.
-pub(crate) fn parse(resource: Resource, text: &[u8]) -> Result<Value, String> {
-    let pruned = Pruned {
-        keeps_spec: Resource::MONITORS.contains(&resource),
-        keeps_data: resource.has_data(),
-    };
-    let value = pruned.deserialize(&mut serde_json::Deserializer::from_slice(text));
-    value.map_err(|cause| format!("an object is not valid: {cause}"))
-}
+/// A value, with all that it contains. One that is missing, or of another type, reads as empty.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Json<'a>(&'a [Node<'a>]);
 
-/// A deserialiser that keeps only the JSON keys that are needed to build records (module `read`)
-/// and to handle watch events.
-#[derive(Clone, Copy)]
-struct Pruned {
-    keeps_spec: bool,
-    keeps_data: bool,
-}
-
-fn is_kept_in_part(key: &str) -> bool {
-    matches!(
-        key,
-        "object"
-            | "metadata"
-            | "ownerReferences"
-            | "spec"
-            | "status"
-            | "conditions"
-            | "containers"
-            | "initContainers"
-            | "containerStatuses"
-            | "initContainerStatuses"
-    )
-}
-
-#[rustfmt::skip]
-fn is_kept_whole(key: &str) -> bool {
-    matches!(
-        key,
-        "type" | "code" | "message" | "kind" | "name" | "namespace" | "uid" | "resourceVersion"
-            | "labels" | "annotations" | "controller" | "nodeName" | "image" | "ports" | "podIP"
-            | "hostIP" | "phase" | "containerID" | "providerID" | "addresses" | "daemonEndpoints"
-            | "clusterIP" | "externalName" | "loadBalancerIP" | "loadBalancer" | "ipFamilies"
-            | "ipFamilyPolicy" | "subsets" | "addressType" | "endpoints" | "ingressClassName"
-            | "tls" | "rules"
-    )
-}
-
-impl<'de> DeserializeSeed<'de> for Pruned {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Pruned {
-    type Value = Value;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("an object, a list or a string")
+impl<'a> Json<'a> {
+    /// The value of `key` in an object.
+    pub(crate) fn get(self, key: &str) -> Self {
+        let found = self.members().find(|(have, _)| *have == key);
+        found.map_or_else(Self::default, |(_, value)| value)
     }
 
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Value, E> {
-        Ok(text.into())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut kept = Vec::new();
-        while let Some(item) = items.next_element_seed(self)? {
-            kept.push(item);
+    pub(crate) fn as_str(self) -> Option<&'a str> {
+        match self.0.first() {
+            Some(Node::String(text)) => Some(text),
+            _ => None,
         }
-        Ok(Value::Array(kept))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let mut kept = Map::new();
-        while let Some(key) = entries.next_key::<String>()? {
-            if is_kept_whole(&key)
-                || (self.keeps_spec && key == "spec")
-                || (self.keeps_data && key == "data")
-            {
-                kept.insert(key, entries.next_value()?);
-            } else if is_kept_in_part(&key) {
-                kept.insert(key, entries.next_value_seed(self)?);
-            } else {
-                entries.next_value::<IgnoredAny>()?;
+    /// The string that an object has for `key`.
+    pub(crate) fn str(self, key: &str) -> &'a str {
+        self.get(key).as_str().unwrap_or_default()
+    }
+
+    /// The string, number or boolean that an object has for `key`, as text.
+    pub(crate) fn text(self, key: &str) -> Cow<'a, str> {
+        match self.get(key).0.first() {
+            Some(Node::String(text)) => Cow::Borrowed(text),
+            Some(Node::Static(value)) if *value != StaticNode::Null => value.to_string().into(),
+            _ => Cow::default(),
+        }
+    }
+
+    /// The whole number that an object has for `key`.
+    pub(crate) fn number(self, key: &str) -> u64 {
+        self.text(key).parse().unwrap_or(0)
+    }
+
+    pub(crate) fn is_null(self) -> bool {
+        matches!(self.0.first(), None | Some(Node::Static(StaticNode::Null)))
+    }
+
+    /// The items of the array that an object has for `key`.
+    pub(crate) fn items(self, key: &str) -> impl Iterator<Item = Self> + Clone + use<'a> {
+        match self.get(key).0 {
+            [Node::Array { .. }, items @ ..] => Values(items),
+            _ => Values(&[]),
+        }
+    }
+
+    /// The entries of the map of strings that an object has for `key`, sorted by their keys.
+    pub(crate) fn entries(self, key: &str) -> Vec<(&'a str, &'a str)> {
+        let members = self.get(key).members();
+        let entries = members.map(|(key, value)| (key, value.as_str().unwrap_or_default()));
+        let mut entries = Vec::from_iter(entries);
+        entries.sort_by_key(|(key, _)| *key);
+        entries
+    }
+
+    fn members(self) -> impl Iterator<Item = (&'a str, Self)> {
+        let mut values = match self.0 {
+            [Node::Object { .. }, members @ ..] => Values(members),
+            _ => Values(&[]),
+        };
+        std::iter::from_fn(move || Some((values.next()?.as_str()?, values.next()?)))
+    }
+
+    /// A copy that owns its contents. What is nested deeper than any setting is null in it.
+    pub(crate) fn to_value(self) -> serde_json::Value {
+        self.copy(COPY_DEPTH_MAX)
+    }
+
+    fn copy(self, depth: usize) -> serde_json::Value {
+        let inner = |value: Self| value.copy(depth - 1);
+        match self.0 {
+            _ if depth == 0 => serde_json::Value::Null,
+            [] | [Node::Static(StaticNode::Null), ..] => serde_json::Value::Null,
+            [Node::Static(StaticNode::Bool(value)), ..] => (*value).into(),
+            [Node::Static(StaticNode::I64(value)), ..] => (*value).into(),
+            [Node::Static(StaticNode::U64(value)), ..] => (*value).into(),
+            [Node::Static(StaticNode::F64(value)), ..] => (*value).into(),
+            [Node::String(text), ..] => (*text).into(),
+            [Node::Array { .. }, items @ ..] => Values(items).map(inner).collect(),
+            [Node::Object { .. }, ..] => {
+                let members = self.members();
+                members.map(|(key, value)| (key, inner(value))).collect()
             }
         }
-        Ok(Value::Object(kept))
+    }
+}
+
+/// Values that follow each other on the tape.
+#[derive(Clone)]
+struct Values<'a>(&'a [Node<'a>]);
+
+impl<'a> Iterator for Values<'a> {
+    type Item = Json<'a>;
+
+    fn next(&mut self) -> Option<Json<'a>> {
+        let len = match self.0.first()? {
+            Node::Object { count, .. } | Node::Array { count, .. } => 1 + count,
+            _ => 1,
+        };
+        self.0.split_off(..len).map(Json)
     }
 }
 
@@ -216,47 +147,50 @@ impl<'de> Visitor<'de> for Pruned {
 mod tests {
     use super::*;
 
-    const ITEMS: [&str; 2] = [r#"{"a":"}\"]\\","b":[{},[]]}"#, "{}"];
-
-    fn list() -> String {
-        let metadata = r#"{"resourceVersion":"7","x":{"y":[{}]}}"#;
-        format!(
-            r#"{{"kind":"[{{","items": [{}],"metadata":{metadata}}}"#,
-            ITEMS.join(",\n ")
-        )
+    fn read<T>(text: &str, read: impl FnOnce(Json<'_>) -> T) -> Result<T, String> {
+        Parser::new().read(&mut text.as_bytes().to_vec(), read)
     }
 
-    fn split(text: &str, piece_bytes: usize) -> Result<Vec<String>, String> {
-        let (mut splitter, mut items) = (Splitter::of_list(), Vec::new());
-        for mut piece in text.as_bytes().chunks(piece_bytes) {
-            while let Some(item) = splitter.next(&mut piece)? {
-                items.push(String::from_utf8_lossy(item).into_owned());
+    #[test]
+    fn values_are_found_behind_nested_ones_and_missing_ones_are_empty() {
+        let text = r#"{"a": {"n": 1, "l": [{}, [2]]}, "l": [{"s": "x\n"}, {"s": "\u00e9"}],
+            "n": 80, "t": true, "z": null, "m": {"b": "2", "a": "1"}}"#;
+        let check = |object: Json<'_>| {
+            assert!(object.items("l").map(|one| one.str("s")).eq(["x\n", "é"]));
+            assert_eq!(object.entries("m"), [("a", "1"), ("b", "2")]);
+            assert_eq!((object.number("n"), &*object.text("t")), (80, "true"));
+            for key in ["z", "missing"] {
+                assert!(object.get(key).is_null() && object.get(key).get("a").is_null());
+                assert!(object.text(key).is_empty() && object.entries(key).is_empty());
+                assert_eq!(object.items(key).count(), 0);
             }
-        }
-        splitter.list_metadata().map(|_| items)
+            assert_eq!((object.str("n"), object.items("a").count()), ("", 0));
+        };
+        read(text, check).unwrap();
     }
 
     #[test]
-    fn a_list_gives_its_items_however_it_arrives_and_no_part_of_it_is_a_list() {
-        let list = list();
-        for bytes in 1..list.len() {
-            assert_eq!(split(&list, bytes).unwrap(), ITEMS);
-            assert!(split(&list[..bytes], 7).is_err());
-        }
+    fn a_copy_equals_what_serde_reads() {
+        let text = r#"{"b": [1, -1, 0.5, 1e30, 100000000000000000000, null], "a": {"": false}}"#;
+        let expected: serde_json::Value = serde_json::from_str(text).unwrap();
+        assert_eq!(read(text, |object| object.to_value()), Ok(expected));
     }
 
     #[test]
-    fn other_answers_are_not_taken_for_an_empty_list() {
-        for text in [
-            "",
-            "{}",
-            "[]",
-            "}}]",
-            "<html>",
-            r#"{"items":[1]}"#,
-            r#"{"items":[]}"#,
-        ] {
-            assert!(split(text, 3).is_err(), "{text}");
+    fn an_object_is_read_however_deep_a_server_lets_it_be() {
+        let deep = [r#"{"f":"#.repeat(10_000), "1".into(), "}".repeat(10_000)].concat();
+        let text = format!(r#"{{"managedFields": {deep}, "name": "a"}}"#);
+        assert_eq!(read(&text, |one| one.str("name").to_owned()).unwrap(), "a");
+        let copy = read(&text, |one| one.to_value().to_string()).unwrap();
+        let copy: serde_json::Value = serde_json::from_str(&copy).unwrap();
+        assert_eq!(copy["name"], "a");
+    }
+
+    #[test]
+    fn broken_and_deeply_nested_objects_are_refused() {
+        let deep = ["[".repeat(100_000), "]".repeat(100_000)].concat();
+        for text in ["", "{", r#"{"a": }"#, r#"{"a": "\x"}"#, &deep] {
+            assert!(read(text, |_| ()).is_err(), "{text:.20}");
         }
     }
 }

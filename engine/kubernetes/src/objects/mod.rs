@@ -8,5 +8,6 @@ mod labels;
 pub(crate) mod read;
 pub(crate) mod record;
 pub(crate) mod resource;
+pub(crate) mod splitter;
 pub(crate) mod table;
 pub(crate) mod view;

@@ -33,7 +33,7 @@ impl View {
         let before = self.list.revision();
         let mut added = self.remove_outdated(table);
         self.join_again(related);
-        added.sort_unstable_by_key(|record| record.serial);
+        added.sort_by_cached_key(|record| record.serial);
         for record in added {
             if !related.tables.is_empty() || related.attaches_job {
                 self.list.push(Arc::new(Joined::new(&record, related)));
@@ -93,6 +93,7 @@ fn record_of(object: &dyn Object) -> Option<&Record> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::json::{Json, Parser};
     use super::super::read;
     use super::super::record::Writer;
     use super::super::resource::Resource;
@@ -108,7 +109,9 @@ mod tests {
             "spec": {"nodeName": (name % 5).to_string(), "containers": [{"name": "c"}]},
             "status": {"podIP": "10.0.0.1"},
         });
-        let record = table.deduplicate(read::record(resource, &object, &mut Writer::default()));
+        let read = |object: Json<'_>| read::record(resource, object, &mut Writer::default());
+        let record = Parser::new().read(&mut object.to_string().into_bytes(), read);
+        let record = table.deduplicate(record.expect("it is valid"));
         table.insert(record);
     }
 
