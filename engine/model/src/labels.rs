@@ -4,6 +4,8 @@ mod packed;
 
 pub use packed::Labels;
 
+use std::cmp::Ordering;
+
 /// A label value during relabelling. It can be a placeholder for one of the target's labels, so
 /// that many targets can share the result.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -178,9 +180,23 @@ impl LabelsBuilder {
     }
 
     fn find(&self, name: &str) -> Result<usize, usize> {
-        self.entries
-            .binary_search_by(|(have, _)| have.as_str().cmp(name))
+        let order = |(have, _): &(String, Value)| compare(have.as_bytes(), name.as_bytes());
+        self.entries.binary_search_by(order)
     }
+}
+
+/// Like `Ord::cmp`. Names are short, so that a call of `memcmp` would take most of the time.
+#[inline]
+fn compare(mut a: &[u8], mut b: &[u8]) -> Ordering {
+    while let (Some((x, a_rest)), Some((y, b_rest))) =
+        (a.split_first_chunk(), b.split_first_chunk())
+    {
+        if x != y {
+            return u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y));
+        }
+        (a, b) = (a_rest, b_rest);
+    }
+    a.iter().cmp(b)
 }
 
 impl From<&Labels> for LabelsBuilder {
@@ -191,6 +207,19 @@ impl From<&Labels> for LabelsBuilder {
         Self {
             entries: entries.collect(),
             spare: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn names_compare_as_strings_do(common in "_{0,17}", a in "[abé]{0,9}", b in "[abé]{0,9}") {
+            let (a, b) = (common.clone() + &a, common + &b);
+            assert_eq!(compare(a.as_bytes(), b.as_bytes()), a.cmp(&b));
         }
     }
 }

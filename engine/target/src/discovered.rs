@@ -1,10 +1,10 @@
 //! A discovered target, and its label set before relabelling.
 
 use super::{Histograms, INTERVAL, METRICS_PATH, PARAM_PREFIX, SCHEME, TIMEOUT};
-use crate::objects::{LabelWriter, Object, ObjectTarget};
+use crate::objects::{LabelWriter, Object, ObjectTarget, Wanted};
 use ringscrape_config::{ScrapeConfig, format_duration};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 /// A target before relabelling. Its full label set is built on demand, since it is rarely needed
 /// and mostly the same for all targets of a job.
@@ -29,11 +29,12 @@ impl Discovered {
     }
 
     pub(crate) fn of_object(object: &Arc<dyn Object>, index: usize) -> Self {
-        static EMPTY: LazyLock<Labels> = LazyLock::new(Labels::default);
+        // One for each thread, or they would contend for its reference count.
+        thread_local!(static EMPTY: Labels = Labels::default());
         let object = object.clone();
         Self {
             object: Some(Arc::new(ObjectTarget { object, index })),
-            ..Self::of_group(&EMPTY, &EMPTY)
+            ..EMPTY.with(|empty| Self::of_group(empty, empty))
         }
     }
 
@@ -45,19 +46,25 @@ impl Discovered {
     /// The discovered labels, and the job's defaults for those that are missing.
     pub(super) fn builder(&self, config: &ScrapeConfig) -> LabelsBuilder {
         let mut labels = LabelsBuilder::new();
-        self.write_labels(&Defaults::of(config), &mut labels);
+        self.write_labels(&Defaults::of(config), Wanted::All, &mut labels);
         labels
     }
 
-    /// Like `builder`, but replaces the contents of `labels`.
-    pub(super) fn write_labels(&self, defaults: &Defaults, labels: &mut LabelsBuilder) {
+    /// Like `builder`, but replaces the contents of `labels`. An object leaves out those that are
+    /// not `wanted`.
+    pub(super) fn write_labels(
+        &self,
+        defaults: &Defaults,
+        wanted: Wanted<'_>,
+        labels: &mut LabelsBuilder,
+    ) {
         labels.clear();
         let defaults = || defaults.0.iter().map(|(name, value)| (&**name, &**value));
         for (name, value) in defaults().chain(self.group.iter()).chain(self.own.iter()) {
             labels.set_text(name, value);
         }
         if let Some(ObjectTarget { object, index }) = self.object.as_deref() {
-            let mut out = LabelWriter::new(labels, None);
+            let mut out = LabelWriter::new(labels, wanted);
             object.write_labels(*index, &mut out);
             if out.may_have_removed_default() {
                 for (name, value) in defaults() {

@@ -20,6 +20,7 @@ mod objects;
 mod outcome;
 mod parallel;
 mod prefilter;
+mod read_labels;
 mod relabeller;
 mod sample;
 mod set;

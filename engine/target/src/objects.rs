@@ -5,6 +5,7 @@
 //! most of them. Here the labels exist only while a target is relabelled or shown.
 
 use crate::META_PREFIX;
+use crate::read_labels::ReadLabels;
 use ringscrape_model::labels::{LabelsBuilder, Value};
 use std::any::Any;
 use std::borrow::Cow;
@@ -12,6 +13,9 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Few names of labels are longer.
+const NAME_BYTES: usize = 128;
 
 /// An immutable discovery object that yields targets, such as one version of a pod.
 pub trait Object: Any + Send + Sync {
@@ -26,21 +30,29 @@ pub trait Object: Any + Send + Sync {
     fn is_common(&self, label: &str) -> bool;
 }
 
-/// Collects a target's labels, either all of them or only the named ones.
+/// Which of a target's labels are needed.
+pub(crate) enum Wanted<'a> {
+    All,
+    Named(&'a [String]),
+    /// All but the `__meta_*` labels that no rule reads.
+    Read(&'a mut ReadLabels),
+}
+
+/// Collects the labels of a target that are needed.
 pub struct LabelWriter<'a> {
     labels: &'a mut LabelsBuilder,
-    only: Option<&'a [String]>,
+    wanted: Wanted<'a>,
     /// Reused for each label's name.
     name: Vec<u8>,
     may_have_removed_default: bool,
 }
 
 impl<'a> LabelWriter<'a> {
-    pub(crate) fn new(labels: &'a mut LabelsBuilder, only: Option<&'a [String]>) -> Self {
+    pub(crate) fn new(labels: &'a mut LabelsBuilder, wanted: Wanted<'a>) -> Self {
         Self {
             labels,
-            only,
-            name: Vec::new(),
+            wanted,
+            name: Vec::with_capacity(NAME_BYTES),
             may_have_removed_default: false,
         }
     }
@@ -59,15 +71,21 @@ impl<'a> LabelWriter<'a> {
                 .try_rfold(wanted.as_bytes(), |rest, part| rest.strip_suffix(*part));
             rest.is_some_and(<[u8]>::is_empty)
         };
-        if self.only.is_none_or(|only| only.iter().any(is_name)) {
-            self.name.clear();
-            name.iter().for_each(|part| self.name.extend(*part));
-            let valid = str::from_utf8(&self.name);
-            let name = valid.map_or_else(|_| String::from_utf8_lossy(&self.name), Cow::Borrowed);
-            let value = value();
-            self.may_have_removed_default |= value.is_empty() && !name.starts_with(META_PREFIX);
-            self.labels.set(&name, Value::Text(value));
+        if matches!(self.wanted, Wanted::Named(names) if !names.iter().any(is_name)) {
+            return;
         }
+        self.name.clear();
+        name.iter().for_each(|part| self.name.extend(*part));
+        if let Wanted::Read(read) = &mut self.wanted
+            && !read.contains(&self.name)
+        {
+            return;
+        }
+        let valid = str::from_utf8(&self.name);
+        let name = valid.map_or_else(|_| String::from_utf8_lossy(&self.name), Cow::Borrowed);
+        let value = value();
+        self.may_have_removed_default |= value.is_empty() && !name.starts_with(META_PREFIX);
+        self.labels.set(&name, Value::Text(value));
     }
 }
 

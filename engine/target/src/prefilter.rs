@@ -2,7 +2,7 @@
 //! as a pod) without building all their labels.
 
 use crate::META_PREFIX;
-use crate::objects::{LabelWriter, Object};
+use crate::objects::{LabelWriter, Object, Wanted};
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::{Action, Limit, RuleConfig, Rules, Verdict};
 use ringscrape_model::selector::Selector;
@@ -41,7 +41,8 @@ impl Prefilter {
         for (sources, rule) in &self.0 {
             let is_kept = |target: &usize| {
                 let mut labels = LabelsBuilder::new();
-                object.write_labels(*target, &mut LabelWriter::new(&mut labels, Some(sources)));
+                let mut out = LabelWriter::new(&mut labels, Wanted::Named(sources));
+                object.write_labels(*target, &mut out);
                 // If the limit is passed, leave it to the full relabelling to report that.
                 let limit = Limit::of_target(&labels);
                 rule.apply_within(&mut labels, limit) != Ok(Verdict::Drop)

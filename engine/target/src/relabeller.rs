@@ -2,8 +2,10 @@
 
 use crate::compact::Sharing;
 use crate::discovered::Defaults;
+use crate::objects::Wanted;
 use crate::outcome::{Large, Outcome};
 use crate::prefilter::Prefilter;
+use crate::read_labels::ReadLabels;
 use crate::{
     ADDRESS, CompactTarget, Discovered, Histograms, INTERVAL, Identity, METRICS_PATH, Object,
     PARAM_PREFIX, RESERVED_PREFIX, SCHEME, TIMEOUT, Target, TargetUrl, UNIX_SOCKET, ZONE, place,
@@ -28,6 +30,16 @@ pub(crate) struct Form {
     pub(crate) keeps_equal: bool,
 }
 
+/// How much an attempt at a target takes into account.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// Only the discovered labels that can affect it.
+    ReadLabels,
+    AllLabels,
+    /// All labels, and a large target is kept.
+    KeepLarge,
+}
+
 /// Relabels the targets of one job on one thread.
 pub(crate) struct Relabeller<'a> {
     config: &'a Arc<ScrapeConfig>,
@@ -35,6 +47,7 @@ pub(crate) struct Relabeller<'a> {
     sharing: Sharing,
     defaults: Defaults,
     prefilter: Option<Prefilter>,
+    read: ReadLabels,
     /// Reused, so that most labels need no allocation.
     labels: LabelsBuilder,
 }
@@ -47,18 +60,25 @@ impl<'a> Relabeller<'a> {
             sharing,
             defaults: Defaults::of(config),
             prefilter: None,
+            read: ReadLabels::new(&config.relabel_configs),
             labels: LabelsBuilder::new(),
         }
     }
 
     /// Relabels a target, but does not keep a large one.
     pub(crate) fn target(&mut self, discovered: &Discovered) -> Outcome {
-        self.relabel(discovered, false)
+        match self.relabel(discovered, Pass::ReadLabels) {
+            // The limits on size grow with all that was discovered.
+            Outcome::Failed(_) | Outcome::Large(_) if discovered.object.is_some() => {
+                self.relabel(discovered, Pass::AllLabels)
+            }
+            outcome => outcome,
+        }
     }
 
     /// Relabels a target. The outcome is never `Large`.
     pub(crate) fn large_target(&mut self, discovered: &Discovered) -> Outcome {
-        self.relabel(discovered, true)
+        self.relabel(discovered, Pass::KeepLarge)
     }
 
     /// Relabels all targets of an object.
@@ -81,11 +101,15 @@ impl<'a> Relabeller<'a> {
         }
     }
 
-    fn relabel(&mut self, discovered: &Discovered, keeps_large: bool) -> Outcome {
+    fn relabel(&mut self, discovered: &Discovered, pass: Pass) -> Outcome {
         let (config, labels) = (self.config, &mut self.labels);
         let failed =
             |reason: &str| Outcome::failed(discovered, &shortened(reason, REASON_BYTES_MAX));
-        discovered.write_labels(&self.defaults, labels);
+        let wanted = match pass {
+            Pass::ReadLabels => Wanted::Read(&mut self.read),
+            Pass::AllLabels | Pass::KeepLarge => Wanted::All,
+        };
+        discovered.write_labels(&self.defaults, wanted, labels);
         let discovered_bytes = size::discovered_bytes(discovered, labels);
         let limit = Limit::of_target(labels);
         match config.relabel_configs.apply_within(labels, limit) {
@@ -101,7 +125,7 @@ impl<'a> Relabeller<'a> {
             *reason = shortened(reason, REASON_BYTES_MAX).into_owned();
         }
         match size::added_bytes(&target, discovered_bytes) {
-            Ok(added_bytes @ 1..) if !keeps_large => {
+            Ok(added_bytes @ 1..) if pass != Pass::KeepLarge => {
                 return Outcome::Large(Arc::new(Large {
                     discovered: target.discovered,
                     common_key: target.common_key,

@@ -177,6 +177,64 @@ impl Object for Pod {
     }
 }
 
+/// An object with one target that has these labels.
+struct Labelled(Vec<(&'static str, String)>);
+
+impl Object for Labelled {
+    fn target_count(&self) -> usize {
+        1
+    }
+
+    fn write_labels(&self, _: usize, out: &mut LabelWriter<'_>) {
+        for (name, value) in &self.0 {
+            out.set(&[name.as_bytes()], &|| value.clone());
+        }
+    }
+
+    fn is_common(&self, _: &str) -> bool {
+        false
+    }
+}
+
+#[test]
+fn an_object_gives_the_target_of_its_labels_whichever_the_rules_read() {
+    let labels = [
+        ("__address__", "h:1".to_owned()),
+        ("__meta_a", "1".to_owned()),
+        ("__meta_b", "1".to_owned()),
+        ("__meta_long", "l".repeat(30_000)),
+        ("__meta_unread", "u".repeat(200_000)),
+        ("own", "o".to_owned()),
+    ];
+    let mut list = ObjectList::default();
+    list.push(Arc::new(Labelled(labels.to_vec())));
+    let objects = Arc::new(TargetGroup {
+        objects: Some(Arc::new(list)),
+        ..TargetGroup::default()
+    });
+    let pairs = Vec::from_iter(labels.iter().map(|(name, value)| (*name, &**value)));
+    let long = ["__meta_long"; 8].join(", ");
+    for rule in [
+        "{source_labels: [__meta_a], target_label: a}",
+        "{action: labelmap, regex: '__meta_([ab])'}",
+        "{action: keepequal, source_labels: [__meta_a], target_label: __meta_b}",
+        "{if: '{__meta_b=\"1\"}', target_label: a, replacement: x}",
+        "{dialect: vmagent, target_label: a, replacement: '{{__meta_a}}'}",
+        "{action: keep_if_equal, source_labels: [__meta_a, __meta_b]}",
+        // This is within the limits only because of the label that no rule reads.
+        &format!("{{source_labels: [{long}], target_label: a}}"),
+    ] {
+        let targets_of = |group: Arc<TargetGroup>| {
+            let (mut set, text) = (TargetSet::default(), format!("  relabel_configs: [{rule}]"));
+            set.update(&job(&text), Identity::Labels, &[group], 1);
+            by_key(&set)
+        };
+        let expected = targets_of(group(&pairs, &["h:1"]));
+        assert_eq!(expected.len(), 1, "{rule}");
+        assert!(targets_of(objects.clone()) == expected, "{rule}");
+    }
+}
+
 #[test]
 fn only_what_has_changed_is_relabelled_and_reported() {
     const COUNT: usize = IN_PLACE_MAX + 1;
