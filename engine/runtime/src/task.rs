@@ -9,6 +9,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+/// With this, a thread gets a fifth of a core that an ordinary one wants too.
+const NICENESS: i32 = 6;
+
 /// A task that stays on its thread.
 pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -43,6 +46,25 @@ pub fn blocking<T: Send + 'static>(
     result
 }
 
+/// Runs `work` on a thread called `name` that gives way to the process's other threads, as do those
+/// that it starts. Blocks until it is done.
+#[doc(hidden)]
+pub fn with_low_priority<T: Send>(name: &str, work: impl Fn() -> T + Sync) -> T {
+    // A thread cannot raise its priority again, so this takes a new one.
+    let lowered = || {
+        // If that is refused, the work is done all the same.
+        let _ = rustix::process::nice(NICENESS);
+        work()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name(name.into());
+        match thread.spawn_scoped(scope, lowered).map(|one| one.join()) {
+            Ok(result) => result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => work(),
+        }
+    })
+}
+
 /// Like `Runtime::block_on`, but compiled only once for all types of future.
 pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     fn erased(runtime: &Runtime, future: Pin<&mut dyn Future<Output = ()>>) {
@@ -53,4 +75,17 @@ pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     let mut output = None;
     erased(runtime, pin!(async { output = Some(future.await) }));
     output.expect("BUG: block_on returned before its future finished")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_work_and_its_threads_get_the_low_priority() {
+        let niceness = || rustix::process::getpriority_process(None).unwrap();
+        let before = niceness();
+        let within = with_low_priority("test", || std::thread::spawn(niceness).join().unwrap());
+        assert_eq!((niceness(), within), (before, (before + NICENESS).min(19)));
+    }
 }

@@ -4,15 +4,16 @@ use super::unstable::Unstable;
 use crate::config::{ScrapeConfig, settings_hash};
 use crate::discovery::TargetGroup;
 use crate::labels::Labels;
+use crate::task;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
 use ringscrape_shard::mailbox::ForcedError;
-use ringscrape_target::{CompactTarget, Identity, IndexChanges, Prepared, TargetSet};
+use ringscrape_target::{CompactTarget, Identity, IndexChanges, Keys, Prepared, TargetSet};
 use std::sync::{Arc, LazyLock};
 use tracing::{info, warn};
 
-/// Freeing more targets than this would delay the control loop.
-const FREED_HERE_MAX: usize = 20_000;
+/// Relabelling or freeing more targets than this would delay other work.
+const FEW_TARGETS_MAX: usize = 20_000;
 
 /// The hash by which nodes compare a job's settings. Nodes that compute target keys differently
 /// must not share the job, so their hashes differ too.
@@ -41,10 +42,20 @@ fn threads() -> usize {
 
 /// Drops `found`, on another thread if it belongs to a job with many targets.
 fn free(found: impl Send + 'static, target_count: usize) {
-    if target_count > FREED_HERE_MAX {
+    if target_count > FEW_TARGETS_MAX {
         // If the thread cannot be started, the targets are dropped here.
         let thread = std::thread::Builder::new().name("relabel".into());
         let _ = thread.spawn(move || drop(found));
+    }
+}
+
+/// The keys of a version's targets. It may be the last to hold them.
+pub(super) struct FoundKeys(pub(super) Keys);
+
+impl Drop for FoundKeys {
+    fn drop(&mut self) {
+        let count = self.0.targets_held();
+        free(std::mem::take(&mut self.0), count);
     }
 }
 
@@ -64,7 +75,17 @@ impl Basis {
         }
     }
 
+    /// Relabels in the background. With many targets that takes all cores for seconds, so it gives
+    /// way to scrapes and pages.
     pub(super) fn prepare(&self, groups: &[Arc<TargetGroup>]) -> Prepared {
+        let counts = groups.iter().map(|group| group.target_count());
+        match counts.sum::<usize>() > FEW_TARGETS_MAX {
+            true => task::with_low_priority("relabel", || self.prepare_at_once(groups)),
+            false => self.prepare_at_once(groups),
+        }
+    }
+
+    fn prepare_at_once(&self, groups: &[Arc<TargetGroup>]) -> Prepared {
         (self.found).prepare(&self.config, self.identity, groups, threads())
     }
 
@@ -134,6 +155,10 @@ impl Version {
         free(std::mem::replace(&mut self.found, found), count);
     }
 
+    pub(super) fn keys(&self) -> FoundKeys {
+        FoundKeys(Keys::new(self.found.list()))
+    }
+
     /// A target with these labels.
     pub(super) fn with_labels(&self, labels: &Labels) -> Option<&Arc<CompactTarget>> {
         self.found.with_labels(&self.config.job_name, labels)
@@ -162,7 +187,8 @@ impl Version {
             self.found
                 .is_built_from(&self.config, self.identity, groups)
         };
-        let prepared = prepared.or_else(|| (!is_current()).then(|| self.basis().prepare(groups)));
+        let prepared =
+            prepared.or_else(|| (!is_current()).then(|| self.basis().prepare_at_once(groups)));
         let changes = prepared.map_or_else(IndexChanges::default, |prepared| {
             let (obsolete, count) = (self.found.made_obsolete_by(&prepared), self.found.len());
             let changes = self.found.commit(prepared);

@@ -95,7 +95,12 @@ impl AllClaims {
     ) -> impl Iterator<Item = &'a Arc<CompactTarget>> {
         let listed = listing.targets();
         let listed = listed.filter(|one| self.0.is_empty() || !self.0.contains_key(&one.key.0));
-        listed.chain(self.0.values().flat_map(|claims| &claims.counted))
+        listed.chain(self.counted())
+    }
+
+    /// The targets that count among those that claim one key with another.
+    pub(crate) fn counted(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
+        self.0.values().flat_map(|claims| &claims.counted)
     }
 }
 

@@ -14,6 +14,7 @@ pub mod groups;
 mod histograms;
 mod identity;
 mod index;
+mod keys;
 mod list;
 mod listing;
 mod objects;
@@ -40,6 +41,8 @@ pub use histograms::Histograms;
 pub use identity::Identity;
 #[doc(hidden)]
 pub use index::{IndexChanges, TargetIndex};
+#[doc(hidden)]
+pub use keys::Keys;
 #[doc(hidden)]
 pub use list::TargetList;
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};

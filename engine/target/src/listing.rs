@@ -335,6 +335,15 @@ impl Listing {
         self.large.get(&large.discovered)
     }
 
+    pub(crate) fn parts(&self) -> &[Part] {
+        &self.parts
+    }
+
+    /// The large targets for which the job has room. The parts do not hold them.
+    pub(crate) fn large_targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
+        self.large.values().flat_map(Outcome::targets)
+    }
+
     /// All valid targets in order, duplicates included.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
         let each = self.parts.iter().flat_map(Part::each);

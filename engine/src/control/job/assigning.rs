@@ -5,7 +5,7 @@
 //! of the control loop, which all use the time of the first.
 
 use super::{Change, Job};
-use crate::control::version::Version;
+use crate::control::version::{FoundKeys, Version};
 use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::timeline::JobTimeline;
@@ -28,7 +28,7 @@ pub(super) struct Unchecked {
     changed: VecDeque<u64>,
     /// Those of each version of the job's settings. They are in the order in which the targets lie
     /// in memory, so that replacing them leaves no scattered gaps.
-    found: Vec<std::vec::IntoIter<u64>>,
+    found: Vec<FoundKeys>,
     /// The time for which they are checked.
     now_ms: i64,
 }
@@ -47,13 +47,13 @@ impl Unchecked {
 
     /// Like `add_all`, if only the owners of the targets have changed.
     pub(super) fn add_found(&mut self) {
-        self.may_have_gone |= self.len() > 0;
+        self.may_have_gone |= !self.is_empty();
         self.is_all = true;
     }
 
-    fn len(&self) -> usize {
-        let found = self.found.iter().map(ExactSizeIterator::len);
-        self.sent.len() + self.changed.len() + found.sum::<usize>()
+    fn is_empty(&self) -> bool {
+        let has_found = self.found.iter().any(|keys| !keys.0.is_empty());
+        self.sent.is_empty() && self.changed.is_empty() && !has_found
     }
 
     /// Takes the next key. Returns `None` if it needs no check, because it comes again.
@@ -64,7 +64,7 @@ impl Unchecked {
         }
         self.changed.pop_front().or_else(|| {
             let mut found = self.found.iter_mut().enumerate();
-            let (index, key) = found.find_map(|(index, keys)| Some((index, keys.next()?)))?;
+            let (index, key) = found.find_map(|(index, keys)| Some((index, keys.0.next()?)))?;
             (!is_in(versions.get(..index).unwrap_or_default(), key)).then_some(key)
         })
     }
@@ -99,17 +99,12 @@ impl Job {
             }
         }
         if std::mem::take(&mut self.unchecked.is_all) {
-            let keys_of = |version: &Version| {
-                let mut keys = Vec::with_capacity(version.found.len());
-                keys.extend(version.found.keys());
-                keys.into_iter()
-            };
             self.unchecked = Unchecked {
                 sent: match self.unchecked.may_have_gone {
                     true => self.sent.keys().collect(),
                     false => Vec::new(),
                 },
-                found: self.versions.iter().map(keys_of).collect(),
+                found: self.versions.iter().map(Version::keys).collect(),
                 ..Unchecked::default()
             };
         }
@@ -124,7 +119,7 @@ impl Job {
 
     /// Whether `reconcile` has left targets unchecked.
     pub(in crate::control) fn is_unfinished(&self) -> bool {
-        self.unchecked.len() > 0
+        !self.unchecked.is_empty()
     }
 
     /// Continues `reconcile`, which must have had the same `timeline` and `before`.
@@ -155,7 +150,10 @@ impl Job {
         count: usize,
         change: &mut Change,
     ) {
-        for _ in 0..count.min(self.unchecked.len()) {
+        for _ in 0..count {
+            if self.unchecked.is_empty() {
+                break;
+            }
             if let Some(key) = self.unchecked.next(&self.versions) {
                 let shard = shard_of(key, change.len());
                 self.check(key, ownership, of_job, &mut change[shard]);

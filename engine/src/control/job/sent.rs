@@ -20,6 +20,8 @@ pub(in crate::control) struct Sent {
 
 /// A target, and the start of the period in which this node scrapes it.
 pub(in crate::control) struct Current {
+    /// That of `target`. With it, listing a million keys takes milliseconds.
+    key: u64,
     pub(in crate::control) target: Arc<CompactTarget>,
     pub(in crate::control) from_ms: i64,
 }
@@ -31,19 +33,19 @@ struct End {
 
 impl Borrow<u64> for Current {
     fn borrow(&self) -> &u64 {
-        &self.target.key.0
+        &self.key
     }
 }
 
 impl Hash for Current {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.target.key.0.hash(state);
+        self.key.hash(state);
     }
 }
 
 impl PartialEq for Current {
     fn eq(&self, other: &Self) -> bool {
-        self.target.key == other.target.key
+        self.key == other.key
     }
 }
 
@@ -63,7 +65,7 @@ impl Sent {
     }
 
     pub(in crate::control) fn keys(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.iter().map(|one| one.target.key.0)
+        self.iter().map(|one| one.key)
     }
 
     pub(in crate::control) fn get(&self, key: u64) -> Option<&Current> {
@@ -72,7 +74,7 @@ impl Sent {
 
     /// The period of an assignment, and the assignment that is queued behind it.
     pub(super) fn plan(&self, current: &Current) -> (OwnSlots, Option<&Next>) {
-        let end = self.ends.get(&current.target.key.0);
+        let end = self.ends.get(&current.key);
         let slots = OwnSlots {
             from_ms: current.from_ms,
             after_crash: false,
@@ -93,7 +95,11 @@ impl Sent {
             Some(until) => self.ends.insert(key, End { until, next }),
             None => self.ends.remove(&key),
         };
-        self.current.replace(Current { target, from_ms });
+        self.current.replace(Current {
+            key,
+            target,
+            from_ms,
+        });
     }
 
     pub(super) fn remove(&mut self, key: u64) -> Option<Arc<CompactTarget>> {

@@ -95,6 +95,8 @@ proptest! {
             prop_assert_eq!(set.iter().filter(is_indexed).count(), set.len());
             prop_assert!(set.list().iter().map(Arc::as_ptr).eq(set.iter().map(Arc::as_ptr)));
             prop_assert_eq!(totals(&set), totals(&fresh));
+            let listed = Vec::from_iter(crate::Keys::new(set.list()));
+            prop_assert!(set.keys().all(|key| listed.contains(&key)));
             for key in before.keys().chain(set.keys()) {
                 let [was, is] = [&before, &set].map(|set| set.get(key).map(Arc::as_ptr));
                 prop_assert!(was == is || changes.keys.contains(&key));
