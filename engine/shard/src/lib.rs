@@ -25,6 +25,7 @@ pub mod orders;
 #[doc(hidden)]
 pub mod program_pages;
 mod thread;
+mod totals;
 mod waiting;
 
 // Which target is scraped when.
@@ -155,6 +156,7 @@ struct Shard {
     assignments: VecDeque<Vec<assignment::CompactAssignment>>,
     /// The questions that are being answered.
     slices: slices::Slices,
+    totals: totals::Totals,
     /// Receives the shard's final counters and gauges when it stops.
     last_figures: Option<oneshot::Sender<figures::ShardFigures>>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
@@ -270,6 +272,7 @@ impl Shard {
             order: None,
             assignments: VecDeque::new(),
             slices: slices::Slices::default(),
+            totals: totals::Totals::default(),
             last_figures: None,
             reports,
             restoring,

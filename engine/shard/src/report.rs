@@ -1,14 +1,13 @@
 //! Collects a shard's counters and gauges from its components.
 
-use crate::figures::{Inflow, ShardFigures};
+use crate::figures::ShardFigures;
 use crate::sender::Sender;
 use crate::{Shard, clock, routing, sending};
-use ahash::AHashMap;
 use ringscrape_model::routing::Routing;
 use std::collections::BTreeMap;
 
 impl Shard {
-    pub(crate) fn figures(&self) -> ShardFigures {
+    pub(crate) fn figures(&mut self) -> ShardFigures {
         let mut figures = self.scrapes.figures.clone();
         figures.log = self.log.borrow().stats();
         figures.damaged = self.log.borrow().stats().damaged_places + self.sending.skipped();
@@ -20,7 +19,7 @@ impl Shard {
         figures.failure_log_lines_lost = self.scrapes.failure_log.lost();
         figures.memory = self.memory();
         figures.segment = self.log.borrow().end().segment;
-        self.add_inflow(&mut figures);
+        (self.totals).add_to(&mut figures, &self.scrapes.targets, clock::monotonic_ms());
         figures
     }
 
@@ -32,34 +31,6 @@ impl Shard {
             limit_reached: sender.throttle.reached,
         };
         (self.sending.senders().filter(is_routed).map(figures)).collect()
-    }
-
-    /// Adds the number of active series, and each endpoint's incoming sample rate, from the
-    /// targets' last scrapes.
-    fn add_inflow(&self, figures: &mut ShardFigures) {
-        let mut by_route = AHashMap::new();
-        let entries = self.scrapes.targets.slab.iter();
-        for (_, entry) in entries.filter(|(_, entry)| entry.is_active()) {
-            figures.active_series += u64::from(entry.series);
-            let route = by_route.entry(entry.route.id);
-            let (_, inflow) = route.or_insert((&entry.route, Inflow::default()));
-            inflow.add(Inflow {
-                samples_per_s: f64::from(entry.series) * 1e3 / entry.slots.interval_ms() as f64,
-                newest_ms: entry.last_scrape_ms().unwrap_or(0),
-            });
-        }
-        let mut by_endpoint = AHashMap::<&str, Inflow>::new();
-        for (route, inflow) in by_route.into_values() {
-            for identity in &route.endpoints {
-                by_endpoint.entry(identity).or_default().add(inflow);
-            }
-        }
-        for endpoint in &mut figures.endpoints {
-            endpoint.inflow = by_endpoint
-                .get(&*endpoint.identity)
-                .copied()
-                .unwrap_or_default();
-        }
     }
 
     fn memory(&self) -> BTreeMap<&'static str, u64> {
