@@ -3,7 +3,7 @@
 use super::find::target_contains;
 use super::fleet::{Fleet, why_unowned};
 use super::ownership::{key_text, label_map, why_unclustered};
-use super::targets::{FleetTargets, by_url, first_sorted};
+use super::targets::{FleetTargets, by_url, first_sorted, with_urls};
 use super::view::{JobTargets, TargetView, TargetsView};
 use crate::Health;
 use crate::json::health_word;
@@ -217,14 +217,16 @@ pub(crate) fn page(
             ..JobTargets::default()
         };
         let (owners, is_selected) = (fleet.owners_of(&job.name), query.selects_job(&job.name));
-        let rows = of_job.iter().filter_map(|target| {
+        let mut all = Vec::with_capacity(of_job.len());
+        of_job.iter().for_each(|target| all.push(&**target));
+        let rows = with_urls(&all).filter_map(|target| {
             let (owner, last) = (owners.of(target), last_scrapes.get(&target.key.0));
             job.up += u64::from(is_up(owner, last) == Some(true));
             job.down += u64::from(is_up(owner, last) == Some(false));
             (is_selected && query.fits(fleet, target, owner, last)).then(|| {
                 job.matched += 1;
                 let key = |column| sort_key((column, query), target, owner, last);
-                (query.column.map(key), &**target)
+                (query.column.map(key), target)
             })
         });
         let rows = first_sorted(rows, needed, order, |_| true);
