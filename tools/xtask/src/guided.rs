@@ -23,7 +23,8 @@ const LOADS: [&str; 4] = [
     "--scenario ksm --unlike --targets 2 --window-seconds 4",
     "--scenario 1000x1000 --remote-write-2.0 --targets 200 --window-seconds 4",
 ];
-const LISTS: &str = "load listed --targets 20000 --source file --source kubernetes";
+/// With fewer targets, listing them would count as rare beside the loads, and get slower.
+const LISTS: &str = "load listed --targets 200000 --source file --source kubernetes";
 
 pub(crate) fn run(root: &Path, report: &mut Report) {
     report.step("guided build", build_all(root).err().as_slice());
