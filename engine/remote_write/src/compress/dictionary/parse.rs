@@ -54,43 +54,40 @@ pub(super) struct Step {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct NewParse {
     pub(super) steps: Vec<Step>,
-    /// The literals of the steps, and then those that end the labels.
+    /// The literals of the steps, and then those that follow them.
     pub(super) literals: Vec<u8>,
     pub(super) sample_source: SeriesId,
     pub(super) end: Place,
     pub(super) like: SeriesId,
 }
 
-/// One way to write a series.
+/// One way to write a series: steps, some literals or none, and a match that includes the sample.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Parse {
-    /// The series whose sample it copies, as far as the values are equal. `UNKNOWN` stands for the
-    /// previous one.
+    /// The series that the last match copies: the end of its labels, and its sample as far as the
+    /// values are equal. `UNKNOWN` stands for the previous series, and for its sample only.
     pub(super) sample_source: SeriesId,
     /// The end of the labels.
     pub(super) end: Place,
     /// The series whose start its first match copies, or `UNKNOWN`.
     pub(super) like: SeriesId,
-    steps_len: u8,
     pub(super) literal_len: u16,
-    /// How many of the literals come after the last step.
-    pub(super) last_literal_len: u16,
+    steps_len: u8,
     steps: u32,
     literals: u32,
-}
-
-/// A parse for a series' first time in a body, and one for the later times.
-#[derive(Debug, Clone, Copy)]
-struct Pair {
-    parses: [Parse; 2],
-    /// The index in `Parses::others` of the series' next pair, or `u32::MAX`.
+    /// The index of the parse to try if this one is not usable, or `NONE`.
     next: u32,
 }
 
+/// In place of the index of a parse.
+const NONE: u32 = u32::MAX - 1;
+
+/// Parses come in pairs: one for a series' first time in a body, and one for the later times.
 #[derive(Debug, Default)]
 pub(super) struct Parses {
-    firsts: Vec<Option<Pair>>,
-    others: Vec<Pair>,
+    /// For each series, the index in `all` of its oldest pair, or `NONE`.
+    firsts: Vec<u32>,
+    all: Vec<Parse>,
     /// The number of times that each series has been parsed.
     counts: Vec<u8>,
     steps: Vec<Step>,
@@ -100,33 +97,36 @@ pub(super) struct Parses {
 
 impl Parses {
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Pair>() * (self.firsts.capacity() + self.others.capacity())
+        size_of::<u32>() * self.firsts.capacity()
+            + size_of::<Parse>() * self.all.capacity()
             + size_of::<Step>() * self.steps.capacity()
             + self.literals.capacity()
     }
 
     /// Makes room for the series with numbers below `len`.
     pub(super) fn grow(&mut self, len: usize) {
-        self.firsts.resize(len, None);
+        self.firsts.resize(len, NONE);
         self.counts.resize(len, 0);
     }
 
-    /// The parses of a series, the oldest first. With `is_repeated` they may copy from the series
-    /// in an earlier scrape.
+    /// The oldest parse of a series. With `is_repeated` it may copy from the series in an earlier
+    /// scrape.
     #[inline(always)]
-    pub(super) fn of(&self, id: SeriesId, is_repeated: bool) -> impl Iterator<Item = &Parse> {
-        let mut next = self.firsts.get(usize::from(id)).and_then(Option::as_ref);
-        std::iter::from_fn(move || {
-            let pair = next?;
-            next = self.others.get(pair.next as usize);
-            Some(&pair.parses[usize::from(is_repeated)])
-        })
+    pub(super) fn first(&self, id: SeriesId, is_repeated: bool) -> Option<&Parse> {
+        let pair = self.firsts.get(usize::from(id))?;
+        self.all.get((pair + u32::from(is_repeated)) as usize)
+    }
+
+    #[inline(always)]
+    pub(super) fn after(&self, parse: &Parse) -> Option<&Parse> {
+        self.all.get(parse.next as usize)
     }
 
     /// The steps of a parse, and a slice that begins with its literals.
     #[inline(always)]
     pub(super) fn parts(&self, parse: &Parse) -> (&[Step], &[u8]) {
-        let steps = &self.steps[parse.steps as usize..][..parse.steps_len.into()];
+        let first = parse.steps as usize;
+        let steps = &self.steps[first..first + usize::from(parse.steps_len)];
         (steps, &self.literals[parse.literals as usize..])
     }
 
@@ -143,42 +143,33 @@ impl Parses {
         let Some([first, later]) = new.filter(is_short) else {
             return false;
         };
-        let parse = self.store(&first);
-        let pair = Pair {
-            parses: match first == later {
-                true => [parse; 2],
-                false => [parse, self.store(&later)],
-            },
-            next: u32::MAX,
-        };
-        let Some(first) = &mut self.firsts[usize::from(id)] else {
-            self.firsts[usize::from(id)] = Some(pair);
-            return true;
-        };
-        let (mut next, index) = (&mut first.next, self.others.len());
-        let mut at = *next as usize;
-        while at < index {
-            next = &mut self.others[at].next;
-            at = *next as usize;
+        let (index, oldest) = (self.all.len() as u32, self.firsts[usize::from(id)]);
+        let some = |at: u32| Some(at as usize).filter(|_| at != NONE);
+        match std::iter::successors(some(oldest), |at| some(self.all[*at].next)).last() {
+            Some(last) => (self.all[last].next, self.all[last + 1].next) = (index, index + 1),
+            None => self.firsts[usize::from(id)] = index,
         }
-        *next = index as u32;
-        self.others.push(pair);
+        let parse = self.store(&first);
+        let pair = match first == later {
+            true => [parse; 2],
+            false => [parse, self.store(&later)],
+        };
+        self.all.extend(pair);
         true
     }
 
     fn store(&mut self, new: &NewParse) -> Parse {
         self.literals
             .truncate(self.literals.len().saturating_sub(PART_LEN));
-        let in_steps: u16 = new.steps.iter().map(|step| step.literal_len).sum();
         let parse = Parse {
             sample_source: new.sample_source,
             end: new.end,
             like: new.like,
-            steps_len: new.steps.len() as u8,
             literal_len: new.literals.len() as u16,
-            last_literal_len: new.literals.len() as u16 - in_steps,
+            steps_len: new.steps.len() as u8,
             steps: self.steps.len() as u32,
             literals: self.literals.len() as u32,
+            next: NONE,
         };
         self.steps.extend(&new.steps);
         self.literals.extend(&new.literals);

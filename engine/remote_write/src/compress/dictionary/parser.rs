@@ -245,6 +245,10 @@ impl Parser<'_> {
                 is_far,
             });
         }
+        // The sample's match takes the place of one that goes on into it.
+        if parse.sample_source != UNKNOWN {
+            parse.steps.pop();
+        }
         parse
     }
 }

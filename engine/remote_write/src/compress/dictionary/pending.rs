@@ -46,10 +46,10 @@ impl Cursor {
         self.mark == 0
     }
 
-    /// Whether another series might not fit. Its sample takes two marks.
+    /// Whether another series might not fit. Its last match takes up to three marks.
     #[inline(always)]
     pub(super) fn is_full(&self) -> bool {
-        usize::from(self.mark) + STEPS_MAX + 2 >= MARKS
+        usize::from(self.mark) + STEPS_MAX + 3 >= MARKS
             || self.literals as usize + SERIES_SYMBOLS_MAX + SERIES_LITERALS_MAX >= LITERALS
     }
 
@@ -57,6 +57,12 @@ impl Cursor {
     #[inline(always)]
     pub(super) fn pass(&mut self, literal_len: u16) {
         self.literals += u32::from(literal_len);
+    }
+
+    /// Passes the rest of the `literal_len` literals that `put_ahead` has written at `before`.
+    #[inline(always)]
+    pub(super) fn pass_since(&mut self, before: Self, literal_len: u16) {
+        self.literals = before.literals + u32::from(literal_len);
     }
 }
 

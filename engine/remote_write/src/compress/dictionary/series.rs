@@ -1,9 +1,9 @@
 //! Writes one series from a parse, without reading its labels or searching.
 //!
-//! A series is `0x0a length labels 0x12 length 0x09 value 0x10 timestamp`. The parse covers the
-//! labels. The length and the value are compared with those of the series that is being copied, and
-//! the bytes that differ become literals. Which bytes those are cannot be predicted, so this code
-//! has next to no branches.
+//! A series is `0x0a length labels 0x12 length 0x09 value 0x10 timestamp`. The parse says what
+//! each part is copied from. The length and the value are compared with those of their source, and
+//! the bytes that differ become literals. Which bytes those are cannot be predicted, so they are
+//! found without branches.
 //!
 //! A *position* counts the bytes of all bodies so far, so it also tells in which body and in which
 //! scrape something was written.
@@ -73,84 +73,70 @@ impl SeriesWriter<'_> {
         mut previous: SeriesId,
         (ids, values): (&[SeriesId], &[f64]),
     ) -> usize {
-        let mut done = 0;
+        let (mut cursor, mut at, mut done) = (*out, *end + 1, 0);
+        written[usize::from(ITSELF)].lists = self.own_lists;
         'all: for (id, value) in ids.iter().zip(values) {
-            let Some(earlier) = written
-                .get(usize::from(*id))
-                .copied()
-                .filter(|_| !out.is_full())
-            else {
+            let Some(earlier) = written.get(usize::from(*id)).filter(|_| !cursor.is_full()) else {
                 break;
             };
-            for parse in self.parses.of(*id, earlier.start >= self.starts.earlier) {
-                let mut cursor = *out;
-                let Some(mut own) = self.labels(pending, written, &mut cursor, *end + 1, parse)
-                else {
-                    continue;
-                };
-                let source = select(
-                    parse.sample_source == UNKNOWN,
-                    previous,
-                    parse.sample_source,
-                );
-                let source = written[usize::from(source)];
-                if source.start < self.starts.scrape {
-                    continue;
+            let is_repeated = earlier.start >= self.starts.earlier;
+            let mut next = self.parses.first(*id, is_repeated);
+            let (mut own, source, parse) = loop {
+                let Some(parse) = next else { break 'all };
+                let is_previous = parse.sample_source == UNKNOWN;
+                let source = select(is_previous, previous, parse.sample_source);
+                if written[usize::from(source)].start >= self.starts.scrape
+                    && let Some((own, after)) = self.labels(pending, written, cursor, at, parse)
+                {
+                    cursor = after;
+                    break (own, source, parse);
                 }
-                own.value = value.to_bits();
-                self.sample(pending, &mut cursor, own, source, &earlier);
-                written[usize::from(*id)] = own;
-                (*out, *end, previous, done) = (cursor, own.end(), *id, done + 1);
-                continue 'all;
-            }
-            break;
+                next = self.parses.after(parse);
+            };
+            own.value = value.to_bits();
+            let sources = [source, *id].map(|id| &written[usize::from(id)]);
+            self.sample(pending, &mut cursor, (own, parse), sources);
+            written[usize::from(*id)] = own;
+            (at, previous, done) = (own.end() + 1, *id, done + 1);
         }
+        (*out, *end) = (cursor, at - 1);
         done
     }
 
-    /// Writes a series' length, at position `at`, and its labels. Returns `None` if the scrape
-    /// lacks something that the parse copies.
+    /// Writes a series' length, at position `at`, and its labels up to the last match. Returns
+    /// `None` if the scrape lacks something that the parse copies.
     #[inline(always)]
     fn labels(
         &self,
         pending: &mut Pending,
         written: &mut [Written],
-        cursor: &mut Cursor,
+        mut cursor: Cursor,
         at: u32,
         parse: &Parse,
-    ) -> Option<Written> {
+    ) -> Option<(Written, Cursor)> {
         let list_len = self.own_lens[usize::from(parse.end.list)];
         if list_len == UNUSABLE {
             return None;
         }
         // The source of the previous timestamp is followed by a tag too.
-        pending.set_end(*cursor, at);
+        pending.set_end(cursor, at);
         let len = u32::from(parse.end.text) + u32::from(list_len) + self.sample_len;
         let is_long = u32::from(len >= 0x80);
-        let other = select(
-            parse.like == UNKNOWN,
-            !0,
-            written[usize::from(parse.like)].len,
-        );
-        let different = len ^ u32::from(other);
+        // Only the place of `ITSELF` is ever set. So `UNKNOWN` has length 0, unlike any series.
+        debug_assert_eq!(written[usize::from(UNKNOWN)].len, 0);
+        let different = len ^ u32::from(written[usize::from(parse.like)].len);
         let literal_len = u32::from(different != 0) + (u32::from(different >= 0x80) & is_long);
         let varint = len + (len & !0x7f) + (is_long << 7);
-        pending.literal_word(cursor, varint.into(), literal_len);
+        pending.literal_word(&mut cursor, varint.into(), literal_len);
         let start = at + 1 + is_long;
-        let own = Written {
-            value: 0,
-            start,
-            len: len as u16,
-            lists: self.own_lists,
-        };
-        written[usize::from(ITSELF)] = own;
+        written[usize::from(ITSELF)].start = start;
 
         let (steps, literals) = self.parses.parts(parse);
-        pending.put_ahead(*cursor, literals, parse.literal_len.into());
-        let starts = [self.starts.scrape, self.starts.earlier];
+        pending.put_ahead(cursor, literals, parse.literal_len.into());
+        let before = cursor;
         for step in steps {
             let source = &written[usize::from(step.source)];
-            if source.start < starts[usize::from(step.is_far)] {
+            if source.start < select(step.is_far, self.starts.earlier, self.starts.scrape) {
                 return None;
             }
             let list = usize::from(source.lists) + usize::from(step.source_list);
@@ -159,38 +145,50 @@ impl SeriesWriter<'_> {
             let end =
                 start + u32::from(step.text) + u32::from(self.own_lens[usize::from(step.list)]);
             cursor.pass(step.literal_len);
-            pending.copy(cursor, end, end - source_end);
+            pending.copy(&mut cursor, end, end - source_end);
         }
-        cursor.pass(parse.last_literal_len);
-        Some(own)
+        cursor.pass_since(before, parse.literal_len);
+        let own = Written {
+            value: 0,
+            start,
+            len: len as u16,
+            lists: self.own_lists,
+        };
+        Some((own, cursor))
     }
 
-    /// Writes a sample as a copy of that of `source`, a series of the same scrape, or of `earlier`.
+    /// Writes the last match. Its sample is a copy of that of `source`, a series of the same
+    /// scrape, or of `earlier`.
     #[inline(always)]
     fn sample(
         &self,
         pending: &mut Pending,
         cursor: &mut Cursor,
-        own: Written,
-        source: Written,
-        earlier: &Written,
+        (own, parse): (Written, &Parse),
+        [source, earlier]: [&Written; 2],
     ) {
         let (end, distance) = (own.end(), own.end() - source.end());
-        let value_at = end - self.sample_len + Stamp::VALUE.start as u32;
         let different = own.value ^ source.value;
+        if different == 0 {
+            return pending.copy(cursor, end, distance);
+        }
+        let value_at = end - self.sample_len + Stamp::VALUE.start as u32;
         let low = different.trailing_zeros() / 8;
-        let len = (8 - low).saturating_sub(different.leading_zeros() / 8);
+        let len = 8 - low - different.leading_zeros() / 8;
         // A match against the earlier sample goes on into the next series if the timestamp is the
         // same too. Otherwise it must save more.
         let is_repeated = (earlier.value == own.value) & (earlier.start >= self.starts.earlier);
         let is_simultaneous = earlier.start >= self.starts.simultaneous;
         if select(is_repeated, len, 0) > select(is_simultaneous, 0, FAR_BYTES) {
+            if parse.sample_source != UNKNOWN {
+                pending.copy(cursor, end - self.sample_len, distance);
+            }
             let far = end - earlier.end();
             pending.copy(cursor, value_at + 8, far);
             return pending.copy(cursor, end, select(is_simultaneous, far, distance));
         }
         pending.copy(cursor, value_at + low, distance);
-        pending.literal_word(cursor, own.value.wrapping_shr(8 * low), len);
+        pending.literal_word(cursor, own.value >> (8 * low), len);
         pending.copy(cursor, end, distance);
     }
 }

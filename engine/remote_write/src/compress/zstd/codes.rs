@@ -104,7 +104,8 @@ const fn table<const N: usize>(plain: usize, open: &[u8]) -> [LengthCode; N] {
     all
 }
 
-static LITERAL_CODES: [LengthCode; 64] = table(16, &[1, 1, 1, 1, 2, 2, 3, 3, 4]);
+const PLAIN_LITERAL_LENS: usize = 16;
+static LITERAL_CODES: [LengthCode; 64] = table(PLAIN_LITERAL_LENS, &[1, 1, 1, 1, 2, 2, 3, 3, 4]);
 /// By the length minus `MATCH_LEN_MIN`.
 static MATCH_CODES: [LengthCode; 512] = table(32, &[1, 1, 1, 1, 2, 2, 3, 3, 4, 4, 5, 7, 8]);
 
@@ -122,11 +123,22 @@ fn length_code(len: u32, table: &[LengthCode], shift: u8) -> LengthCode {
 
 #[inline(always)]
 pub(super) fn code(one: &Sequence, latest: &mut RepeatOffsets) -> Coded {
-    let match_len = one.match_len - MATCH_LEN_MIN;
-    let literal = length_code(one.literal_len, &LITERAL_CODES, 19);
-    let matched = length_code(match_len, &MATCH_CODES, 36);
     let offset = latest.offset(one.distance, one.literal_len);
-    let offset_len = (offset | 1).ilog2();
+    // Nearly all literal lengths are their own code, which saves work after inlining.
+    if one.literal_len < PLAIN_LITERAL_LENS as u32 {
+        let (code, open_len) = (one.literal_len as u8, 0);
+        return code_with(one, LengthCode { code, open_len }, offset);
+    }
+    let literal = length_code(one.literal_len, &LITERAL_CODES, 19);
+    code_with(one, literal, offset)
+}
+
+#[inline(always)]
+fn code_with(one: &Sequence, literal: LengthCode, offset: u32) -> Coded {
+    let match_len = one.match_len - MATCH_LEN_MIN;
+    let matched = length_code(match_len, &MATCH_CODES, 36);
+    // This is `ilog2`, which would become an instruction that is slow on AMD's CPUs.
+    let offset_len = u32::BITS - (offset >> 1).leading_zeros();
     let low = |number: u32, len: u8| u64::from(number & ((1 << len) - 1));
     let open =
         u64::from(offset ^ 1 << offset_len) << matched.open_len | low(match_len, matched.open_len);

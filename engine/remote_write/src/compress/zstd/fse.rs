@@ -16,11 +16,13 @@ pub(super) const MODE_SINGLE: u8 = 1;
 const MODE_FSE: u8 = 2;
 /// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
+/// Leaves five bits, so that the compiler knows the result to be a valid length of a shift.
+const BITS_SHIFT: u32 = 27;
 
 /// The state transition for encoding one symbol.
 #[derive(Debug, Clone, Copy, Default)]
 struct Change {
-    /// Adding this to the state gives the number of bits to write, in the upper 16 bits.
+    /// Adding this to the state gives the number of bits to write, shifted by `BITS_SHIFT`.
     bits: u32,
     /// To get the index of the next state in `Fse::states`, shift the written bits out of the
     /// current state and add this.
@@ -77,7 +79,7 @@ impl Fse {
             // `share..2 * share`, where `share` is the symbol's normalised count.
             let bits_max = log - u32::from(share).ilog2();
             changes[symbol] = Change {
-                bits: (bits_max << 16).wrapping_sub(u32::from(share) << bits_max),
+                bits: (bits_max << BITS_SHIFT).wrapping_sub(u32::from(share) << bits_max),
                 place: i32::from(first) - i32::from(share),
             };
             places[symbol] = first;
@@ -139,7 +141,7 @@ impl Fse {
     #[inline(always)]
     pub(super) fn next(&self, state: u32, symbol: u8, bits: &mut Bits<'_>) -> u32 {
         let change = self.changes[usize::from(symbol) % SYMBOLS_MAX];
-        let len = (state.wrapping_add(change.bits) >> 16) % 32;
+        let len = state.wrapping_add(change.bits) >> BITS_SHIFT;
         bits.put(u64::from(state & ((1 << len) - 1)), len);
         let place = (state >> len) as i32 + change.place;
         u32::from(self.states[place as usize % STATES_MAX])
