@@ -79,7 +79,7 @@ pub(super) struct Parse {
     next: u32,
 }
 
-/// In place of the index of a parse.
+/// In place of the index of a parse. `Parses::first` may add 1 to it, which must not overflow.
 const NONE: u32 = u32::MAX - 1;
 
 /// Parses come in pairs: one for a series' first time in a body, and one for the later times.
