@@ -166,10 +166,9 @@ impl FreshFirst {
         };
         let mut old = std::mem::replace(&mut self.fresh, ShardQueue::new(options, now));
         let new = &mut self.fresh;
-        swap(&mut new.stats, &mut old.stats);
-        (new.negotiation, new.size, new.ids) = (old.negotiation, old.size, old.ids.far_after());
+        new.sender.succeed(&mut old.sender);
         new.set_former(&self.former);
-        if old.timing.is_flushing() {
+        if old.batcher.is_flushing() {
             new.flush();
         }
         if self.trusts_cursor {
@@ -184,9 +183,9 @@ impl FreshFirst {
     /// Runs `work` on the backlog's queue, if there is one, with the counters.
     fn on_backlog<T>(&mut self, work: impl FnOnce(&mut ShardQueue) -> T) -> Option<T> {
         let queue = &mut self.backlog.as_mut()?.queue;
-        swap(&mut queue.stats, &mut self.fresh.stats);
+        swap(queue.sender.counters(), self.fresh.sender.counters());
         let result = work(queue);
-        swap(&mut queue.stats, &mut self.fresh.stats);
+        swap(queue.sender.counters(), self.fresh.sender.counters());
         Some(result)
     }
 
@@ -208,7 +207,7 @@ impl FreshFirst {
     /// Splits the queue at the log's `end` if its backlog, of about `samples_left`, allows that.
     /// Call it about once a second.
     pub(super) fn review(&mut self, samples_left: u64, end: Position, now: Now) {
-        if self.backlog.is_some() || self.fresh.is_holding() || self.fresh.timing.is_flushing() {
+        if self.backlog.is_some() || self.fresh.is_holding() || self.fresh.batcher.is_flushing() {
             self.measured_from = None;
             return;
         }
@@ -227,7 +226,7 @@ impl FreshFirst {
             return;
         }
         let dropped: u64 = stats.samples_dropped.iter().sum();
-        let done = stats.samples_sent + dropped + self.fresh.deriver.spread_out();
+        let done = stats.samples_sent + dropped + self.fresh.batcher.spread_out();
         let (since_ms, before) = *self.measured_from.get_or_insert((now.monotonic_ms, done));
         if now.monotonic_ms < since_ms + MEASURE_MS {
             return;

@@ -3,7 +3,13 @@
 //!
 //! The queue is a state machine without I/O or clock. The shard calls `poll`, sends the requests,
 //! and passes each response to `on_result`. Samples that are in no batch stay in the log. A
-//! target's samples go out in log order, one request after the other (see `window`).
+//! target's samples go out in log order, one request after the other (see `sender::window`).
+//!
+//! It has three parts, each of which knows only those after it:
+//!
+//! ```text
+//! log --> reader --records--> batcher --batches--> sender --requests--> receiver
+//! ```
 //!
 //! A batch is full at `samples_per_send_max` samples or 8 MiB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
@@ -13,68 +19,39 @@
 //! A record with more than `samples_per_send_max` samples is cut into slices at fixed positions. A
 //! restart gives the same slices, so each has arrived either whole or not at all.
 
-mod answer;
-mod backlog;
 pub(crate) mod batch;
-mod budget;
+mod batcher;
 pub(crate) mod cut;
 pub(crate) mod envelope;
-mod fill;
 mod fresh_first;
-mod held;
-mod lane;
-mod metadata_requests;
-mod negotiation;
 mod notice;
-mod open_batch;
-mod positions;
 pub(crate) mod progress;
 mod rate;
+mod read_point;
+mod reader;
 pub(crate) mod receivers;
-mod refusals;
-mod reports;
 pub(crate) mod retry;
 #[doc(hidden)]
 pub mod routed;
 mod routing_reports;
-mod search;
-mod send;
-mod size;
+mod sender;
 pub(crate) mod stats;
-mod suspects;
 mod tenants;
-mod timing;
-mod trial;
-mod window;
 
 pub use notice::Notice;
-pub use refusals::RefusedSeries;
-pub use window::RequestId;
+pub use sender::{RefusedSeries, RequestId};
 
-use crate::compress::request::{Compressor, Form};
-use crate::encode::derive::Deriver;
-use crate::encode::metadata::Metadata;
-use crate::read::ahead::ReadAhead;
+use crate::compress::request::Form;
 use crate::read::source::LogSource;
-use budget::SearchBudget;
+use batcher::Batcher;
 use bytes::Bytes;
-use fill::{Filled, PENDING_MS};
-use held::HeldTargets;
-use metadata_requests::MetadataRequests;
-use negotiation::ProtocolNegotiation;
-use open_batch::OpenBatch;
-use positions::{ReadPoint, Sent};
-use refusals::Refusals;
-use reports::Reports;
-use retry::Backoff;
+use reader::{Downstream, Filled, PENDING_MS, Reader};
+use retry::SendResult;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
-use size::SizeLimit;
-use stats::{LastAnswer, QueueStats};
+use sender::{Outbox, Sender};
+use stats::{DropCause, LastAnswer, QueueStats};
 use std::sync::Arc;
-use timing::Timing;
-use trial::Trials;
-use window::{RequestIds, State, Window};
 
 const REFUSED_SHOWN_MAX: usize = 20;
 
@@ -136,74 +113,25 @@ pub struct Polled {
 /// One endpoint's queue in one shard.
 #[derive(Debug)]
 pub struct ShardQueue {
-    endpoint: Arc<Endpoint>,
-
-    // Reading the log.
-    read: ReadPoint,
-    /// Records of a backlog before `read` that are in no batch yet.
-    ahead: ReadAhead,
-    sent: Sent,
-    /// Targets whose records are held back until their previous owner has finished sending.
-    held: HeldTargets,
-
-    // Filling a batch.
-    deriver: Deriver,
-    metadata: Metadata,
-    compressor: Compressor,
-    open: OpenBatch,
-    size: SizeLimit,
-    timing: Timing,
-
-    // Sending.
-    pub(crate) window: Window,
-    ids: RequestIds,
-    negotiation: ProtocolNegotiation,
-    metadata_requests: MetadataRequests,
-
-    // Finding the series that the receiver refuses.
-    budget: SearchBudget,
-    refusals: Refusals,
-    trials: Trials,
-
-    // Reporting.
-    reports: Reports,
-    stats: QueueStats,
+    reader: Reader,
+    batcher: Batcher,
+    sender: Sender,
 }
 
 impl ShardQueue {
     /// Creates a queue that resumes at the cursor in `options`.
     pub fn new(options: QueueOptions, now: Now) -> Self {
-        let endpoint = options.endpoint;
-        let mut metadata_requests = MetadataRequests::default();
-        metadata_requests.configure(&endpoint, now.monotonic_ms);
         Self {
-            read: ReadPoint::at(options.low_water),
-            ahead: ReadAhead::default(),
-            sent: Sent::new(options.highest_sent, options.run_start),
-            held: HeldTargets::default(),
-            deriver: Deriver::new(&endpoint),
-            metadata: Metadata::default(),
-            compressor: Compressor::new(),
-            open: OpenBatch::default(),
-            size: SizeLimit::new(endpoint.queue.samples_per_send_max),
-            timing: Timing::default(),
-            window: Window::default(),
-            ids: RequestIds::default(),
-            negotiation: ProtocolNegotiation::new(&endpoint),
-            metadata_requests,
-            budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
-            refusals: Refusals::default(),
-            trials: Trials::default(),
-            reports: Reports::default(),
-            stats: QueueStats::default(),
-            endpoint,
+            reader: Reader::new(options.low_water),
+            batcher: Batcher::new(options.endpoint.clone()),
+            sender: Sender::new(&options, now),
         }
     }
 
     /// Starts with the protocol version and compression that were negotiated before a restart. Call
     /// it before the first poll.
     pub fn know_form(&mut self, form: Form) {
-        self.negotiation.know(form);
+        self.sender.know_form(form);
     }
 
     /// Tells the queue that the previous process stopped during an outage of the receiver, and so
@@ -211,7 +139,7 @@ impl ShardQueue {
     /// they count as lost rather than as duplicates.
     #[doc(hidden)]
     pub fn trust_cursor(&mut self) {
-        self.sent.trust_cursor();
+        self.sender.lane_mut().trust_cursor();
     }
 
     /// Reads and encodes records, and appends at most `requests_free` requests to `out`.
@@ -224,45 +152,24 @@ impl ShardQueue {
         requests_free: u32,
         out: &mut Vec<Request>,
     ) -> Polled {
-        self.budget.refill(now.monotonic_ms);
-        self.refusals.suspects.sweep(now.monotonic_ms);
-        self.trials.expire(now);
-        let paused_until_ms = self.timing.paused_until_ms(now.monotonic_ms);
-        let may_send = requests_free > 0 && paused_until_ms.is_none();
-        let mut free = match may_send && !self.trials.is_running() {
-            true => requests_free,
-            false => 0,
+        let (batcher, sender) = (&mut self.batcher, &mut self.sender);
+        let mut out = Outbox::new(out, requests_free);
+        sender.begin_poll(batcher.metadata(), now, &mut out);
+        let mut to = Downstream {
+            batcher,
+            sender,
+            out: &mut out,
+            now,
         };
-        let later_due = self.send_due(now, &mut free, out);
-        self.budget.set_bytes_apart(self.window.bytes_apart());
-        // Searches for refused series may take some request slots now, and at the end of the poll
-        // any that are still free.
-        let mut reserved = self.budget.reserved(free);
-        free -= reserved;
-        self.send_apart(now, &mut reserved, out);
-        free += reserved;
-        self.send_metadata(now, &mut free, out);
-        let looked = self.fill_held(source, now, &mut free, out);
-        let filled = match self.fill(source, now, &mut free, out) {
-            Filled::AtEnd => looked,
-            filled => filled,
-        };
-        if self.close_is_due(now, filled) {
-            self.close(now, &mut free, out);
+        let filled = self.reader.fill(source, &mut to);
+        if batcher.is_due(filled == Filled::AtEnd, now) {
+            batcher.close(sender, now, &mut out);
         }
-        let apart_due = self.send_apart(now, &mut free, out);
-        if may_send {
-            self.send_trial(out);
-        }
-        // If the open batch's send deadline has passed, it needs no timer: it is waiting for a
-        // response or for the end of a pause, and both wake the shard.
-        let deadline_ms = (!self.open.is_empty()).then(|| self.open_deadline_ms(now));
         let due_ms = [
-            later_due,
-            apart_due,
-            self.metadata_requests.due_ms(),
-            deadline_ms.filter(|at_ms| *at_ms > now.monotonic_ms),
-            paused_until_ms,
+            sender.end_poll(now, out),
+            // A batch whose deadline has passed needs no timer: it is waiting for a response or for
+            // the end of a pause, and both wake the shard.
+            (batcher.deadline_ms(now)).filter(|at_ms| *at_ms > now.monotonic_ms),
             (filled == Filled::Pending).then_some(now.monotonic_ms + PENDING_MS),
         ];
         Polled {
@@ -272,133 +179,175 @@ impl ShardQueue {
         }
     }
 
+    /// Handles the response to request `id`. Ignores an unknown `id`.
+    pub fn on_result(&mut self, id: RequestId, result: &SendResult, elapsed_us: u64, now: Now) {
+        self.sender.on_result(id, result, elapsed_us, now);
+        if let Some(target) = self.sender.take_newly_refused() {
+            // The open batch was encoded before these series were known to be refused.
+            self.batcher.mark_unfiltered(target);
+        }
+    }
+
+    /// The position of the oldest record in a batch.
+    fn oldest_in_batch(&self) -> Option<Position> {
+        let closed = self.sender.lane().oldest();
+        closed.into_iter().chain(self.batcher.open().first()).min()
+    }
+
     /// Returns the endpoint's cursor: the log position before which everything is acknowledged, and
     /// the end of the latest record ever put in a request.
     pub fn cursor(&self) -> (Position, Position) {
-        let (open, held) = (self.open.first(), self.held.first());
-        let others = [self.window.oldest(), open, held, self.ahead.since()];
-        let low_water = others
-            .into_iter()
-            .flatten()
-            .fold(self.read.position(), Position::min);
-        (low_water, self.sent.highest())
+        let batches = self.oldest_in_batch().into_iter();
+        let low_water = batches.fold(self.reader.low_water(), Position::min);
+        (low_water, self.sender.lane().highest_sent())
     }
 
     /// Switches to another log and continues at `cursor`; the queue must have no pending samples.
     /// No earlier process can have sent the records after `run_start`.
     pub fn go_on_in(&mut self, cursor: (Position, Position), run_start: Position) {
         let (low_water, highest_sent) = cursor;
-        self.read = ReadPoint::at(low_water);
-        self.sent = Sent::new(highest_sent, run_start);
+        self.reader.go_on_at(low_water);
+        self.sender.lane_mut().go_on_in(highest_sent, run_start);
+    }
+
+    /// Adds `samples` to the count of dropped samples, because the log's records before `until`
+    /// were deleted before they were sent. Batches that begin before `until` and wait for a retry
+    /// are dropped too; those in flight may still arrive.
+    pub fn lose(&mut self, until: Position, cause: DropCause, samples: u64) {
+        self.sender.counters().drop_samples(cause, samples);
+        self.sender.lose(until, cause);
+        (self.reader).lose(until, cause, &mut self.batcher, &mut self.sender);
+    }
+
+    /// Holds back these targets' records from the log position `from` on, until `let_go` is called
+    /// for this handover.
+    pub fn hold(&mut self, handover: u64, targets: &[u64], from: Position) {
+        self.reader.hold(handover, targets, from, &mut self.sender);
+    }
+
+    /// Allows the records held back for this handover to be sent, because the previous owner has
+    /// sent all its samples or waiting for it has timed out.
+    pub fn let_go(&mut self, handover: u64) {
+        self.reader.let_go(handover);
+    }
+
+    /// Whether the receiver has everything logged before `end`. Held-back records of targets that
+    /// this node still owns do not count, since no other node waits for them. `at_end` says whether
+    /// the last poll read the log to its end.
+    pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
+        let batches = self.oldest_in_batch().into_iter();
+        let has_plain = match batches.chain(self.reader.ahead_since()).min() {
+            Some(first) => first >= end,
+            None => at_end || self.reader.position() >= end,
+        };
+        has_plain && !self.reader.holds_awaited(end, is_here)
+    }
+
+    /// Whether any target's records are held back for a handover.
+    pub fn is_holding(&self) -> bool {
+        self.reader.is_holding()
+    }
+
+    /// Tells the queue the monotonic time of the next expected record.
+    pub fn expect_none_before(&mut self, next_record_ms: u64) {
+        self.batcher.expect_none_before(next_record_ms);
     }
 
     /// Makes batches close as soon as there is nothing more to read. Call this before stopping,
     /// then poll until `is_drained` or a deadline. Unacknowledged samples stay in the log.
     pub fn flush(&mut self) {
-        self.timing.flush();
+        self.batcher.flush();
     }
 
     /// Closes small batches early for a while, because another node takes over some targets.
     pub fn hurry(&mut self, now: Now) {
-        self.timing.hurry(now.monotonic_ms);
+        self.batcher.hurry(now);
     }
 
     /// Whether everything read is acknowledged. After `flush`, records that wait for their target's
     /// previous owner are ignored.
     pub fn is_drained(&self) -> bool {
-        let is_held = self.held.has_unsent(self.timing.is_flushing());
-        self.open.is_empty() && self.ahead.is_empty() && self.window.active().is_empty() && !is_held
+        self.batcher.open().is_empty()
+            && self.sender.lane().is_empty()
+            && !self.reader.has_unsent(self.batcher.is_flushing())
     }
 
     /// Sets whether the log being read is the current one, rather than one left by an earlier
     /// process with a different number of shards.
     pub fn set_live(&mut self, is_live: bool) {
-        self.held.set_live(is_live);
+        self.reader.set_live(is_live);
     }
 
     /// Sets the former identities whose records the endpoint gets. One of several URLs sends the
     /// share of the URL that it has replaced. Call it again after `reconfigure`.
     pub(crate) fn set_former(&mut self, former: &[Box<str>]) {
-        self.deriver.set_former(former);
+        self.batcher.set_former(former);
     }
 
     /// Applies new settings. Pending batches are retried at once, since the change may be the fix.
     pub fn reconfigure(&mut self, endpoint: Arc<Endpoint>, now: Now) {
-        let before = &self.endpoint;
-        if before.external_labels != endpoint.external_labels
-            || before.write_relabel_configs != endpoint.write_relabel_configs
-        {
-            self.deriver = Deriver::new(&endpoint);
-        }
-        // With new labels or a new receiver, series that were refused may be accepted.
-        self.refusals.reset(|target| self.window.has_probe(target));
-        self.trials.reset();
-        self.size = SizeLimit::new(endpoint.queue.samples_per_send_max);
-        self.timing.end_pause();
-        self.negotiation = ProtocolNegotiation::new(&endpoint);
-        self.reports.forget_fallback();
-        for sequence in self.window.active().to_vec() {
-            let batch = self.window.get_mut(sequence);
-            batch.backoff =
-                Backoff::new(endpoint.queue.backoff_min_ms, endpoint.queue.backoff_max_ms);
-            if let State::Due(due_ms) = &mut batch.state {
-                *due_ms = now.monotonic_ms;
-            }
-        }
-        self.metadata_requests
-            .configure(&endpoint, now.monotonic_ms);
-        self.endpoint = endpoint;
+        self.batcher.reconfigure(endpoint.clone());
+        self.sender.reconfigure(endpoint, now);
+    }
+
+    /// Frees the cached labels and encodings that were needed only while sending a backlog.
+    pub fn forget_derived(&mut self) {
+        self.sweep_derived();
+    }
+
+    /// Frees the cache entries of blocks and targets that no longer exist. Call it regularly.
+    pub fn sweep_derived(&mut self) {
+        self.batcher.sweep();
+    }
+
+    /// The memory used by the label caches and the open request, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.batcher.memory_bytes() + self.reader.memory_bytes()
+    }
+
+    /// The size of the bodies of all closed batches.
+    #[cfg(test)]
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.sender.lane().bytes()
     }
 
     /// Returns the queue's counters and gauges.
     pub fn stats(&self) -> QueueStats {
-        let active = || self.window.active().iter().map(|at| self.window.get(*at));
-        let mut stats = self.stats.clone();
-        let payloads = active().flat_map(|batch| &batch.payloads);
-        stats.samples_pending = payloads
-            .map(|payload| u64::from(payload.series))
-            .sum::<u64>()
-            + u64::from(self.open.samples());
-        stats.requests_in_flight = self.window.in_flight()
-            + u32::from(self.metadata_requests.is_in_flight())
-            + u32::from(self.trials.in_flight().is_some());
-        stats.batches_pending = self.window.active().len() as u32;
-        stats.samples_per_send = self.size.samples();
-        stats.series_refused = self.refusals.len() as u64;
-        stats.form = self.negotiation.form();
-        stats.timestamp_ms_oldest_pending = active()
-            .map(|batch| batch.timestamp_ms_oldest)
-            .chain(self.open.oldest_ms())
-            .chain(self.held.oldest_ms())
-            .chain(self.ahead.oldest_ms())
-            .min();
+        let (mut stats, open) = (self.sender.stats(), self.batcher.open());
+        stats.samples_pending += u64::from(open.samples());
+        let oldest_ms = [
+            stats.timestamp_ms_oldest_pending,
+            open.oldest_ms(),
+            self.reader.oldest_ms(),
+        ];
+        stats.timestamp_ms_oldest_pending = oldest_ms.into_iter().flatten().min();
         stats
     }
 
     /// Some of the series that are left out because the receiver refuses them.
     pub fn refused_series(&self) -> Vec<RefusedSeries> {
-        self.refusals.shown(REFUSED_SHOWN_MAX)
+        self.sender.lane().refused_series(REFUSED_SHOWN_MAX)
     }
 
     /// Up to `count_max` such series of the target with this key.
     #[doc(hidden)]
     pub fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
-        self.refusals.shown_of(target, count_max)
+        self.sender.lane().refused_series_of(target, count_max)
     }
 
     /// Returns the latest response and the latest error response.
     pub fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
-        self.reports.answers()
+        self.sender.lane().answers()
     }
 
     /// Whether any batch is isolating or retrying series that the receiver refuses, or a trial is
     /// testing what it stores. Each response then leads to the next request.
     pub fn is_searching(&self) -> bool {
-        self.window.apart() > 0 || self.trials.is_running()
+        self.sender.lane().is_searching()
     }
 
     /// Returns the notices for the operator that have accumulated since the last call.
     pub fn take_notices(&mut self) -> Vec<Notice> {
-        self.reports.take_notices()
+        self.sender.lane_mut().take_notices()
     }
 }

@@ -154,7 +154,7 @@ fn simulate(seed: u64) -> Result<Counts, TestCaseError> {
             let at_ms = bench.now_ms + 20 + receiver.rng.below(200);
             in_flight.push((at_ms, request));
         }
-        bytes_most = bytes_most.max(bench.queue.window.bytes());
+        bytes_most = bytes_most.max(bench.queue.batch_bytes());
     }
     for key in 0..TARGETS {
         for series in 0..SERIES {

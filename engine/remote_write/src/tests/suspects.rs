@@ -54,7 +54,7 @@ fn the_samples_of_targets_with_suspects_wait_in_the_log_during_an_outage() {
             bench.answer(&request, &SendResult::Unreached("down".to_owned()));
         }
     }
-    let bytes = bench.queue.window.bytes();
+    let bytes = bench.queue.batch_bytes();
     assert!(bytes < 3 << 19, "{bytes}");
     let before = bench.queue.stats().samples_sent;
     bench.run(|_| status(204, ""));

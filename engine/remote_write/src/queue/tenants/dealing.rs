@@ -8,7 +8,7 @@
 use super::{Holds, Tenant, TenantQueues, tenant_of};
 use crate::encode::positions;
 use crate::queue::Now;
-use crate::queue::fill::Filled;
+use crate::queue::reader::Filled;
 use crate::queue::routing_reports::{Event, Unroutable};
 use crate::read::source::{LogSource, Next};
 use ringscrape_model::routing::is_tenant_id;

@@ -10,6 +10,7 @@
 mod dealing;
 mod holds;
 mod inbox;
+mod lane;
 mod reporting;
 mod saved;
 mod seats;
@@ -18,17 +19,17 @@ mod turns;
 pub(super) use saved::is_unsent;
 pub use seats::Seats;
 
-use super::fill::{Filled, PENDING_MS};
-use super::lane::Lane;
+use super::batcher::HURRY_MS;
+use super::reader::{Filled, PENDING_MS};
 use super::routing_reports::{Event, Unroutable};
 use super::stats::{DropCause, LastAnswer};
-use super::timing::HURRY_MS;
 use super::{Notice, Now, Polled, QueueOptions, Request, RequestId, ShardQueue};
 use crate::compress::request::Form;
 use crate::read::source::LogSource;
 use ahash::AHashMap;
 use holds::Holds;
 use inbox::Inbox;
+use lane::TenantLane;
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use ringscrape_wal::cursor::Part;
@@ -49,7 +50,7 @@ struct Tenant {
     /// Its id is the label's value, which is empty for the default tenant.
     seat: Seat,
     inbox: Inbox,
-    lane: Box<Lane>,
+    lane: Box<TenantLane>,
     /// When the lane has to be polled, even if no records are due.
     wake_at_ms: u64,
     /// Whether the lane took none of the due records at its last turn.
@@ -146,16 +147,14 @@ impl Tenant {
     }
 
     fn oldest_ms(&self) -> Option<i64> {
-        let window = &self.lane.window;
-        let batches = window.active().iter().map(|at| window.get(*at));
-        let times = batches.map(|batch| batch.timestamp_ms_oldest);
+        let times = self.lane.sending.oldest_ms().into_iter();
         times.chain(self.inbox.oldest_ms()).min()
     }
 
     /// Gives the tenant a turn soon, because its lane has changed.
     fn wake(&mut self) {
         (self.wake_at_ms, self.is_blocked) = (0, false);
-        self.is_failing = self.lane.is_retrying();
+        self.is_failing = self.lane.sending.is_retrying();
     }
 }
 
@@ -171,6 +170,9 @@ impl TenantQueues {
             endpoint: for_encoding(&options.endpoint),
             ..options.clone()
         };
+        let mut queue = ShardQueue::new(inner, now);
+        // Records are gathered before they are encoded, so a batch has nothing to wait for.
+        queue.flush();
         Self {
             settings,
             shard_count,
@@ -181,7 +183,7 @@ impl TenantQueues {
             head: options.low_water,
             holds: Holds::default(),
             is_crowded: [false; 2],
-            queue: ShardQueue::new(inner, now),
+            queue,
             in_flight: Vec::new(),
             turn: [0; 2],
             awaits_answer: false,
@@ -205,9 +207,9 @@ impl TenantQueues {
             highest_sent,
             ..self.options.clone()
         };
-        let mut lane = Box::new(Lane::new(&options, now));
+        let mut lane = Box::new(TenantLane::new(&options, now));
         if self.trusts_cursor {
-            lane.sent.trust_cursor();
+            lane.sending.trust_cursor();
         }
         self.indexes.insert(seat.id.clone(), self.tenants.len());
         self.tenants.push(Tenant {
@@ -285,7 +287,7 @@ impl TenantQueues {
 
     pub(super) fn trust_cursor(&mut self) {
         self.trusts_cursor = true;
-        (self.tenants.iter_mut()).for_each(|one| one.lane.sent.trust_cursor());
+        (self.tenants.iter_mut()).for_each(|one| one.lane.sending.trust_cursor());
     }
 
     pub(super) fn set_live(&mut self, is_live: bool) {
@@ -315,7 +317,7 @@ impl TenantQueues {
     pub(super) fn is_waiting_futile(&self, now: Now) -> bool {
         let is_down = |answer: &LastAnswer| now.unix_ms - answer.since_ms >= DOWN_AFTER_MS;
         self.tenants.iter().all(|one| {
-            let answer = one.lane.reports.answers().0;
+            let answer = one.lane.sending.answers().0;
             one.oldest_unheld().is_none() || (one.is_failing && answer.is_some_and(is_down))
         })
     }
@@ -329,10 +331,10 @@ impl TenantQueues {
         let inner = for_encoding(&endpoint);
         self.queue.reconfigure(inner.clone(), now);
         for tenant in &mut self.tenants {
-            (self.queue).in_lane(&mut tenant.lane, |queue| {
+            tenant.lane.enter(&mut self.queue, |queue| {
                 queue.reconfigure(inner.clone(), now);
             });
-            (tenant.lane.metadata_requests).configure(&endpoint, now.monotonic_ms);
+            tenant.lane.sending.schedule_metadata(&endpoint, now);
             tenant.wake();
         }
         if let Some(settings) = &endpoint.routing().tenants {
@@ -342,17 +344,11 @@ impl TenantQueues {
     }
 
     pub(super) fn lose(&mut self, until: Position, cause: DropCause, samples: u64) {
-        self.queue.stats.drop_samples(cause, samples);
+        self.queue.sender.counters().drop_samples(cause, samples);
         self.head = self.head.max(until);
         for tenant in &mut self.tenants {
             if tenant.oldest().is_some_and(|oldest| oldest < until) {
-                self.queue.in_lane(&mut tenant.lane, |queue| {
-                    // Records from `until` on have left the inbox, so their batch has to be kept.
-                    if queue.read.position() > until {
-                        queue.open.mark_out_of_log_order();
-                    }
-                    queue.lose(until, cause, 0);
-                });
+                tenant.lane.lose(&mut self.queue, until, cause);
                 tenant.inbox.lose(until, self.head);
                 tenant.wake();
             }
@@ -403,7 +399,7 @@ impl TenantQueues {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let own = |one: &Tenant| size_of::<(Tenant, Lane)>() + one.inbox.bytes();
+        let own = |one: &Tenant| size_of::<(Tenant, TenantLane)>() + one.inbox.bytes();
         self.queue.memory_bytes() + self.tenants.iter().map(own).sum::<usize>()
     }
 }

@@ -11,12 +11,8 @@ impl TenantQueues {
         stats.requests_in_flight = self.in_flight.len() as u32;
         stats.timestamp_ms_oldest_pending = self.tenants.iter().filter_map(Tenant::oldest_ms).min();
         for Tenant { lane, inbox, .. } in &self.tenants {
-            let batches = lane.window.active().iter().map(|at| lane.window.get(*at));
-            let payloads = batches.flat_map(|batch| &batch.payloads);
-            let in_batches: u64 = payloads.map(|payload| u64::from(payload.series)).sum();
-            stats.samples_pending += in_batches + inbox.samples();
-            stats.batches_pending += lane.window.active().len() as u32;
-            stats.series_refused += lane.refusals.len() as u64;
+            lane.sending.add_to(&mut stats);
+            stats.samples_pending += inbox.samples();
         }
         stats
     }
@@ -37,8 +33,8 @@ impl TenantQueues {
     }
 
     pub(in crate::queue) fn refused_series(&self) -> Vec<RefusedSeries> {
-        let of_each = self.tenants.iter().map(|one| &one.lane.refusals);
-        let shown = of_each.flat_map(|refusals| refusals.shown(REFUSED_SHOWN_MAX));
+        let of_each = self.tenants.iter().map(|one| &one.lane.sending);
+        let shown = of_each.flat_map(|lane| lane.refused_series(REFUSED_SHOWN_MAX));
         shown.take(REFUSED_SHOWN_MAX).collect()
     }
 
@@ -47,8 +43,8 @@ impl TenantQueues {
         target: u64,
         count_max: usize,
     ) -> Vec<RefusedSeries> {
-        let of_each = self.tenants.iter().map(|one| &one.lane.refusals);
-        (of_each.flat_map(|refusals| refusals.shown_of(target, count_max))).collect()
+        let of_each = self.tenants.iter().map(|one| &one.lane.sending);
+        (of_each.flat_map(|lane| lane.refused_series_of(target, count_max))).collect()
     }
 
     /// The tenant of the targets whose label has this value.
@@ -75,7 +71,7 @@ impl TenantQueues {
         TenantStats {
             id: self.settings.name_of(&tenant.seat.id).to_owned(),
             lag_ms: lag_ms.max(0) as u64,
-            answer: tenant.lane.reports.answers().0.cloned(),
+            answer: tenant.lane.sending.answers().0.cloned(),
         }
     }
 }

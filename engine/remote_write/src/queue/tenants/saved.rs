@@ -28,7 +28,7 @@ impl TenantQueues {
         };
         let mut parts = Vec::new();
         for (tenant, oldest) in all() {
-            let sent = tenant.lane.sent.highest();
+            let sent = tenant.lane.sending.highest_sent();
             self.cursor.1 = self.cursor.1.max(sent);
             let own = oldest.filter(|oldest| *oldest < shared);
             parts.extend(own.map(|oldest| part(&tenant.seat.id, oldest, sent)));

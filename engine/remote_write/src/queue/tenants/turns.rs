@@ -128,13 +128,12 @@ impl TenantQueues {
         (free, out): (usize, &mut Vec<Request>),
     ) -> u64 {
         let (tenant, queue) = (&mut self.tenants[index], &mut self.queue);
-        let metadata_ms = tenant.lane.metadata_requests.due_ms();
-        if metadata_ms.is_some_and(|due_ms| due_ms <= now.monotonic_ms) {
+        if tenant.lane.sending.is_metadata_due(now) {
             tenant.layouts.retain(|_, one| one.strong_count() > 0);
             tenant.layouts.shrink_to_fit();
-            if !tenant.is_failing && queue.negotiation.form().message == Message::V1 {
+            if !tenant.is_failing && queue.sender.form().message == Message::V1 {
                 let layouts = tenant.layouts.values().filter_map(Weak::upgrade);
-                layouts.for_each(|layout| queue.metadata.observe(&layout));
+                layouts.for_each(|layout| queue.batcher.metadata().observe(&layout));
             }
         }
         let (before, none) = (out.len(), VecDeque::new());
@@ -142,11 +141,9 @@ impl TenantQueues {
             true => tenant.inbox.records(),
             false => &none,
         };
-        let (polled, taken) = queue.in_lane(&mut tenant.lane, |queue| {
-            queue.poll_gathered(records, now, free as u32, out)
-        });
+        let (polled, taken) = tenant.lane.poll(queue, records, now, (free as u32, out));
         // No tenant may get the metadata of another.
-        queue.metadata = Metadata::default();
+        *queue.batcher.metadata() = Metadata::default();
         let samples = tenant.inbox.samples();
         tenant.inbox.pop(taken);
         let started = out.len() - before;
@@ -158,7 +155,7 @@ impl TenantQueues {
             true => (polled.wake_at_ms.into_iter().chain(look_at_ms).min()).unwrap_or(u64::MAX),
             false => 0,
         };
-        tenant.is_failing = tenant.lane.is_retrying();
+        tenant.is_failing = tenant.lane.sending.is_retrying();
         tenant.in_flight += started;
         let name = self.settings.name_of(&tenant.seat.id);
         for request in &mut out[before..] {
@@ -187,13 +184,13 @@ impl TenantQueues {
         };
         let index = self.indexes[&self.in_flight.swap_remove(at).tenant];
         let tenant = &mut self.tenants[index];
-        (self.queue).in_lane(&mut tenant.lane, |queue| {
+        tenant.lane.enter(&mut self.queue, |queue| {
             queue.on_result(id, result, elapsed_us, now);
         });
         tenant.in_flight -= 1;
         tenant.wake();
         tenant.is_hanging = false;
-        if let Some(answer) = tenant.lane.reports.answers().0
+        if let Some(answer) = tenant.lane.sending.answers().0
             && answer.at_ms == now.unix_ms
         {
             let mut answer = LastAnswer::clone(answer);
@@ -209,7 +206,7 @@ impl TenantQueues {
 
     /// Takes over the tenant's notices, and adds its name to them.
     fn collect_notices(&mut self, index: usize) {
-        for mut notice in self.tenants[index].lane.reports.take_notices() {
+        for mut notice in self.tenants[index].lane.sending.take_notices() {
             let name = self.settings.name_of(&self.tenants[index].seat.id);
             match &mut notice {
                 Notice::Recovered if self.tenants.iter().any(|one| one.is_failing) => continue,

@@ -1,4 +1,4 @@
-//! Decides when a queue's open batch is due although it is not full, and whether sending is paused.
+//! Decides when a queue's open batch is due although it is not full.
 //!
 //! All times are monotonic.
 
@@ -11,11 +11,10 @@ const BATCH_BYTES_WORTH: usize = 64 << 10;
 const WORTH_DEADLINE_MS: u64 = 200;
 /// How long batches are sent early, even if small, after targets are handed over to another node.
 /// That node waits for the targets' last records, which may not have been read from the log yet.
-pub(super) const HURRY_MS: u64 = 2_000;
+pub(crate) const HURRY_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Timing {
-    paused_until_ms: u64,
     is_flushing: bool,
     /// When the next log record is expected.
     next_record_ms: u64,
@@ -24,20 +23,6 @@ pub(super) struct Timing {
 }
 
 impl Timing {
-    /// Sends nothing before `until_ms`.
-    pub(super) fn pause(&mut self, until_ms: u64) {
-        self.paused_until_ms = self.paused_until_ms.max(until_ms);
-    }
-
-    pub(super) fn end_pause(&mut self) {
-        self.paused_until_ms = 0;
-    }
-
-    /// The end of the pause, if there is one at `now_ms`.
-    pub(super) fn paused_until_ms(&self, now_ms: u64) -> Option<u64> {
-        Some(self.paused_until_ms).filter(|until_ms| *until_ms > now_ms)
-    }
-
     /// Makes every batch due from now on.
     pub(super) fn flush(&mut self) {
         self.is_flushing = true;

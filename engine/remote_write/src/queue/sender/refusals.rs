@@ -5,13 +5,13 @@
 //! only one sample was at fault, and then with growing pauses. Meanwhile its samples are dropped
 //! and counted. Series that may be innocent are only `suspects`.
 
-use super::batch::Repeat;
 use super::suspects::Suspects;
 use crate::compress::template::Template;
 use crate::encode::labels::{TargetLabels, put_labels};
 use crate::encode::metadata::Metadata;
 use crate::encode::references::References;
 use crate::encode::wire::labels_text;
+use crate::queue::batch::Repeat;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, next_id};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ struct FilteredBlock {
 
 /// The refused series of one target.
 #[derive(Debug, Default)]
-pub(super) struct TargetRefusals {
+pub(crate) struct TargetRefusals {
     /// Refusals by the hash of the series' labels as sent.
     series: AHashMap<u64, Refusal>,
     /// Copies of blocks of series with the refused series removed, by block ID. `None` means that
@@ -218,7 +218,7 @@ impl TargetRefusals {
 
     /// Removes the refused series from `own`, which holds the relabelled labels and cached
     /// encodings of `block`.
-    pub(super) fn leave_out(
+    pub(crate) fn leave_out(
         &mut self,
         block: &Arc<Block>,
         own: Template,

@@ -7,11 +7,12 @@
 //! whether the first attempt was stored. After a restart it is unknown how records were grouped
 //! into requests before, so records that may have been sent then are checked one by one.
 
+use super::Sender;
 use super::negotiation::Verdict;
 use super::reports::{SHOWN_BYTES_MAX, answer_text};
 use super::window::{Kind, RequestId, State};
-use super::{Now, ShardQueue};
 use crate::encode::wire::labels_text;
+use crate::queue::Now;
 use crate::queue::batch::{Payload, RecordSlice};
 use crate::queue::receivers::{Stored, known_error};
 use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
@@ -65,14 +66,20 @@ impl Outcome {
     }
 }
 
-impl ShardQueue {
+impl Sender {
     /// Handles the response to request `id`. Ignores an unknown `id`.
-    pub fn on_result(&mut self, id: RequestId, result: &SendResult, elapsed_us: u64, now: Now) {
+    pub(crate) fn on_result(
+        &mut self,
+        id: RequestId,
+        result: &SendResult,
+        elapsed_us: u64,
+        now: Now,
+    ) {
         let class = match result {
             SendResult::Status { code, .. } => usize::from(code / 100).min(5),
             _ => 0,
         };
-        if let Some(families) = self.metadata_requests.end(id) {
+        if let Some(families) = self.lane.metadata_requests.end(id) {
             self.stats.requests[class] += 1;
             match class {
                 2 => self.stats.metadata_sent += u64::from(families),
@@ -80,17 +87,17 @@ impl ShardQueue {
             }
             return;
         }
-        if self.trials.in_flight() == Some(id) {
+        if self.lane.trials.in_flight() == Some(id) {
             self.stats.requests[class] += 1;
             return self.on_trial_result(result, now);
         }
-        let Some(sequence) = self.window.find(id) else {
+        let Some(sequence) = self.lane.window.find(id) else {
             return;
         };
         self.stats.requests[class] += 1;
         self.stats.latency.record(elapsed_us);
-        self.reports.note_answer(result, now);
-        let batch = self.window.get_mut(sequence);
+        self.lane.reports.note_answer(result, now);
+        let batch = self.lane.window.get_mut(sequence);
         batch.state = State::Due(now.monotonic_ms);
         match self.negotiation.answered(batch.payloads[0].form, result) {
             Verdict::Content => {}
@@ -102,12 +109,14 @@ impl ShardQueue {
                 // A 2xx response without the `X-Prometheus-Remote-Write-*-Written` headers causes
                 // the fallback to 1.0, but the receiver may still have stored the samples.
                 batch.payloads[0].may_have_arrived |= class == 2;
-                self.reports.note_fallback(result);
+                self.lane.reports.note_fallback(result);
                 return;
             }
         }
         let action = match decide(result, self.endpoint.queue.retry_on_http_429) {
-            Action::Refused | Action::OutOfOrder if self.trials.has_stored_the_rest(result) => {
+            Action::Refused | Action::OutOfOrder
+                if self.lane.trials.has_stored_the_rest(result) =>
+            {
                 Action::PartlyStored
             }
             action => action,
@@ -115,7 +124,7 @@ impl ShardQueue {
         match action {
             Action::Done => {
                 self.acknowledged(sequence, result, now);
-                self.reports.note_accepted();
+                self.lane.reports.note_accepted();
             }
             Action::PartlyStored => {
                 self.stats.requests_partly_stored += 1;
@@ -126,7 +135,7 @@ impl ShardQueue {
                 if is_limited && self.is_limit_of_series(sequence, now) {
                     return self.refused(sequence, DropCause::SeriesLimit, result, now);
                 }
-                let batch = self.window.get_mut(sequence);
+                let batch = self.lane.window.get_mut(sequence);
                 batch.attempt += 1;
                 batch.limited_since_ms = batch.limited_since_ms.filter(|_| is_limited);
                 // Only a 429 or a failed connection proves that nothing was stored.
@@ -141,18 +150,18 @@ impl ShardQueue {
                 }
                 batch.state = State::Due(now.monotonic_ms + pause_ms);
                 if retry_after_ms.is_some() {
-                    self.timing.pause(now.monotonic_ms + pause_ms);
+                    self.lane.pause(now.monotonic_ms + pause_ms);
                 }
-                self.reports.note_retry(result, now);
+                self.lane.reports.note_retry(result, now);
             }
             Action::ConfigFault => {
                 let due_ms = now.monotonic_ms + CONFIG_FAULT_PAUSE_MS;
-                let batch = self.window.get_mut(sequence);
+                let batch = self.lane.window.get_mut(sequence);
                 batch.attempt += 1;
                 batch.state = State::Due(due_ms);
-                self.timing.pause(due_ms);
+                self.lane.pause(due_ms);
                 self.stats.config_faults += 1;
-                self.reports.note_config_fault(result);
+                self.lane.reports.note_config_fault(result);
             }
             Action::TooLarge => self.too_large(sequence, result, now),
             Action::OutOfOrder => self.out_of_order(sequence, result, now),
@@ -165,14 +174,14 @@ impl ShardQueue {
 
     /// Drops all remaining payloads of a batch and counts their samples under `cause`.
     pub(super) fn drop_batch(&mut self, sequence: u64, cause: DropCause) {
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         let samples: u64 = batch
             .payloads
             .drain(..)
             .map(|payload| u64::from(payload.series))
             .sum();
         self.stats.drop_samples(cause, samples);
-        self.window.finish(sequence);
+        self.lane.window.finish(sequence);
     }
 
     /// Handles a response which says that the receiver has stored the valid samples of the batch's
@@ -185,8 +194,8 @@ impl ShardQueue {
                 ..
             }
         );
-        let newest = self.window.get(sequence).timestamp_ms_newest;
-        let batch = self.window.get_mut(sequence);
+        let newest = self.lane.window.get(sequence).timestamp_ms_newest;
+        let batch = self.lane.window.get_mut(sequence);
         let is_test_record = batch.test_records_refused.take().is_some();
         let is_probe = batch.kind == Kind::Probe;
         let payload = self.take_payload(sequence);
@@ -194,9 +203,9 @@ impl ShardQueue {
         if is_accepted {
             self.accepted(sequence, &payload, now);
         } else {
-            self.trials.note_partly_stored(&payload, result, now);
+            self.lane.trials.note_partly_stored(&payload, result, now);
         }
-        if let Some(rest) = self.window.get_mut(sequence).payloads.front_mut()
+        if let Some(rest) = self.lane.window.get_mut(sequence).payloads.front_mut()
             && is_test_record
             && is_accepted
         {
@@ -221,7 +230,8 @@ impl ShardQueue {
                 .drop_samples(outcome.cause, outcome.refused.into());
             self.stats
                 .drop_samples(DropCause::BudgetSpent, unknown.into());
-            self.reports
+            self.lane
+                .reports
                 .note_unwritten(outcome.refused, payload.series, result, now);
         }
         self.end_payload(sequence);
@@ -233,7 +243,7 @@ impl ShardQueue {
         let SendResult::Status { reason, .. } = result else {
             return false;
         };
-        let before = |slice: &RecordSlice| self.may_be_resent(slice);
+        let before = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
         is_out_of_order(reason)
             && (payload.may_have_arrived || payload.slices.iter().any(before))
             && self.unsent_and_too_old(payload, result) < payload.series
@@ -244,7 +254,7 @@ impl ShardQueue {
     fn unsent_and_too_old(&self, payload: &Payload, result: &SendResult) -> u32 {
         let is_old = matches!(result, SendResult::Status { reason, .. } if is_about_age(reason));
         let slices = payload.slices.iter();
-        let unsent = slices.filter(|slice| !self.sent.was_sent(slice.position));
+        let unsent = slices.filter(|slice| !self.lane.sent.was_sent(slice.position));
         match is_old && !payload.may_have_arrived {
             true => unsent.map(|slice| slice.series).sum(),
             false => 0,
@@ -252,7 +262,7 @@ impl ShardQueue {
     }
 
     pub(super) fn take_payload(&mut self, sequence: u64) -> Payload {
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         batch.begin_payload();
         batch
             .payloads
@@ -261,14 +271,14 @@ impl ShardQueue {
     }
 
     pub(super) fn end_payload(&mut self, sequence: u64) {
-        if self.window.get(sequence).payloads.is_empty() {
-            self.window.finish(sequence);
+        if self.lane.window.get(sequence).payloads.is_empty() {
+            self.lane.window.finish(sequence);
         }
     }
 
     /// Puts the parts of a split payload at the front of the batch, in the given order.
     pub(super) fn put_parts(&mut self, sequence: u64, parts: [Option<Payload>; 2]) {
-        let payloads = &mut self.window.get_mut(sequence).payloads;
+        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
         for part in parts.into_iter().rev().flatten() {
             payloads.push_front(part);
         }
@@ -293,7 +303,7 @@ impl ShardQueue {
 
     /// Counts dropped samples, and gives a notice unless there was one for `cause` lately.
     /// `describe` returns one of their series and the reason.
-    pub(super) fn report_dropped(
+    pub(crate) fn report_dropped(
         &mut self,
         cause: DropCause,
         samples: u32,
@@ -301,13 +311,15 @@ impl ShardQueue {
         describe: impl FnOnce() -> (String, String),
     ) {
         self.stats.drop_samples(cause, samples.into());
-        self.reports.note_dropped(cause, samples, now, describe);
+        self.lane
+            .reports
+            .note_dropped(cause, samples, now, describe);
     }
 
     fn too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let payload = &self.window.get(sequence).payloads[0];
+        let payload = &self.lane.window.get(sequence).payloads[0];
         let (series, bytes) = (payload.series, payload.body.len());
-        if self.size.refused(series, bytes, now.monotonic_ms) {
+        if self.lane.size.refused(series, bytes, now.monotonic_ms) {
             self.stats.batch_halvings += 1;
         }
         if series == 1 {
@@ -319,9 +331,9 @@ impl ShardQueue {
     }
 
     fn out_of_order(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.window.get(sequence);
+        let batch = self.lane.window.get(sequence);
         let (payload, asked) = (&batch.payloads[0], batch.test_records_refused);
-        let is_from_earlier_run = |slice: &RecordSlice| self.may_be_resent(slice);
+        let is_from_earlier_run = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
         if let Some(refused) = asked {
             let payload = self.take_payload(sequence);
             self.stats.samples_resent += u64::from(payload.series);
@@ -360,14 +372,14 @@ impl ShardQueue {
     /// the receiver refuses that record only if it has stored the newer ones. `refused` counts the
     /// test records refused so far.
     fn check_arrival(&mut self, sequence: u64, refused: u32, result: &SendResult, now: Now) {
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         batch.test_records_refused = None;
         let next = batch.payloads[0].first_of_several(refused as usize);
         if let Some(series) = next.filter(|_| refused < TEST_RECORDS) {
             let payload = self.take_payload(sequence);
             let parts = payload.split(&mut self.compressor, |index, _| series.contains(&index));
             self.put_parts(sequence, parts);
-            self.window.get_mut(sequence).test_records_refused = Some(refused);
+            self.lane.window.get_mut(sequence).test_records_refused = Some(refused);
         } else if refused > 0 {
             let payload = self.take_payload(sequence);
             self.stats.samples_resent += u64::from(payload.series);
@@ -381,7 +393,7 @@ impl ShardQueue {
     /// counts as already stored if a later payload, split from the same original request, has a
     /// newer record of its target. The other records are really out of order.
     fn skip_stored_records(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         let later = batch.latest_sent_behind();
         let is_older = |slice: &RecordSlice| later.get(&slice.target) > Some(&slice.position);
         if !batch.payloads[0].slices.iter().any(is_older) {

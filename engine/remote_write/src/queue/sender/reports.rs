@@ -1,8 +1,8 @@
 //! Keeps what a queue tells the operator: the latest responses, and notices at a limited rate.
 
-use super::retry::SendResult;
-use super::stats::{DropCause, LastAnswer};
-use super::{Notice, Now};
+use crate::queue::retry::SendResult;
+use crate::queue::stats::{DropCause, LastAnswer};
+use crate::queue::{Notice, Now};
 
 const NOTICES_MAX: usize = 32;
 /// The minimum time between two notices that say that requests are being retried.

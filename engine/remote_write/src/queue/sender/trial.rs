@@ -15,13 +15,14 @@
 //! requests can cost a sample. A result applies only to errors that read like the one tried. It
 //! expires unless a later trial with other series renews it.
 
+use super::Sender;
 use super::window::RequestId;
-use super::{Now, Request, ShardQueue};
 use crate::compress::request::{Form, Message};
 use crate::encode::wire::SeriesWalk;
 use crate::queue::batch::{Payload, Repeat};
 use crate::queue::receivers::known_error;
 use crate::queue::retry::{Action, SendResult, decide};
+use crate::queue::{Now, Request};
 use ahash::AHashSet;
 use ringscrape_wal::scrape::Position;
 use xxhash_rust::xxh3::xxh3_64;
@@ -398,35 +399,36 @@ impl Trials {
     }
 }
 
-impl ShardQueue {
+impl Sender {
     /// Whether the batch's first payload, which is about to be sent, has to wait for a trial.
     pub(super) fn waits_for_trial(&mut self, sequence: u64) -> bool {
-        let is_due = self.trials.is_due();
-        if self.trials.is_running() || (!is_due && self.trials.accepted.is_none()) {
-            return self.trials.is_running();
+        let is_due = self.lane.trials.is_due();
+        if self.lane.trials.is_running() || (!is_due && self.lane.trials.accepted.is_none()) {
+            return self.lane.trials.is_running();
         }
-        let batch = self.window.get(sequence);
+        let batch = self.lane.window.get(sequence);
         let payload = &batch.payloads[0];
         if payload.form.message != Message::V1 {
             return false;
         }
         let is_new = batch.attempt == 0 && self.repeat_of(payload) == Repeat::No;
-        self.trials.begin(payload, is_new);
-        if is_due && is_new && self.trials.refused.is_none() && !self.trials.is_running() {
+        self.lane.trials.begin(payload, is_new);
+        if is_due && is_new && self.lane.trials.refused.is_none() && !self.lane.trials.is_running()
+        {
             self.cut_for_trial(sequence);
         }
-        self.trials.is_running()
+        self.lane.trials.is_running()
     }
 
     /// Sends only the first record of each target for now. With several records, all that is sent
     /// again may be out of order, and a search would not find the sample that a trial needs.
     fn cut_for_trial(&mut self, sequence: u64) {
-        let payload = &self.window.get(sequence).payloads[0];
-        if self.trials.refusals < self.trials.cut_at || !payload.has_a_target_twice() {
+        let payload = &self.lane.window.get(sequence).payloads[0];
+        if self.lane.trials.refusals < self.lane.trials.cut_at || !payload.has_a_target_twice() {
             return;
         }
-        self.trials.cut_at = self.trials.refusals * 2;
-        self.budget.restore_credit();
+        self.lane.trials.cut_at = self.lane.trials.refusals * 2;
+        self.lane.budget.restore_credit();
         let mut seen = AHashSet::new();
         let firsts = payload.slices.iter().filter(|one| seen.insert(one.target));
         let firsts: AHashSet<(u64, u32)> = firsts
@@ -441,10 +443,10 @@ impl ShardQueue {
 
     /// Sends the trial's next request, once no other request is in flight.
     pub(super) fn send_trial(&mut self, out: &mut Vec<Request>) {
-        let Some(running) = &mut self.trials.running else {
+        let Some(running) = &mut self.lane.trials.running else {
             return;
         };
-        if running.in_flight.is_some() || self.window.in_flight() > 0 {
+        if running.in_flight.is_some() || self.lane.window.in_flight() > 0 {
             return;
         }
         let id = self.ids.take();
@@ -465,9 +467,11 @@ impl ShardQueue {
 
     /// Handles the response to the trial's request.
     pub(super) fn on_trial_result(&mut self, result: &SendResult, now: Now) {
-        if self.trials.answered(result, now) {
+        if self.lane.trials.answered(result, now) {
             // The refused series do no harm to the others, so they need not be left out.
-            self.refusals.reset(|target| self.window.has_probe(target));
+            self.lane
+                .refusals
+                .reset(|target| self.lane.window.has_probe(target));
         }
     }
 }

@@ -1,45 +1,13 @@
-//! Tracks how far a queue has read and sent its log, and what an earlier process may have sent.
+//! Tracks how far a queue has sent its log, and what an earlier process may have sent.
 
+use crate::queue::batch::RecordSlice;
+use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
 
 /// The cursor is saved at most once a second, so after a crash more may have been sent than it
 /// records. The rest of the cursor's log segment, and this many bytes of the next segment, are
 /// therefore treated as possibly sent.
 const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
-
-/// Where reading continues.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ReadPoint {
-    position: Position,
-    samples_taken: u32,
-}
-
-impl ReadPoint {
-    /// The start or end of a record.
-    pub(super) fn at(position: Position) -> Self {
-        Self::within(position, 0)
-    }
-
-    /// A record of which this many samples are already in batches.
-    pub(super) fn within(position: Position, samples_taken: u32) -> Self {
-        Self {
-            position,
-            samples_taken,
-        }
-    }
-
-    pub(super) fn position(self) -> Position {
-        self.position
-    }
-
-    /// How many samples of the record at `position` are already in batches.
-    pub(super) fn samples_taken_of(self, position: Position) -> u32 {
-        match position == self.position {
-            true => self.samples_taken,
-            false => 0,
-        }
-    }
-}
 
 /// How far the log has been put into requests.
 #[derive(Debug)]
@@ -49,6 +17,8 @@ pub(super) struct Sent {
     highest_at_start: Position,
     /// Records before this position may have been sent before the last restart.
     resend_end: Position,
+    /// For each target that an earlier process held back, the position from which it did.
+    held_from: AHashMap<u64, Position>,
 }
 
 impl Sent {
@@ -59,7 +29,17 @@ impl Sent {
             highest,
             highest_at_start: highest,
             resend_end: sent_end.min(run_start).max(highest),
+            held_from: AHashMap::new(),
         }
+    }
+
+    /// Like `new`, for another log.
+    pub(super) fn go_on_in(&mut self, highest: Position, run_start: Position) {
+        let held_from = std::mem::take(&mut self.held_from);
+        *self = Self {
+            held_from,
+            ..Self::new(highest, run_start)
+        };
     }
 
     /// The end of the latest record ever put in a request.
@@ -76,9 +56,19 @@ impl Sent {
         self.resend_end = self.highest;
     }
 
-    /// Whether an earlier process may have sent the record at `position`.
-    pub(super) fn was_perhaps_sent(&self, position: Position) -> bool {
-        position < self.resend_end
+    /// Notes that the target's records are held back from `from` on. If an earlier process has
+    /// written them, it held them back too.
+    pub(super) fn note_held(&mut self, target: u64, from: Position) {
+        if from < self.resend_end {
+            let held_from = self.held_from.entry(target).or_insert(from);
+            *held_from = from.min(*held_from);
+        }
+    }
+
+    /// Whether an earlier process may have sent this record.
+    pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
+        let held_from = self.held_from.get(&slice.target);
+        slice.position < self.resend_end && held_from.is_none_or(|from| slice.position < *from)
     }
 
     /// Whether the saved cursor says that an earlier process has sent the record at `position`.

@@ -5,7 +5,7 @@
 //! another 413.
 
 /// Uncompressed bytes at which a batch is full.
-pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The initial pause after a 413 before the limit may grow again.
 const PAUSE_MS_MIN: u64 = 1_000;
@@ -19,7 +19,7 @@ pub(super) const SMALL_BYTES: usize = 4 << 10;
 
 /// The current size limit for requests.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SizeLimit {
+pub(crate) struct SizeLimit {
     /// The configured maximum number of samples per request.
     configured: u32,
     samples: u32,
@@ -48,13 +48,13 @@ impl SizeLimit {
     }
 
     /// The current maximum number of samples per request.
-    pub(super) fn samples(&self) -> u32 {
+    pub(crate) fn samples(&self) -> u32 {
         self.samples
     }
 
     /// The uncompressed size limit, estimated from the latest compression ratio, if there is a
     /// limit.
-    pub(super) fn raw_bytes(&self) -> Option<usize> {
+    pub(crate) fn raw_bytes(&self) -> Option<usize> {
         let bytes = self.bytes?;
         Some(bytes.saturating_mul(1_000) / self.ratio)
     }

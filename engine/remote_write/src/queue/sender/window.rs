@@ -8,7 +8,6 @@
 //! Two batches in flight never share a target, except for parts of one log record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
 
-use super::open_batch::{Closed, OpenBatch};
 use crate::compress::request::Compressor;
 use crate::queue::batch::{Payload, RecordSlice, Span};
 use crate::queue::retry::Backoff;
@@ -152,9 +151,23 @@ impl Batch {
     }
 }
 
+/// A batch that has just been closed.
+#[derive(Debug)]
+pub(crate) struct Closed {
+    pub(crate) targets: Vec<(u64, Span)>,
+    /// The targets whose refused series may not have been left out.
+    pub(crate) unfiltered: Vec<u64>,
+    /// The uncompressed size.
+    pub(crate) raw_len: usize,
+    /// The log position after the last record.
+    pub(crate) end: Position,
+    /// The oldest and the newest timestamp.
+    pub(crate) timestamps_ms: (i64, i64),
+}
+
 /// The unfinished batches of a queue, in order of creation.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(super) struct Window {
     /// Batches by sequence number, `None` once finished. The front slot is always unfinished.
     slots: VecDeque<Option<Batch>>,
     /// Sequence number of the front slot.
@@ -241,17 +254,16 @@ impl Window {
 
     /// Compressed bytes of all batches.
     #[cfg(test)]
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let batches = self.active.iter().map(|sequence| self.get(*sequence));
         let payloads = batches.flat_map(|batch| &batch.payloads);
         payloads.map(|payload| payload.body.len()).sum()
     }
 
-    /// Whether `open` must wait because one of its targets is in an unfinished batch. Targets that
-    /// have a separate batch because of refused series do not count.
-    pub(super) fn conflicts(&mut self, open: &OpenBatch) -> bool {
-        self.blocked =
-            self.blocked || (open.targets().iter()).any(|(key, span)| self.blocks(*key, *span));
+    /// Whether the open batch must wait because one of its `targets` is in an unfinished batch.
+    /// Targets that have a separate batch because of refused series do not count.
+    pub(super) fn conflicts(&mut self, targets: &AHashMap<u64, Span>) -> bool {
+        self.blocked = self.blocked || targets.iter().any(|(key, span)| self.blocks(*key, *span));
         self.blocked
     }
 

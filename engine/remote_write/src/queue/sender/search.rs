@@ -11,10 +11,11 @@
 //!
 //! The `budget` module limits the requests of all searches.
 
+use super::Sender;
 use super::reports::answer_text;
 use super::size::SMALL_BYTES;
 use super::window::{Kind, State};
-use super::{Now, ShardQueue};
+use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat};
 use crate::queue::cut::Cut;
 use crate::queue::retry::{SendResult, is_out_of_order};
@@ -42,11 +43,11 @@ const SERIES_LIMIT_ATTEMPTS: u32 = 3;
 const SINGLE_MS_MAX: u64 = 30_000;
 const SINGLE_PAUSE_MS: u64 = 250;
 
-impl ShardQueue {
+impl Sender {
     /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
     /// if the request may be sent, and otherwise the time at which to try again.
     pub(super) fn search_wait(&mut self, sequence: u64, now: Now) -> Option<u64> {
-        let batch = self.window.get(sequence);
+        let batch = self.lane.window.get(sequence);
         // Only the first attempt at a bisection step needs a token.
         if !batch.is_searched || batch.attempt > 0 || self.search_is_spent(sequence) {
             return None;
@@ -54,28 +55,20 @@ impl ShardQueue {
         if batch.payloads.len() > PAYLOADS_BACKLOG {
             return None;
         }
-        (!self.budget.take_token()).then_some(now.monotonic_ms + 10)
+        (!self.lane.budget.take_token()).then_some(now.monotonic_ms + 10)
     }
 
     fn search_is_spent(&self, sequence: u64) -> bool {
-        self.budget.is_spent() || self.window.get(sequence).payloads.len() > PAYLOADS_MAX
-    }
-
-    /// Whether the open batch must wait, because it would add to separate batches that are full.
-    pub(super) fn is_apart_full(&self) -> bool {
-        // A 429 may concern only the separate batches, and then the other targets must go on.
-        let (last, _) = self.reports.answers();
-        let is_down = self.reports.is_retrying() && last.is_some_and(|last| last.status != 429);
-        !self.open.unfiltered().is_empty() && self.budget.is_full(is_down)
+        self.lane.budget.is_spent() || self.lane.window.get(sequence).payloads.len() > PAYLOADS_MAX
     }
 
     /// Prepares a batch that isolates or retries refused series, and returns whether its next
     /// request can be sent. Loops because dropping refused series may empty a payload and bring the
     /// next one to the front.
     pub(super) fn prepare_apart(&mut self, sequence: u64, now: Now) -> bool {
-        while !self.window.is_ahead(sequence) {
-            let batch = self.window.get(sequence);
-            if self.refusals.is_empty()
+        while !self.lane.window.is_ahead(sequence) {
+            let batch = self.lane.window.get(sequence);
+            if self.lane.refusals.is_empty()
                 || batch.kind != Kind::Aside
                 || batch.attempt > 0
                 || batch.payloads[0].is_filtered
@@ -93,8 +86,8 @@ impl ShardQueue {
     /// become the next payload, and the rest are dropped. Returns whether anything is left of the
     /// batch.
     fn drop_refused_series(&mut self, sequence: u64, now: Now) -> bool {
-        let refusals = &mut self.refusals;
-        let batch = self.window.get_mut(sequence);
+        let refusals = &mut self.lane.refusals;
+        let batch = self.lane.window.get_mut(sequence);
         batch.payloads[0].is_filtered = true;
         let payload = &batch.payloads[0];
         let targets = payload.target_of_each();
@@ -117,14 +110,14 @@ impl ShardQueue {
         for target in known.targets() {
             if let Some(refused) = refusals.of(target)
                 && let Some(mut again) = refused.due(now.monotonic_ms)
-                && !self.window.has_probe(target)
+                && !self.lane.window.has_probe(target)
             {
                 again.retain(|series| held.contains(&(target, *series)));
                 due.extend(again.iter().map(|series| (target, *series)));
                 refused.postpone(again, now.monotonic_ms);
             }
         }
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         let targets = known.target_of_each();
         let is_due =
             |index: u32, labels: &[u8]| due.contains(&(targets[index as usize], xxh3_64(labels)));
@@ -137,45 +130,45 @@ impl ShardQueue {
         }
         let is_left = !batch.payloads.is_empty();
         if !is_left {
-            self.window.finish(sequence);
+            self.lane.window.finish(sequence);
         }
         is_left
     }
 
     /// Notes that the receiver accepted a payload.
     pub(super) fn taken(&mut self, payload: &Payload, is_probe: bool, now: Now) {
-        self.budget.note_taken(now.monotonic_ms);
-        self.size.taken(now.monotonic_ms);
+        self.lane.budget.note_taken(now.monotonic_ms);
+        self.lane.size.taken(now.monotonic_ms);
         // If the payload contained previously refused series, they are now accepted. Such series
         // are retried in `Probe` batches, and also in the separate batch of a target with refused
         // series, where `is_filtered` marks the payloads.
-        if (is_probe || payload.is_filtered) && !self.refusals.is_empty() {
+        if (is_probe || payload.is_filtered) && !self.lane.refusals.is_empty() {
             each_labels(payload, |target, labels| {
-                self.refusals.accept(target, labels);
+                self.lane.refusals.accept(target, labels);
             });
         }
     }
 
     /// Notes what the receiver's acceptance of a whole payload shows about it.
     pub(super) fn accepted(&mut self, sequence: u64, payload: &Payload, now: Now) {
-        if self.trials.is_due()
+        if self.lane.trials.is_due()
             && let Some(last) = payload.slices.last()
         {
-            let has_refusals = self.window.get(sequence).is_searched
-                || self.refusals.of(last.target).is_some()
-                || self.refusals.suspects.has_target(last.target);
-            self.trials.note_accepted(payload, has_refusals, now);
+            let has_refusals = self.lane.window.get(sequence).is_searched
+                || self.lane.refusals.of(last.target).is_some()
+                || self.lane.refusals.suspects.has_target(last.target);
+            self.lane.trials.note_accepted(payload, has_refusals, now);
         }
-        if self.refusals.tolerates(payload.repeat) {
+        if self.lane.refusals.tolerates(payload.repeat) {
             return;
         }
-        self.refusals.note_tolerated(Repeat::Same);
+        self.lane.refusals.note_tolerated(Repeat::Same);
         if payload.repeat == Repeat::Older {
             // Had the receiver stored the rest, it would take only the latest sample of a series.
-            let seen = &mut self.window.get_mut(sequence).accepted_again;
+            let seen = &mut self.lane.window.get_mut(sequence).accepted_again;
             each_labels(payload, |_, labels| {
                 if !seen.insert(xxh3_64(labels)) {
-                    self.refusals.note_tolerated(Repeat::Older);
+                    self.lane.refusals.note_tolerated(Repeat::Older);
                 }
             });
         }
@@ -184,7 +177,7 @@ impl ShardQueue {
     /// How the payload's samples may relate to those that the receiver has from earlier requests.
     pub(super) fn repeat_of(&self, payload: &Payload) -> Repeat {
         let mut slices = payload.slices.iter();
-        if slices.any(|slice| self.may_be_resent(slice)) {
+        if slices.any(|slice| self.lane.sent.may_be_resent(slice)) {
             Repeat::Older
         } else if payload.may_have_arrived {
             repeat_after_sending(payload)
@@ -195,10 +188,10 @@ impl ShardQueue {
 
     /// Whether every series of the payload is suspected or known to be refused.
     fn has_only_suspects(&self, payload: &Payload) -> bool {
-        let mut are_all = payload.is_filtered && !self.refusals.suspects.is_empty();
+        let mut are_all = payload.is_filtered && !self.lane.refusals.suspects.is_empty();
         if are_all {
             each_labels(payload, |target, labels| {
-                let (refusals, series) = (&self.refusals, xxh3_64(labels));
+                let (refusals, series) = (&self.lane.refusals, xxh3_64(labels));
                 are_all &= refusals.suspects.has(target, series) || refusals.has(target, series);
             });
         }
@@ -213,19 +206,19 @@ impl ShardQueue {
         result: &SendResult,
         now: Now,
     ) {
-        let payload = &self.window.get(sequence).payloads[0];
-        self.trials.note_refused(payload, result);
+        let payload = &self.lane.window.get(sequence).payloads[0];
+        self.lane.trials.note_refused(payload, result);
         let are_suspects = self.has_only_suspects(payload);
         // A search that ends above single series proves nothing, so save up for a whole one.
-        if are_suspects && !self.budget.can_spare(splits_to_single(payload)) {
+        if are_suspects && !self.lane.budget.can_spare(splits_to_single(payload)) {
             return self.give_up_refused(sequence, cause, result, now);
         }
         let is_spent = self.search_is_spent(sequence);
-        self.budget.note_refused();
+        self.lane.budget.note_refused();
         if payload.series == 1 || is_spent {
             return self.give_up_refused(sequence, cause, result, now);
         }
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
         if payload.repeat == Repeat::No {
             batch.accepted_again.clear();
@@ -240,10 +233,12 @@ impl ShardQueue {
         if !second.is_empty() || is_plain {
             let compressor = &mut self.compressor;
             let aside = self
+                .lane
                 .window
                 .set_aside(sequence, first, compressor, now.monotonic_ms);
             if !second.is_empty() {
-                self.window
+                self.lane
+                    .window
                     .set_aside(sequence, second, compressor, now.monotonic_ms);
                 return;
             }
@@ -253,7 +248,7 @@ impl ShardQueue {
     }
 
     fn halve_first(&mut self, sequence: u64, are_suspects: bool) {
-        self.window.get_mut(sequence).is_searched = true;
+        self.lane.window.get_mut(sequence).is_searched = true;
         let payload = self.take_payload(sequence);
         let mut parts = payload.halve(&mut self.compressor);
         // The credit may last for only one path, which must not be the same at every scrape.
@@ -265,7 +260,7 @@ impl ShardQueue {
     }
 
     fn give_up_refused(&mut self, sequence: u64, cause: DropCause, result: &SendResult, now: Now) {
-        let batch = self.window.get(sequence);
+        let batch = self.lane.window.get(sequence);
         let payload = &batch.payloads[0];
         let is_found = payload.series == 1 || batch.kind == Kind::Probe;
         let has_one_target = payload
@@ -288,8 +283,8 @@ impl ShardQueue {
                 }
             );
             let is_proven = payload.series == 1
-                && (says_written || self.refusals.tolerates(self.repeat_of(payload)));
-            let refusals = &mut self.refusals;
+                && (says_written || self.lane.refusals.tolerates(self.repeat_of(payload)));
+            let refusals = &mut self.lane.refusals;
             each_labels(payload, |target, labels| {
                 let series = xxh3_64(labels);
                 match is_proven || refusals.has(target, series) {
@@ -297,9 +292,7 @@ impl ShardQueue {
                     false => refusals.suspects.add(target, series, now.monotonic_ms),
                 }
             });
-            // The open batch was encoded before these series were known to be refused, so it must
-            // be filtered later.
-            self.open.mark_unfiltered(payload.slices[0].target);
+            self.newly_refused = Some(payload.slices[0].target);
         }
         let cause = if is_found {
             cause
@@ -311,10 +304,10 @@ impl ShardQueue {
 
     /// Whether a 429 means the tenant's series limit rather than a rate limit.
     pub(super) fn is_limit_of_series(&mut self, sequence: u64, now: Now) -> bool {
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
         let lasts_ms = now.monotonic_ms.saturating_sub(since_ms);
-        let are_others_taken = self.budget.has_taken_since(since_ms);
+        let are_others_taken = self.lane.budget.has_taken_since(since_ms);
         if batch.payloads[0].series == 1 {
             let is_asked_enough = batch.attempt >= SERIES_LIMIT_ATTEMPTS;
             return lasts_ms >= SERIES_LIMIT_MS && are_others_taken && is_asked_enough;
@@ -323,13 +316,13 @@ impl ShardQueue {
             true => SERIES_LIMIT_MS,
             false => SERIES_LIMIT_ALONE_MS,
         };
-        lasts_ms >= needed_ms && self.budget.is_ample()
+        lasts_ms >= needed_ms && self.lane.budget.is_ample()
     }
 
     /// Handles a 413 for a single series. If the body is small, the error is probably transient, so
     /// the series is retried for a while, delaying only its target.
     pub(super) fn single_is_too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
         let is_small = batch.payloads[0].body.len() <= SMALL_BYTES;
         if !is_small || now.monotonic_ms >= since_ms + SINGLE_MS_MAX {
@@ -337,13 +330,15 @@ impl ShardQueue {
         }
         let (target, attempt) = (batch.payloads[0].slices[0].target, batch.attempt + 1);
         let sequence = match batch.kind {
-            Kind::Plain => {
-                self.window
-                    .set_aside(sequence, &[target], &mut self.compressor, now.monotonic_ms)
-            }
+            Kind::Plain => self.lane.window.set_aside(
+                sequence,
+                &[target],
+                &mut self.compressor,
+                now.monotonic_ms,
+            ),
             Kind::Aside | Kind::Probe => sequence,
         };
-        let batch = self.window.get_mut(sequence);
+        let batch = self.lane.window.get_mut(sequence);
         batch.attempt = attempt;
         batch.state = State::Due(now.monotonic_ms + SINGLE_PAUSE_MS);
     }

@@ -5,19 +5,11 @@
 //! was down when a target moved. So the log reader skips the target's records from the handover on.
 //! Once the previous owner is done, a second pass over the log sends the skipped records.
 
-use super::fill::Filled;
-use super::positions::ReadPoint;
-use super::{Now, Request, ShardQueue};
-use crate::queue::batch::RecordSlice;
-use crate::read::source::{LogSource, Next};
+use crate::queue::read_point::ReadPoint;
 use ahash::AHashMap;
 use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::tail::Entry;
 use std::collections::VecDeque;
-
-/// The maximum number of log reads that one poll spends on sending records that were held back.
-const READS_MAX: u32 = 1_024;
-/// The approximate maximum number of samples from held-back records that one poll encodes.
-const SAMPLES_MAX: u32 = 10_000;
 
 /// A target whose records are held back until its previous owner has finished sending.
 #[derive(Debug)]
@@ -46,8 +38,7 @@ impl Held {
 /// A second pass over the log that sends the records skipped while their targets were held.
 #[derive(Debug)]
 struct SecondPass {
-    read: Position,
-    slice: u32,
+    read: ReadPoint,
     /// For each target whose skipped records are being sent, the log position at which sending them
     /// stops.
     targets: AHashMap<u64, Position>,
@@ -61,8 +52,6 @@ pub(super) struct HeldTargets {
     /// Whether something has changed that may allow held-back records to be sent, so that `release`
     /// must check again.
     has_changed: bool,
-    /// For each target that an earlier process held back, the position from which it did.
-    unsent_from: AHashMap<u64, Position>,
     /// Whether the log being read was left by an earlier process. Records are held back only in the
     /// one that the shard is writing.
     is_suspended: bool,
@@ -71,6 +60,10 @@ pub(super) struct HeldTargets {
 impl HeldTargets {
     pub(super) fn set_live(&mut self, is_live: bool) {
         self.is_suspended = !is_live;
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        !self.is_suspended
     }
 
     /// Whether records of the log being read are held back. During a stop, those that wait for
@@ -150,7 +143,7 @@ impl HeldTargets {
 
     /// Whether a held record before `end` belongs to a target that has since moved to another node,
     /// which is waiting for that record to be sent.
-    fn lacks(&self, end: Position, is_here: &dyn Fn(u64) -> bool) -> bool {
+    pub(super) fn lacks(&self, end: Position, is_here: &dyn Fn(u64) -> bool) -> bool {
         self.targets.iter().any(|(key, held)| {
             let is_before = held.done < end;
             is_before && (held.done < held.since || !is_here(*key))
@@ -178,15 +171,14 @@ impl HeldTargets {
             .map(|(_, held)| held.done)
             .min()
             .map(|first| SecondPass {
-                read: first,
-                slice: 0,
+                read: ReadPoint::at(first),
                 targets: due().map(|(key, held)| (*key, held.free_until())).collect(),
             });
     }
 
     /// Whether this record was held back earlier and is to be sent by the current second pass over
     /// the log.
-    fn wants(&self, target: u64, position: Position) -> bool {
+    pub(super) fn wants(&self, target: u64, position: Position) -> bool {
         let pass = self.pass.as_ref();
         let until = pass.and_then(|pass| pass.targets.get(&target));
         let held = self.targets.get(&target);
@@ -196,7 +188,7 @@ impl HeldTargets {
 
     /// Ends the second pass over the log, which sends held-back records, once it has reached
     /// `read`, the position of the normal pass.
-    fn end_pass(&mut self, read: Position) {
+    pub(super) fn end_pass(&mut self, read: Position) {
         for (key, until) in self.pass.take().into_iter().flat_map(|pass| pass.targets) {
             if let Some(held) = self.targets.get_mut(&key) {
                 held.done = held.done.max(until.min(read));
@@ -205,126 +197,25 @@ impl HeldTargets {
         }
         self.has_changed = true;
     }
-}
 
-impl ShardQueue {
-    /// Holds back these targets' records from the log position `from` on, until `let_go` is called
-    /// for this handover.
-    pub fn hold(&mut self, handover: u64, targets: &[u64], from: Position) {
-        // A handover that is resumed after a restart may begin before the read position. The
-        // records in between are already acknowledged, so do not hold them back, or they would be
-        // sent again later.
-        let from = match self.held.is_suspended {
-            true => from,
-            false => from.max(self.read.position()),
-        };
-        for target in targets {
-            self.held.hold(handover, *target, from);
-            if !self.held.is_suspended && self.sent.was_perhaps_sent(from) {
-                let unsent_from = self.held.unsent_from.entry(*target).or_insert(from);
-                *unsent_from = from.min(*unsent_from);
-            }
+    /// Where the second pass goes on, if there is one. It ends at `read`, the position of the
+    /// normal pass.
+    pub(super) fn second_pass(&mut self, read: Position) -> Option<ReadPoint> {
+        self.release(read);
+        self.pass.as_ref().map(|pass| pass.read)
+    }
+
+    pub(super) fn move_second_pass(&mut self, to: ReadPoint) {
+        if let Some(pass) = &mut self.pass {
+            pass.read = to;
         }
     }
 
-    /// Whether an earlier process may have sent this record.
-    pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
-        let unsent_from = self.held.unsent_from.get(&slice.target);
-        self.sent.was_perhaps_sent(slice.position)
-            && unsent_from.is_none_or(|from| slice.position < *from)
-    }
-
-    /// Allows the records held back for this handover to be sent, because the previous owner has
-    /// sent all its samples or waiting for it has timed out.
-    pub fn let_go(&mut self, handover: u64) {
-        self.held.let_go(handover);
-    }
-
-    /// Whether the receiver has everything logged before `end`. Held-back records of targets that
-    /// this node still owns do not count, since no other node waits for them. `at_end` says whether
-    /// the last poll read the log to its end.
-    pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
-        let under_way = self.window.oldest().into_iter().chain(self.open.first());
-        let under_way = under_way.chain(self.ahead.since()).min();
-        let has_plain = match under_way {
-            Some(first) => first >= end,
-            None => at_end || self.read.position() >= end,
-        };
-        has_plain && !self.held.lacks(end, is_here)
-    }
-
-    /// Whether any target's records are held back for a handover.
-    pub fn is_holding(&self) -> bool {
-        !self.held.is_empty()
-    }
-
-    /// Reads the log a second time to add the records that were skipped, and are no longer held
-    /// back, to the batch being filled.
-    pub(super) fn fill_held<S: LogSource>(
-        &mut self,
-        source: &mut S,
-        now: Now,
-        free: &mut u32,
-        out: &mut Vec<Request>,
-    ) -> Filled {
-        if self.held.is_empty() || self.held.is_suspended {
-            return Filled::AtEnd;
-        }
-        let mut samples_left = SAMPLES_MAX;
-        for _ in 0..READS_MAX {
-            self.held.release(self.read.position());
-            let place = self.held.pass.as_ref().map(|pass| (pass.read, pass.slice));
-            let Some((read, slice)) = place else {
-                return Filled::AtEnd;
-            };
-            if read >= self.read.position() {
-                self.held.end_pass(self.read.position());
-                continue;
-            }
-            if self.open.is_full() && !self.close(now, free, out) {
-                return Filled::NoRoom;
-            }
-            if samples_left == 0 {
-                return Filled::More;
-            }
-            let entry = match source.next(read) {
-                Next::End => {
-                    self.held.end_pass(self.read.position());
-                    continue;
-                }
-                Next::Pending => return Filled::Pending,
-                Next::Skip { next } => {
-                    self.move_second_pass(next, 0);
-                    continue;
-                }
-                Next::Record(entry) => entry,
-            };
-            let key = entry.scrape.target.key;
-            let is_wanted = self.held.wants(key, entry.position);
-            if !is_wanted || entry.position >= self.read.position() {
-                self.move_second_pass(entry.end, 0);
-                samples_left = samples_left.saturating_sub(1);
-                continue;
-            }
-            let taken = ReadPoint::within(read, slice).samples_taken_of(entry.position);
-            let (second_pass, samples) = self.add(&entry, taken, now);
-            let read = second_pass.position();
-            let slice = second_pass.samples_taken_of(read);
-            self.move_second_pass(read, slice);
-            if read >= entry.end
-                && let Some(held) = self.held.targets.get_mut(&key)
-            {
-                held.done = entry.end;
-                held.oldest_ms = Some(entry.scrape.timestamp_ms);
-            }
-            samples_left = samples_left.saturating_sub(samples.max(10));
-        }
-        Filled::More
-    }
-
-    fn move_second_pass(&mut self, read: Position, slice: u32) {
-        if let Some(pass) = &mut self.held.pass {
-            (pass.read, pass.slice) = (read, slice);
+    /// Notes that the second pass has put all of this record into batches.
+    pub(super) fn note_taken(&mut self, entry: &Entry) {
+        if let Some(held) = self.targets.get_mut(&entry.scrape.target.key) {
+            held.done = entry.end;
+            held.oldest_ms = Some(entry.scrape.timestamp_ms);
         }
     }
 }

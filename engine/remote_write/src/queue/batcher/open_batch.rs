@@ -1,14 +1,14 @@
 //! The batch that is being filled, and what is known of the records in it.
 
-use super::batch::{Payload, RecordSlice, Span};
-use super::size::{BATCH_BYTES_MAX, SizeLimit};
 use crate::compress::request::{Compressor, OpenRequest};
+use crate::queue::batch::{Payload, RecordSlice, Span};
+use crate::queue::sender::{BATCH_BYTES_MAX, Closed, SizeLimit};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
 
 /// The batch that is currently being filled with samples.
 #[derive(Debug, Default)]
-pub(super) struct OpenBatch {
+pub(crate) struct OpenBatch {
     /// The samples so far, compressed.
     request: OpenRequest,
     slices: Vec<RecordSlice>,
@@ -54,24 +54,12 @@ pub(super) struct Added {
     pub(super) now_ms: u64,
 }
 
-/// A batch that has just been closed.
-#[derive(Debug)]
-pub(super) struct Closed {
-    pub(super) targets: Vec<(u64, Span)>,
-    /// See `OpenBatch::mark_unfiltered`.
-    pub(super) unfiltered: Vec<u64>,
-    /// The log position after the last record.
-    pub(super) end: Position,
-    /// The oldest and the newest timestamp.
-    pub(super) timestamps_ms: (i64, i64),
-}
-
 impl OpenBatch {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.samples == 0
     }
 
-    pub(super) fn samples(&self) -> u32 {
+    pub(crate) fn samples(&self) -> u32 {
         self.samples
     }
 
@@ -85,12 +73,12 @@ impl OpenBatch {
     }
 
     /// The position of the oldest record.
-    pub(super) fn first(&self) -> Option<Position> {
+    pub(crate) fn first(&self) -> Option<Position> {
         (!self.is_empty()).then_some(self.first)
     }
 
     /// The time of the oldest record.
-    pub(super) fn oldest_ms(&self) -> Option<i64> {
+    pub(crate) fn oldest_ms(&self) -> Option<i64> {
         (!self.is_empty()).then_some(self.timestamp_ms_oldest)
     }
 
@@ -106,7 +94,7 @@ impl OpenBatch {
         &self.targets
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.full
     }
 
@@ -189,7 +177,7 @@ impl OpenBatch {
     /// Finishes the open request, returns it as a payload and resets the batch for reuse.
     pub(super) fn close(&mut self, compressor: &mut Compressor) -> (Payload, Closed) {
         let slices = std::mem::take(&mut self.slices);
-        let form = self.request.form();
+        let (form, raw_len) = (self.request.form(), self.request.raw_len());
         let body = self.request.finish(compressor);
         self.samples = 0;
         self.full = false;
@@ -202,6 +190,7 @@ impl OpenBatch {
         let closed = Closed {
             targets: self.targets.drain().collect(),
             unfiltered: std::mem::take(&mut self.unfiltered),
+            raw_len,
             end: self.end,
             timestamps_ms: (self.timestamp_ms_oldest, self.timestamp_ms_newest),
         };

@@ -1,0 +1,93 @@
+//! Encodes several records of one target with all their samples under each series' labels.
+//!
+//! Only the body differs from that of records added one by one: a payload lists every record, and
+//! undoes the merging before it is split.
+
+use super::Batcher;
+use super::open_batch::Added;
+use crate::encode::positions;
+use crate::queue::Now;
+use crate::queue::sender::{BATCH_BYTES_MAX, Sender};
+use crate::queue::stats::DropCause;
+use crate::read::ahead::is_mergeable;
+use ringscrape_wal::definition::Block;
+use ringscrape_wal::outline::Outline;
+use ringscrape_wal::tail::Entry;
+use std::sync::Arc;
+
+/// Why a group was not merged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unmerged {
+    /// The open batch has no room, and is now marked as full.
+    Full,
+    /// The records have to be added one by one.
+    Unfit,
+}
+
+impl Batcher {
+    /// Merges a group of one target's records into the open batch. Returns the number of samples
+    /// processed, or why it did not.
+    pub(crate) fn merge(
+        &mut self,
+        group: &[Entry],
+        sender: &mut Sender,
+        now: Now,
+    ) -> Result<u32, Unmerged> {
+        let [first, _, ..] = group else {
+            return Err(Unmerged::Unfit);
+        };
+        let (scrape, key) = (&*first.scrape, first.scrape.target.key);
+        let scrapes = Vec::from_iter(group.iter().map(|entry| &*entry.scrape));
+        let samples: u32 = scrapes.iter().copied().map(positions).sum();
+        let exemplars = self.endpoint.send_exemplars;
+        if samples > sender.size().samples()
+            || Some(scrape.timestamp_ms) < sender.timestamp_ms_min(now)
+            || self.is_aside(key, sender)
+            || sender.refusals_of(key).is_some()
+            || !(group.iter()).all(|one| is_mergeable(&Outline::of(one), exemplars))
+        {
+            return Err(Unmerged::Unfit);
+        }
+        let target = self.deriver.target_of(scrape);
+        if self.open.is_empty() {
+            self.open.request_mut().set_form(sender.form());
+        } else if self.open.samples() + samples > sender.size().samples() {
+            let kept = |scrape| self.deriver.kept(scrape, &target, 0..positions(scrape));
+            if self.open.samples() + scrapes.iter().copied().map(kept).sum::<u32>()
+                > sender.size().samples()
+            {
+                self.open.mark_full();
+                return Err(Unmerged::Full);
+            }
+        }
+        let relabelled = &mut |block: &Arc<Block>| self.deriver.block(block, &target);
+        let request = self.open.request_mut();
+        let merged = request
+            .encode_merged(&scrapes, &target.labels, BATCH_BYTES_MAX, relabelled)
+            .ok_or(Unmerged::Unfit)?;
+        self.open.note_merged(merged.saved_bytes);
+        for (entry, series) in group.iter().zip(merged.samples) {
+            let (scrape, len) = (&entry.scrape, positions(&entry.scrape));
+            if self.endpoint.send_metadata {
+                self.metadata.observe(&scrape.layout);
+            }
+            if series > 0 {
+                self.open.add(Added {
+                    target_key: key,
+                    position: entry.position,
+                    end: entry.end,
+                    samples: series,
+                    is_rest: false,
+                    timestamp_ms: scrape.timestamp_ms,
+                    timestamp_ms_newest: scrape.timestamp_ms,
+                    now_ms: now.monotonic_ms,
+                });
+            }
+            let mut dropped = self.deriver.by_rules(scrape, &target, 0..len, len - series);
+            dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, sender, now);
+            (sender.counters()).drop_samples(DropCause::Relabelled, dropped.into());
+        }
+        self.open.check_full(sender.size());
+        Ok(samples)
+    }
+}

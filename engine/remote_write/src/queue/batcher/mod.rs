@@ -1,0 +1,343 @@
+//! Encodes log records into the open batch, and gives that to the sender when it is full or due.
+
+mod merge;
+mod open_batch;
+mod timing;
+
+pub(super) use merge::Unmerged;
+pub(super) use open_batch::OpenBatch;
+pub(super) use timing::HURRY_MS;
+
+use super::Now;
+use super::batch::{RecordSlice, Span};
+use super::read_point::ReadPoint;
+use super::sender::{BATCH_BYTES_MAX, Outbox, Sender};
+use super::stats::DropCause;
+use crate::compress::request::OpenRequest;
+use crate::compress::template::Template;
+use crate::encode::derive::{Deriver, KnownTarget};
+use crate::encode::metadata::Metadata;
+use crate::encode::{Options, positions};
+use open_batch::Added;
+use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::tail::Entry;
+use std::ops::Range;
+use std::sync::Arc;
+use timing::Timing;
+
+/// The second of a queue's three parts.
+#[derive(Debug)]
+pub(super) struct Batcher {
+    endpoint: Arc<Endpoint>,
+    deriver: Deriver,
+    metadata: Metadata,
+    open: OpenBatch,
+    timing: Timing,
+}
+
+impl Batcher {
+    pub(super) fn new(endpoint: Arc<Endpoint>) -> Self {
+        Self {
+            deriver: Deriver::new(&endpoint),
+            metadata: Metadata::default(),
+            open: OpenBatch::default(),
+            timing: Timing::default(),
+            endpoint,
+        }
+    }
+
+    pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>) {
+        let before = &self.endpoint;
+        if before.external_labels != endpoint.external_labels
+            || before.write_relabel_configs != endpoint.write_relabel_configs
+        {
+            self.deriver = Deriver::new(&endpoint);
+        }
+        self.endpoint = endpoint;
+    }
+
+    pub(super) fn set_former(&mut self, former: &[Box<str>]) {
+        self.deriver.set_former(former);
+    }
+
+    /// How many samples were left to the endpoint's other URLs.
+    pub(super) fn spread_out(&self) -> u64 {
+        self.deriver.spread_out()
+    }
+
+    pub(super) fn sends_exemplars(&self) -> bool {
+        self.endpoint.send_exemplars
+    }
+
+    /// The metadata that is waiting to be sent.
+    pub(super) fn metadata(&mut self) -> &mut Metadata {
+        &mut self.metadata
+    }
+
+    pub(super) fn open(&self) -> &OpenBatch {
+        &self.open
+    }
+
+    pub(super) fn replace_open(&mut self, open: OpenBatch) -> OpenBatch {
+        std::mem::replace(&mut self.open, open)
+    }
+
+    /// Adds the record, of which `taken` samples are in batches already, to the open batch if it
+    /// fits, or its next part if it is too large for one request. Returns where to continue, and
+    /// the number of samples processed.
+    pub(super) fn add(
+        &mut self,
+        entry: &Entry,
+        taken: u32,
+        sender: &mut Sender,
+        now: Now,
+    ) -> (ReadPoint, u32) {
+        let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
+        if self.endpoint.send_metadata {
+            self.metadata.observe(&scrape.layout);
+        }
+        let total = positions(scrape);
+        let from = taken.min(total);
+        let slice_len = self.endpoint.queue.samples_per_send_max.max(1);
+        let to = total.min(from.saturating_add(slice_len));
+        let samples_max = sender.size().samples();
+        let fits = |samples: u32| samples <= samples_max;
+        let was_empty = self.open.is_empty();
+        let target = self.deriver.target_of(scrape);
+        if !was_empty && !fits(self.open.samples() + (to - from)) {
+            // These samples may still fit once write relabelling has dropped some series.
+            let kept = self.deriver.kept(scrape, &target, from..to);
+            if kept > 0 && !fits(self.open.samples() + kept) {
+                self.open.mark_full();
+                return (ReadPoint::within(position, from), 0);
+            }
+        }
+        if was_empty {
+            self.open.request_mut().set_form(sender.form());
+        }
+        let options = Options {
+            exemplars: self.endpoint.send_exemplars,
+            without_histograms: self.endpoint.protobuf_message == ProtobufMessage::Version1
+                && !self.endpoint.send_native_histograms,
+            timestamp_ms_min: sender.timestamp_ms_min(now),
+            bytes_max: BATCH_BYTES_MAX,
+        };
+        let key = scrape.target.key;
+        let is_aside = self.is_aside(key, sender);
+        let asked = match is_aside {
+            // Do not start a separate batch to retry this target's refused series. Its samples will
+            // go through `drop_refused_series`, which splits those series off before sending.
+            true => 0,
+            false => self.start_probe(entry, &target, from..to, sender, now),
+        };
+        let deriver = &mut self.deriver;
+        let uses = self.open.request().uses();
+        let known = self.endpoint.send_metadata.then_some(&self.metadata);
+        let mut refused = sender.refusals_of(key).filter(|_| !is_aside);
+        let leaves_out = refused.is_some();
+        let counts =
+            self.open
+                .request_mut()
+                .encode(scrape, &target.labels, from..to, options, |block| {
+                    let references = || deriver.references(block, &target, known);
+                    let references = uses.references.then(references).flatten();
+                    let own = Template {
+                        references,
+                        block: deriver.block(block, &target),
+                        ..Template::default()
+                    };
+                    match &mut refused {
+                        None => own,
+                        Some(refused) => refused.leave_out(block, own, &target.labels, known),
+                    }
+                });
+        let mut left_out = 0;
+        if leaves_out {
+            let kept = self.deriver.kept(scrape, &target, from..counts.end);
+            let relabelled = (counts.end - from) - kept;
+            left_out = counts.relabel_dropped.saturating_sub(relabelled);
+        }
+        if counts.samples > 0 {
+            self.open.add(Added {
+                target_key: scrape.target.key,
+                position,
+                end,
+                samples: counts.samples,
+                is_rest: from > 0,
+                timestamp_ms: scrape.timestamp_ms,
+                timestamp_ms_newest: counts.timestamp_ms_newest,
+                now_ms: now.monotonic_ms,
+            });
+            if is_aside {
+                self.open.mark_unfiltered(key);
+            }
+            self.open.check_full(sender.size());
+        }
+        let unsent = counts.relabel_dropped - left_out;
+        let mut relabelled = (self.deriver).by_rules(scrape, &target, from..counts.end, unsent);
+        relabelled -=
+            self.drop_oversized(scrape, &target, from..counts.end, relabelled, sender, now);
+        let stats = sender.counters();
+        stats.histograms += u64::from(counts.histograms);
+        stats.exemplars += u64::from(counts.exemplars);
+        stats.drop_samples(DropCause::Relabelled, relabelled.into());
+        let refused = left_out.saturating_sub(asked);
+        stats.drop_samples(DropCause::Refused, refused.into());
+        stats.drop_samples(DropCause::TooOld, counts.too_old.into());
+        stats.drop_samples(DropCause::CustomBuckets, counts.custom_buckets.into());
+        stats.drop_samples(DropCause::Malformed, counts.malformed.into());
+        let next = match counts.end >= total {
+            true => ReadPoint::at(end),
+            false => ReadPoint::within(position, counts.end),
+        };
+        (next, to - from)
+    }
+
+    /// Counts and reports those of the `relabelled` samples that no rule dropped, but that the
+    /// rules made too large. Returns their number.
+    fn drop_oversized(
+        &mut self,
+        scrape: &Scrape,
+        target: &KnownTarget,
+        range: Range<u32>,
+        relabelled: u32,
+        sender: &mut Sender,
+        now: Now,
+    ) -> u32 {
+        let oversized = &mut self.deriver.oversized;
+        let Some((samples, first)) = oversized.count(scrape, target.shape, range) else {
+            return 0;
+        };
+        let samples = samples.min(relabelled);
+        if samples > 0 {
+            sender.report_dropped(DropCause::TooLarge, samples, now, || {
+                let answer = format!("not sent: `write_relabel_configs`: {}", first.excess);
+                (first.series.clone(), answer)
+            });
+        }
+        samples
+    }
+
+    /// Whether the sender will filter the target's samples, so that all can be encoded.
+    fn is_aside(&self, key: u64, sender: &Sender) -> bool {
+        sender.is_aside(key) || self.open.unfiltered().contains(&key)
+    }
+
+    /// Has the sender retry those of the record's refused series that are due. Returns their
+    /// number.
+    fn start_probe(
+        &mut self,
+        entry: &Entry,
+        target: &KnownTarget,
+        range: Range<u32>,
+        sender: &mut Sender,
+        now: Now,
+    ) -> u32 {
+        let (scrape, key) = (&*entry.scrape, entry.scrape.target.key);
+        let Some(due) = sender.due_for_probe(key, range.end >= positions(scrape), now) else {
+            return 0;
+        };
+        let options = Options {
+            timestamp_ms_min: sender.timestamp_ms_min(now),
+            ..Options::default()
+        };
+        let deriver = &mut self.deriver;
+        let known = self.endpoint.send_metadata.then_some(&self.metadata);
+        let mut request = OpenRequest::new(sender.form());
+        let uses = request.uses();
+        let counts = request.encode(scrape, &target.labels, range, options, |block| Template {
+            references: match uses.references {
+                true => deriver.references(block, target, known),
+                false => None,
+            },
+            block: deriver.block(block, target),
+            ..Template::default()
+        });
+        if counts.samples == 0 {
+            return 0;
+        }
+        let slice = RecordSlice {
+            position: entry.position,
+            series: counts.samples,
+            target: key,
+        };
+        sender.add_probe(request, slice, &due, scrape.timestamp_ms, now)
+    }
+
+    /// Notes that the target has refused series, which the open batch may contain.
+    pub(super) fn mark_unfiltered(&mut self, target: u64) {
+        self.open.mark_unfiltered(target);
+    }
+
+    /// Notes that the records of the open batch cannot be read again.
+    pub(super) fn mark_out_of_log_order(&mut self) {
+        self.open.mark_out_of_log_order();
+    }
+
+    /// Discards the open batch if it begins before `until` and its records can be read again.
+    /// Returns whether it did.
+    pub(super) fn discard_before(&mut self, until: Position) -> bool {
+        self.open.discard_before(until)
+    }
+
+    /// Makes every batch due from now on.
+    pub(super) fn flush(&mut self) {
+        self.timing.flush();
+    }
+
+    pub(super) fn is_flushing(&self) -> bool {
+        self.timing.is_flushing()
+    }
+
+    pub(super) fn hurry(&mut self, now: Now) {
+        self.timing.hurry(now.monotonic_ms);
+    }
+
+    pub(super) fn expect_none_before(&mut self, next_record_ms: u64) {
+        self.timing.expect_none_before(next_record_ms);
+    }
+
+    /// When the open batch has waited long enough, unless it is empty.
+    pub(super) fn deadline_ms(&self, now: Now) -> Option<u64> {
+        let (open, wait_ms) = (&self.open, self.endpoint.queue.batch_send_deadline_ms);
+        (!open.is_empty()).then(|| self.timing.deadline_ms(open, wait_ms, now.monotonic_ms))
+    }
+
+    /// Whether the open batch should be closed. `is_at_end` says that the log is read to its end.
+    pub(super) fn is_due(&self, is_at_end: bool, now: Now) -> bool {
+        self.deadline_ms(now).is_some_and(|deadline_ms| {
+            self.open.is_full() || self.timing.is_due(deadline_ms, is_at_end, now.monotonic_ms)
+        })
+    }
+
+    /// Whether the open batch is not full yet, and could be sent at once with this record in it.
+    pub(super) fn could_send(&self, entry: &Entry, sender: &Sender) -> bool {
+        let (key, last) = (entry.scrape.target.key, entry.position);
+        let first = (self.open.targets().get(&key)).map_or(last, |span| span.first);
+        !self.open.is_full()
+            && sender.has_room(!self.open.unfiltered().is_empty())
+            && !sender.blocks(key, Span { first, last })
+    }
+
+    /// Closes the open batch and sends it. Returns false if it has to wait.
+    pub(super) fn close(&mut self, sender: &mut Sender, now: Now, out: &mut Outbox<'_>) -> bool {
+        let adds_apart = !self.open.unfiltered().is_empty();
+        if out.is_full() || !sender.can_take(self.open.targets(), adds_apart) {
+            return false;
+        }
+        let (payload, closed) = self.open.close(sender.compressor());
+        sender.take(payload, closed, now, out);
+        true
+    }
+
+    /// Frees the cache entries of blocks and targets that no longer exist.
+    pub(super) fn sweep(&mut self) {
+        self.deriver.sweep();
+        self.open.request_mut().sweep();
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.deriver.memory_bytes() + self.open.request().memory_bytes()
+    }
+}

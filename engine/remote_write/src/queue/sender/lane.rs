@@ -1,0 +1,151 @@
+//! Holds what a sender knows of one receiver or tenant: batches, pauses and refused series.
+
+use super::budget::SearchBudget;
+use super::metadata_requests::MetadataRequests;
+use super::refusals::{Refusals, RefusedSeries};
+use super::reports::Reports;
+use super::sent::Sent;
+use super::size::SizeLimit;
+use super::trial::Trials;
+use super::window::{Batch, Window};
+use crate::queue::stats::{LastAnswer, QueueStats};
+use crate::queue::{Notice, Now, QueueOptions};
+use ringscrape_model::settings::Endpoint;
+use ringscrape_wal::scrape::Position;
+
+/// The state of sending to one receiver or tenant. It has no caches, buffers or counters, so that
+/// each of many tenants can have one.
+#[derive(Debug)]
+pub(crate) struct Lane {
+    pub(super) sent: Sent,
+    pub(super) size: SizeLimit,
+    pub(super) window: Window,
+    pub(super) metadata_requests: MetadataRequests,
+    pub(super) budget: SearchBudget,
+    pub(super) refusals: Refusals,
+    pub(super) trials: Trials,
+    pub(super) reports: Reports,
+    /// Monotonic.
+    paused_until_ms: u64,
+}
+
+impl Lane {
+    pub(crate) fn new(options: &QueueOptions, now: Now) -> Self {
+        let mut lane = Self {
+            sent: Sent::new(options.highest_sent, options.run_start),
+            size: SizeLimit::new(options.endpoint.queue.samples_per_send_max),
+            window: Window::default(),
+            metadata_requests: MetadataRequests::default(),
+            budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
+            refusals: Refusals::default(),
+            trials: Trials::default(),
+            reports: Reports::default(),
+            paused_until_ms: 0,
+        };
+        lane.schedule_metadata(&options.endpoint, now);
+        lane
+    }
+
+    /// Sends nothing before `until_ms`.
+    pub(super) fn pause(&mut self, until_ms: u64) {
+        self.paused_until_ms = self.paused_until_ms.max(until_ms);
+    }
+
+    pub(super) fn end_pause(&mut self) {
+        self.paused_until_ms = 0;
+    }
+
+    /// The end of the pause, if there is one now.
+    pub(super) fn paused_until_ms(&self, now: Now) -> Option<u64> {
+        Some(self.paused_until_ms).filter(|until_ms| *until_ms > now.monotonic_ms)
+    }
+
+    pub(crate) fn schedule_metadata(&mut self, endpoint: &Endpoint, now: Now) {
+        self.metadata_requests.configure(endpoint, now.monotonic_ms);
+    }
+
+    pub(crate) fn is_metadata_due(&self, now: Now) -> bool {
+        let due_ms = self.metadata_requests.due_ms();
+        due_ms.is_some_and(|due_ms| due_ms <= now.monotonic_ms)
+    }
+
+    /// The end of the latest record ever put in a request.
+    pub(crate) fn highest_sent(&self) -> Position {
+        self.sent.highest()
+    }
+
+    /// Continues in another log. No earlier process can have sent the records after `run_start`.
+    pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
+        self.sent.go_on_in(highest_sent, run_start);
+    }
+
+    /// Notes that the earlier process sent nothing beyond its saved cursor.
+    pub(crate) fn trust_cursor(&mut self) {
+        self.sent.trust_cursor();
+    }
+
+    /// Notes that the target's records are held back from `from` on.
+    pub(crate) fn note_held(&mut self, target: u64, from: Position) {
+        self.sent.note_held(target, from);
+    }
+
+    fn batches(&self) -> impl Iterator<Item = &Batch> {
+        self.window.active().iter().map(|at| self.window.get(*at))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.window.active().is_empty()
+    }
+
+    /// The position of the oldest record in a batch.
+    pub(crate) fn oldest(&self) -> Option<Position> {
+        self.window.oldest()
+    }
+
+    /// The time of the oldest record in a batch.
+    pub(crate) fn oldest_ms(&self) -> Option<i64> {
+        self.batches().map(|batch| batch.timestamp_ms_oldest).min()
+    }
+
+    /// The size of all request bodies.
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.window.bytes()
+    }
+
+    /// Whether a request has failed and is to be sent again.
+    pub(crate) fn is_retrying(&self) -> bool {
+        self.batches().any(|batch| batch.attempt > 0)
+    }
+
+    /// Whether a batch is apart or a trial is running.
+    pub(crate) fn is_searching(&self) -> bool {
+        self.window.apart() > 0 || self.trials.is_running()
+    }
+
+    /// Adds the lane's batches and refused series to the gauges.
+    pub(crate) fn add_to(&self, stats: &mut QueueStats) {
+        let payloads = self.batches().flat_map(|batch| &batch.payloads);
+        stats.samples_pending += payloads.map(|one| u64::from(one.series)).sum::<u64>();
+        stats.batches_pending += self.window.active().len() as u32;
+        stats.series_refused += self.refusals.len() as u64;
+    }
+
+    /// Up to `count_max` of the series that are left out because the receiver refuses them.
+    pub(crate) fn refused_series(&self, count_max: usize) -> Vec<RefusedSeries> {
+        self.refusals.shown(count_max)
+    }
+
+    pub(crate) fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
+        self.refusals.shown_of(target, count_max)
+    }
+
+    /// The latest response and the latest error response.
+    pub(crate) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+        self.reports.answers()
+    }
+
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        self.reports.take_notices()
+    }
+}

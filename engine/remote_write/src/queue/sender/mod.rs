@@ -1,0 +1,206 @@
+//! Takes closed batches, and sends each until the receiver has stored or refused all of it.
+//!
+//! `send` makes the requests and `answer` acts on the responses. After a refusal, `search` finds
+//! the series at fault, `probe` tries them again later, and `trial` finds out whether searching is
+//! needed at all. The other modules hold state for these.
+
+mod answer;
+mod budget;
+mod lane;
+mod metadata_requests;
+mod negotiation;
+mod probe;
+mod refusals;
+mod reports;
+mod search;
+mod send;
+mod sent;
+mod size;
+mod suspects;
+mod trial;
+mod window;
+
+pub(super) use lane::Lane;
+pub use refusals::RefusedSeries;
+pub(super) use send::Outbox;
+pub(super) use size::{BATCH_BYTES_MAX, SizeLimit};
+pub(super) use window::Closed;
+pub use window::RequestId;
+
+use super::batch::Span;
+use super::retry::Backoff;
+use super::stats::{DropCause, QueueStats};
+use super::{Now, QueueOptions};
+use crate::compress::request::{Compressor, Form};
+use ahash::AHashMap;
+use negotiation::ProtocolNegotiation;
+use refusals::TargetRefusals;
+use ringscrape_model::settings::Endpoint;
+use ringscrape_wal::scrape::Position;
+use std::sync::Arc;
+use window::{RequestIds, State};
+
+/// The maximum batches in memory during an outage. Everything else waits in the log.
+const BATCHES_IN_OUTAGE_MAX: usize = 4;
+
+/// The last of a queue's three parts.
+#[derive(Debug)]
+pub(super) struct Sender {
+    endpoint: Arc<Endpoint>,
+    compressor: Compressor,
+    ids: RequestIds,
+    negotiation: ProtocolNegotiation,
+    stats: QueueStats,
+    lane: Lane,
+    /// The target in which the latest response has revealed refused series. One response gives up
+    /// at most one payload, so there is no second.
+    newly_refused: Option<u64>,
+}
+
+impl Sender {
+    pub(super) fn new(options: &QueueOptions, now: Now) -> Self {
+        Self {
+            endpoint: options.endpoint.clone(),
+            compressor: Compressor::new(),
+            ids: RequestIds::default(),
+            negotiation: ProtocolNegotiation::new(&options.endpoint),
+            stats: QueueStats::default(),
+            lane: Lane::new(options, now),
+            newly_refused: None,
+        }
+    }
+
+    /// Moves the counters of `old` here, and copies what it has learned of the receiver. The
+    /// requests of the two get different ids.
+    pub(super) fn succeed(&mut self, old: &mut Self) {
+        std::mem::swap(&mut self.stats, &mut old.stats);
+        (self.negotiation, self.lane.size) = (old.negotiation, old.lane.size);
+        self.ids = old.ids.far_after();
+    }
+
+    /// Applies new settings, forgets what was learned of the receiver, and makes all retries due.
+    pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>, now: Now) {
+        self.negotiation = ProtocolNegotiation::new(&endpoint);
+        self.endpoint = endpoint;
+        for sequence in self.lane.window.active().to_vec() {
+            let backoff = self.backoff();
+            let batch = self.lane.window.get_mut(sequence);
+            batch.backoff = backoff;
+            if let State::Due(due_ms) = &mut batch.state {
+                *due_ms = now.monotonic_ms;
+            }
+        }
+        let lane = &mut self.lane;
+        // With new labels or a new receiver, series that were refused may be accepted.
+        lane.refusals.reset(|target| lane.window.has_probe(target));
+        lane.trials.reset();
+        lane.size = SizeLimit::new(self.endpoint.queue.samples_per_send_max);
+        lane.end_pause();
+        lane.reports.forget_fallback();
+        lane.schedule_metadata(&self.endpoint, now);
+    }
+
+    fn backoff(&self) -> Backoff {
+        let queue = &self.endpoint.queue;
+        Backoff::new(queue.backoff_min_ms, queue.backoff_max_ms)
+    }
+
+    pub(super) fn lane(&self) -> &Lane {
+        &self.lane
+    }
+
+    pub(super) fn lane_mut(&mut self) -> &mut Lane {
+        &mut self.lane
+    }
+
+    pub(super) fn compressor(&mut self) -> &mut Compressor {
+        &mut self.compressor
+    }
+
+    /// The protocol version and compression for new batches.
+    pub(super) fn form(&self) -> Form {
+        self.negotiation.form()
+    }
+
+    pub(super) fn know_form(&mut self, form: Form) {
+        self.negotiation.know(form);
+    }
+
+    /// How large new batches may be.
+    pub(super) fn size(&self) -> &SizeLimit {
+        &self.lane.size
+    }
+
+    /// Whether neither a pause nor a trial keeps batches from being sent.
+    pub(super) fn takes_batches(&self, now: Now) -> bool {
+        self.lane.paused_until_ms(now).is_none() && !self.lane.trials.is_running()
+    }
+
+    /// Whether the number and size of the unfinished batches allow another. `adds_apart` says that
+    /// some of it would go to batches that are apart.
+    pub(super) fn has_room(&self, adds_apart: bool) -> bool {
+        let (window, reports) = (&self.lane.window, &self.lane.reports);
+        let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
+        if reports.is_retrying() {
+            batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
+        }
+        // A 429 may concern only the separate batches, and then the other targets must go on.
+        let (last, _) = reports.answers();
+        let is_down = reports.is_retrying() && last.is_some_and(|last| last.status != 429);
+        window.active().len() - window.apart() < batches_max
+            && !(adds_apart && self.lane.budget.is_full(is_down))
+    }
+
+    /// Whether the open batch, which has these `targets`, may be sent now.
+    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, adds_apart: bool) -> bool {
+        self.has_room(adds_apart) && !self.lane.window.conflicts(targets)
+    }
+
+    /// Whether a batch with these records of a target would have to wait for an earlier one.
+    pub(super) fn blocks(&self, target: u64, span: Span) -> bool {
+        self.lane.window.blocks(target, span)
+    }
+
+    /// Whether the target's samples go to a batch of their own, which leaves out refused series.
+    pub(super) fn is_aside(&self, target: u64) -> bool {
+        self.lane.window.is_aside(target) || self.lane.refusals.suspects.has_target(target)
+    }
+
+    /// The target's refused series, if it has any.
+    pub(super) fn refusals_of(&mut self, target: u64) -> Option<&mut TargetRefusals> {
+        self.lane.refusals.of(target)
+    }
+
+    /// The target in which a response has revealed refused series since the last call.
+    pub(super) fn take_newly_refused(&mut self) -> Option<u64> {
+        self.newly_refused.take()
+    }
+
+    /// Drops the batches that begin before `until` and wait for a retry. Those in flight may still
+    /// arrive.
+    pub(super) fn lose(&mut self, until: Position, cause: DropCause) {
+        for sequence in self.lane.window.active().to_vec() {
+            let batch = self.lane.window.get(sequence);
+            if matches!(batch.state, State::Due(_)) && batch.first() < until {
+                self.drop_batch(sequence, cause);
+            }
+        }
+    }
+
+    pub(super) fn counters(&mut self) -> &mut QueueStats {
+        &mut self.stats
+    }
+
+    /// The counters, and the gauges as far as closed batches go.
+    pub(super) fn stats(&self) -> QueueStats {
+        let (lane, mut stats) = (&self.lane, self.stats.clone());
+        lane.add_to(&mut stats);
+        stats.requests_in_flight = lane.window.in_flight()
+            + u32::from(lane.metadata_requests.is_in_flight())
+            + u32::from(lane.trials.in_flight().is_some());
+        stats.samples_per_send = lane.size.samples();
+        stats.form = self.form();
+        stats.timestamp_ms_oldest_pending = lane.oldest_ms();
+        stats
+    }
+}

@@ -1,0 +1,267 @@
+//! Creates the requests for batches and metadata that are due.
+
+use super::Sender;
+use super::window::{Closed, Kind, State};
+use crate::compress::request::{Compression, Form, Message};
+use crate::compress::v2::rewrite::fit_first_version;
+use crate::encode::metadata::Metadata;
+use crate::queue::batch::Payload;
+use crate::queue::stats::DropCause;
+use crate::queue::{Now, Request};
+use std::collections::VecDeque;
+
+/// Collects the requests of one poll.
+#[derive(Debug)]
+pub(crate) struct Outbox<'a> {
+    requests: &'a mut Vec<Request>,
+    /// How many more may be started.
+    free: u32,
+    /// Whether a trial may start its request, for which all others wait.
+    allows_trial: bool,
+    /// When the next plain batch is due.
+    due_ms: Option<u64>,
+}
+
+impl<'a> Outbox<'a> {
+    pub(crate) fn new(requests: &'a mut Vec<Request>, free: u32) -> Self {
+        Self {
+            requests,
+            free,
+            allows_trial: false,
+            due_ms: None,
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.free == 0
+    }
+}
+
+impl Sender {
+    /// Begins a poll by sending what goes before new batches: retries, some searches and metadata.
+    pub(crate) fn begin_poll(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
+        let lane = &mut self.lane;
+        lane.budget.refill(now.monotonic_ms);
+        lane.refusals.suspects.sweep(now.monotonic_ms);
+        lane.trials.expire(now);
+        out.allows_trial = !out.is_full() && lane.paused_until_ms(now).is_none();
+        if !self.takes_batches(now) {
+            out.free = 0;
+        }
+        out.due_ms = self.send_some(now, out, false);
+        (self.lane.budget).set_bytes_apart(self.lane.window.bytes_apart());
+        // Searches for refused series may take some request slots now, and at the end of the poll
+        // any that are still free.
+        let withheld = out.free - self.lane.budget.reserved(out.free);
+        out.free -= withheld;
+        self.send_apart(now, out);
+        out.free += withheld;
+        self.send_metadata(metadata, now, out);
+    }
+
+    /// Ends a poll by giving the free slots to searches and trials. Returns when to poll again.
+    pub(crate) fn end_poll(&mut self, now: Now, mut out: Outbox<'_>) -> Option<u64> {
+        let apart_due_ms = self.send_apart(now, &mut out);
+        if out.allows_trial {
+            self.send_trial(out.requests);
+        }
+        let metadata_due_ms = self.lane.metadata_requests.due_ms();
+        let paused_until_ms = self.lane.paused_until_ms(now);
+        let due_ms = [out.due_ms, apart_due_ms, metadata_due_ms, paused_until_ms];
+        due_ms.into_iter().flatten().min()
+    }
+
+    /// Takes a new batch and sends it. `can_take` must have held, and `out` must not be full.
+    pub(crate) fn take(
+        &mut self,
+        payload: Payload,
+        mut closed: Closed,
+        now: Now,
+        out: &mut Outbox<'_>,
+    ) {
+        let (backoff, now_ms) = (self.backoff(), now.monotonic_ms);
+        let (lane, compressor) = (&mut self.lane, &mut self.compressor);
+        self.stats.bytes_raw += closed.raw_len as u64;
+        lane.size.made(closed.raw_len, payload.body.len());
+        lane.sent.extend_to(closed.end);
+        let mut payloads = VecDeque::from([payload]);
+        if lane.window.apart() > 0 {
+            lane.window.pass_on(&mut closed, &mut payloads, compressor);
+            if payloads.is_empty() {
+                return;
+            }
+        }
+        let mut unfiltered = std::mem::take(&mut closed.unfiltered);
+        let is_left = |key: &u64| closed.targets.iter().any(|(own, _)| own == key);
+        unfiltered.retain(|key| !lane.refusals.is_empty() && is_left(key));
+        let sequence = lane.window.push(closed, payloads, backoff, now_ms);
+        if !unfiltered.is_empty() {
+            // This batch still contains series that the receiver refuses, because it was encoded
+            // before they were identified. Move their targets to a separate batch, where those
+            // series are filtered out.
+            unfiltered.sort_unstable();
+            (lane.window).set_aside(sequence, &unfiltered, compressor, now_ms);
+            if !lane.window.active().contains(&sequence) {
+                return;
+            }
+        }
+        if self.drop_custom_buckets(sequence) {
+            self.start(sequence, out);
+        }
+    }
+
+    /// Sends the due payloads of batches that search for or retry refused series. Returns when the
+    /// next is due.
+    fn send_apart(&mut self, now: Now, out: &mut Outbox<'_>) -> Option<u64> {
+        match self.lane.window.apart() {
+            0 => None,
+            _ => self.send_some(now, out, true),
+        }
+    }
+
+    /// Sends the due payloads of the batches that are apart, or else of the plain ones. Returns
+    /// when the next is due.
+    fn send_some(&mut self, now: Now, out: &mut Outbox<'_>, are_apart: bool) -> Option<u64> {
+        let mut next_due_ms: Option<u64> = None;
+        let mut later = |at_ms: u64| {
+            next_due_ms = Some(next_due_ms.map_or(at_ms, |next| next.min(at_ms)));
+        };
+        for sequence in self.lane.window.active().to_vec() {
+            let batch = self.lane.window.get(sequence);
+            let State::Due(due_ms) = batch.state else {
+                continue;
+            };
+            if (batch.kind != Kind::Plain) != are_apart {
+                continue;
+            }
+            if due_ms > now.monotonic_ms {
+                later(due_ms);
+            } else if self.is_too_old(sequence, now) {
+                self.drop_batch(sequence, DropCause::TooOld);
+            } else if !out.is_full() && self.drop_custom_buckets(sequence) {
+                if are_apart {
+                    if !self.prepare_apart(sequence, now) {
+                        continue;
+                    }
+                    if let Some(later_ms) = self.search_wait(sequence, now) {
+                        later(later_ms);
+                        continue;
+                    }
+                }
+                self.start(sequence, out);
+            }
+        }
+        next_due_ms
+    }
+
+    /// Uses a free slot of `out` to put the first payload of a batch in flight. During a trial the
+    /// payload stays due instead.
+    fn start(&mut self, sequence: u64, out: &mut Outbox<'_>) {
+        out.free -= 1;
+        if self.waits_for_trial(sequence) {
+            return;
+        }
+        let id = self.ids.take();
+        self.cut_to_size(sequence);
+        let batch = self.lane.window.get_mut(sequence);
+        let payload = batch
+            .payloads
+            .front_mut()
+            .expect("BUG: an unfinished batch has no payload");
+        // The payload may have been encoded before a fallback to another protocol version or
+        // compression.
+        let form = self.negotiation.form();
+        if form.compression == Compression::Snappy || form.message == Message::V1 {
+            payload.transform(form, &mut self.compressor);
+        }
+        self.lane.budget.note_started(batch.kind != Kind::Plain);
+        self.stats.bytes_sent += payload.body.len() as u64;
+        if batch.attempt > 0 {
+            self.stats.samples_retried += u64::from(payload.series);
+        }
+        out.requests.push(Request {
+            id,
+            body: payload.body.clone(),
+            form: payload.form,
+            attempt: batch.attempt,
+            samples: payload.series,
+            is_form_known: payload.form == form && self.negotiation.is_known(),
+        });
+        batch.state = State::InFlight(id);
+    }
+
+    /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.
+    /// Returns whether anything is left of the batch.
+    pub(super) fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
+        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
+        while self.negotiation.form().message == Message::V1
+            && let Some(payload) = payloads
+                .front()
+                .filter(|one| one.form.message == Message::V2)
+        {
+            let fit = fit_first_version(&payload.raw());
+            let fits = |index: u32, _: &[u8]| fit.get(index as usize) != Some(&false);
+            let [rest, Some(custom)] = payload.split(&mut self.compressor, fits) else {
+                break;
+            };
+            self.stats
+                .drop_samples(DropCause::CustomBuckets, custom.series.into());
+            payloads.pop_front();
+            if let Some(rest) = rest {
+                payloads.push_front(rest);
+                break;
+            }
+        }
+        let is_empty = payloads.is_empty();
+        if is_empty {
+            self.lane.window.finish(sequence);
+        }
+        !is_empty
+    }
+
+    /// Splits the batch's first request body if it exceeds a size limit that a 413 response
+    /// revealed after the body was encoded.
+    fn cut_to_size(&mut self, sequence: u64) {
+        let batch = self.lane.window.get_mut(sequence);
+        let payload = &batch.payloads[0];
+        let fitting = self.lane.size.fitting(payload.series, payload.body.len());
+        if batch.attempt == 0 && fitting < payload.series {
+            let parts = payload.split(&mut self.compressor, |index, _| index < fitting);
+            batch.payloads.pop_front();
+            self.put_parts(sequence, parts);
+        }
+    }
+
+    fn is_too_old(&self, sequence: u64, now: Now) -> bool {
+        self.timestamp_ms_min(now)
+            .is_some_and(|min| self.lane.window.get(sequence).timestamp_ms_newest < min)
+    }
+
+    /// The timestamp below which samples are too old to be sent.
+    pub(crate) fn timestamp_ms_min(&self, now: Now) -> Option<i64> {
+        let limit_ms = self.endpoint.queue.sample_age_limit_ms;
+        (limit_ms > 0).then(|| now.unix_ms.saturating_sub_unsigned(limit_ms))
+    }
+
+    fn send_metadata(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
+        let (requests, message) = (
+            &mut self.lane.metadata_requests,
+            self.negotiation.form().message,
+        );
+        requests.prepare(metadata, message, &mut self.compressor, now.monotonic_ms);
+        if !out.is_full()
+            && let Some((id, body)) = requests.start(|| self.ids.take())
+        {
+            out.free -= 1;
+            self.stats.bytes_sent += body.len() as u64;
+            out.requests.push(Request {
+                id,
+                body,
+                form: Form::v1(Compression::Snappy),
+                attempt: 0,
+                samples: 0,
+                is_form_known: false,
+            });
+        }
+    }
+}
