@@ -17,6 +17,8 @@ use crate::{deny, fuzz, image, packages, public_items, released, run, simulation
 
 /// The cargo profile of all builds and tests. Using only one means that nothing is built twice.
 const PROFILE: &str = "checked";
+/// The script that leaves most test programs unoptimised.
+const RUSTC_WRAPPER: &str = "tools/xtask/rustc-wrapper";
 
 /// Which checks and tests to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -220,6 +222,7 @@ impl Dispatcher {
 fn cargo(root: &Path, words: &[&str]) -> Command {
     let mut command = run::cargo(root, words);
     command.args(["--profile", PROFILE]);
+    command.env("RUSTC_WORKSPACE_WRAPPER", root.join(RUSTC_WRAPPER));
     command
 }
 
