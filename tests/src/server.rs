@@ -13,6 +13,9 @@ use std::time::Duration;
 
 /// The largest request body accepted.
 const REQUEST_BYTES_MAX: u64 = 256 << 20;
+/// The listen backlog. With the 128 of the standard library, a scrape of one of many targets would
+/// wait for seconds whenever the machine delays the thread that accepts.
+const BACKLOG: i32 = 4096;
 
 /// One request as received.
 #[derive(Debug, Clone)]
@@ -221,7 +224,9 @@ fn bind_all(hosts: &[IpAddr], port: u16) -> io::Result<Vec<TcpListener>> {
             Some(first) => first.local_addr()?.port(),
             None => port,
         };
-        listeners.push(TcpListener::bind((*host, port))?);
+        let listener = TcpListener::bind((*host, port))?;
+        socket2::SockRef::from(&listener).listen(BACKLOG)?;
+        listeners.push(listener);
     }
     Ok(listeners)
 }

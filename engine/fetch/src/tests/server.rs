@@ -12,6 +12,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The timeout of every wait in a test.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The listen backlog, above the most connections that a test opens at once. With the 128 of the
+/// standard library, the kernel drops the others, and they try again after 1, 2, 4, ... seconds.
+const BACKLOG: i32 = 4096;
 
 /// A server whose script runs in a thread.
 pub(crate) struct Server {
@@ -30,6 +33,7 @@ impl Server {
         script: impl FnOnce(TcpListener) + Send + 'static,
     ) -> std::io::Result<Server> {
         let listener = TcpListener::bind(address)?;
+        socket2::SockRef::from(&listener).listen(BACKLOG)?;
         Ok(Server {
             address: listener.local_addr()?,
             thread: std::thread::spawn(move || script(listener)),
@@ -54,12 +58,19 @@ pub(crate) fn accept_one(listener: &TcpListener) -> TcpStream {
 /// Reads one request. Returns an empty string if the client closed the connection.
 pub(crate) fn read_request(stream: &mut TcpStream) -> String {
     let mut request = Vec::new();
-    let mut byte = [0];
-    while !request.ends_with(b"\r\n\r\n") {
-        match stream.read(&mut byte) {
-            Ok(1) => request.push(byte[0]),
-            _ => return String::new(),
+    let is_whole = |request: &[u8]| request.ends_with(b"\r\n\r\n");
+    let mut buffer = [0; 1024];
+    while !is_whole(&request) {
+        // Peek first, so that what follows the request stays in the socket.
+        let Ok(available @ 1..) = stream.peek(&mut buffer) else {
+            return String::new();
+        };
+        let mut taken = 0;
+        while taken < available && !is_whole(&request) {
+            request.push(buffer[taken]);
+            taken += 1;
         }
+        stream.read_exact(&mut buffer[..taken]).unwrap();
     }
     String::from_utf8(request).expect("a request in ASCII")
 }
