@@ -1,6 +1,7 @@
 //! Binds a UDP and a TCP socket to the same port.
 
 use super::options::{GOSSIP_PORT, GossipError};
+use nix::sys::socket::{Backlog, listen};
 use std::net::SocketAddr;
 
 /// The UDP and TCP sockets, bound to one port but not yet registered with a runtime.
@@ -26,6 +27,8 @@ impl Sockets {
         loop {
             tries += 1;
             let tcp = std::net::TcpListener::bind(address).map_err(failed)?;
+            // All nodes may connect at once, and the standard library lets only 128 wait.
+            listen(&tcp, Backlog::MAXCONN).map_err(|errno| failed(errno.into()))?;
             let real = tcp.local_addr().map_err(failed)?;
             match std::net::UdpSocket::bind(real) {
                 Ok(udp) => {
@@ -39,5 +42,20 @@ impl Sockets {
                 Err(error) => return Err(failed(error)),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpStream;
+    use std::time::Duration;
+
+    #[test]
+    fn the_nodes_of_a_large_cluster_connect_before_any_is_accepted() {
+        let sockets = Sockets::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let connect = |_| TcpStream::connect_timeout(&sockets.address, Duration::from_secs(20));
+        let streams: Result<Vec<_>, _> = (0..300).map(connect).collect();
+        assert_eq!(streams.unwrap().len(), 300);
     }
 }
