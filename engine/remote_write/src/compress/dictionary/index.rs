@@ -32,8 +32,8 @@ struct KnownBlock {
     block: Weak<Block>,
     /// `None` if no series has a number.
     ids: Option<(Box<[SeriesId]>, Known)>,
-    /// The key of the target that used it first.
-    key: u64,
+    /// The key of the target that made all look-ups, or `None` if several did.
+    only_key: Option<u64>,
     uses: u32,
     /// The use at which the series are looked up again, because some had no number.
     again_at: u32,
@@ -119,10 +119,10 @@ impl Index {
     /// Looks up each series of a block.
     #[cold]
     fn number(&mut self, block: &Arc<Block>, key: u64) -> &KnownBlock {
-        let (mut uses, mut first_key) = (1, key);
+        let (mut uses, mut only_key) = (1, Some(key));
         if let Some(known) = self.blocks.get(&address_of(block)) {
             self.ids_bytes -= known.ids_bytes();
-            (uses, first_key) = (known.uses, known.key);
+            (uses, only_key) = (known.uses, known.only_key.filter(|only| *only == key));
         }
         let labels = block.labels.get_for(block.labels.count());
         let mut symbols = Vec::new();
@@ -142,13 +142,15 @@ impl Index {
                     is_mostly_known,
                 },
             )),
-            key: first_key,
+            only_key,
             uses,
-            again_at: match (is_final, key == first_key) {
+            again_at: match (is_final, only_key.is_some()) {
                 (true, _) => 0,
                 // A target's own series rarely turn out to be common.
                 (false, true) => uses.wrapping_mul(uses).wrapping_add(1),
-                (false, false) => uses.wrapping_mul(2),
+                // Only another target confirms a series. Of 2, 4 or 8 that take turns, plain
+                // doubling would meet the same one each time.
+                (false, false) => uses.wrapping_mul(2).wrapping_add(uses.max(1).ilog2()),
             },
         };
         // Sweep before the table grows, so that its size does not depend on regular sweeps.
@@ -264,5 +266,20 @@ mod tests {
         }
         assert!(ids.len() == 4_000 && !ids.contains(&UNKNOWN));
         assert_eq!(index.len(), 4_001);
+    }
+
+    #[test]
+    fn every_series_gets_a_number_when_a_few_targets_take_turns() {
+        let series = (0..1_000).map(|n| map(&[("__name__", "a"), ("n", &n.to_string())]));
+        let block = block(&[], &Vec::from_iter(series), &[]);
+        for targets in 2..=8 {
+            let mut index = Index::default();
+            let mut ids = Vec::new();
+            for key in (1..=targets).cycle().take(20_000) {
+                ids.clear();
+                index.look_up(&block, 0..1_000, key, &mut ids);
+            }
+            assert_eq!(index.len(), 1_001, "{targets} targets");
+        }
     }
 }
