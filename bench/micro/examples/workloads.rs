@@ -1,7 +1,7 @@
-//! Runs a named workload a given number of times and prints the samples per run.
+//! Runs a named workload and prints the number of samples whose instructions are to be counted.
 //!
-//! `cargo xtask instructions` counts the CPU instructions for two different numbers of runs. The
-//! input is fixed and nothing depends on time, so the setup cost cancels out in the difference.
+//! `cargo xtask instructions` counts those in `counted`. Setup and warm-up stay outside of it,
+//! because their cost varies with the random seeds of hash tables.
 
 #![allow(clippy::print_stdout)]
 
@@ -20,20 +20,22 @@ use ringscrape_micro::{
 use ringscrape_wal::scrape::Scrape;
 
 const SAMPLES: usize = 1_000;
+const WARM_UP_RUNS: usize = 10;
+const COUNTED_RUNS: usize = 30;
 
-/// A workload: takes the number of runs and returns the number of samples per run.
-type Workload = fn(u32) -> u32;
+/// A workload: calls `repeat` and returns the number of samples per run.
+type Workload = fn() -> u32;
 
 const WORKLOADS: &[(&str, Workload)] = &[
-    ("match_node", |runs| {
-        matching(runs, &[node_like(SAMPLES, 1), node_like(SAMPLES, 99)])
+    ("match_node", || {
+        matching(&[node_like(SAMPLES, 1), node_like(SAMPLES, 99)])
     }),
-    ("match_kube", |runs| {
-        matching(runs, &[kube_like(SAMPLES, 1), kube_like(SAMPLES, 99)])
+    ("match_kube", || {
+        matching(&[kube_like(SAMPLES, 1), kube_like(SAMPLES, 99)])
     }),
-    ("match_churn", |runs| {
+    ("match_churn", || {
         let (one, two) = (node_like(SAMPLES, 1), node_like(SAMPLES, 99));
-        matching(runs, &[churned(&one, 3), churned(&two, 11)])
+        matching(&[churned(&one, 3), churned(&two, 11)])
     }),
     ("first_scrape", first_scrape),
     ("log_append", log_append),
@@ -42,45 +44,54 @@ const WORKLOADS: &[(&str, Workload)] = &[
 ];
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let (name, runs) = match words.as_slice() {
-        [] => {
-            for (name, _) in WORKLOADS {
-                println!("{name}");
-            }
-            return ExitCode::SUCCESS;
+    let Some(name) = std::env::args().nth(1) else {
+        for (name, _) in WORKLOADS {
+            println!("{name}");
         }
-        [name, runs] => (name, runs.parse()),
-        _ => return ExitCode::from(2),
+        return ExitCode::SUCCESS;
     };
-    let workload = WORKLOADS.iter().find(|(known, _)| known == name);
-    let (Some((_, workload)), Ok(runs)) = (workload, runs) else {
+    let Some((_, workload)) = WORKLOADS.iter().find(|(known, _)| *known == name) else {
         return ExitCode::from(2);
     };
-    println!("{}", workload(runs));
+    println!("{}", workload() as usize * COUNTED_RUNS);
     ExitCode::SUCCESS
+}
+
+/// Calls `run` with the number of each run.
+fn repeat(mut run: impl FnMut(usize)) {
+    (0..WARM_UP_RUNS).for_each(&mut run);
+    counted(black_box(&mut run));
+}
+
+#[inline(never)]
+fn counted(run: &mut dyn FnMut(usize)) {
+    for number in WARM_UP_RUNS..WARM_UP_RUNS + COUNTED_RUNS {
+        run(number);
+    }
+    // After a tail call, the last run would be outside of this function.
+    black_box(run);
 }
 
 fn lines(body: &str) -> u32 {
     body.lines().filter(|line| !line.starts_with('#')).count() as u32
 }
 
-fn matching(runs: u32, bodies: &[String; 2]) -> u32 {
+fn matching(bodies: &[String; 2]) -> u32 {
     let mut scraper = Scraper::default();
     for body in bodies {
         scraper.scrape(body);
     }
-    for body in bodies.iter().cycle().take(runs as usize) {
-        scraper.scrape(black_box(body));
-    }
+    repeat(|run| {
+        scraper.scrape(black_box(&bodies[run % bodies.len()]));
+    });
     lines(&bodies[0])
 }
 
-fn first_scrape(runs: u32) -> u32 {
+fn first_scrape() -> u32 {
     let body = node_like(SAMPLES, 1);
-    for _ in 0..runs {
+    repeat(|_| {
         Scraper::default().scrape(black_box(&body));
-    }
+    });
     lines(&body)
 }
 
@@ -91,19 +102,20 @@ fn logged() -> (Logged, Arc<Scrape>) {
     (logged, scrape)
 }
 
-fn log_append(runs: u32) -> u32 {
+fn log_append() -> u32 {
     let (logged, first) = logged();
     let scrapes: Vec<_> = (0..32).map(|step| logged.later(&first, step)).collect();
     let mut log = log_without_files();
-    for (now_ms, scrape) in (0..i64::from(runs)).zip(scrapes.iter().cycle()) {
+    repeat(|run| {
+        let (now_ms, scrape) = (run as i64, &scrapes[run % scrapes.len()]);
         log.append(black_box(scrape.clone()), now_ms);
         write_pending(&mut log, now_ms);
-    }
+    });
     first.values.len() as u32
 }
 
 /// Writes zstd requests with the scrapes of four targets, whose series come from the dictionary.
-fn encode_and_compress(runs: u32) -> u32 {
+fn encode_and_compress() -> u32 {
     let (logged, first) = logged();
     let scrapes = [0, 1, 2, 3].map(|number| logged.of_a_pod(&first, number));
     let targets = scrapes
@@ -111,7 +123,7 @@ fn encode_and_compress(runs: u32) -> u32 {
         .map(|scrape| TargetLabels::new(&scrape.target));
     let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
     let mut compressor = Compressor::new();
-    for _ in 0..runs {
+    repeat(|_| {
         for (scrape, target) in scrapes.iter().zip(&targets) {
             let (range, options) = (0..positions(scrape), Options::default());
             request.encode(black_box(scrape), target, range, options, |_| {
@@ -119,11 +131,11 @@ fn encode_and_compress(runs: u32) -> u32 {
             });
         }
         black_box(request.finish(&mut compressor));
-    }
+    });
     scrapes.iter().map(|scrape| positions(scrape)).sum()
 }
 
-fn inflate(runs: u32) -> u32 {
+fn inflate() -> u32 {
     let body = node_like(SAMPLES, 1);
     let mut writer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(6));
     writer
@@ -132,7 +144,7 @@ fn inflate(runs: u32) -> u32 {
     let gzip = writer.finish().expect("BUG: writing to memory failed");
     let mut plain = vec![0; body.len() + 1];
     let mut gunzip = Gunzip::default();
-    for _ in 0..runs {
+    repeat(|_| {
         gunzip.reset();
         let progress = gunzip.inflate(black_box(&gzip), &mut plain);
         assert_eq!(
@@ -140,6 +152,6 @@ fn inflate(runs: u32) -> u32 {
             Ok(body.len()),
             "BUG: the inflated body has the wrong length"
         );
-    }
+    });
     lines(&body)
 }

@@ -1,7 +1,7 @@
 //! Runs fixed workloads under valgrind and compares their instructions per sample with a budget.
 //!
-//! Each workload runs twice with different repeat counts, and subtracting the two totals cancels
-//! out the start-up cost. Unlike timings, instruction counts do not depend on the machine's load.
+//! Only the runs after a warm-up are counted. Unlike timings, instruction counts do not depend on
+//! the machine's load.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,8 +20,8 @@ const HEAD: &str = "\
 const FACTOR_MAX: f64 = 1.03;
 /// A count below its budget times this factor prints a suggestion to lower the budget.
 const FACTOR_LOW: f64 = 0.90;
-/// The repeat counts of a workload's two runs under valgrind.
-const RUNS: [u32; 2] = [10, 40];
+/// The function of the workloads in which instructions are counted.
+const COUNTED: &str = "workloads::counted";
 
 /// What to do with the measured instruction counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,36 +79,33 @@ fn count_all(root: &Path) -> Result<Counts, String> {
     let names = run::output(&mut Command::new(&program))?;
     let mut counts = Counts::new();
     for name in names.lines() {
-        let [(few, samples), (many, _)] = [
-            count(&program, &target, name, RUNS[0])?,
-            count(&program, &target, name, RUNS[1])?,
-        ];
-        let runs = f64::from(RUNS[1] - RUNS[0]);
-        let per_sample = many.saturating_sub(few) as f64 / runs / samples;
+        let per_sample = count(&program, &target, name)?;
         say(&format!("{name}: {per_sample:.2} instructions per sample"));
         counts.insert(name.to_owned(), per_sample);
     }
     Ok(counts)
 }
 
-/// Runs a workload `runs` times under callgrind. Returns the process's total instruction count and
-/// the number of samples per run.
-fn count(program: &Path, target: &Path, name: &str, runs: u32) -> Result<(u64, f64), String> {
+/// Runs a workload under callgrind, and returns its instructions per sample.
+fn count(program: &Path, target: &Path, name: &str) -> Result<f64, String> {
     let profile: PathBuf = target.join(format!("callgrind.{name}.out"));
     let mut command = Command::new("valgrind");
     command
         .arg("--tool=callgrind")
         .arg(format!("--callgrind-out-file={}", profile.display()))
+        .arg(format!("--toggle-collect={COUNTED}"))
         .arg(program)
-        .arg(name)
-        .arg(runs.to_string());
+        .arg(name);
     let output = command
         .output()
         .map_err(|error| format!("valgrind: {error}"))?;
     let log = String::from_utf8_lossy(&output.stderr);
-    let samples = String::from_utf8_lossy(&output.stdout).trim().parse();
+    let samples = String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .parse::<f64>();
     match (output.status.success(), collected(&log), samples) {
-        (true, Some(count), Ok(samples)) => Ok((count, samples)),
+        (true, Some(0), _) => Err(format!("{name}: valgrind saw no call of {COUNTED}")),
+        (true, Some(count), Ok(samples)) => Ok(count as f64 / samples),
         _ => Err(format!(
             "{name} under valgrind: {}",
             log.lines().last().unwrap_or("no output")
