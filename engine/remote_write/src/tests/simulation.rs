@@ -174,8 +174,8 @@ impl World {
         }
     }
 
-    fn scrape(&mut self, key: usize) {
-        let other = self.rng.chance(15);
+    /// Logs a scrape. With `other` it is for another endpoint.
+    fn scrape(&mut self, key: usize, other: bool) {
         let timestamp_ms = self.now_ms as i64;
         let mut scrape = self.targets[key].scrape(timestamp_ms, || self.rng.below(1_000) as f64);
         if other {
@@ -335,17 +335,25 @@ impl World {
         self.saved = self.queue.cursor();
         let restarts = self.rng.below(4);
         let steps = 400 + self.rng.below(400);
+        let mut is_extended = false;
         for step in 0..20_000 {
             let drained =
                 self.queue.is_drained() && self.queue.cursor().0 >= self.log.records_end();
-            if step > steps && drained {
-                return;
-            }
             self.now_ms += 1 + self.rng.below(100);
+            if step > steps && drained {
+                // After an unclear error zstd gets a second try, which takes one more request.
+                let is_zstd = self.queue.stats().form.compression == Compression::Zstd;
+                if is_extended || !is_zstd || self.receiver.refuses_zstd.is_none() {
+                    return;
+                }
+                is_extended = true;
+                self.scrape(0, false);
+            }
             if step < steps {
                 for key in 0..self.targets.len() {
                     if self.rng.chance(5) {
-                        self.scrape(key);
+                        let other = self.rng.chance(15);
+                        self.scrape(key, other);
                     }
                 }
                 if self.restarts < restarts && self.rng.chance(1) {
@@ -467,4 +475,9 @@ fn a_block_filtered_for_1_0_can_be_sent_as_2_0() {
 #[test]
 fn a_restart_after_a_needless_fallback_uses_2_0_again() {
     simulate(3_939_841_512_682_667_485).expect("everything arrives");
+}
+
+#[test]
+fn zstd_is_given_up_at_a_second_try_that_was_due_when_the_log_ended() {
+    simulate(11_796_204_575_828_905_630).expect("everything arrives");
 }
