@@ -181,7 +181,11 @@ impl LabelsBuilder {
 
     fn find(&self, name: &str) -> Result<usize, usize> {
         let order = |(have, _): &(String, Value)| compare(have.as_bytes(), name.as_bytes());
-        self.entries.binary_search_by(order)
+        // Labels mostly come in order, or after the reserved ones.
+        match self.entries.last().map(order) {
+            None | Some(Ordering::Less) => Err(self.entries.len()),
+            _ => self.entries.binary_search_by(order),
+        }
     }
 }
 

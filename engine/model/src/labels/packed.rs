@@ -71,16 +71,23 @@ impl Labels {
 
     /// The value of `name`, or `""` if it is absent: in Prometheus' model the two are the same.
     pub fn get(&self, name: &str) -> &str {
-        self.iter()
-            .find(|(have, _)| *have == name)
-            .map_or("", |(_, value)| value)
+        let mut texts = self.texts();
+        let mut pairs = std::iter::from_fn(|| texts.next().zip(texts.next()));
+        let found = pairs.find(|(have, _)| *have == name);
+        found.map_or("", |(_, value)| value)
+    }
+
+    /// Each name and then its value, and at the end an empty text.
+    fn texts(&self) -> impl Iterator<Item = &str> {
+        let texts = self.0.slice.split(|byte| *byte == END);
+        // SAFETY: `from_sorted` has put a whole `str` before each `END`, and nothing else.
+        texts.map(|text| unsafe { str::from_utf8_unchecked(text) })
     }
 
     /// Name and value pairs, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
-        let mut texts = self.0.slice.split(|byte| *byte == END);
-        // SAFETY: `from_sorted` has put a whole `str` before each `END`, and nothing else.
-        let mut text = move || unsafe { str::from_utf8_unchecked(texts.next().unwrap_or(&[])) };
+        let mut texts = self.texts();
+        let mut text = move || texts.next().unwrap_or_default();
         (0..self.len()).map(move |_| (text(), text()))
     }
 
