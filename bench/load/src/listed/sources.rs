@@ -122,7 +122,8 @@ fn pod(addresses: &Addresses, n: u32) -> String {
     let (address, app) = (addresses.of(n), n / GROUP_TARGETS);
     let (ip, port, node) = (address.ip(), address.port(), n % 5_000);
     format!(
-        "{{\"metadata\":{{\"name\":\"app-{app}-{n}\",\"namespace\":\"n\",\"uid\":\"{n:036}\",\
+        "{{\"metadata\":{{\"name\":\"app-{app}-{n}\",\"namespace\":\"n\",\
+         \"uid\":\"{n:08x}-0000-4000-8000-{n:012x}\",\
          \"resourceVersion\":\"2\",\"labels\":{{\"app\":\"app-{app}\"}}}},\
          \"spec\":{{\"nodeName\":\"node-{node}\",\"containers\":[{{\"name\":\"main\",\
          \"ports\":[{{\"containerPort\":{port}}}]}}]}},\
