@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod client;
 mod exec;
 mod kubeconfig;
+mod list_reader;
 pub(crate) mod reflector;
 pub(crate) mod registry;
 pub(crate) mod store;

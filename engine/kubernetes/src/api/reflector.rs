@@ -4,9 +4,10 @@
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
 use super::client::{ApiClient, JSON, next_chunk, silent};
+use super::list_reader::ListReader;
 use super::store::Store;
 use crate::objects::json::{Json, Parser};
-use crate::objects::read;
+use crate::objects::read::{self, Read};
 use crate::objects::record::{Record, Writer};
 use crate::objects::resource::Resource;
 use crate::objects::splitter::Splitter;
@@ -24,7 +25,6 @@ pub(crate) static FAILURES: Metric = Metric::counter(
     "Lists and watches that failed.",
 );
 
-const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const PAGE_OBJECTS: &str = "500";
 /// Over HTTP/2, where pings notice a dead connection, `timeoutSeconds` is this much for each watch
 /// that the process has, which bounds the rate of requests. Up to as much again is added at random,
@@ -187,7 +187,7 @@ impl<'a> Reflector<'a> {
         self.polling = POLLING.end.min(polling * 4);
         while began.elapsed() < polling {
             let records = match self.client.get(&path).await {
-                Ok(mut text) => (self.parse(&mut Parser::new(), &mut text)).map(|one| vec![one]),
+                Ok(mut text) => self.parse(&mut text).map(|one| vec![one]),
                 Err(error) if error.status == Some(404) => Ok(Vec::new()),
                 Err(error) => Err(error),
             };
@@ -291,31 +291,45 @@ impl<'a> Reflector<'a> {
         mut response: Response,
         records: &mut Vec<Arc<Record>>,
     ) -> Result<Value> {
-        let (mut splitter, mut parser) = (Splitter::of_list(), Parser::new());
+        let mut splitter = Splitter::of_list();
+        let mut reader = ListReader::new(self.store.query.resource);
         while let Some(chunk) = next_chunk(&mut response).await? {
             let mut rest = &*chunk;
             while let Some(text) = splitter.next(&mut rest)? {
-                records.push(self.parse(&mut parser, text)?);
+                self.admit_all(reader.push(text).await?, records)?;
             }
         }
+        self.admit_all(reader.finish().await?, records)?;
         Ok(splitter.list_metadata()?)
     }
 
-    fn parse(&mut self, parser: &mut Parser, text: &mut [u8]) -> Result<Arc<Record>> {
-        parser.read(text, |object| self.record(object))?
+    fn admit_all(&mut self, objects: Vec<Read>, records: &mut Vec<Arc<Record>>) -> Result<()> {
+        for mut object in objects {
+            self.writer.share_template(&mut object.record);
+            records.push(self.admit(object)?);
+        }
+        Ok(())
+    }
+
+    fn parse(&mut self, text: &mut [u8]) -> Result<Arc<Record>> {
+        Parser::new().read(text, |object| self.record(object))?
     }
 
     fn record(&mut self, object: Json<'_>) -> Result<Arc<Record>> {
-        let record = read::record(self.store.query.resource, object, &mut self.writer);
+        let object = read::object(self.store.query.resource, object, &mut self.writer);
+        self.admit(object)
+    }
+
+    /// Checks an object against the limits, and returns the record that the table may take.
+    fn admit(&mut self, object: Read) -> Result<Arc<Record>> {
+        let record = object.record;
         if let Some(bytes) = &mut self.stored_bytes {
             *bytes += record.bytes();
             if *bytes > STORED_BYTES_MAX {
                 return Err("too many objects: set `namespaces` or `selectors`".into());
             }
         }
-        let annotations = object.get("metadata").get("annotations");
-        let is_truncated = annotations.str(OVER_CAPACITY) == "truncated";
-        if is_truncated && !std::mem::replace(&mut self.has_warned_of_truncation, true) {
+        if object.is_truncated && !std::mem::replace(&mut self.has_warned_of_truncation, true) {
             tracing::warn!(
                 endpoints = record.key(),
                 "Endpoints hold only 1,000 addresses: use role `endpointslice` to find all"

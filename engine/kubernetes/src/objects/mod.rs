@@ -1,6 +1,7 @@
 //! Stores Kubernetes objects as compact records and builds their targets' labels. Nothing here uses
 //! a socket or a clock.
 
+pub(crate) mod batch;
 pub(crate) mod field;
 pub(crate) mod join;
 pub(crate) mod json;

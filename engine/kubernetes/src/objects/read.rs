@@ -19,8 +19,24 @@ const ADDRESS_TYPES: [&str; 6] = [
 ];
 /// Annotations up to this length are assumed to differ per pod, as addresses, times and IDs do.
 const SHORT_ANNOTATION_BYTES: usize = 80;
+const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-pub(crate) fn record(resource: Resource, object: Json<'_>, out: &mut Writer) -> Record {
+/// What is kept of an object.
+pub(crate) struct Read {
+    pub(crate) record: Record,
+    /// Whether it is an Endpoints object that lacks some of its service's addresses.
+    pub(crate) is_truncated: bool,
+}
+
+pub(crate) fn object(resource: Resource, object: Json<'_>, out: &mut Writer) -> Read {
+    let annotations = object.get("metadata").get("annotations");
+    Read {
+        record: record(resource, object, out),
+        is_truncated: annotations.str(OVER_CAPACITY) == "truncated",
+    }
+}
+
+pub(super) fn record(resource: Resource, object: Json<'_>, out: &mut Writer) -> Record {
     let metadata = object.get("metadata");
     out.own(Key, &key(metadata));
     if Resource::ROLES.contains(&resource) || resource == Resource::Namespace {

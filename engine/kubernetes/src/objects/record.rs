@@ -17,6 +17,10 @@ const OWN: u8 = 0x80;
 /// Marks the start of a packed hexadecimal digest in a value. This byte never occurs in UTF-8.
 const DIGEST: u8 = 0xff;
 const DIGEST_DIGITS: usize = 64;
+/// Marks a value that is a packed UUID. This byte never occurs in UTF-8 either.
+const UUID: u8 = 0xfe;
+/// The number of digits in each group of a UUID.
+const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
 /// One version of a Kubernetes object, in compact encoding.
@@ -25,9 +29,30 @@ pub(crate) struct Record {
     /// A sequence number that increases with each new record of a `Table`.
     pub(super) serial: u64,
     pub(super) target_count: u32,
-    template: Arc<[u8]>,
+    template: Template,
     own: Box<[u8]>,
     is_outdated: AtomicBool,
+}
+
+// With the counts of its `Arc` and the allocator's header, a record takes 64 bytes.
+const _: () = assert!(size_of::<Record>() <= 40);
+
+/// Half the size of an `Arc<[u8]>`.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Template(Arc<Box<[u8]>>);
+
+impl std::ops::Deref for Template {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl std::borrow::Borrow<[u8]> for Template {
+    fn borrow(&self) -> &[u8] {
+        self
+    }
 }
 
 /// The position of a field in a record. `Position::default()` is the start of the record.
@@ -46,11 +71,14 @@ pub(super) struct Entry<'a> {
 
 impl Entry<'_> {
     pub(super) fn text(&self) -> String {
+        if let [UUID, packed @ ..] = self.value {
+            let mut digits = hex_digits(packed);
+            let groups = UUID_GROUPS.map(|len| String::from_iter(digits.by_ref().take(len)));
+            return groups.join("-");
+        }
         let mut parts = self.value.splitn(2, |byte| *byte == DIGEST);
         let mut text = as_text(parts.next().unwrap_or_default()).to_owned();
-        for byte in parts.next().unwrap_or_default() {
-            text.extend([byte >> 4, byte & 15].map(|digit| char::from(HEX[usize::from(digit)])));
-        }
+        text.extend(hex_digits(parts.next().unwrap_or_default()));
         text
     }
 }
@@ -58,7 +86,11 @@ impl Entry<'_> {
 impl Record {
     /// The key `NAMESPACE/NAME`. The namespace is empty for nodes and namespaces.
     pub(crate) fn key(&self) -> &str {
-        as_text(take(&self.own, &mut 0))
+        as_text(self.key_bytes())
+    }
+
+    pub(super) fn key_bytes(&self) -> &[u8] {
+        take(&self.own, &mut 0)
     }
 
     pub(crate) fn namespace(&self) -> &str {
@@ -70,8 +102,8 @@ impl Record {
         self.get_in(Position::default(), field)
     }
 
-    /// Returns a field of `section`; empty if it is absent. Do not use it for values that may end
-    /// in a SHA-256 digest, such as container IDs, because the digest is stored in binary.
+    /// Returns a field of `section`; empty if it is absent. Do not use it for container IDs,
+    /// annotations and UIDs, which may be stored in binary.
     pub(super) fn get_in(&self, section: Position, field: Field) -> &str {
         let found = self.entries(section).find(|entry| entry.field == field);
         found.map_or("", |entry| as_text(entry.value))
@@ -156,7 +188,7 @@ pub(super) fn split_key(key: &str) -> (&str, &str) {
 pub(crate) struct Writer {
     template: Vec<u8>,
     own: Vec<u8>,
-    templates: AHashSet<Arc<[u8]>>,
+    templates: AHashSet<Template>,
     /// When the number of templates (the parts that similar records share) reaches this value, the
     /// unused ones are freed.
     sweep_at: usize,
@@ -188,10 +220,11 @@ impl Writer {
         if field.has_key() {
             put(&mut self.template, key.as_bytes());
         }
-        let may_hold_digest = matches!(field, Field::ContainerId | Field::Annotation);
-        let packed = may_hold_digest
-            .then(|| pack_digest(value.as_bytes()))
-            .flatten();
+        let packed = match field {
+            Field::ContainerId | Field::Annotation => pack_digest(value.as_bytes()),
+            Field::PodUid => pack_uuid(value.as_bytes()),
+            _ => None,
+        };
         let buffer = if is_own {
             &mut self.own
         } else {
@@ -200,21 +233,29 @@ impl Writer {
         put(buffer, packed.as_deref().unwrap_or(value.as_bytes()));
     }
 
-    pub(super) fn finish(&mut self, resource: Resource, has_targets: bool) -> Record {
+    /// Makes a record of another writer share the template of this writer's similar records.
+    pub(crate) fn share_template(&mut self, record: &mut Record) {
+        match self.templates.get(&*record.template) {
+            Some(known) => record.template = known.clone(),
+            None => self.add_template(record.template.clone()),
+        }
+    }
+
+    fn add_template(&mut self, template: Template) {
         if self.templates.len() >= self.sweep_at {
-            self.templates
-                .retain(|template| Arc::strong_count(template) > 1);
+            self.templates.retain(|one| Arc::strong_count(&one.0) > 1);
             self.sweep_at = self.templates.len() * 5 / 4 + 16;
         }
-        let template = self
-            .templates
-            .get(&*self.template)
-            .cloned()
-            .unwrap_or_else(|| {
-                let template = Arc::<[u8]>::from(&*self.template);
-                self.templates.insert(template.clone());
-                template
-            });
+        self.templates.insert(template);
+    }
+
+    pub(super) fn finish(&mut self, resource: Resource, has_targets: bool) -> Record {
+        let known = self.templates.get(&*self.template).cloned();
+        let template = known.unwrap_or_else(|| {
+            let template = Template(Arc::new(self.template.as_slice().into()));
+            self.add_template(template.clone());
+            template
+        });
         let mut record = Record {
             resource,
             serial: 0,
@@ -239,16 +280,39 @@ impl Writer {
 /// largest part of a pod's record.
 fn pack_digest(value: &[u8]) -> Option<Vec<u8>> {
     let (prefix, digits) = value.split_at(value.len().checked_sub(DIGEST_DIGITS)?);
+    let mut packed = [prefix, &[DIGEST]].concat();
+    pack_hex(digits, &mut packed).map(|()| packed)
+}
+
+/// Packs a UUID as Kubernetes writes it into 16 bytes.
+fn pack_uuid(mut value: &[u8]) -> Option<Vec<u8>> {
+    let mut packed = Vec::with_capacity(17);
+    packed.push(UUID);
+    for (index, len) in UUID_GROUPS.into_iter().enumerate() {
+        if index > 0 {
+            value = value.strip_prefix(b"-")?;
+        }
+        pack_hex(value.split_off(..len)?, &mut packed)?;
+    }
+    value.is_empty().then_some(packed)
+}
+
+/// Appends a byte for each two lower-case hexadecimal digits; `None` if there is another character.
+fn pack_hex(digits: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),
         _ => None,
     };
-    let mut digest = [0; DIGEST_DIGITS / 2];
-    for (byte, pair) in digest.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    for pair in digits.chunks_exact(2) {
+        out.push(digit(pair[0])? << 4 | digit(pair[1])?);
     }
-    Some([prefix, &[DIGEST], &digest].concat())
+    Some(())
+}
+
+fn hex_digits(bytes: &[u8]) -> impl Iterator<Item = char> {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(HEX[usize::from(digit)]))
 }
 
 /// Appends `bytes`, prefixed with their length as a varint.
@@ -318,8 +382,34 @@ mod tests {
         }
         assert!(writer.templates.len() < 20);
         assert!(Arc::ptr_eq(
-            &first.template,
-            &record(&mut writer, "n/b", "2", true).template
+            &first.template.0,
+            &record(&mut writer, "n/b", "2", true).template.0
         ));
+    }
+
+    #[test]
+    fn a_record_of_another_writer_comes_to_share_its_template() {
+        let mut writer = Writer::default();
+        let [first, second] = ["n/a", "n/b"].map(|key| {
+            let mut record = record(&mut Writer::default(), key, "1", false);
+            writer.share_template(&mut record);
+            record
+        });
+        assert!(Arc::ptr_eq(&first.template.0, &second.template.0));
+        assert_eq!(second.key(), "n/b");
+    }
+
+    #[test]
+    fn any_uid_is_read_back_and_a_uuid_takes_half_the_bytes() {
+        let uuid = "ff0123fe-4567-89ab-cdef-00000000feff";
+        let others = [&uuid.to_uppercase(), &uuid[1..], &format!("{uuid}0"), "é"];
+        for uid in others.into_iter().chain([uuid, &uuid.replace('-', "0")]) {
+            let mut writer = Writer::default();
+            writer.own(Field::PodUid, uid);
+            let record = writer.finish(Resource::Pod, false);
+            let entry = record.entries(Position::default()).next().unwrap();
+            assert_eq!(entry.text(), uid);
+            assert_eq!(entry.value.len(), if uid == uuid { 17 } else { uid.len() });
+        }
     }
 }

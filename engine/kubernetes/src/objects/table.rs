@@ -39,6 +39,10 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn get(&self, key: &str) -> Option<&Arc<Record>> {
+        self.find(key.as_bytes())
+    }
+
+    fn find(&self, key: &[u8]) -> Option<&Arc<Record>> {
         self.records.get(key).map(|found| &found.0)
     }
 
@@ -56,7 +60,7 @@ impl Table {
         self.given_serial += 1;
         record.serial = self.given_serial;
         let equal = self
-            .get(record.key())
+            .find(record.key_bytes())
             .filter(|known| known.has_same_fields(&record));
         equal.cloned().unwrap_or_else(|| Arc::new(record))
     }
@@ -80,7 +84,7 @@ impl Table {
 
     /// Removes a record. Returns whether it was present.
     pub(crate) fn remove(&mut self, key: &str) -> bool {
-        let former = self.records.take(key);
+        let former = self.records.take(key.as_bytes());
         former.inspect(|former| self.outdate(&former.0)).is_some()
     }
 
@@ -113,7 +117,7 @@ impl Table {
         let before = std::mem::replace(&mut self.records, listed.into_iter().map(ByKey).collect());
         for ByKey(former) in before {
             if !self
-                .get(former.key())
+                .find(former.key_bytes())
                 .is_some_and(|now| Arc::ptr_eq(now, &former))
             {
                 former.set_outdated();
@@ -124,21 +128,21 @@ impl Table {
 
 struct ByKey(Arc<Record>);
 
-impl Borrow<str> for ByKey {
-    fn borrow(&self) -> &str {
-        self.0.key()
+impl Borrow<[u8]> for ByKey {
+    fn borrow(&self) -> &[u8] {
+        self.0.key_bytes()
     }
 }
 
 impl Hash for ByKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.key().hash(state);
+        self.0.key_bytes().hash(state);
     }
 }
 
 impl PartialEq for ByKey {
     fn eq(&self, other: &Self) -> bool {
-        self.0.key() == other.0.key()
+        self.0.key_bytes() == other.0.key_bytes()
     }
 }
 
