@@ -93,7 +93,7 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
     for (purpose, bytes) in sum_by_name(shards, |s| &s.memory) {
         out.sample(&TABLE_BYTES, &[("purpose", &purpose)], bytes as f64);
     }
-    if let Some(heap) = memory::recent_heap_bytes() {
+    if let Some(heap) = memory::quick_heap_bytes() {
         let other = heap as f64 - sum(&|s| s.memory.values().sum());
         out.sample(&TABLE_BYTES, &[("purpose", "other_heap")], other.max(0.0));
     }

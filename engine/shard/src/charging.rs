@@ -100,6 +100,7 @@ impl Shard {
                 || charges.unswept_bytes > charges.room_bytes / SWEEP_ONE_IN;
             if is_short {
                 self.sweep_series();
+                // Not `trim_soon`: the room is measured next.
                 memory::trim();
             }
         }

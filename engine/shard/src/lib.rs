@@ -394,7 +394,7 @@ impl Shard {
                 // Many targets were removed, so returning their memory is worth a few milliseconds.
                 self.scrapes.tables.trim();
                 self.log.borrow_mut().trim();
-                memory::trim();
+                memory::trim_soon();
             }
             self.release_memory();
         }
@@ -422,7 +422,7 @@ impl Shard {
         let caught_up = self.sending.take_caught_up();
         if self.bytes_freed >= FREED_BYTES_MIN || caught_up || memory::has_grown() {
             self.bytes_freed = 0;
-            memory::trim();
+            memory::trim_soon();
         }
     }
 }

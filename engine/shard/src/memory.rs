@@ -1,14 +1,12 @@
 //! Makes glibc's allocator return freed memory to the operating system, and reads its usage.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use nix::sched::{sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// From this many anonymous pages on, the heap is measured on another thread, and the result is
-/// awaited for at most `HEAP_WAIT`.
-const LARGE_HEAP_PAGES: u64 = 1 << 15;
-const HEAP_WAIT: Duration = Duration::from_millis(10);
-/// The pause after such a measurement, as a multiple of its duration. It locks the allocator.
-const HEAP_PAUSE_FACTOR: u32 = 50;
+/// From this much anonymous memory on, a heap is large. glibc visits every free chunk to measure or
+/// to trim a heap, which takes tenths of a second after a million targets have been replaced.
+const LARGE_HEAP_BYTES: usize = 128 << 20;
 
 /// Returning free memory to the system is worthwhile once the heap has grown by `GROWTH_PAGES_MIN`
 /// pages and by 1/`GROWTH_SHARE` of its size.
@@ -46,6 +44,37 @@ pub fn trim() {
     TRIMMED_PAGES.store(anonymous_pages().unwrap_or(0), Relaxed);
 }
 
+/// Like [`trim`], but leaves a large heap to another thread. The caller then waits only if it
+/// allocates while its own arena is trimmed.
+pub(crate) fn trim_soon() {
+    /// The requests that no finished trim has served.
+    static REQUESTS: AtomicU64 = AtomicU64::new(0);
+    let serve = || {
+        loop {
+            let seen = REQUESTS.load(Relaxed);
+            trim();
+            if REQUESTS.fetch_sub(seen, Relaxed) == seen {
+                break;
+            }
+        }
+    };
+    if large_heap_bytes().is_none() {
+        trim();
+    } else if REQUESTS.fetch_add(1, Relaxed) == 0 {
+        let thread = std::thread::Builder::new().name("heap".into());
+        let started = thread.spawn(move || {
+            // The thread inherits the shard's one core. Give it those of the main thread.
+            if let Ok(cores) = sched_getaffinity(Pid::this()) {
+                let _ = sched_setaffinity(Pid::from_raw(0), &cores);
+            }
+            serve();
+        });
+        if started.is_err() {
+            serve();
+        }
+    }
+}
+
 /// The bytes that are allocated in all threads. `None` without glibc 2.33 or later.
 pub fn heap_bytes() -> Option<usize> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -63,32 +92,21 @@ pub fn heap_bytes() -> Option<usize> {
     None
 }
 
-/// Like [`heap_bytes`], but a large process may get the result of an earlier call. glibc visits
-/// every free chunk, which takes seconds after a million targets have been replaced.
+/// [`heap_bytes`] of a small heap. That would lock a large one for too long, so of such a heap it
+/// gives the resident bytes.
 #[doc(hidden)]
-pub fn recent_heap_bytes() -> Option<usize> {
-    static LAST_BYTES: AtomicUsize = AtomicUsize::new(0);
-    static IS_READING: AtomicBool = AtomicBool::new(false);
-    let read = || LAST_BYTES.store(heap_bytes().unwrap_or(0), Relaxed);
-    if anonymous_pages().is_none_or(|pages| pages < LARGE_HEAP_PAGES) {
-        read();
-    } else if !IS_READING.swap(true, Relaxed) {
-        let (done, wait) = std::sync::mpsc::channel();
-        let reading = std::thread::Builder::new()
-            .name("heap".into())
-            .spawn(move || {
-                let began = Instant::now();
-                read();
-                let _ = done.send(());
-                std::thread::sleep(began.elapsed() * HEAP_PAUSE_FACTOR);
-                IS_READING.store(false, Relaxed);
-            });
-        match reading {
-            Ok(_) => drop(wait.recv_timeout(HEAP_WAIT)),
-            Err(_) => IS_READING.store(false, Relaxed),
-        }
-    }
-    Some(LAST_BYTES.load(Relaxed)).filter(|bytes| *bytes > 0)
+pub fn quick_heap_bytes() -> Option<usize> {
+    large_heap_bytes().or_else(heap_bytes)
+}
+
+fn page_bytes() -> usize {
+    // SAFETY: `sysconf` takes only an integer.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4 << 10)
+}
+
+fn large_heap_bytes() -> Option<usize> {
+    let bytes = anonymous_pages()? as usize * page_bytes();
+    (bytes >= LARGE_HEAP_BYTES).then_some(bytes)
 }
 
 /// Whether resident memory has grown significantly since free memory was last returned to the
@@ -113,5 +131,18 @@ mod tests {
     fn the_heap_includes_what_is_allocated() {
         let large = std::hint::black_box(Vec::<u8>::with_capacity(1 << 29));
         assert!(super::heap_bytes().is_none_or(|bytes| bytes >= large.capacity()));
+    }
+
+    #[test]
+    fn a_large_heap_is_measured_and_trimmed_without_the_caller() {
+        use super::*;
+        let large = std::hint::black_box(vec![1_u8; LARGE_HEAP_BYTES]);
+        assert!(quick_heap_bytes().unwrap() >= large.len());
+        let began = std::time::Instant::now();
+        while TRIMMED_PAGES.load(Relaxed) as usize * page_bytes() < LARGE_HEAP_BYTES {
+            assert!(began.elapsed().as_secs() < 60, "the heap was not trimmed");
+            trim_soon();
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
     }
 }

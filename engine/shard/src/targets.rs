@@ -135,10 +135,24 @@ impl Targets {
     fn insert(&mut self, assignment: CompactAssignment) -> usize {
         let hash = self.hasher.hash_one(assignment.target.key.0);
         let client = self.clients.of(&assignment.target, false);
+        if self.by_key.len() == self.by_key.capacity() {
+            self.index_keys(2 * self.slab.len());
+        }
         let index = self.slab.insert(TargetEntry::new(assignment, client));
         (self.by_key).insert_unique(hash, index as u32, hash_at(&self.slab, &self.hasher));
         self.index_placement_key(index);
         index
+    }
+
+    /// Builds `by_key` anew. Unlike the table's own resizing, this visits the targets in the order
+    /// in which they lie in memory, so it holds up scrapes for a fraction of the time.
+    fn index_keys(&mut self, capacity: usize) {
+        self.by_key = HashTable::with_capacity(capacity);
+        let hash_at = hash_at(&self.slab, &self.hasher);
+        for (index, entry) in &self.slab {
+            let hash = self.hasher.hash_one(entry.target.key.0);
+            self.by_key.insert_unique(hash, index as u32, &hash_at);
+        }
     }
 
     pub(super) fn remove(&mut self, index: usize) {
@@ -166,7 +180,9 @@ impl Targets {
         if shrunk {
             self.removed = 0;
             self.slab.shrink_to_fit();
-            self.by_key.shrink_to_fit(hash_at(&self.slab, &self.hasher));
+            if self.slab.len() <= self.by_key.capacity() / 2 {
+                self.index_keys(self.slab.len());
+            }
         }
         shrunk
     }

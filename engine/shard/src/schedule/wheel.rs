@@ -21,6 +21,8 @@ const _: () = assert!(LEVELS as u32 * LEVEL_BITS >= u64::BITS);
 const SCAN_MAX: usize = 1_024;
 /// The null index of the linked lists.
 const NONE: u32 = u32::MAX;
+/// What a free node has for `previous`.
+const FREE: u32 = NONE - 1;
 
 /// A handle to a timer. It becomes invalid when the timer fires or is cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -50,10 +52,10 @@ struct Node {
     /// The neighbours in the slot's list. In a free node, `next` links the free list.
     next: u32,
     previous: u32,
-    /// The index of the slot whose list holds this node, `level * SLOTS + slot`; `u16::MAX` if the
-    /// node is free.
-    list: u16,
 }
+
+// Each target has a timer.
+const _: () = assert!(size_of::<Node>() == 24);
 
 /// First and last timer of a slot.
 #[derive(Debug, Clone, Copy)]
@@ -111,19 +113,18 @@ impl Wheel {
     /// [`Wheel::advance`].
     ///
     /// # Panics
-    /// BUG: 2^32 - 1 timers are set.
+    /// BUG: 2^32 - 2 timers are set.
     pub fn set(&mut self, id: u32, deadline_ms: u64) -> Timer {
         let index = match self.free {
             NONE => {
                 let index = self.nodes.len() as u32;
-                assert!(index < NONE, "BUG: too many timers");
+                assert!(index < FREE, "BUG: too many timers");
                 self.nodes.push(Node {
                     deadline_ms,
                     id,
                     generation: 0,
                     next: NONE,
                     previous: NONE,
-                    list: u16::MAX,
                 });
                 index
             }
@@ -148,7 +149,7 @@ impl Wheel {
         let Some(node) = self.nodes.get(timer.index as usize) else {
             return false;
         };
-        if node.generation != timer.generation || node.list == u16::MAX {
+        if node.generation != timer.generation || node.previous == FREE {
             return false;
         }
         self.unlink(timer.index);
@@ -236,23 +237,28 @@ impl Wheel {
         Some((level, slot, (above | slot as u64) << shift))
     }
 
+    /// The list of a timer with this deadline, as `level * SLOTS + slot`. That changes only when the
+    /// time reaches the slot, and `advance` then moves the timer.
+    fn list_of(&self, deadline_ms: u64) -> usize {
+        let deadline_ms = deadline_ms.max(self.now_ms);
+        let differing = (deadline_ms ^ self.now_ms) | 1;
+        let level = (u64::BITS - 1 - differing.leading_zeros()) / LEVEL_BITS;
+        level as usize * SLOTS + (deadline_ms >> (level * LEVEL_BITS)) as usize % SLOTS
+    }
+
     /// Puts a node in the list where its deadline belongs now.
     fn link(&mut self, index: u32) {
         let deadline_ms = self.nodes[index as usize].deadline_ms.max(self.now_ms);
         let found_ms = self.found_ms.get_mut();
         *found_ms = found_ms.map(|found_ms| found_ms.min(deadline_ms));
-        let differing = (deadline_ms ^ self.now_ms) | 1;
-        let level = ((u64::BITS - 1 - differing.leading_zeros()) / LEVEL_BITS) as usize;
-        let slot = (deadline_ms >> (level as u32 * LEVEL_BITS)) as usize % SLOTS;
-        self.occupied[level] |= 1 << slot;
-        let list = level * SLOTS + slot;
+        let list = self.list_of(deadline_ms);
+        self.occupied[list / SLOTS] |= 1 << (list % SLOTS);
         let last = std::mem::replace(&mut self.lists[list].last, index);
         match last {
             NONE => self.lists[list].first = index,
             last => self.nodes[last as usize].next = index,
         }
         let node = &mut self.nodes[index as usize];
-        node.list = list as u16;
         node.previous = last;
         node.next = NONE;
     }
@@ -260,7 +266,11 @@ impl Wheel {
     fn unlink(&mut self, index: u32) {
         let node = self.nodes[index as usize];
         self.forget_found_up_to(node.deadline_ms);
-        let list = usize::from(node.list);
+        let list = self.list_of(node.deadline_ms);
+        debug_assert!(
+            node.previous != NONE || self.lists[list].first == index,
+            "BUG: a timer is in another list"
+        );
         match node.previous {
             NONE => self.lists[list].first = node.next,
             previous => self.nodes[previous as usize].next = node.next,
@@ -278,7 +288,7 @@ impl Wheel {
     fn release(&mut self, index: u32) {
         let node = &mut self.nodes[index as usize];
         node.generation = node.generation.wrapping_add(1);
-        node.list = u16::MAX;
+        node.previous = FREE;
         node.next = self.free;
         self.free = index;
         self.len -= 1;
