@@ -94,14 +94,17 @@ struct Found {
 struct Shared {
     run: SeriesRun,
     targets: u64,
-    /// One of those targets. They all have labels of the same names.
+    /// One of those targets.
     example: Arc<wal::Target>,
     found: Found,
 }
 
 /// The targets that have one layout.
 struct Group {
-    members: Vec<(Arc<CompactTarget>, Arc<wal::Target>)>,
+    /// Each with its labels, if they are counted.
+    members: Vec<(Arc<CompactTarget>, Option<Arc<wal::Target>>)>,
+    /// One of the targets. They all have labels of the same names.
+    example: Arc<wal::Target>,
     /// The runs that are not yet in `Census::shared`, and the places of the others there.
     runs: Vec<SeriesRun>,
     places: Vec<usize>,
@@ -159,14 +162,18 @@ impl Census {
             self.batch_runs += runs.len();
             self.groups.push(Group {
                 members: Vec::new(),
+                example: scraped.logged_target(),
                 places: Vec::with_capacity(runs.len()),
                 runs,
                 found: Found::default(),
             });
             self.groups.len() - 1
         });
-        let member = (scraped.target.clone(), scraped.logged_target());
-        self.groups[place].members.push(member);
+        let counts_labels = matches!(self.question.by, By::Label | By::Value);
+        let own = counts_labels.then(|| scraped.logged_target());
+        self.groups[place]
+            .members
+            .push((scraped.target.clone(), own));
         self.batch_targets += 1;
     }
 
@@ -205,7 +212,7 @@ impl Census {
                 self.shared.push(Shared {
                     run,
                     targets: 0,
-                    example: group.members[0].1.clone(),
+                    example: group.example.clone(),
                     found: Found::default(),
                 });
                 self.shared.len() - 1
@@ -304,8 +311,8 @@ impl Census {
                 By::Target => rows.add(target.key.0, b"", sum.counts),
                 _ => {}
             }
-            for (at, ((name, value), counts)) in own.labels.iter().zip(&sum.with_label).enumerate()
-            {
+            let labels = own.iter().flat_map(|own| &own.labels);
+            for (at, ((name, value), counts)) in labels.zip(&sum.with_label).enumerate() {
                 let fates = [Fate::Kept, Fate::Automatic, Fate::Dropped].into_iter();
                 let fates = fates.zip([counts.kept, counts.automatic, counts.dropped]);
                 for (fate, series) in fates.filter(|(_, series)| *series > 0) {
