@@ -2,7 +2,8 @@
 //! their owners.
 
 use crate::cluster::HealthView;
-use crate::cluster::pages::{LastScrapes, PageQuery, StateSelector, page};
+use crate::cluster::last_scrapes::LastScrapes;
+use crate::cluster::pages::{PageQuery, StateSelector, page};
 use crate::cluster::peers::{self, Answer, Peers, Question};
 use crate::envelope::{bad_data, run_blocking, success};
 use crate::inspect::sizes;
@@ -113,20 +114,16 @@ fn key_of(text: &str) -> u64 {
 impl Collected {
     /// The last scrapes that the other nodes have reported, together with this node's `own`.
     fn with_own(&self, own: Vec<(u64, LastScrape)>) -> LastScrapes {
-        let mut all = LastScrapes::from_iter(own);
-        for (key, health) in &self.health {
-            if (all.get(key)).is_none_or(|own| own.at_ms <= health.last_scrape_ms) {
-                all.insert(*key, peers::last_scrape(health));
-            }
-        }
-        all
+        let reported = self.health.iter();
+        let reported = reported.map(|(key, health)| (*key, peers::last_scrape(health)));
+        LastScrapes::new(own, reported)
     }
 
     /// Keeps the health of these targets, and takes it from `last_scrapes` where that is later.
     fn keep_only(&mut self, keys: impl Iterator<Item = u64>, last_scrapes: &LastScrapes) {
         let mut all = std::mem::take(&mut self.health);
         for key in keys {
-            let brief = last_scrapes.get(&key).map(peers::brief_view);
+            let brief = last_scrapes.get(key).as_ref().map(peers::brief_view);
             for health in brief.into_iter().chain(all.remove(&key)) {
                 self.add(key, health);
             }

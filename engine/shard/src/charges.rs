@@ -93,7 +93,7 @@ impl Charges {
             let target = &entry.target;
             warn!(
                 job = target.scrape_config.job_name,
-                target = target.scrape_url,
+                target = target.scrape_url(),
                 "a scrape fails: {message}"
             );
         }

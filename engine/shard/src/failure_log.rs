@@ -58,7 +58,7 @@ impl FailureLog {
             "level": "ERROR",
             "msg": format!("{reason:.REASON_CHARS_MAX$}"),
             "job_name": target.scrape_config.job_name,
-            "target": target.scrape_url,
+            "target": target.scrape_url(),
         });
         if self.queue.is_none() {
             let (queue, lines) = sync_channel(QUEUE_LINES_MAX);

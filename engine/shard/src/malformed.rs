@@ -28,7 +28,7 @@ pub(crate) fn note(target: &CompactTarget, malformed: &Malformed) {
         let job = &target.scrape_config;
         warn!(
             job = job.job_name,
-            target = target.scrape_url,
+            target = target.scrape_url(),
             lines = malformed.count,
             first = (!job.rules.is_stored()).then_some(malformed.first.as_str()),
             "malformed lines are skipped: correct the target"

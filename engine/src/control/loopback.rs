@@ -23,7 +23,7 @@ impl LoopbackWarning {
             self.has_warned = true;
             warn!(
                 job = newest.config.job_name,
-                target = target.scrape_url,
+                target = target.scrape_url(),
                 "a loopback address refers to a different process on each node, but only one node \
                  scrapes it; set `clustering: {{enabled: false}}` in the job to make each node \
                  scrape its own"

@@ -270,7 +270,7 @@ mod tests {
         jobs.apply(&[job], 0, 0);
         assert_eq!(apply_all(&mut relabelling, &mut jobs).await.len(), 1);
         let targets = jobs.targets();
-        let urls = targets.iter().map(|one| &one.scrape_url);
+        let urls = targets.iter().map(|one| one.scrape_url());
         assert_eq!(urls.filter(|url| url.ends_with("/other")).count(), 5);
     }
 }

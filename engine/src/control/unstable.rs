@@ -25,14 +25,14 @@ impl Unstable {
         new: &[Arc<CompactTarget>],
     ) -> Option<String> {
         let replica = |target: &Arc<CompactTarget>| target.spot.replica.index;
-        let gone: HashMap<(&str, u8), &Arc<CompactTarget>> = gone
+        let gone: HashMap<([&str; 3], u8), &Arc<CompactTarget>> = gone
             .iter()
-            .map(|target| ((target.scrape_url.as_str(), replica(target)), target))
+            .map(|target| ((target.url_pieces(), replica(target)), target))
             .collect();
         let mut changed: Vec<&str> = new
             .iter()
             .filter_map(|target| {
-                let former = gone.get(&(target.scrape_url.as_str(), replica(target)))?;
+                let former = gone.get(&(target.url_pieces(), replica(target)))?;
                 let moves = former.spot != target.spot;
                 moves.then(|| only_change(former, target)).flatten()
             })

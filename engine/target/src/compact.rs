@@ -1,28 +1,33 @@
 //! The form in which a running engine keeps a target: a third of the size of a [`Target`], because
 //! what most targets of a job have in common is stored once.
 
+use crate::packed_url::PackedUrl;
 use crate::{Discovered, Histograms, Object, Target, TargetUrl, url};
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{PlacementKey, Slots, TargetKey};
 use ringscrape_config::{ScrapeConfig, ScrapeRules};
 use ringscrape_model::labels::Labels;
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The most different settings that a job's targets share. Further ones are stored per target.
 const SHARED_MAX: usize = 64;
 
-/// A target. Its fields are those of [`Target`]; it dereferences to the ones that it shares.
+/// A target. Its fields are those of [`Target`], but for the URL, which is packed. It dereferences
+/// to the ones that it shares.
 #[derive(Debug, Clone)]
 #[allow(missing_docs)]
+// What a page reads of every target comes first, so it lies in few cache lines.
+#[repr(C)]
 pub struct CompactTarget {
     pub key: TargetKey,
-    pub common_key: TargetKey,
     pub spot: PlacementKey,
-    pub labels: Labels,
-    pub scrape_url: String,
-    origin: Origin,
+    packed_url: PackedUrl,
     settings: Arc<TargetSettings>,
+    pub common_key: TargetKey,
+    pub labels: Labels,
+    origin: Origin,
 }
 
 // With the counts of its `Arc` and the allocator's header, a target takes 128 bytes.
@@ -103,7 +108,7 @@ impl CompactTarget {
             common_key: target.common_key,
             spot: target.spot,
             labels: target.labels,
-            scrape_url: target.scrape_url,
+            packed_url: PackedUrl::new(target.scrape_url, &target.scrape_config.metrics_path),
             origin: match object {
                 None => Origin::Listed { own, group },
                 Some(of) => Origin::Object(of.object.clone(), of.index),
@@ -126,6 +131,8 @@ impl CompactTarget {
 
     /// The same target with other job settings, which must relabel it in the same way.
     pub(crate) fn with_config(&self, config: &Arc<ScrapeConfig>, sharing: &mut Sharing) -> Self {
+        // The packed URL lacks the path.
+        debug_assert_eq!(config.metrics_path, self.scrape_config.metrics_path);
         let settings = TargetSettings {
             scrape_config: config.clone(),
             ..TargetSettings::clone(self)
@@ -148,7 +155,7 @@ impl CompactTarget {
             labels: self.labels.clone(),
             discovered: self.discovered(),
             url: self.url.clone(),
-            scrape_url: self.scrape_url.clone(),
+            scrape_url: self.scrape_url(),
             histograms: self.histograms,
             interval_ms: self.interval_ms,
             timeout_ms: self.timeout_ms,
@@ -198,20 +205,51 @@ impl CompactTarget {
         by_url.next_ms(own_ms) - own_ms
     }
 
+    /// The URL as Prometheus shows it.
+    pub fn scrape_url(&self) -> String {
+        self.url_pieces().concat()
+    }
+
+    /// [`CompactTarget::scrape_url`] without an allocation: the scheme with its two slashes, the
+    /// address, and the rest.
+    pub fn url_pieces(&self) -> [&str; 3] {
+        self.packed_url.pieces(&self.scrape_config.metrics_path)
+    }
+
+    /// Whether `text` is the target's URL.
+    pub fn has_url(&self, text: &str) -> bool {
+        let mut pieces = self.url_pieces().into_iter();
+        pieces.try_fold(text, str::strip_prefix) == Some("")
+    }
+
+    /// Compares the URLs of two targets as texts.
+    #[inline]
+    pub fn compare_urls(&self, other: &Self) -> Ordering {
+        let paths = || [self, other].map(|one| &*one.scrape_config.metrics_path);
+        self.packed_url.compare(&other.packed_url, paths)
+    }
+
+    /// Reads the key and the URL. Doing so for many targets in a row lets the CPU wait
+    /// for their memory at once. The result means nothing.
+    #[inline]
+    pub fn touch(&self) -> u64 {
+        self.key.0 ^ u64::from(self.packed_url.some_byte())
+    }
+
     /// The URL to scrape, in parts.
     pub fn url_parts(&self) -> Cow<'_, TargetUrl> {
-        self.url.or_implied_by(&self.scrape_url)
+        self.url.or_implied_by(&self.scrape_url())
     }
 
     /// Whether the target is scraped over TLS.
     pub fn is_https(&self) -> bool {
-        self.scrape_url.starts_with("https://")
+        self.url_pieces()[0] == "https://"
     }
 
     /// Whether the target's host is a different one on each node.
     pub(crate) fn is_loopback(&self) -> bool {
         let host = match self.url.is_blank() {
-            true => url::split_plain(&self.scrape_url).map_or("", |plain| plain.host),
+            true => url::split_authority(self.url_pieces()[1]).0,
             false => &self.url.host,
         };
         match host.parse::<core::net::IpAddr>() {

@@ -50,7 +50,10 @@ pub(crate) fn key_of_labels(job_name: &str, labels: &Labels) -> u64 {
 /// The key of the target's labels, unless that is its own key.
 pub(crate) fn other_key_of_labels(target: &CompactTarget) -> Option<u64> {
     let key = || key_of_labels(&target.scrape_config.job_name, &target.labels);
-    let key = (!is_implied_url(&target.scrape_url, &target.labels)).then(key);
+    let is_implied = target.url_pieces() == ["http://", target.labels.get("instance"), "/metrics"]
+        // An `instance` may have a slash.
+        || is_implied_url(&target.scrape_url(), &target.labels);
+    let key = (!is_implied).then(key);
     key.filter(|key| *key != target.key.0)
 }
 
@@ -58,7 +61,7 @@ pub(crate) fn other_key_of_labels(target: &CompactTarget) -> Option<u64> {
 pub(crate) fn told_apart(target: &CompactTarget) -> CompactTarget {
     let mut copy = target.clone();
     let config = &target.scrape_config;
-    (copy.key, copy.spot) = keys(config, &target.scrape_url, &target.labels, target.spot);
+    (copy.key, copy.spot) = keys(config, &target.scrape_url(), &target.labels, target.spot);
     copy
 }
 

@@ -19,6 +19,7 @@ mod list;
 mod listing;
 mod objects;
 mod outcome;
+mod packed_url;
 mod parallel;
 mod prefilter;
 mod read_labels;

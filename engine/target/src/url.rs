@@ -146,32 +146,40 @@ impl TargetUrl {
 
 /// The parts of a URL that needs no decoding.
 #[derive(PartialEq, Eq)]
-pub(super) struct Plain<'a> {
+struct Plain<'a> {
     scheme: &'a str,
-    pub(super) host: &'a str,
+    host: &'a str,
     port: u16,
     authority: &'a str,
     path_and_query: &'a str,
 }
 
 /// Splits a URL without validating or decoding it.
-pub(super) fn split_plain(whole: &str) -> Option<Plain<'_>> {
+fn split_plain(whole: &str) -> Option<Plain<'_>> {
     let (scheme, rest, default_port) = match whole.strip_prefix("http://") {
         Some(rest) => ("http", rest, HTTP_PORT),
         None => ("https", whole.strip_prefix("https://")?, HTTPS_PORT),
     };
     let (authority, path_and_query) = rest.split_at(rest.find('/')?);
-    let (host, port) = match authority.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
-        _ => (authority, default_port),
-    };
+    let (host, port) = split_authority(authority);
     Some(Plain {
         scheme,
-        host: host.trim_matches(['[', ']']),
-        port,
+        host,
+        port: port.map_or(Some(default_port), |port| port.parse().ok())?,
         authority,
         path_and_query,
     })
+}
+
+/// The host without brackets, and the port. Neither is validated.
+pub(super) fn split_authority(authority: &str) -> (&str, Option<&str>) {
+    let (host, port) = match authority.bytes().rposition(|byte| byte == b':') {
+        Some(colon) if !authority.ends_with(']') => {
+            (&authority[..colon], Some(&authority[colon + 1..]))
+        }
+        _ => (authority, None),
+    };
+    (host.trim_matches(['[', ']']), port)
 }
 
 /// Host and port of an address.

@@ -57,7 +57,7 @@ impl TargetQuery {
     /// Whether `target` matches the query.
     pub(crate) fn fits(&self, target: &CompactTarget) -> bool {
         match self {
-            Self::Text(text) => target.scrape_url == *text || target.labels.get("instance") == text,
+            Self::Text(text) => target.has_url(text) || target.labels.get("instance") == text,
             Self::Key(key) => target.key.0 == *key,
             Self::Labels(labels) => labels
                 .iter()
@@ -104,7 +104,7 @@ fn contains(value: &str, text: &str) -> bool {
 
 /// Whether the target's URL or a final label value contains the lower-case `text`, ignoring case.
 pub(crate) fn target_contains(target: &CompactTarget, text: &str) -> bool {
-    contains(&target.scrape_url, text) || labels_contain(&target.labels, text)
+    contains(&target.scrape_url(), text) || labels_contain(&target.labels, text)
 }
 
 /// Limits on the number of matchers and the compiled regex size of one request.

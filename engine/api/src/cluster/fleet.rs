@@ -222,6 +222,6 @@ pub fn refused_targets(fleet: &Fleet) -> (u64, String) {
 pub fn refused_among(fleet: &Fleet, targets: &FleetTargets) -> (u64, String) {
     let mut refused = targets.iter().filter(|target| fleet.is_refused(target));
     let first = refused.next();
-    let url = first.map_or(String::new(), |target| target.scrape_url.clone());
+    let url = first.map_or(String::new(), |target| target.scrape_url());
     (u64::from(first.is_some()) + refused.count() as u64, url)
 }

@@ -9,6 +9,7 @@ mod find;
 #[doc(hidden)]
 pub mod fitness;
 mod fleet;
+pub(crate) mod last_scrapes;
 pub mod moves;
 mod ownership;
 pub(crate) mod pages;

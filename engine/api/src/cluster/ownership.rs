@@ -51,7 +51,7 @@ fn owner_of(fleet: &Fleet, target: &CompactTarget, left: Option<(&str, &View)>) 
     });
     OwnerView {
         job: target.scrape_config.job_name.clone(),
-        url: target.scrape_url.clone(),
+        url: target.scrape_url(),
         key: key_text(target),
         labels: label_map(target),
         why: why(fleet, target),

@@ -2,8 +2,9 @@
 
 use super::find::target_contains;
 use super::fleet::{Fleet, why_unowned};
+use super::last_scrapes::LastScrapes;
 use super::ownership::{key_text, label_map, why_unclustered};
-use super::targets::{FleetTargets, by_url, first_sorted, with_urls};
+use super::targets::{FleetTargets, by_url, first_sorted, in_batches};
 use super::view::{JobTargets, TargetView, TargetsView};
 use crate::Health;
 use crate::json::health_word;
@@ -17,9 +18,6 @@ use std::collections::{BTreeSet, HashMap};
 const LIMIT_DEFAULT: usize = 100;
 /// Maximum page size.
 const LIMIT_MAX: usize = 1_000;
-
-/// The last scrapes of targets, by key.
-pub(crate) type LastScrapes = AHashMap<u64, LastScrape>;
 
 /// The filter, order and range of a page of targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +40,7 @@ pub(crate) struct PageQuery {
     /// Maximum number of targets listed per job, if several jobs match.
     per_job: usize,
     /// The samples or bytes of targets by key, if the page is sorted by them.
-    pub(crate) sizes: HashMap<u64, u32>,
+    pub(crate) sizes: AHashMap<u64, u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,7 +108,7 @@ impl PageQuery {
             job: text("job"),
             state,
             jobs_of_config: None,
-            sizes: HashMap::new(),
+            sizes: AHashMap::new(),
             column,
             is_descending: sort.is_some_and(|sort| sort.starts_with('-')),
             per_job: number("per_job", usize::MAX)?,
@@ -155,30 +153,34 @@ impl PageQuery {
     }
 }
 
-/// The value by which a target is sorted within its job.
+/// The value by which a target is sorted within its job: a number, or the owner's name.
+type SortKey<'a> = (i64, Option<&'a str>);
+
 fn sort_key<'a>(
-    (column, query): (Column, &PageQuery),
-    target: &'a CompactTarget,
+    query: &PageQuery,
+    target: &CompactTarget,
     owner: Option<&'a str>,
     last: Option<&LastScrape>,
-) -> (i64, &'a str) {
-    match column {
-        Column::Health => match is_up(owner, last) {
-            Some(false) => (0, ""),
-            None => (1, ""),
-            Some(true) => (2, ""),
+) -> SortKey<'a> {
+    let number = match query.column {
+        Some(Column::Owner) => return (0, owner),
+        Some(Column::Health) => match is_up(owner, last) {
+            Some(false) => 0,
+            None => 1,
+            Some(true) => 2,
         },
-        Column::Samples | Column::Size => {
+        Some(Column::Samples | Column::Size) => {
             // Targets of unknown size come last.
             let unknown = if query.is_descending { -1 } else { i64::MAX };
             let size = query.sizes.get(&target.key.0);
-            (size.map_or(unknown, |size| i64::from(*size)), "")
+            size.map_or(unknown, |size| i64::from(*size))
         }
-        Column::Url => (0, &target.scrape_url),
-        Column::Owner => (0, owner.unwrap_or_default()),
-        Column::LastScrape => (last.and_then(|one| one.at_ms).unwrap_or(0), ""),
-        Column::Duration => (last.map_or(0, |one| (one.duration_s * 1e6) as i64), ""),
-    }
+        Some(Column::LastScrape) => last.and_then(LastScrape::at_ms).unwrap_or(0),
+        Some(Column::Duration) => last.map_or(0, |one| one.duration_us.into()),
+        // Targets with equal values are sorted by their URLs.
+        Some(Column::Url) | None => 0,
+    };
+    (number, None)
 }
 
 /// Whether a target is up; `None` if unknown. A target without an owner counts as down.
@@ -191,7 +193,7 @@ fn is_up(owner: Option<&str>, last: Option<&LastScrape>) -> Option<bool> {
 }
 
 /// A target, with its value in the column that is sorted by.
-type Row<'a> = (Option<(i64, &'a str)>, &'a CompactTarget);
+type Row<'a> = (SortKey<'a>, &'a CompactTarget);
 
 /// Selects and sorts the targets of a page, whose `health` is left empty. `last_scrapes` may be
 /// incomplete.
@@ -219,14 +221,14 @@ pub(crate) fn page(
         let (owners, is_selected) = (fleet.owners_of(&job.name), query.selects_job(&job.name));
         let mut all = Vec::with_capacity(of_job.len());
         of_job.iter().for_each(|target| all.push(&**target));
-        let rows = with_urls(&all).filter_map(|target| {
-            let (owner, last) = (owners.of(target), last_scrapes.get(&target.key.0));
+        let rows = in_batches(&all).flat_map(|batch| batch.iter().zip(last_scrapes.of_each(batch)));
+        let rows = rows.filter_map(|(&target, last)| {
+            let (owner, last) = (owners.of(target), last.as_ref());
             job.up += u64::from(is_up(owner, last) == Some(true));
             job.down += u64::from(is_up(owner, last) == Some(false));
             (is_selected && query.fits(fleet, target, owner, last)).then(|| {
                 job.matched += 1;
-                let key = |column| sort_key((column, query), target, owner, last);
-                (query.column.map(key), target)
+                (sort_key(query, target, owner, last), target)
             })
         });
         let rows = first_sorted(rows, needed, order, |_| true);
@@ -264,7 +266,7 @@ fn target_view(fleet: &Fleet, target: &CompactTarget) -> TargetView {
     let tenure = fleet.tenure(target);
     TargetView {
         job: target.scrape_config.job_name.clone(),
-        url: target.scrape_url.clone(),
+        url: target.scrape_url(),
         key: key_text(target),
         labels: label_map(target),
         interval_ms: target.interval_ms,

@@ -177,23 +177,20 @@ pub(crate) async fn last_scrapes(
 }
 
 pub(crate) fn last_scrape(view: &HealthView) -> LastScrape {
-    LastScrape {
-        health: match view.health.as_str() {
-            "up" => Health::Up,
-            "down" => Health::Down,
-            _ => Health::Unknown,
-        },
-        at_ms: view.last_scrape_ms,
-        duration_s: view.last_duration_s,
-    }
+    let health = match view.health.as_str() {
+        "up" => Health::Up,
+        "down" => Health::Down,
+        _ => Health::Unknown,
+    };
+    LastScrape::new(health, view.last_scrape_ms, view.last_duration_s)
 }
 
 pub(crate) fn brief_view(last: &LastScrape) -> HealthView {
     HealthView {
         health: health_word(last.health).to_owned(),
         last_error: String::new(),
-        last_scrape_ms: last.at_ms,
-        last_duration_s: last.duration_s,
+        last_scrape_ms: last.at_ms(),
+        last_duration_s: f64::from(last.duration_us) / 1e6,
     }
 }
 

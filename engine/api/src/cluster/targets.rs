@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 
-/// How many targets `with_urls` touches at a time. They must fit into the CPU's first cache.
+/// The size of the batches of `in_batches`. They must fit into the CPU's first cache.
 const BATCH_TARGETS: usize = 128;
 
 /// All active targets that this node's discovery knows, whoever owns them.
@@ -59,26 +59,16 @@ impl FleetTargets {
 /// The order in which the targets of one job are shown.
 pub(crate) fn by_url(a: &CompactTarget, b: &CompactTarget) -> Ordering {
     let rest = |target: &CompactTarget| (target.common_key, target.spot.replica);
-    (a.scrape_url.cmp(&b.scrape_url)).then_with(|| rest(a).cmp(&rest(b)))
+    a.compare_urls(b).then_with(|| rest(a).cmp(&rest(b)))
 }
 
-/// Iterates over `targets` for a caller that reads their URLs. It touches them batch by batch
-/// first, so that the CPU waits for the memory of many at once.
-pub(crate) fn with_urls<'a>(
-    targets: &[&'a CompactTarget],
-) -> impl Iterator<Item = &'a CompactTarget> {
-    targets.chunks(BATCH_TARGETS).flat_map(|batch| {
-        let fields =
-            |one: &&CompactTarget| one.key.0 ^ one.spot.key.0 ^ one.scrape_url.len() as u64;
-        black_box(batch.iter().map(fields).fold(0, u64::wrapping_add));
-        let host = |one: &&'a CompactTarget| one.scrape_url.as_bytes().get("http://".len());
-        black_box(
-            batch
-                .iter()
-                .filter_map(host)
-                .fold(0, |all, byte| all ^ byte),
-        );
-        batch.iter().copied()
+/// Splits `targets` for a caller that reads their keys and URLs. Each batch is touched first, so
+/// that the CPU waits for the memory of many targets at once.
+pub(crate) fn in_batches<'a, 'b>(
+    targets: &'b [&'a CompactTarget],
+) -> impl Iterator<Item = &'b [&'a CompactTarget]> {
+    targets.chunks(BATCH_TARGETS).inspect(|batch| {
+        black_box(batch.iter().fold(0, |all, one| all ^ one.touch()));
     })
 }
 

@@ -36,7 +36,7 @@ pub(super) fn json(found: &Found<'_>, fleet: &Fleet, shows_stored: bool) -> Valu
         out["steps"] = steps(&found.discovered, config, labels).into();
     }
     if let TargetState::Active(replicas) = &found.state {
-        out["url"] = json!(replicas[0].scrape_url);
+        out["url"] = json!(replicas[0].scrape_url());
         out["labels"] = labels_object(replicas[0].labels.iter());
         out["owners"] = replicas.iter().map(|one| fleet.owner(one)).collect();
     }

@@ -120,7 +120,7 @@ pub(super) async fn find_target(
         several => {
             let named = several.iter().map(|one| {
                 let job = &one.scrape_config.job_name;
-                format!("{:016x} ({} of job {job})", one.key.0, one.scrape_url)
+                format!("{:016x} ({} of job {job})", one.key.0, one.scrape_url())
             });
             let named = Vec::from_iter(named).join(", ");
             Err(bad_data(&format!(

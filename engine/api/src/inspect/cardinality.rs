@@ -225,7 +225,7 @@ fn view(
         "by": question.by,
         "stage": question.stage,
         "sort": question.sort,
-        "target": target.as_ref().map(|target| &target.scrape_url),
+        "target": target.as_ref().map(|target| target.scrape_url()),
         "series": is_counted.then(|| tally.total.all()),
         "logged": is_counted.then(|| tally.total.logged()),
         "targets": is_counted.then_some(tally.targets),
@@ -248,7 +248,7 @@ fn row_view(question: &Question, row: &Row, target: Option<&CompactTarget>) -> V
     match question.by {
         By::Target => {
             let key = format!("{:016x}", row.id);
-            view["name"] = json!(target.map_or(&key, |target| &target.scrape_url));
+            view["name"] = json!(target.map_or_else(|| key.clone(), |target| target.scrape_url()));
             view["job"] = json!(target.map(|target| &target.scrape_config.job_name));
             view["key"] = key.into();
         }

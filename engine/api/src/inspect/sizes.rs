@@ -4,6 +4,7 @@ use super::asking::{LONG, SHORT, ask_nodes, to_each};
 use super::inspector::{Ask, Sizes};
 use crate::Context;
 use crate::cluster::{Fleet, TargetsView};
+use ahash::AHashMap;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,7 +14,7 @@ pub(crate) async fn for_sorting(
     (fleet, all): (&Fleet, bool),
     job: Option<&str>,
     (by_bytes, largest_first): (bool, bool),
-) -> (HashMap<u64, u32>, Vec<String>) {
+) -> (AHashMap<u64, u32>, Vec<String>) {
     let ask = Ask::AllSizes {
         job: job.map(str::to_owned),
         by_bytes,

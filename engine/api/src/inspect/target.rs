@@ -59,7 +59,7 @@ pub(super) async fn show(
         "thisNode": *fleet.me,
         "nowMs": fleet.now_ms,
         "job": target.scrape_config.job_name,
-        "url": target.scrape_url,
+        "url": target.scrape_url(),
         "key": format!("{key:016x}"),
         "labels": labels_object(target.labels.iter()),
         "intervalMs": target.interval_ms,

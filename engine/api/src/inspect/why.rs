@@ -209,7 +209,7 @@ async fn explain(
             if !one.series.is_empty() || (!one.notes.is_empty() && noted <= NOTED_MAX) {
                 targets.push(json!({
                     "job": target.scrape_config.job_name,
-                    "url": target.scrape_url,
+                    "url": target.scrape_url(),
                     "key": format!("{:016x}", target.key.0),
                     "owner": fleet.owner(target).unwrap_or("nobody"),
                     "matched": one.matched,

@@ -5,16 +5,35 @@ use crate::Shard;
 use crate::status::{Health, TargetStatus};
 use crate::targets::TargetEntry;
 use ringscrape_cluster::member::JobId;
+use std::num::NonZeroI64;
 
 /// The result of a target's last scrape, without its error.
 #[derive(Debug, Clone, Copy)]
 pub struct LastScrape {
     /// Whether it has succeeded.
     pub health: Health,
-    /// When it began.
-    pub at_ms: Option<i64>,
     /// How long it took.
-    pub duration_s: f64,
+    pub duration_us: u32,
+    at_ms: Option<NonZeroI64>,
+}
+
+// A page of targets collects one for each target.
+const _: () = assert!(size_of::<LastScrape>() <= 16);
+
+impl LastScrape {
+    /// The result of a scrape that began at `at_ms`.
+    pub fn new(health: Health, at_ms: Option<i64>, duration_s: f64) -> Self {
+        Self {
+            health,
+            duration_us: (duration_s * 1e6 + 0.5) as u32,
+            at_ms: at_ms.and_then(NonZeroI64::new),
+        }
+    }
+
+    /// When it began.
+    pub fn at_ms(&self) -> Option<i64> {
+        self.at_ms.map(NonZeroI64::get)
+    }
 }
 
 impl Shards {
@@ -33,15 +52,13 @@ impl Shards {
             if entry.health == Health::Unknown {
                 unknown_max = unknown_max.checked_sub(1)?;
             }
-            let last = LastScrape {
-                health: entry.health,
-                at_ms: entry.last_scrape_ms(),
-                duration_s: entry.last_duration_s,
-            };
+            let last = LastScrape::new(entry.health, entry.last_scrape_ms(), entry.last_duration_s);
             Some((entry.target.key.0, last))
         };
-        let parts = self.of_each(last_scrape).await?;
-        Ok(parts.concat())
+        let mut parts = self.of_each(last_scrape).await?.into_iter();
+        let mut all = parts.next().unwrap_or_default();
+        parts.for_each(|part| all.extend(part));
+        Ok(all)
     }
 
     /// The statuses of each shard's targets, or only of those of `job`.

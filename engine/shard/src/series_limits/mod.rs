@@ -173,7 +173,7 @@ impl Limits {
             self.quiet_until_ns = now_ns + QUIET_NS;
             warn!(
                 job = target.scrape_config.job_name,
-                target = target.scrape_url,
+                target = target.scrape_url(),
                 metric = usage.refused.by_metric.first().map(|(name, _)| &**name),
                 series = refused,
                 limit = usage.limit,

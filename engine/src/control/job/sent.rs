@@ -1,10 +1,9 @@
 //! Remembers the last assignment of each target that was sent to its shard.
 
-use ahash::{AHashMap, AHashSet};
+use ahash::{AHashMap, RandomState};
+use hashbrown::HashTable;
 use ringscrape_shard::mailbox::{OwnSlots, Until};
 use ringscrape_target::CompactTarget;
-use std::borrow::Borrow;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// The assignment that follows when another ends.
@@ -13,7 +12,10 @@ pub(super) type Next = (Arc<CompactTarget>, OwnSlots);
 /// The assignments that the shards have of one job, by target key.
 #[derive(Default)]
 pub(in crate::control) struct Sent {
-    current: AHashSet<Current>,
+    current: Vec<Current>,
+    /// Finds entries of `current`. A hash table may be half empty, so it holds only indexes.
+    by_key: HashTable<u32>,
+    hasher: RandomState,
     /// Kept apart, because most assignments have no end.
     ends: AHashMap<u64, End>,
 }
@@ -30,26 +32,6 @@ struct End {
     until: Until,
     next: Option<Box<Next>>,
 }
-
-impl Borrow<u64> for Current {
-    fn borrow(&self) -> &u64 {
-        &self.key
-    }
-}
-
-impl Hash for Current {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.key.hash(state);
-    }
-}
-
-impl PartialEq for Current {
-    fn eq(&self, other: &Self) -> bool {
-        self.key == other.key
-    }
-}
-
-impl Eq for Current {}
 
 impl Sent {
     pub(in crate::control) fn len(&self) -> usize {
@@ -69,7 +51,13 @@ impl Sent {
     }
 
     pub(in crate::control) fn get(&self, key: u64) -> Option<&Current> {
-        self.current.get(&key)
+        self.find(key).map(|index| &self.current[index])
+    }
+
+    fn find(&self, key: u64) -> Option<usize> {
+        let has_key = |index: &u32| self.current[*index as usize].key == key;
+        let found = self.by_key.find(self.hasher.hash_one(key), has_key);
+        found.map(|index| *index as usize)
     }
 
     /// The period of an assignment, and the assignment that is queued behind it.
@@ -95,16 +83,32 @@ impl Sent {
             Some(until) => self.ends.insert(key, End { until, next }),
             None => self.ends.remove(&key),
         };
-        self.current.replace(Current {
+        let current = Current {
             key,
             target,
             from_ms,
-        });
+        };
+        if let Some(index) = self.find(key) {
+            self.current[index] = current;
+            return;
+        }
+        let (hash, index) = (self.hasher.hash_one(key), self.current.len() as u32);
+        self.current.push(current);
+        (self.by_key).insert_unique(hash, index, hash_at(&self.current, &self.hasher));
     }
 
     pub(super) fn remove(&mut self, key: u64) -> Option<Arc<CompactTarget>> {
         self.ends.remove(&key);
-        self.current.take(&key).map(|current| current.target)
+        let has_key = |index: &u32| self.current[*index as usize].key == key;
+        let found = self.by_key.find_entry(self.hasher.hash_one(key), has_key);
+        let (index, _) = found.ok()?.remove();
+        let removed = self.current.swap_remove(index as usize);
+        if let Some(moved) = self.current.get(index as usize) {
+            let (hash, former) = (self.hasher.hash_one(moved.key), self.current.len() as u32);
+            let entry = self.by_key.find_mut(hash, |one| *one == former);
+            *entry.expect("BUG: an assignment is not in the table") = index;
+        }
+        Some(removed.target)
     }
 
     /// Once the current assignment has ended, switches to the queued one or forgets the target.
@@ -123,15 +127,60 @@ impl Sent {
     pub(super) fn reserve(&mut self, count: usize) {
         let missing = count.saturating_sub(self.len());
         self.current.reserve(missing);
+        (self.by_key).reserve(missing, hash_at(&self.current, &self.hasher));
     }
 
     /// Frees the memory of tables that are mostly empty.
     pub(super) fn shrink_if_sparse(&mut self) {
         if self.current.len() < self.current.capacity() / 4 {
             self.current.shrink_to_fit();
+            (self.by_key).shrink_to_fit(hash_at(&self.current, &self.hasher));
         }
         if self.ends.len() < self.ends.capacity() / 4 {
             self.ends.shrink_to_fit();
+        }
+    }
+}
+
+/// Gives the hash of the key of the assignment at an index.
+fn hash_at<'a>(current: &'a [Current], hasher: &'a RandomState) -> impl Fn(&u32) -> u64 + 'a {
+    |index| hasher.hash_one(current[*index as usize].key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::jobs::Jobs;
+    use super::super::super::jobs::tests::{configured, found};
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        #[test]
+        fn assignments_are_kept_as_in_a_map(
+            steps in prop::collection::vec((0..40_usize, any::<bool>()), 0..200)
+        ) {
+            let mut jobs = Jobs::new(1);
+            jobs.apply(&[configured("j", None)], 0, 0);
+            jobs.update(found("j", 40), 0);
+            let targets = Vec::from_iter(jobs.targets().iter().cloned());
+            let (mut sent, mut expected) = (Sent::default(), BTreeMap::new());
+            for (from_ms, (nth, is_added)) in (0..).zip(steps) {
+                let (target, key) = (targets[nth].clone(), targets[nth].key.0);
+                if is_added {
+                    let slots = OwnSlots { from_ms, after_crash: false, until: None };
+                    sent.insert(target, slots, None);
+                    expected.insert(key, from_ms);
+                } else {
+                    let removed = sent.remove(key).map(|one| one.key.0);
+                    prop_assert_eq!(removed, expected.remove(&key).map(|_| key));
+                    sent.shrink_if_sparse();
+                }
+                prop_assert_eq!(sent.len(), expected.len());
+                for key in targets.iter().map(|one| one.key.0) {
+                    prop_assert_eq!(sent.get(key).map(|one| &one.from_ms), expected.get(&key));
+                }
+            }
         }
     }
 }

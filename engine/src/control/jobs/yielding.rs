@@ -52,9 +52,9 @@ impl Yielding {
 }
 
 /// A target's URL without the scheme: a port serves the same page whichever one a job tries.
-fn page(target: &CompactTarget) -> &str {
-    let url = &target.scrape_url;
-    url.split_once("://").map_or(url, |(_, rest)| rest)
+fn page(target: &CompactTarget) -> [&str; 2] {
+    let [_, address, rest] = target.url_pieces();
+    [address, rest]
 }
 
 impl Jobs {
@@ -102,7 +102,7 @@ impl Jobs {
         }
         let keys_of = |version: &Version| {
             let targets = version.found.with_left_out();
-            let targets = targets.filter(|target| taken.contains(page(target)));
+            let targets = targets.filter(|target| taken.contains(&page(target)));
             targets.map(|target| target.key.0).collect()
         };
         job.versions.iter().map(keys_of).collect()

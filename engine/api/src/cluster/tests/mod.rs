@@ -1,6 +1,7 @@
 //! Tests the cluster's API views against a fixed set of members and targets.
 
-use super::pages::{LastScrapes, PageQuery, page};
+use super::last_scrapes::LastScrapes;
+use super::pages::{PageQuery, page};
 use super::peers::{self, Answering, Peers};
 use super::*;
 use crate::{ApiOptions, Health, Query, TargetStatus, router};
@@ -242,7 +243,7 @@ fn reasons_name_zones_and_budgets() {
     assert_eq!((status.targets_unowned, status.targets_refused), (1, 1));
     let query = PageQuery::parse(&[("state".into(), "unowned".into())].into()).unwrap();
     let targets = FleetTargets::of(&refusing.targets);
-    let found = page((&refusing, &targets), &query, &LastScrapes::new());
+    let found = page((&refusing, &targets), &query, &LastScrapes::default());
     assert_eq!(found.matched, 1);
     assert!(
         found.targets[0]
