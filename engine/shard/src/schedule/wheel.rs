@@ -237,8 +237,8 @@ impl Wheel {
         Some((level, slot, (above | slot as u64) << shift))
     }
 
-    /// The list of a timer with this deadline, as `level * SLOTS + slot`. That changes only when the
-    /// time reaches the slot, and `advance` then moves the timer.
+    /// The list of a timer with this deadline, as `level * SLOTS + slot`. That changes only when
+    /// the time reaches the slot, and `advance` then moves the timer.
     fn list_of(&self, deadline_ms: u64) -> usize {
         let deadline_ms = deadline_ms.max(self.now_ms);
         let differing = (deadline_ms ^ self.now_ms) | 1;
