@@ -2,9 +2,8 @@
 //!
 //! This crate is internal. Items that belong to the public API are re-exported by other crates.
 
-#![forbid(unsafe_code)]
-
 pub mod backoff;
 pub mod key;
+pub mod prefetch;
 pub mod series;
 pub mod varint;

@@ -4,6 +4,7 @@
 use crate::codec::mapping::{Span, map_base};
 use crate::definition::Layout;
 use crate::scrape::Scrape;
+use ringscrape_base::prefetch::prefetch;
 use std::sync::Arc;
 
 const VALUE_BYTES: usize = size_of::<f64>();
@@ -55,6 +56,7 @@ impl Keyframe {
         layout: &Layout,
         buffers: &'a mut Buffers,
     ) -> Option<&'a [f64]> {
+        prefetch(&*self.packed);
         if let Series::Layout(own) = &self.series
             && own.id != layout.id
         {
@@ -131,11 +133,12 @@ fn unpack(packed: &[u8], values: &mut [f64]) {
             rest.first_chunk().expect("BUG: the padding is too short")
         });
         let mut at = 0;
-        let pair = [lens & 15, lens >> 4].map(|len| {
+        let mut value = |len: u8| {
             at += usize::from(len);
             let word = window[at..at + VALUE_BYTES].try_into().unwrap_or_default();
             f64::from_bits(u64::from_le_bytes(word) & masks[usize::from(len)])
-        });
+        };
+        let pair = [value(lens & 15), value(lens >> 4)];
         bytes = &bytes[at..];
         pair
     };
