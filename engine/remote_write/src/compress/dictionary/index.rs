@@ -3,7 +3,9 @@
 //! Series are compared by content, because blocks differ as soon as a host lacks one device. A
 //! series that only one target has gets no number, so such targets cost next to no memory here.
 
+use super::candidates::Candidates;
 use super::parse::{LABEL, LabelLists, SERIES_SYMBOLS_MAX, SeriesId, UNKNOWN};
+use super::texts::{Text, Texts};
 use crate::encode::labels::segments;
 use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, BlockLabels};
@@ -13,9 +15,7 @@ use std::sync::{Arc, Weak};
 /// In place of a number: write relabelling has dropped the series.
 pub(super) const DROPPED: SeriesId = SeriesId::MAX;
 const SERIES_MAX: usize = 32 << 10;
-const SYMBOLS_MAX: usize = 3 << 20;
-/// The number of slots for series that one target has shown.
-const CANDIDATES: usize = 16 << 10;
+const TEXT_BYTES_MAX: usize = 3 << 20;
 
 /// What is known of a block of which some series have numbers.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ struct KnownBlock {
     block: Weak<Block>,
     /// `None` if no series has a number.
     ids: Option<(Box<[SeriesId]>, Known)>,
-    /// The key of the target that made all look-ups, or `None` if several did.
+    /// The key of the target that made all look-ups. `None` if several did, or all have numbers.
     only_key: Option<u64>,
     uses: u32,
     /// The use at which the series are looked up again, because some had no number.
@@ -41,12 +41,9 @@ struct KnownBlock {
 
 #[derive(Debug)]
 pub(super) struct Index {
-    /// The labels of all series, and where those of each number end.
-    symbols: Vec<u16>,
-    ends: Vec<u32>,
+    texts: Texts,
     by_hash: AHashMap<u64, SeriesId>,
-    /// For each slot, a part of a series' hash and of its target's key, or zeros.
-    candidates: Vec<(u16, u16)>,
+    candidates: Candidates,
     label_lists: Vec<(u8, u16)>,
     /// By address, because relabelled copies of a block share its ID.
     blocks: AHashMap<usize, KnownBlock>,
@@ -56,10 +53,9 @@ pub(super) struct Index {
 impl Default for Index {
     fn default() -> Self {
         Self {
-            symbols: Vec::new(),
-            ends: vec![0],
+            texts: Texts::default(),
             by_hash: AHashMap::new(),
-            candidates: Vec::new(),
+            candidates: Candidates::default(),
             label_lists: vec![(0, 0)],
             blocks: AHashMap::new(),
             ids_bytes: 0,
@@ -70,12 +66,13 @@ impl Default for Index {
 impl Index {
     /// One more than the highest number.
     pub(super) fn len(&self) -> usize {
-        self.ends.len()
+        self.texts.len()
     }
 
-    pub(super) fn symbols(&self, id: SeriesId) -> &[u16] {
-        let id = usize::from(id);
-        &self.symbols[self.ends[id - 1] as usize..self.ends[id] as usize]
+    /// Reads the symbols of a series into `out`.
+    pub(super) fn symbols<'a>(&self, id: SeriesId, out: &'a mut Vec<u16>) -> &'a [u16] {
+        self.texts.read(id, out);
+        out
     }
 
     pub(super) fn label_lists(&self) -> &LabelLists {
@@ -83,8 +80,8 @@ impl Index {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        2 * self.symbols.capacity()
-            + 4 * (self.ends.capacity() + self.candidates.capacity())
+        self.texts.memory_bytes()
+            + self.candidates.memory_bytes()
             + 16 * self.by_hash.capacity()
             + size_of::<(usize, KnownBlock)>() * self.blocks.capacity()
             + self.ids_bytes
@@ -109,7 +106,8 @@ impl Index {
     ) -> Option<Known> {
         if let Some(known) = self.blocks.get_mut(&address_of(block)) {
             known.uses = known.uses.wrapping_add(1);
-            if known.uses != known.again_at {
+            let is_second = known.only_key.is_some_and(|only| only != key);
+            if known.uses != known.again_at && !is_second {
                 return known.copy(entries, out);
             }
         }
@@ -125,9 +123,9 @@ impl Index {
             (uses, only_key) = (known.uses, known.only_key.filter(|only| *only == key));
         }
         let labels = block.labels.get_for(block.labels.count());
-        let mut symbols = Vec::new();
+        let mut text = Text::default();
         let entries = 0..labels.entries.len() as u32;
-        let ids = entries.map(|entry| self.id_of(&labels, entry, key, &mut symbols));
+        let ids = entries.map(|entry| self.id_of(&labels, entry, key, &mut text));
         let ids: Box<[SeriesId]> = ids.map(|id| id.unwrap_or(UNKNOWN)).collect();
         let unknown = ids.iter().filter(|id| **id == UNKNOWN).count();
         let (is_final, is_mostly_known) = (unknown == 0, 2 * unknown <= ids.len());
@@ -142,7 +140,7 @@ impl Index {
                     is_mostly_known,
                 },
             )),
-            only_key,
+            only_key: only_key.filter(|_| !is_final),
             uses,
             again_at: match (is_final, only_key.is_some()) {
                 (true, _) => 0,
@@ -172,44 +170,33 @@ impl Index {
         labels: &BlockLabels,
         entry: u32,
         key: u64,
-        symbols: &mut Vec<u16>,
+        text: &mut Text,
     ) -> Option<SeriesId> {
         let (bytes, holes) = labels.entry(entry);
         match bytes.len() + holes.len() {
             0 => return Some(DROPPED),
             SERIES_SYMBOLS_MAX.. => return None,
-            _ => symbols.clear(),
+            _ => text.clear(),
         }
-        for (text, label) in segments(bytes, holes) {
-            symbols.extend(labels.bytes.get(text)?.iter().map(|byte| u16::from(*byte)));
+        for (range, label) in segments(bytes, holes) {
+            text.push_bytes(labels.bytes.get(range)?);
             if let Some(label) = label {
-                symbols.push(label.checked_add(LABEL)?);
+                text.push(label.checked_add(LABEL)?);
             }
         }
-        let hash = self.by_hash.hasher().hash_one(&symbols);
+        let hash = self.by_hash.hasher().hash_one(&text);
         if let Some(id) = self.by_hash.get(&hash) {
-            return (self.symbols(*id) == &symbols[..]).then_some(*id);
+            return self.texts.is(*id, text).then_some(*id);
         }
-        self.candidates.resize(CANDIDATES, (0, 0));
-        let own = ((hash >> 48) as u16, ((key ^ key >> 32) as u16).max(1));
-        let is_full = self.len() >= SERIES_MAX || self.symbols.len() >= SYMBOLS_MAX;
-        let slot = &mut self.candidates[hash as usize % CANDIDATES];
-        // If a target could overwrite its own entry, two series with one slot would do so in turns
-        // for ever.
-        if slot.1 == own.1 || is_full {
+        let is_full = self.len() >= SERIES_MAX || self.texts.stored_bytes() >= TEXT_BYTES_MAX;
+        if is_full || !self.candidates.confirm(hash, key) {
             return None;
         }
-        if std::mem::replace(slot, own).0 != own.0 {
-            return None;
-        }
-        *slot = (0, 0);
         let mut list = 0;
         for hole in holes {
             list = self.add_list(list, hole.target_label)?;
         }
-        let id = self.len() as SeriesId;
-        self.symbols.extend_from_slice(symbols);
-        self.ends.push(self.symbols.len() as u32);
+        let id = self.texts.add(text);
         self.by_hash.insert(hash, id);
         Some(id)
     }
@@ -266,6 +253,22 @@ mod tests {
         }
         assert!(ids.len() == 4_000 && !ids.contains(&UNKNOWN));
         assert_eq!(index.len(), 4_001);
+    }
+
+    #[test]
+    fn the_second_target_numbers_a_page_however_many_runs_the_first_had() {
+        let series = (0..500).map(|n| map(&[("__name__", "a"), ("n", &n.to_string())]));
+        let block = block(&[], &Vec::from_iter(series), &[]);
+        for runs in [1, 2, 7, 30] {
+            let (mut index, mut ids) = (Index::default(), Vec::new());
+            for run in 0..runs {
+                index.look_up(&block, run..run + 1, 1, &mut ids);
+            }
+            assert_eq!(index.len(), 1);
+            index.look_up(&block, 0..500, 2, &mut ids);
+            // Hashes have random keys, and once in a thousand runs two agree in all that is kept.
+            assert!(index.len() > 497, "{runs} runs: {}", index.len());
+        }
     }
 
     #[test]

@@ -5,10 +5,11 @@
 //! from other series of the same scrape, or from the same series in an earlier scrape. A body may
 //! lack those, so a series has several parses. The first whose sources are all there is used.
 //!
-//! `index` gives series their numbers, `context` finds repeats and `parser` chooses among them.
-//! `replay` keeps track of a body, `series` turns a parse into its literals and matches, and
-//! `pending` collects those.
+//! `index` numbers those `candidates` that a second target shows, and `texts` keeps their labels.
+//! `context` finds repeats and `parser` chooses among them. `replay` keeps track of a body,
+//! `series` turns a parse into its literals and matches, and `pending` collects those.
 
+mod candidates;
 mod context;
 mod index;
 mod parse;
@@ -16,6 +17,7 @@ mod parser;
 mod pending;
 mod replay;
 mod series;
+mod texts;
 
 pub(super) use index::Known;
 pub(super) use parse::SeriesId;
@@ -49,6 +51,8 @@ pub(super) struct Dictionary {
     replay: Replay,
     /// The series of the current scrape, if one has had to be parsed.
     context: Option<Box<Context>>,
+    /// A buffer for the symbols of one series.
+    symbols: Vec<u16>,
     credit: usize,
     parsed_for_request: usize,
     sweeps: u32,
@@ -61,6 +65,7 @@ impl Default for Dictionary {
             parses: Parses::default(),
             replay: Replay::default(),
             context: None,
+            symbols: Vec::new(),
             credit: CREDIT_AT_START,
             parsed_for_request: 0,
             sweeps: 0,
@@ -98,6 +103,7 @@ impl Dictionary {
     /// Forgets the blocks that no longer exist, and everything if most series are no longer sent.
     pub(super) fn sweep(&mut self) {
         self.index.sweep();
+        self.parses.sort();
         self.sweeps += 1;
         if self.sweeps.is_multiple_of(SWEEPS_PER_CHECK) && !self.replay.is_mostly_used() {
             self.clear();
@@ -162,7 +168,11 @@ impl Dictionary {
                 }
                 Some(id) => *id,
             };
-            let (symbols, value) = (self.index.symbols(id), values[done]);
+            // Do not read the symbols in vain.
+            if self.replay.has_all_sources() && !self.may_parse(id) {
+                return (done, dropped);
+            }
+            let (symbols, value) = (self.index.symbols(id, &mut self.symbols), values[done]);
             let Some(labels_len) = Replay::labels_len(symbols, target, sink) else {
                 return (done, dropped);
             };
@@ -187,10 +197,14 @@ impl Dictionary {
         self.replay.flush(sink);
     }
 
+    fn may_parse(&self, id: SeriesId) -> bool {
+        self.credit >= PARSE_COST && !self.is_growing() && self.parses.has_room(id)
+    }
+
     /// Parses a series against those before it in the scrape. Returns whether it got a parse.
     #[cold]
     fn add_parse(&mut self, id: SeriesId, value: f64, far_bits: u32) -> bool {
-        if self.credit < PARSE_COST || self.is_growing() || !self.parses.has_room(id) {
+        if !self.may_parse(id) {
             return false;
         }
         self.credit -= PARSE_COST;
@@ -202,9 +216,11 @@ impl Dictionary {
         let context = (self.context).get_or_insert_with(|| Box::new(Context::new(first)));
         let lists = self.index.label_lists();
         for id in &before[context.end()..] {
-            context.add(*id, self.index.symbols(*id), lists, self.replay.value(*id));
+            let symbols = self.index.symbols(*id, &mut self.symbols);
+            context.add(*id, symbols, lists, self.replay.value(*id));
         }
-        context.add(id, self.index.symbols(id), lists, value.to_bits());
+        let symbols = self.index.symbols(id, &mut self.symbols);
+        context.add(id, symbols, lists, value.to_bits());
         let is_added = self.parses.add(id, parser::parse(context, far_bits));
         if !is_added {
             self.context = None;

@@ -162,6 +162,11 @@ impl Replay {
             && labels.all(|label| self.has_label.get(usize::from(label)) == Some(&true))
     }
 
+    /// Whether `has_sources` holds for any series of the current target.
+    pub(super) fn has_all_sources(&self) -> bool {
+        !self.order.is_empty() && !self.has_label.contains(&false)
+    }
+
     /// Writes a series as literals, for the next ones to copy from. Only what precedes its first
     /// target label is copied, if an earlier scrape has the series.
     pub(super) fn write_literally(

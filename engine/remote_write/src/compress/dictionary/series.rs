@@ -83,8 +83,8 @@ impl SeriesWriter<'_> {
             let mut next = self.parses.first(*id, is_repeated);
             let (mut own, source, parse) = loop {
                 let Some(parse) = next else { break 'all };
-                let is_previous = parse.sample_source == UNKNOWN;
-                let source = select(is_previous, previous, parse.sample_source);
+                let is_previous = parse.sample_source() == UNKNOWN;
+                let source = select(is_previous, previous, parse.sample_source());
                 if written[usize::from(source)].start >= self.starts.scrape
                     && let Some((own, after)) = self.labels(pending, written, cursor, at, parse)
                 {
@@ -112,27 +112,27 @@ impl SeriesWriter<'_> {
         written: &mut [Written],
         mut cursor: Cursor,
         at: u32,
-        parse: &Parse,
+        parse: Parse<'_>,
     ) -> Option<(Written, Cursor)> {
-        let list_len = self.own_lens[usize::from(parse.end.list)];
+        let list_len = self.own_lens[usize::from(parse.end().list)];
         if list_len == UNUSABLE {
             return None;
         }
         // The source of the previous timestamp is followed by a tag too.
         pending.set_end(cursor, at);
-        let len = u32::from(parse.end.text) + u32::from(list_len) + self.sample_len;
+        let len = u32::from(parse.end().text) + u32::from(list_len) + self.sample_len;
         let is_long = u32::from(len >= 0x80);
         // Only the place of `ITSELF` is ever set. So `UNKNOWN` has length 0, unlike any series.
         debug_assert_eq!(written[usize::from(UNKNOWN)].len, 0);
-        let different = len ^ u32::from(written[usize::from(parse.like)].len);
+        let different = len ^ u32::from(written[usize::from(parse.like())].len);
         let literal_len = u32::from(different != 0) + (u32::from(different >= 0x80) & is_long);
         let varint = len + (len & !0x7f) + (is_long << 7);
         pending.literal_word(&mut cursor, varint.into(), literal_len);
         let start = at + 1 + is_long;
         written[usize::from(ITSELF)].start = start;
 
-        let (steps, literals) = self.parses.parts(parse);
-        pending.put_ahead(cursor, literals, parse.literal_len.into());
+        let (steps, literals) = parse.parts();
+        pending.put_ahead(cursor, literals, parse.literal_len().into());
         let before = cursor;
         for step in steps {
             let source = &written[usize::from(step.source)];
@@ -147,7 +147,7 @@ impl SeriesWriter<'_> {
             cursor.pass(step.literal_len);
             pending.copy(&mut cursor, end, end - source_end);
         }
-        cursor.pass_since(before, parse.literal_len);
+        cursor.pass_since(before, parse.literal_len());
         let own = Written {
             value: 0,
             start,
@@ -164,7 +164,7 @@ impl SeriesWriter<'_> {
         &self,
         pending: &mut Pending,
         cursor: &mut Cursor,
-        (own, parse): (Written, &Parse),
+        (own, parse): (Written, Parse<'_>),
         [source, earlier]: [&Written; 2],
     ) {
         let (end, distance) = (own.end(), own.end() - source.end());
@@ -180,7 +180,7 @@ impl SeriesWriter<'_> {
         let is_repeated = (earlier.value == own.value) & (earlier.start >= self.starts.earlier);
         let is_simultaneous = earlier.start >= self.starts.simultaneous;
         if select(is_repeated, len, 0) > select(is_simultaneous, 0, FAR_BYTES) {
-            if parse.sample_source != UNKNOWN {
+            if parse.sample_source() != UNKNOWN {
                 pending.copy(cursor, end - self.sample_len, distance);
             }
             let far = end - earlier.end();
