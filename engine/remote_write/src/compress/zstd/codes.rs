@@ -18,20 +18,24 @@ pub(crate) struct Sequence {
 /// The shortest match that can be written.
 const MATCH_LEN_MIN: u32 = 3;
 
+/// The most extra bits that a `Coded` holds itself.
+pub(super) const EXTRA_LEN_MAX: u8 = 30;
+
 /// A sequence as its literal length, offset and match length codes, and their extra bits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Coded {
     pub(super) literal: u8,
     pub(super) matched: u8,
     pub(super) offset: u8,
-    pub(super) open_len: u8,
-    pub(super) open: u64,
+    pub(super) extra_len: u8,
+    /// The extra bits or, above `EXTRA_LEN_MAX`, their index in a list of long ones.
+    pub(super) extra: u32,
 }
 
 impl Coded {
     /// Adds the codes to the counts for literal lengths, offsets and match lengths.
     #[inline(always)]
-    pub(super) fn count(&self, [literals, offsets, matches]: &mut [Counts; 3]) {
+    fn count(&self, [literals, offsets, matches]: &mut [Counts; 3]) {
         literals[usize::from(self.literal) % SYMBOLS_MAX] += 1;
         offsets[usize::from(self.offset) % SYMBOLS_MAX] += 1;
         matches[usize::from(self.matched) % SYMBOLS_MAX] += 1;
@@ -81,25 +85,25 @@ impl RepeatOffsets {
 #[derive(Debug, Clone, Copy)]
 struct LengthCode {
     code: u8,
-    open_len: u8,
+    extra_len: u8,
 }
 
-/// The codes of the first `N` lengths. The first `plain` have no extra bits, and `open` lists those
+/// The codes of the first `N` lengths. The first `plain` have no extra bits, and `extra` lists those
 /// of the next codes.
-const fn table<const N: usize>(plain: usize, open: &[u8]) -> [LengthCode; N] {
+const fn table<const N: usize>(plain: usize, extra: &[u8]) -> [LengthCode; N] {
     let mut all = [LengthCode {
         code: 0,
-        open_len: 0,
+        extra_len: 0,
     }; N];
     let (mut len, mut code) = (0, 0);
     while len < N {
-        let open_len = if code < plain { 0 } else { open[code - plain] };
+        let extra_len = if code < plain { 0 } else { extra[code - plain] };
         all[len] = LengthCode {
             code: code as u8,
-            open_len,
+            extra_len,
         };
         len += 1;
-        code += (len % (1 << open_len) == 0) as usize;
+        code += (len % (1 << extra_len) == 0) as usize;
     }
     all
 }
@@ -113,40 +117,81 @@ static MATCH_CODES: [LengthCode; 512] = table(32, &[1, 1, 1, 1, 2, 2, 3, 3, 4, 4
 #[inline(always)]
 fn length_code(len: u32, table: &[LengthCode], shift: u8) -> LengthCode {
     table.get(len as usize).copied().unwrap_or_else(|| {
-        let open_len = (len | 1).ilog2() as u8;
+        let extra_len = (len | 1).ilog2() as u8;
         LengthCode {
-            code: open_len + shift,
-            open_len,
+            code: extra_len + shift,
+            extra_len,
         }
     })
 }
 
+/// Codes a sequence into `out`, and counts its codes. Long extra bits are appended to `long`.
 #[inline(always)]
-pub(super) fn code(one: &Sequence, latest: &mut RepeatOffsets) -> Coded {
+pub(super) fn code(
+    one: &Sequence,
+    latest: &mut RepeatOffsets,
+    (out, long): (&mut Coded, &mut Vec<u64>),
+    counts: &mut [Counts; 3],
+) {
     let offset = latest.offset(one.distance, one.literal_len);
-    // Nearly all literal lengths are their own code, which saves work after inlining.
-    if one.literal_len < PLAIN_LITERAL_LENS as u32 {
-        let (code, open_len) = (one.literal_len as u8, 0);
-        return code_with(one, LengthCode { code, open_len }, offset);
+    let match_len = one.match_len - MATCH_LEN_MIN;
+    // The usual sequence has no extra bits for its literal length, and at most 8 for its match's.
+    if one.literal_len < PLAIN_LITERAL_LENS as u32
+        && offset < 1 << (EXTRA_LEN_MAX - 8)
+        && let Some(matched) = MATCH_CODES.get(match_len as usize)
+    {
+        let offset_len = offset_code(offset);
+        *out = Coded {
+            literal: one.literal_len as u8,
+            matched: matched.code,
+            offset: offset_len,
+            extra_len: matched.extra_len + offset_len,
+            extra: low(offset, offset_len) << matched.extra_len | low(match_len, matched.extra_len),
+        };
+        return out.count(counts);
     }
+    code_any(one, offset, (out, long), counts);
+}
+
+#[cold]
+#[inline(never)]
+fn code_any(
+    one: &Sequence,
+    offset: u32,
+    (out, long): (&mut Coded, &mut Vec<u64>),
+    counts: &mut [Counts; 3],
+) {
+    let match_len = one.match_len - MATCH_LEN_MIN;
     let literal = length_code(one.literal_len, &LITERAL_CODES, 19);
-    code_with(one, literal, offset)
+    let matched = length_code(match_len, &MATCH_CODES, 36);
+    let (mut extra, mut extra_len) = (0, 0);
+    for (number, len) in [
+        (offset, offset_code(offset)),
+        (match_len, matched.extra_len),
+        (one.literal_len, literal.extra_len),
+    ] {
+        (extra, extra_len) = (extra << len | u64::from(low(number, len)), extra_len + len);
+    }
+    if extra_len > EXTRA_LEN_MAX {
+        long.push(std::mem::replace(&mut extra, long.len() as u64));
+    }
+    *out = Coded {
+        literal: literal.code,
+        matched: matched.code,
+        offset: offset_code(offset),
+        extra_len,
+        extra: extra as u32,
+    };
+    out.count(counts);
+}
+
+/// This is `ilog2`, which would become an instruction that is slow on AMD's CPUs.
+#[inline(always)]
+fn offset_code(offset: u32) -> u8 {
+    (u32::BITS - (offset >> 1).leading_zeros()) as u8
 }
 
 #[inline(always)]
-fn code_with(one: &Sequence, literal: LengthCode, offset: u32) -> Coded {
-    let match_len = one.match_len - MATCH_LEN_MIN;
-    let matched = length_code(match_len, &MATCH_CODES, 36);
-    // This is `ilog2`, which would become an instruction that is slow on AMD's CPUs.
-    let offset_len = u32::BITS - (offset >> 1).leading_zeros();
-    let low = |number: u32, len: u8| u64::from(number & ((1 << len) - 1));
-    let open =
-        u64::from(offset ^ 1 << offset_len) << matched.open_len | low(match_len, matched.open_len);
-    Coded {
-        literal: literal.code,
-        matched: matched.code,
-        offset: offset_len as u8,
-        open_len: literal.open_len + matched.open_len + offset_len as u8,
-        open: open << literal.open_len | low(one.literal_len, literal.open_len),
-    }
+fn low(number: u32, len: u8) -> u32 {
+    number & ((1 << len) - 1)
 }

@@ -179,7 +179,7 @@ impl FrameCoder {
     fn begin(&mut self, len: usize) -> usize {
         let room = self.at + START.len() + 4 + BLOCK_HEAD_LEN + len;
         if self.out.len() < room {
-            self.out.resize(room.max(2 * self.out.len()), 0);
+            self.out.resize(room, 0);
         }
         if self.at == 0 {
             self.literals.start();

@@ -89,9 +89,17 @@ impl Huffman {
 
 /// Each byte's code length.
 fn lens(counts: &Counts) -> [u8; 256] {
+    // A lower count would give a code that is too long. Most bytes have one, and need no sorting.
+    let mut floor = (counts.iter().sum::<u32>() >> LEN_MAX) + 1;
     // Each leaf is `count << 8 | byte`, so that sorting orders the leaves by count.
-    let mut leaves: [u32; 256] = std::array::from_fn(|byte| counts[byte].max(1) << 8 | byte as u32);
-    leaves.sort_unstable();
+    let (mut leaves, mut rare, mut frequent) = ([0; 256], 0, 256);
+    for (count, byte) in counts.iter().zip(0..) {
+        let is_rare = *count <= floor;
+        frequent -= usize::from(!is_rare);
+        leaves[if is_rare { rare } else { frequent }] = floor.max(*count) << 8 | byte;
+        rare += usize::from(is_rare);
+    }
+    leaves[frequent..].sort_unstable();
     loop {
         let depths = depths(&leaves);
         if u32::from(depths[0]) <= LEN_MAX {
@@ -101,9 +109,10 @@ fn lens(counts: &Counts) -> [u8; 256] {
             }
             return lens;
         }
-        // The tree is too deep. Halve the counts, which keeps their order, and try again.
+        // The tree is still too deep. A higher floor keeps the order of the counts.
+        floor += floor.div_ceil(2);
         for leaf in &mut leaves {
-            *leaf = (*leaf >> 8).div_ceil(2) << 8 | (*leaf & 0xff);
+            *leaf = floor.max(*leaf >> 8) << 8 | (*leaf & 0xff);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Source: RFC 8878, sections 3.1.1.3.2 and 3.1.1.5.
 
 use super::bits::{Bits, ROOM};
-use super::codes::{Coded, RepeatOffsets, Sequence, code};
+use super::codes::{Coded, EXTRA_LEN_MAX, RepeatOffsets, Sequence, code};
 use super::fse::{Fse, MODE_SINGLE, SYMBOLS_MAX};
 use super::literals::TableCache;
 use super::tables::{MODE_AS_BEFORE, Tables};
@@ -21,6 +21,8 @@ pub(super) struct SequencesCoder {
     /// the decoder then still has.
     precoded: Option<u64>,
     coded: Vec<Coded>,
+    /// The extra bits that are too long for `coded`.
+    long: Vec<u64>,
     head: Vec<u8>,
 }
 
@@ -93,9 +95,9 @@ impl SequencesCoder {
             self.coded.resize(sequences.len(), Coded::default());
         }
         let (coded, mut latest) = (&mut self.coded[..sequences.len()], self.latest);
+        self.long.clear();
         for (coded, one) in coded.iter_mut().zip(sequences) {
-            *coded = code(one, &mut latest);
-            coded.count(&mut counts);
+            code(one, &mut latest, (coded, &mut self.long), &mut counts);
         }
         self.latest = latest;
         if let [one] = *coded {
@@ -110,7 +112,7 @@ impl SequencesCoder {
         let start = at + self.head.len();
         out[at..start].copy_from_slice(&self.head);
         stream(
-            coded,
+            (coded, &self.long),
             self.tables.each_ref().map(Tables::chosen),
             Bits::new(out, start),
         )
@@ -123,7 +125,7 @@ impl SequencesCoder {
         let head = [1, modes, one.literal, one.offset, one.matched];
         out[at..at + head.len()].copy_from_slice(&head);
         let mut bits = Bits::new(out, at + head.len());
-        put_open(one, &mut bits);
+        put_extra(one, &self.long, &mut bits);
         bits.end_marked()
     }
 }
@@ -143,17 +145,21 @@ fn put_count(count: usize, out: &mut Vec<u8>) {
 /// Encodes at least one sequence with the FSE tables for literal lengths, offsets and match
 /// lengths. Returns the end offset.
 #[inline(always)]
-fn stream(coded: &[Coded], [literals, offsets, matches]: [&Fse; 3], mut bits: Bits<'_>) -> usize {
+fn stream(
+    (coded, long): (&[Coded], &[u64]),
+    [literals, offsets, matches]: [&Fse; 3],
+    mut bits: Bits<'_>,
+) -> usize {
     let (last, others) = coded.split_last().expect("BUG: no sequences");
     let mut literal = literals.first(last.literal);
     let mut offset = offsets.first(last.offset);
     let mut matched = matches.first(last.matched);
-    put_open(last, &mut bits);
+    put_extra(last, long, &mut bits);
     for one in others.iter().rev() {
         offset = offsets.next(offset, one.offset, &mut bits);
         matched = matches.next(matched, one.matched, &mut bits);
         literal = literals.next(literal, one.literal, &mut bits);
-        put_open(one, &mut bits);
+        put_extra(one, long, &mut bits);
     }
     matches.end(matched, &mut bits);
     offsets.end(offset, &mut bits);
@@ -207,12 +213,12 @@ impl Precoded {
     fn new(blocks: &[&[Sequence]], latest: Option<RepeatOffsets>) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(0);
         let mut counts = [[0; SYMBOLS_MAX]; 3];
-        let mut after = latest;
+        let (mut after, mut long) = (latest, Vec::new());
         let mut coded = |block: &&[Sequence]| {
             let one = |sequence: &Sequence| {
                 let mut last = RepeatOffsets::all(sequence.distance);
-                let coded = code(sequence, after.as_mut().unwrap_or(&mut last));
-                coded.count(&mut counts);
+                let (latest, mut coded) = (after.as_mut().unwrap_or(&mut last), Coded::default());
+                code(sequence, latest, (&mut coded, &mut long), &mut counts);
                 coded
             };
             (block.iter().map(one).collect(), after)
@@ -231,7 +237,7 @@ impl Precoded {
             let mut count = Vec::new();
             put_count(block.len(), &mut count);
             let mut out = vec![0; 16 * block.len() + 2 * ROOM];
-            let end = stream(&block, fses.each_ref(), Bits::new(&mut out, 0));
+            let end = stream((&block, &long), fses.each_ref(), Bits::new(&mut out, 0));
             Section {
                 count,
                 stream: out[..end].to_vec(),
@@ -260,16 +266,18 @@ impl Precoded {
 
 /// Writes the extra bits of a sequence, after its three states, and flushes whole bytes.
 #[inline(always)]
-fn put_open(one: &Coded, bits: &mut Bits<'_>) {
-    let len = u32::from(one.open_len);
+fn put_extra(one: &Coded, long: &[u64], bits: &mut Bits<'_>) {
     // The states take at most 26 of the 56 bits between two flushes.
-    if len <= 30 {
-        bits.put(one.open, len);
+    if one.extra_len <= EXTRA_LEN_MAX {
+        bits.put(one.extra.into(), one.extra_len.into());
     } else {
+        std::hint::cold_path();
+        let extra = long[one.extra as usize];
         bits.flush();
-        bits.put(one.open % (1 << 30), 30);
+        bits.put(extra % (1 << EXTRA_LEN_MAX), EXTRA_LEN_MAX.into());
         bits.flush();
-        bits.put(one.open >> 30, len - 30);
+        let rest_len = one.extra_len - EXTRA_LEN_MAX;
+        bits.put(extra >> EXTRA_LEN_MAX, rest_len.into());
     }
     bits.flush();
 }
