@@ -52,6 +52,8 @@ pub(super) struct Scrapes {
     /// the targets. 0 turns the check off.
     standstill_ms: u64,
     due: Vec<Due>,
+    /// Whether the next group of scrapes begins with its largest.
+    is_descending: bool,
     pub(super) now: Now,
 }
 
@@ -83,6 +85,7 @@ impl Scrapes {
             is_paused: false,
             standstill_ms,
             due: Vec::new(),
+            is_descending: false,
             now,
         }
     }
@@ -95,12 +98,17 @@ impl Scrapes {
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
         // Targets of one program have about as many series. Next to each other they find their
         // lines in the CPU's cache, and compress better. Timeouts and leaving targets go first.
+        // The direction alternates, because a request spans the end of one group and the next.
+        let direction = if self.is_descending { -1 } else { 1 };
+        self.is_descending ^= due.len() > 1;
         due.sort_by_cached_key(|due| {
             let entry = self.targets.slab.get(due.id as usize);
             let begins = |entry: &&TargetEntry| {
                 entry.running.is_none() && matches!(entry.lifecycle, Lifecycle::Assigned)
             };
-            entry.filter(begins).map(|entry| entry.series)
+            entry
+                .filter(begins)
+                .map(|entry| direction * i64::from(entry.series))
         });
         for due in due.drain(..) {
             let index = due.id as usize;

@@ -13,8 +13,9 @@
 //!
 //! A batch is full at `samples_per_send_max` samples or 8 MiB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
-//! of a scrape. It closes at once if no scrape is due before then. It keeps filling until another
-//! request is allowed and none of its targets is in flight.
+//! of a scrape; with 64 KiB that a full batch has left over, after 500 ms. It closes at once if no
+//! scrape is due before then. It keeps filling until another request is allowed and none of its
+//! targets is in flight.
 //!
 //! A record with more than `samples_per_send_max` samples is cut into slices at fixed positions. A
 //! restart gives the same slices, so each has arrived either whole or not at all.

@@ -41,6 +41,35 @@ fn a_batch_worth_a_request_waits_200_ms() {
 }
 
 #[test]
+fn what_a_full_batch_leaves_over_waits_for_the_next_scrapes_unless_targets_move() {
+    for (is_hurried, wait_ms) in [(false, 500), (true, 200)] {
+        let mut large = endpoint();
+        large.queue.samples_per_send_max = 10_000;
+        let mut bench = Bench::new(large);
+        if is_hurried {
+            bench.queue.hurry(bench.now());
+        }
+        let acknowledge = |bench: &mut Bench, after_ms| {
+            let requests = bench.after_ms(after_ms);
+            assert_eq!(requests.len(), 1);
+            let now = bench.now();
+            bench
+                .queue
+                .on_result(requests[0].id, &status(204, ""), 1, now);
+        };
+        bench.scrape(&source(1, 6_000));
+        bench.scrape(&source(2, 6_000));
+        acknowledge(&mut bench, 0);
+        assert!(bench.after_ms(wait_ms - 1).is_empty());
+        acknowledge(&mut bench, 1);
+
+        bench.scrape(&source(3, 6_000));
+        assert!(bench.poll().is_empty());
+        acknowledge(&mut bench, 200);
+    }
+}
+
+#[test]
 fn a_batch_goes_at_once_if_no_scrape_is_due_before_its_deadline() {
     let mut bench = Bench::new(small());
     let end_ms = START_MS + 5_000;

@@ -20,6 +20,8 @@ pub(crate) struct OpenBatch {
     unfiltered: Vec<u64>,
     /// Whether the batch is full, so that no more samples may be added.
     full: bool,
+    /// Whether the batch before it was full.
+    is_left_over: bool,
     /// Whether the batch continues a log record whose first samples are in an earlier batch.
     has_rest: bool,
     /// Whether its records cannot be read again: they were read ahead, so that later ones may
@@ -88,6 +90,10 @@ impl OpenBatch {
 
     pub(super) fn has_rest(&self) -> bool {
         self.has_rest
+    }
+
+    pub(super) fn is_left_over(&self) -> bool {
+        self.is_left_over
     }
 
     pub(super) fn targets(&self) -> &AHashMap<u64, Span> {
@@ -180,7 +186,7 @@ impl OpenBatch {
         let (form, raw_len) = (self.request.form(), self.request.raw_len());
         let body = self.request.finish(compressor);
         self.samples = 0;
-        self.full = false;
+        self.is_left_over = std::mem::take(&mut self.full);
         self.has_rest = false;
         self.is_out_of_log_order = false;
         let payload = Payload {

@@ -9,6 +9,9 @@ const BATCH_BYTES_WORTH: usize = 64 << 10;
 /// The shorter send deadline of a batch that is large enough to send early (`BATCH_BYTES_WORTH`),
 /// or holds the rest of a scrape begun in an earlier batch.
 const WORTH_DEADLINE_MS: u64 = 200;
+/// The deadline instead for what a full batch has left over. A shard's next group of scrapes is
+/// due within this time, and a request of its own would repeat all labels.
+const LEFT_OVER_DEADLINE_MS: u64 = 500;
 /// How long batches are sent early, even if small, after targets are handed over to another node.
 /// That node waits for the targets' last records, which may not have been read from the log yet.
 pub(crate) const HURRY_MS: u64 = 2_000;
@@ -42,13 +45,14 @@ impl Timing {
 
     /// When `open` has waited long enough, if the configuration lets it wait for `wait_ms`.
     pub(super) fn deadline_ms(&self, open: &OpenBatch, wait_ms: u64, now_ms: u64) -> u64 {
-        let is_worth = now_ms < self.hurried_until_ms
-            || open.has_rest()
-            || open.request().raw_len() >= BATCH_BYTES_WORTH;
-        match is_worth {
-            true => open.opened_ms() + wait_ms.min(WORTH_DEADLINE_MS),
-            false => open.opened_ms() + wait_ms,
-        }
+        let is_urgent = now_ms < self.hurried_until_ms || open.has_rest();
+        let early_ms = match open.request().raw_len() {
+            _ if is_urgent => WORTH_DEADLINE_MS,
+            ..BATCH_BYTES_WORTH => wait_ms,
+            _ if open.is_left_over() => LEFT_OVER_DEADLINE_MS,
+            _ => WORTH_DEADLINE_MS,
+        };
+        open.opened_ms() + wait_ms.min(early_ms)
     }
 
     /// Whether a batch with this deadline is due. Once the log is read to its end, it also is if no
