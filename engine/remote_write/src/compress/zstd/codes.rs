@@ -88,8 +88,8 @@ struct LengthCode {
     extra_len: u8,
 }
 
-/// The codes of the first `N` lengths. The first `plain` have no extra bits, and `extra` lists those
-/// of the next codes.
+/// The codes of the first `N` lengths. The first `plain` have no extra bits, and `extra` lists
+/// those of the next codes.
 const fn table<const N: usize>(plain: usize, extra: &[u8]) -> [LengthCode; N] {
     let mut all = [LengthCode {
         code: 0,
