@@ -3,6 +3,8 @@
 //! Only this workspace's crates get the profile. The compiler optimises code that the training does
 //! not reach for size, which would slow down libraries such as those for TLS and JSON.
 
+mod order;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -12,8 +14,7 @@ use crate::report::Report;
 use crate::run;
 
 /// The arguments that all loads of the training have in common.
-const TRAINING: &str =
-    "load compare --agent ringscrape --scrape-interval 1s --warmup 2s --windows 1";
+const TRAINING: &str = "--agent ringscrape --scrape-interval 1s";
 /// The other arguments of each.
 const LOADS: [&str; 4] = [
     "--scenario real --scenario real-snappy --scenario real-protobuf --record-interval 1s \
@@ -25,6 +26,23 @@ const LOADS: [&str; 4] = [
 ];
 /// With fewer targets, listing them would count as rare beside the loads, and get slower.
 const LISTS: &str = "load listed --targets 200000 --source file --source kubernetes";
+
+/// Runs the compiler for the workspace's crates. With link-time optimisation, all machine code is
+/// made when the program is compiled.
+///
+/// Intel's cores from Skylake to Cascade Lake decode a jump anew each time if it touches a multiple
+/// of 32 bytes. The padding that avoids this is ignored for other architectures.
+const RUSTC_WRAPPER: &str = r#"#!/bin/sh
+if [ "$CARGO_BIN_NAME" = ringscrape ]; then export LLD_REPRODUCE="$GUIDED_LINK_INPUTS"; fi
+exec "$@" "$GUIDED_FLAG" -Cllvm-args=-x86-branches-within-32B-boundaries
+"#;
+/// Pads the jumps of the compression libraries in the same way, if the assembler can.
+const CC_WRAPPER: &str = r#"#!/bin/sh
+case $CARGO_PKG_NAME in libdeflate-sys | zstd-sys)
+    $GUIDED_CC -Wa,-mbranches-within-32B-boundaries "$@" 2>/dev/null && exit
+esac
+exec $GUIDED_CC "$@"
+"#;
 
 pub(crate) fn run(root: &Path, report: &mut Report) {
     report.step("guided build", build_all(root).err().as_slice());
@@ -40,7 +58,7 @@ fn build_all(root: &Path) -> Result<(), String> {
     let flag = format!("-Cprofile-generate={}", raw.display());
     let counting = build(root, &flag, &folder.join("counting"))?;
     for load in LOADS {
-        train(&counting, load)?;
+        compare(&counting, TRAINING.split_whitespace(), load)?;
     }
     checked(Command::new(&counting).args(LISTS.split_whitespace()))?;
     checked(
@@ -51,17 +69,25 @@ fn build_all(root: &Path) -> Result<(), String> {
     )?;
     let flag = format!("-Cprofile-use={}", merged.display());
     let program = build(root, &flag, &folder.join("ringscrape"))?;
+    order::apply(&program)?;
     run::say(&program.display().to_string());
     Ok(())
 }
 
-/// Runs one of `LOADS`. The counting build is slow, so on a busy machine its scrapes may time out.
-/// The comparison then fails, which does not matter if it has reported on every scenario.
-fn train(counting: &Path, load: &str) -> Result<(), String> {
-    let report = counting.with_file_name("training.json");
+/// Runs `load compare` with these arguments and those in `load`. An agent that counts or is traced
+/// is slow, so its scrapes may time out. The comparison then fails, which does not matter if it has
+/// reported on every scenario.
+fn compare<'a>(
+    program: &Path,
+    arguments: impl IntoIterator<Item = &'a str>,
+    load: &str,
+) -> Result<(), String> {
+    let report = program.with_file_name("training.json");
     let _ = fs::remove_file(&report);
-    let mut command = Command::new(counting);
-    command.args(TRAINING.split_whitespace());
+    let mut command = Command::new(program);
+    command.current_dir(report.with_file_name(""));
+    command.args(["load", "compare", "--warmup=2s", "--windows=1"]);
+    command.args(arguments);
     command.args(load.split_whitespace());
     let result = checked(command.arg("--report").arg(&report));
     let text = fs::read_to_string(&report).unwrap_or_default();
@@ -75,10 +101,7 @@ fn train(counting: &Path, load: &str) -> Result<(), String> {
 /// Builds the program with one more flag for the workspace's crates, and copies it to `to`.
 fn build(root: &Path, flag: &str, to: &Path) -> Result<PathBuf, String> {
     // The wrapper's path goes into the names of symbols, so both builds must have the same one.
-    let wrapper = to.with_file_name("rustc-wrapper");
-    fs::write(&wrapper, "#!/bin/sh\nexec \"$@\" \"$GUIDED_FLAG\"\n")
-        .and_then(|()| fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)))
-        .map_err(|error| about(&wrapper, &error))?;
+    let wrapper = script(to.with_file_name("rustc-wrapper"), RUSTC_WRAPPER)?;
     // Cargo does not see that the flag changes.
     checked(&mut run::cargo(
         root,
@@ -86,18 +109,34 @@ fn build(root: &Path, flag: &str, to: &Path) -> Result<PathBuf, String> {
     ))?;
     let mut cargo = run::cargo(root, &["build", "--release", "--locked"]);
     cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
+    cargo.env("CC", script(to.with_file_name("cc-wrapper"), CC_WRAPPER)?);
+    cargo.env("GUIDED_CC", std::env::var_os("CC").unwrap_or("cc".into()));
+    cargo.env("GUIDED_LINK_INPUTS", order::link_inputs(to));
     checked(cargo.env("GUIDED_FLAG", flag))?;
     let built = run::target_dir(root).join("release/ringscrape");
     fs::copy(built, to).map_err(|error| about(to, &error))?;
     Ok(to.to_owned())
 }
 
+/// Writes an executable file, and returns its path.
+fn script(path: PathBuf, text: &str) -> Result<PathBuf, String> {
+    fs::write(&path, text)
+        .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
+        .map_err(|error| about(&path, &error))?;
+    Ok(path)
+}
+
+/// Where the toolchain keeps the LLVM program with this name.
+fn in_toolchain(name: &str) -> Result<PathBuf, String> {
+    let libraries = run::output(Command::new("rustc").args(["--print", "target-libdir"]))?;
+    Ok(Path::new(libraries.trim()).with_file_name("bin").join(name))
+}
+
 /// Finds an `llvm-profdata` of the compiler's version of LLVM, in the toolchain or in `PATH`.
 fn profile_merger() -> Result<PathBuf, String> {
     let compiler = run::output(Command::new("rustc").args(["--version", "--verbose"]))?;
     let major = llvm_major(&compiler).ok_or("rustc does not name its version of LLVM")?;
-    let libraries = run::output(Command::new("rustc").args(["--print", "target-libdir"]))?;
-    let own = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
+    let own = in_toolchain("llvm-profdata")?;
     let fits = |program: &PathBuf| {
         let version = run::output(Command::new(program).args(["merge", "--version"]));
         version.is_ok_and(|version| llvm_major(&version) == Some(major))
