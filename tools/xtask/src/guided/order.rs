@@ -21,20 +21,27 @@ const LOADS: [&str; 3] = [
      --window-seconds 12",
     "--scenario 1000x1000-https --scenario churn --targets 12 --window-seconds 12",
 ];
-/// Runs the agent under callgrind, which writes a file for each period. Meanwhile it asks for the
-/// pages that probes and monitoring ask for.
+/// Runs the program and its children under callgrind, which writes a file for each period.
+/// Meanwhile it asks an agent for the pages that probes and monitoring ask for.
 const TRACER: &str = r#"#!/bin/sh
 folder=$(dirname "$0")
-while sleep 5 && kill -0 $$; do
-    curl --noproxy '*' --compressed --max-time 5 "http://$3/{metrics,-/ready,-/healthy}"
+web=$(printf '%s\n' "$@" | sed -n 's/^--web.listen-address=//p')
+while [ "$web" ] && sleep 5 && kill -0 $$; do
+    curl --noproxy '*' --compressed --max-time 5 "http://$web/{metrics,-/ready,-/healthy}"
 done >/dev/null 2>&1 &
-exec valgrind --tool=callgrind --fair-sched=yes --vgdb=no --demangle=no --compress-strings=no \
-    --separate-recs=1 --dump-every-bb=3000000 --callgrind-out-file="$folder/calls/%p" \
-    "$folder/ringscrape" run --config.file="$1" --storage.path="$2" --web.listen-address="$3"
+exec valgrind --quiet --tool=callgrind --trace-children=yes --fair-sched=yes --vgdb=no \
+    --demangle=no --compress-strings=no --separate-recs=1 --dump-every-bb=3000000 \
+    --callgrind-out-file="$folder/calls/%p" "$folder/ringscrape" "$@"
 "#;
 const AGENT: [&str; 2] = [
-    "--agent=traced=./tracer {config} {data_dir} {listen}",
+    "--agent=traced=./tracer run --config.file={config} --storage.path={data_dir} \
+     --web.listen-address={listen}",
     "--scrape-interval=2s",
+];
+/// Commands that trace Kubernetes discovery and a cluster.
+const OTHERS: [&str; 2] = [
+    "./ringscrape load listed --program ./tracer --source kubernetes --targets 2000",
+    "./tracer demo --nodes 2 --targets 8 --series 50 --scrape-interval 2s --duration 20s",
 ];
 
 /// The functions that one process has called, period by period.
@@ -54,23 +61,35 @@ pub(super) fn apply(program: &Path) -> Result<(), String> {
     }
     script(program.with_file_name("tracer"), TRACER)?;
     let (calls, mut traces) = (program.with_file_name("calls"), Vec::new());
+    fs::create_dir_all(&calls).map_err(|error| about(&calls, &error))?;
     for load in LOADS {
-        fs::create_dir_all(&calls).map_err(|error| about(&calls, &error))?;
         compare(program, AGENT, load)?;
-        match read(&calls) {
-            Ok(found) if !found.is_empty() => traces.extend(found),
-            Ok(_) => return Err(format!("callgrind wrote nothing to {}", calls.display())),
-            Err(error) => return Err(format!("cannot read {}: {error}", calls.display())),
-        }
-        fs::remove_dir_all(&calls).map_err(|error| about(&calls, &error))?;
+        traces.extend(take_traces(&calls)?);
+    }
+    for command in OTHERS {
+        // Only the trace matters, and under callgrind their checks of times may fail.
+        run::shown(
+            Command::new("sh")
+                .current_dir(program.with_file_name(""))
+                .args(["-c", command]),
+        );
+        traces.extend(take_traces(&calls)?);
     }
     let list = program.with_file_name("functions");
     fs::write(&list, sorted(&traces).join("\n")).map_err(|error| about(&list, &error))?;
     link(program, &list)
 }
 
-/// Reads callgrind's files, named `PROCESS.PERIOD`. The last period, the shutdown, has no number.
-fn read(folder: &Path) -> io::Result<Vec<Trace>> {
+fn take_traces(folder: &Path) -> Result<Vec<Trace>, String> {
+    match read_and_remove(folder) {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) => Err(format!("callgrind wrote nothing to {}", folder.display())),
+        Err(error) => Err(format!("cannot read {}: {error}", folder.display())),
+    }
+}
+
+/// Callgrind's files are named `PROCESS.PERIOD`. The last period, the shutdown, has no number.
+fn read_and_remove(folder: &Path) -> io::Result<Vec<Trace>> {
     let mut processes = BTreeMap::<u32, BTreeMap<u32, BTreeSet<String>>>::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
@@ -81,6 +100,7 @@ fn read(folder: &Path) -> io::Result<Vec<Trace>> {
             let periods = processes.entry(process).or_default();
             periods.insert(period, names.map(str::to_owned).collect());
         }
+        fs::remove_file(path)?;
     }
     let processes = processes.into_values();
     Ok(Vec::from_iter(
@@ -155,7 +175,8 @@ mod tests {
         ] {
             fs::write(folder.path().join(file), text).unwrap();
         }
-        let traces = read(folder.path()).unwrap();
+        let traces = take_traces(folder.path()).unwrap();
+        assert!(take_traces(folder.path()).is_err());
         assert_eq!(sorted(&traces), ["scrape", "metadata", "tls", "start"]);
     }
 }
