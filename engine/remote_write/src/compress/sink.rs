@@ -120,16 +120,16 @@ impl Buffer {
         self.bytes.resize(len, 0);
     }
 
-    /// Lets `write` fill the start of the next `ROOM` bytes, and appends as many as it returns.
+    /// The bytes after the end, at least `len`, to be written and then appended with `advance`.
     #[inline(always)]
-    pub(super) fn put_with(&mut self, write: impl FnOnce(&mut [u8; ROOM]) -> usize) {
-        loop {
-            if let Some(room) = self.bytes[self.len..].first_chunk_mut() {
-                self.len += write(room);
-                return;
-            }
-            self.grow(0);
-        }
+    pub(super) fn spare(&mut self, len: usize) -> &mut [u8] {
+        self.reserve(len);
+        &mut self.bytes[self.len..]
+    }
+
+    #[inline(always)]
+    pub(super) fn advance(&mut self, len: usize) {
+        self.len += len;
     }
 
     /// Appends the low `len` (at most 8) bytes of `word`; there must be room.

@@ -2,13 +2,53 @@
 //!
 //! Source: google/snappy, `format_description.txt`.
 
-use super::sink::{Buffer, Mark, PART_LEN, Sink};
+use super::sink::{Buffer, Mark, Sink};
 use crate::encode::wire::{put_varint, varint_len};
 use bytes::Bytes;
-use std::hint::select_unpredictable as select;
 
 /// The longest match that one snappy copy element can encode.
 const COPY_LEN_MAX: usize = 64;
+/// The longest match that `put_match` takes.
+const MATCH_LEN_MAX: usize = 4 * COPY_LEN_MAX;
+/// The longest literal that is copied with one store.
+const SHORT_LEN_MAX: usize = 16;
+
+/// Bytes to write to, so many that a store at any `u8` needs no check.
+type Room = [u8; 256 + 8];
+
+/// How a copy element is encoded.
+#[derive(Debug, Clone, Copy)]
+struct Element {
+    tag: u8,
+    /// The bits of the tag that take the offset's bits from the ninth on.
+    offset_mask: u8,
+    size: u8,
+    /// The size of an element with the same offset and the greatest length.
+    full_size: u8,
+}
+
+/// For offsets of 11, 16 and 32 bits, by the length minus one.
+static ELEMENTS: [[Element; COPY_LEN_MAX]; 3] = [elements(11), elements(16), elements(32)];
+
+const fn elements(offset_bits: u32) -> [Element; COPY_LEN_MAX] {
+    let (tag, size) = if offset_bits <= 16 { (2, 3) } else { (3, 5) };
+    let mut all = [Element {
+        tag,
+        offset_mask: 0,
+        size,
+        full_size: size,
+    }; COPY_LEN_MAX];
+    let mut len = 1;
+    while len <= COPY_LEN_MAX as u8 {
+        let own = &mut all[len as usize - 1];
+        match (offset_bits, len) {
+            (11, 4..12) => (own.tag, own.offset_mask, own.size) = (1 | (len - 4) << 2, 0xe0, 2),
+            _ => own.tag |= (len - 1) << 2,
+        }
+        len += 1;
+    }
+    all
+}
 
 /// A request in snappy's block format, without the length prefix that `finish` adds.
 #[derive(Debug, Default)]
@@ -83,37 +123,70 @@ impl SnappyStream {
     /// Writes the pending match.
     #[inline(always)]
     fn end_match(&mut self) {
-        let (len, distance) = (self.match_len, self.match_distance);
+        let (mut left, distance) = (self.match_len, self.match_distance as u32);
         (self.match_len, self.match_distance) = (0, 0);
-        if len > 0 {
-            put_match(&mut self.elements, len, distance as u64);
+        while left > 0 {
+            let len = left.min(MATCH_LEN_MAX);
+            let room = self.elements.spare(size_of::<Room>()).first_chunk_mut();
+            let size = put_match(room.expect("BUG: no room"), 0, len, distance);
+            self.elements.advance(size);
+            left -= len;
         }
+    }
+
+    /// Writes marks after the first, as long as their literals and matches are short. Returns how
+    /// many. Nothing may be pending.
+    fn short_marks(&mut self, marks: &[Mark], literals: &[u8]) -> usize {
+        let out = self.elements.spare(size_of::<Room>());
+        let (mut at, mut count) = (0, 0);
+        for (before, mark) in marks.iter().zip(&marks[1..]) {
+            let (literal_len, match_len) = mark.lens(before);
+            let from = before.literals as usize;
+            let (true, true, Some(wide), Some(room)) = (
+                literal_len as usize <= SHORT_LEN_MAX,
+                match_len as usize <= MATCH_LEN_MAX,
+                literals.get(from..from + SHORT_LEN_MAX),
+                out.get_mut(at..).and_then(<[u8]>::first_chunk_mut),
+            ) else {
+                break;
+            };
+            let (room, len): (&mut Room, _) = (room, literal_len as u8);
+            room[0] = len.wrapping_sub(1) << 2;
+            room[1..=SHORT_LEN_MAX].copy_from_slice(wide);
+            at += put_match(
+                room,
+                len + u8::from(len > 0),
+                match_len as usize,
+                mark.distance,
+            );
+            count += 1;
+        }
+        self.elements.advance(at);
+        self.len += (marks[count].end - marks[0].end) as usize;
+        count
     }
 }
 
-/// Writes a match as elements of the greatest length and a last one. It avoids branches, because
-/// lengths and offsets cannot be predicted.
+/// Writes a match at `at`, as elements of the greatest length and a last one, and returns its end.
+/// It has no branches, because lengths and offsets cannot be predicted.
 #[inline(always)]
-fn put_match(elements: &mut Buffer, mut len: usize, distance: u64) {
-    let (kind, size) = select(distance < 1 << 16, (2, 3), (3, 5));
-    let element = |len: usize| kind | (len as u64 - 1) << 2 | distance << 8;
-    while len > 4 * COPY_LEN_MAX {
-        elements.reserve(size);
-        elements.put_word(element(COPY_LEN_MAX), size);
-        len -= COPY_LEN_MAX;
+fn put_match(room: &mut Room, at: u8, len: usize, distance: u32) -> usize {
+    debug_assert!((1..=MATCH_LEN_MAX).contains(&len));
+    let elements = &ELEMENTS[usize::from(distance >= 1 << 11) + usize::from(distance >= 1 << 16)];
+    let (full, last) = (
+        ((len - 1) / COPY_LEN_MAX) as u8,
+        &elements[(len - 1) % COPY_LEN_MAX],
+    );
+    let mut put = |index: u8, tag: u8| {
+        let at = usize::from(at + index * last.full_size);
+        let element = u64::from(distance) << 8 | u64::from(tag);
+        room[at..at + 8].copy_from_slice(&element.to_le_bytes());
+        at
+    };
+    for index in 0..3 {
+        put(index, elements[COPY_LEN_MAX - 1].tag);
     }
-    let (full, rest) = ((len - 1) / COPY_LEN_MAX % 4, (len - 1) % COPY_LEN_MAX + 1);
-    let is_short = (4..12).contains(&rest) & (distance < 1 << 11);
-    let tag = 1 | (rest as u64).wrapping_sub(4) << 2 | (distance >> 8) << 5;
-    let short = (tag | (distance & 0xff) << 8, 2);
-    let (last, last_size) = select(is_short, short, (element(rest), size));
-    elements.put_with(|room| {
-        for index in 0..3 {
-            room[index * size..][..8].copy_from_slice(&element(COPY_LEN_MAX).to_le_bytes());
-        }
-        room[full * size..][..8].copy_from_slice(&last.to_le_bytes());
-        full * size + last_size
-    });
+    put(full, last.tag | (distance >> 3) as u8 & last.offset_mask) + usize::from(last.size)
 }
 
 impl Sink for SnappyStream {
@@ -154,28 +227,14 @@ impl Sink for SnappyStream {
         self.len += len;
     }
 
-    fn marks(&mut self, marks: &[Mark], literals: &[u8]) {
-        for (index, (before, mark)) in marks.iter().zip(&marks[1..]).enumerate() {
-            let (literal_len, match_len) = mark.lens(before);
-            let (literal_len, match_len) = (literal_len as usize, match_len as usize);
-            let literals = &literals[before.literals as usize..];
-            match literals.first_chunk::<PART_LEN>() {
-                // The first joins what is pending.
-                Some(wide) if index > 0 && literal_len <= PART_LEN => {
-                    self.elements.put_with(|room| {
-                        room[0] = (literal_len.wrapping_sub(1) << 2) as u8;
-                        room[1..=PART_LEN].copy_from_slice(wide);
-                        literal_len + usize::from(literal_len > 0)
-                    });
-                    put_match(&mut self.elements, match_len, mark.distance.into());
-                    self.len += literal_len + match_len;
-                }
-                _ => {
-                    self.literal_part(literals, literal_len);
-                    self.copy(match_len, mark.distance as usize);
-                    self.end_match();
-                }
-            }
+    fn marks(&mut self, mut marks: &[Mark], literals: &[u8]) {
+        while let [before, first, ..] = marks {
+            // The first joins what is pending, or is long.
+            let (literal_len, match_len) = first.lens(before);
+            self.literal_part(&literals[before.literals as usize..], literal_len as usize);
+            self.copy(match_len as usize, first.distance as usize);
+            self.end_match();
+            marks = &marks[1 + self.short_marks(&marks[1..], literals)..];
         }
     }
 
@@ -199,6 +258,32 @@ impl Sink for SnappyStream {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn marks_of_all_lengths_decode_at_the_limits_of_each_kind_of_offset() {
+        let random = |at: u32| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) as u8;
+        let literals = Vec::from_iter((0..70_000).map(random));
+        for distance in [1, 255, 256, 2_047, 2_048, 65_535, 65_536, 70_000] {
+            let (mut stream, mut plain) = (SnappyStream::default(), literals.clone());
+            stream.literal(&literals);
+            let (mut marks, mut used) = (vec![Mark::default()], 0);
+            for match_len in 3..600 {
+                for literal_len in [0, 1, SHORT_LEN_MAX, SHORT_LEN_MAX + 1, 2] {
+                    plain.extend(&literals[used..used + literal_len]);
+                    used += literal_len;
+                    (0..match_len).for_each(|_| plain.push(plain[plain.len() - distance]));
+                    marks.push(Mark {
+                        end: (plain.len() - literals.len()) as u32,
+                        literals: used as u32,
+                        distance: distance as u32,
+                    });
+                }
+            }
+            stream.marks(&marks, &literals[..used]);
+            let decoded = snap::raw::Decoder::new().decompress_vec(&stream.finish());
+            assert!(decoded.unwrap() == plain, "{distance}");
+        }
+    }
 
     proptest! {
         #[test]
