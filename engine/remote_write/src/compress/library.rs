@@ -79,6 +79,8 @@ pub struct Compressor {
     snappy: snap::raw::Encoder,
     scratch: Vec<u8>,
     zstd: Option<zstd::bulk::Compressor<'static>>,
+    /// Whether it has compressed anything since the last `sweep`.
+    is_used: bool,
 }
 
 impl fmt::Debug for Compressor {
@@ -100,11 +102,21 @@ impl Compressor {
             snappy: snap::raw::Encoder::new(),
             scratch: Vec::new(),
             zstd: None,
+            is_used: false,
+        }
+    }
+
+    /// Frees the buffers unless they were used since the last call. They take megabytes, and most
+    /// queues need them only for a request that is split or changes its format.
+    pub(crate) fn sweep(&mut self) {
+        if !std::mem::take(&mut self.is_used) {
+            *self = Self::new();
         }
     }
 
     /// Compresses `raw` with the snappy or zstd library. `raw` must be below snappy's 4 GiB limit.
     pub fn compress(&mut self, raw: &[u8], compression: Compression) -> Bytes {
+        self.is_used = true;
         if compression == Compression::Zstd {
             let zstd = self.zstd.get_or_insert_with(zstd_context);
             // Room for the worst case is made only for a request that needs it.
@@ -176,11 +188,9 @@ impl Fallback {
         self.requests_left
     }
 
-    /// Notes that a request needed little searching, and frees the buffers of `library`.
-    pub(super) fn reset(&mut self, library: &mut Compressor) {
-        if std::mem::take(&mut self.backoff) > 0 {
-            *library = Compressor::new();
-        }
+    /// Notes that a request needed little searching.
+    pub(super) fn reset(&mut self) {
+        self.backoff = 0;
     }
 }
 
@@ -203,6 +213,17 @@ pub(crate) fn uncompress(body: &[u8], compression: Compression) -> Vec<u8> {
 mod tests {
     use super::*;
     use xxhash_rust::xxh3::xxh3_64;
+
+    #[test]
+    fn buffers_are_freed_once_they_are_idle() {
+        let mut compressor = Compressor::new();
+        compressor.compress(&[7; 1_000], Compression::Zstd);
+        for is_kept in [true, false] {
+            compressor.sweep();
+            assert_eq!(compressor.scratch.capacity() > 0, is_kept);
+            assert_eq!(compressor.zstd.is_some(), is_kept);
+        }
+    }
 
     #[test]
     fn one_compressor_takes_any_bytes_in_any_order() {

@@ -15,7 +15,7 @@ const MATCH_LEN_MIN: usize = 6;
 /// How much longer than one at a repeated offset a match has to be.
 const OFFSET_BYTES: usize = 2;
 /// A window whose capacity is above this is freed when a request uses only a quarter of it.
-const KEPT_BYTES: usize = 256 << 10;
+const KEPT_BYTES: usize = 64 << 10;
 
 /// A part of the window that is contiguous in the body too.
 #[derive(Debug, Clone, Copy)]

@@ -108,7 +108,7 @@ impl<S: Output> Writer<S> {
             self.fallback.count_request();
             library.compress(self.search.pending(), compression)
         } else {
-            self.choose_next(library);
+            self.choose_next();
             self.search.flush(&mut self.sink);
             self.sink.finish()
         };
@@ -117,9 +117,9 @@ impl<S: Output> Writer<S> {
     }
 
     /// Decides, at the end of a request that was not the library's, whether the next ones are.
-    fn choose_next(&mut self, library: &mut Compressor) {
+    fn choose_next(&mut self) {
         if SEARCHED_ONE_IN * self.searched <= self.series {
-            self.fallback.reset(library);
+            self.fallback.reset();
         } else if !self.dictionary.is_growing() && self.fallback.back_off() > 1 {
             self.dictionary.clear_if_large();
         }

@@ -299,6 +299,7 @@ impl ShardQueue {
     /// Frees the cache entries of blocks and targets that no longer exist. Call it regularly.
     pub fn sweep_derived(&mut self) {
         self.batcher.sweep();
+        self.sender.compressor().sweep();
     }
 
     /// The memory used by the label caches and the open request, in bytes.

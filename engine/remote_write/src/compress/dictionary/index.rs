@@ -88,6 +88,7 @@ impl Index {
     }
 
     pub(super) fn sweep(&mut self) {
+        self.texts.shrink();
         self.blocks
             .retain(|_, known| known.block.strong_count() > 0);
         let room = 2 * self.blocks.len();

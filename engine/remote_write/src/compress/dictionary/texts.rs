@@ -76,6 +76,12 @@ impl Texts {
         self.bytes.capacity() + size_of::<Entry>() * self.entries.capacity()
     }
 
+    /// Frees most of the room that growing has left.
+    pub(super) fn shrink(&mut self) {
+        self.bytes.shrink_to(self.bytes.len() / 8 * 9);
+        self.entries.shrink_to(self.entries.len() / 8 * 9);
+    }
+
     /// Adds a series, and returns its number.
     pub(super) fn add(&mut self, Text(text): &Text) -> SeriesId {
         assert!(text.len() <= u16::MAX.into(), "BUG: a series is too long");

@@ -32,13 +32,7 @@ impl MetadataRequests {
     }
 
     /// If a round is due, makes its requests. They replace any that are still unsent.
-    pub(super) fn prepare(
-        &mut self,
-        metadata: &mut Metadata,
-        message: Message,
-        compressor: &mut Compressor,
-        now_ms: u64,
-    ) {
+    pub(super) fn prepare(&mut self, metadata: &mut Metadata, message: Message, now_ms: u64) {
         if self.due_ms.is_none_or(|due_ms| due_ms > now_ms) {
             return;
         }
@@ -53,8 +47,8 @@ impl MetadataRequests {
         // Remote write 2.0 sends metadata with each series.
         if message == Message::V1 {
             for (raw, families) in metadata.requests() {
-                // Metadata is rare and small, so it always uses snappy.
-                let body = compressor.compress(&raw, Compression::Snappy);
+                // Metadata is rare and small, so it always uses snappy, and keeps no buffers.
+                let body = Compressor::new().compress(&raw, Compression::Snappy);
                 self.ready.push((body, families));
             }
         }

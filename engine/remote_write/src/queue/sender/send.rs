@@ -248,7 +248,7 @@ impl Sender {
             &mut self.lane.metadata_requests,
             self.negotiation.form().message,
         );
-        requests.prepare(metadata, message, &mut self.compressor, now.monotonic_ms);
+        requests.prepare(metadata, message, now.monotonic_ms);
         if !out.is_full()
             && let Some((id, body)) = requests.start(|| self.ids.take())
         {
