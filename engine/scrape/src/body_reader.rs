@@ -481,7 +481,7 @@ impl BodyReader {
         }
         match &old {
             Some(old) => tables.compact_changes(old, &layout, before),
-            None => tables.compact_early(&layout),
+            None => tables.compact_early(&layout, before),
         }
         let target = state.target.clone();
         let change = Change::new(old.as_deref(), &layout, &segments, &target, tables.hasher());

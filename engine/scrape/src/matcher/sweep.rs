@@ -109,7 +109,13 @@ impl Tables {
     /// compacted at the end of this scrape, a small one only if none of the next few new targets
     /// shares it. Waiting for the periodic `sweep` would keep the text of all targets in memory at
     /// once, and leave a fragmented heap.
-    pub(crate) fn compact_early(&mut self, layout: &Layout) {
+    ///
+    /// If most lines are in blocks with ids up to `before`, which other targets have made, the rest
+    /// is likely this host's own, and is compacted at the end of this scrape too.
+    pub(crate) fn compact_early(&mut self, layout: &Layout, before: Id) {
+        if has_mostly(layout, |run| run.block.id <= before) {
+            self.compact_new(layout, before);
+        }
         let is_large = layout.len() >= LARGE_SERIES_MIN;
         let recent = self.recent();
         let recent = recent.borrow();
@@ -131,15 +137,20 @@ impl Tables {
         }
     }
 
-    /// If most of the `old` layout was compacted, schedules the blocks added in `new` for
-    /// compaction at the end of this scrape. Otherwise a target whose series keep changing would
-    /// hold its new text until `sweep` has run twice. Blocks with ids up to `before` already
-    /// existed and may be shared, so they are skipped.
+    /// Schedules the blocks added in `new` for compaction at the end of this scrape, if some of the
+    /// `old` layout was compacted. Otherwise a target whose series keep changing would hold its new
+    /// text until `sweep` has run twice.
     pub(crate) fn compact_changes(&mut self, old: &Layout, new: &Layout, before: Id) {
-        let hashed = old.runs.iter().filter(|run| run.block.is_hashed());
-        if hashed.map(|run| run.to - run.from).sum::<u32>() <= old.len() / 2 {
-            return;
+        let is_hashed = |run: &TextRun| run.block.is_hashed();
+        // A body that is mostly new may be that of a new version, which other targets will share.
+        let is_small_change = || has_mostly(new, |run| run.block.id <= before);
+        if has_mostly(old, is_hashed) || (old.runs.iter().any(is_hashed) && is_small_change()) {
+            self.compact_new(new, before);
         }
+    }
+
+    /// Schedules the blocks of `new` with ids above `before`. The others may be shared.
+    fn compact_new(&mut self, new: &Layout, before: Id) {
         // Block ids increase over time, and new blocks are created in body order. So each new block
         // has a higher id than all blocks before it in the body.
         let mut newest = before;
@@ -258,6 +269,12 @@ impl Tables {
         memory.scratch_bytes = self.scratch.iter().map(Scratch::memory_bytes).sum();
         memory
     }
+}
+
+/// Whether more than half of a layout's lines are in runs for which `is` holds.
+fn has_mostly(layout: &Layout, is: impl Fn(&TextRun) -> bool) -> bool {
+    let runs = layout.runs.iter().filter(|run| is(run));
+    runs.map(|run| run.to - run.from).sum::<u32>() > layout.len() / 2
 }
 
 fn block_bytes(block: &Block) -> usize {

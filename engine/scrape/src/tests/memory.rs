@@ -161,3 +161,25 @@ fn blocks_with_different_lines_share_their_comments() {
         (0, 1)
     );
 }
+
+#[test]
+fn the_few_lines_of_a_hosts_own_are_compacted_without_a_sweep() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let shared = pods(0..10);
+    h.scrape(&shared);
+    let text_bytes = h.tables.memory_use().text_bytes;
+    let labels = [("instance", "i"), ("job", "j")];
+    let second = TargetState::new(target(2, &labels), Arc::default());
+    let _first = std::mem::replace(&mut h.state, second);
+    for (own, blocks) in [("a 1\n", 1), ("a 1\nb 1\n", 2)] {
+        h.scrape(&format!("{shared}{own}"));
+        let memory = h.tables.memory_use();
+        assert_eq!(
+            (memory.text_bytes, memory.hashed_blocks),
+            (text_bytes, blocks)
+        );
+    }
+    // A page that is mostly new waits for other targets.
+    h.scrape(&pods(100..110));
+    assert_eq!(h.tables.memory_use().hashed_blocks, 2);
+}
