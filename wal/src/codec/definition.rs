@@ -18,6 +18,9 @@ use rkyv::util::AlignedVec;
 const ZSTD_LEVEL: i32 = 1;
 /// Payloads below this are not worth the compressor's time (bytes).
 const ZSTD_BYTES_MIN: usize = 128;
+/// The same for layouts. A target gets a new one whenever a series comes or goes, and building the
+/// entropy tables for a small one takes longer than encoding the scrape.
+const ZSTD_LAYOUT_BYTES_MIN: usize = 1 << 10;
 /// A zstd block of 128 KiB takes at least 4 bytes, so a higher claimed ratio means damage.
 const ZSTD_RATIO_MAX: u64 = 32 << 10;
 
@@ -65,7 +68,11 @@ impl DefinitionEncoder {
             return false;
         }
         let mut packed = false;
-        if self.plain.len() >= ZSTD_BYTES_MIN
+        let bytes_min = match kind {
+            Kind::Layout => ZSTD_LAYOUT_BYTES_MIN,
+            _ => ZSTD_BYTES_MIN,
+        };
+        if self.plain.len() >= bytes_min
             && let Some(zstd) = &mut self.zstd
         {
             self.packed.clear();
