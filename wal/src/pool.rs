@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The most memory that the pool keeps.
 const POOL_BYTES_MAX: usize = 8 << 20;
 /// Shrinking the pool leaves at least this many bytes in it.
-const POOL_BYTES_MIN: usize = 256 << 10;
+const POOL_BYTES_MIN: usize = 64 << 10;
 /// The estimated size of an `Arc<Scrape>` allocation, in bytes.
 const HEAD_BYTES: usize = 192;
 

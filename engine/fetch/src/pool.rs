@@ -126,6 +126,9 @@ impl BodyPool {
     pub(super) fn need_window(&mut self, bytes: usize) {
         self.period.window_bytes = self.period.window_bytes.max(bytes);
         if self.window.len() < bytes {
+            // Not by doubling: after each trim, a body with one more byte would double it.
+            let capacity = bytes.next_multiple_of(1 << bytes.ilog2().saturating_sub(4));
+            self.window.reserve_exact(capacity - self.window.len());
             self.window.resize(bytes, 0);
         }
     }

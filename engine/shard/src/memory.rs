@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const LARGE_HEAP_BYTES: usize = 128 << 20;
 
 /// Returning free memory to the system is worthwhile once the heap has grown by `GROWTH_PAGES_MIN`
-/// pages and by 1/`GROWTH_SHARE` of its size.
-const GROWTH_PAGES_MIN: u64 = 256;
-const GROWTH_SHARE: u64 = 16;
+/// pages and by 1/`GROWTH_SHARE` of its size, or by 1/`LARGE_GROWTH_SHARE` if it is large.
+const GROWTH_PAGES_MIN: u64 = 64;
+const GROWTH_SHARE: u64 = 64;
+const LARGE_GROWTH_SHARE: u64 = 16;
 /// The number of the process's anonymous pages after free memory was last returned to the system.
 static TRIMMED_PAGES: AtomicU64 = AtomicU64::new(0);
 
@@ -20,9 +21,9 @@ static TRIMMED_PAGES: AtomicU64 = AtomicU64::new(0);
 /// the heap.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const MMAP_THRESHOLD_BYTES: i32 = 512 << 10;
-/// The free memory that may stay at the top of a heap.
+/// The free memory that may stay at the top of each thread's heap, which `trim` does not reach.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-const TRIM_THRESHOLD_BYTES: i32 = 1 << 20;
+const TRIM_THRESHOLD_BYTES: i32 = 256 << 10;
 
 /// Makes glibc return large allocations when they are freed. Call it before starting threads.
 pub fn give_large_back() {
@@ -114,7 +115,11 @@ fn large_heap_bytes() -> Option<usize> {
 /// the heap and make those pages resident again.
 pub(crate) fn has_grown() -> bool {
     let before = TRIMMED_PAGES.load(Relaxed);
-    let bound = before + GROWTH_PAGES_MIN.max(before / GROWTH_SHARE);
+    let share = match before as usize * page_bytes() < LARGE_HEAP_BYTES {
+        true => GROWTH_SHARE,
+        false => LARGE_GROWTH_SHARE,
+    };
+    let bound = before + GROWTH_PAGES_MIN.max(before / share);
     anonymous_pages().is_some_and(|pages| pages > bound)
 }
 

@@ -18,8 +18,9 @@ use tokio::runtime::Runtime;
 /// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
 /// log writes through the page cache.
 const IO_MEMORY_BYTES: usize = 64 << 10;
-/// Queue depth of the executor's io_uring rings. Scrape sockets do not use these rings.
-pub(super) const RING_DEPTH: usize = 256;
+/// Queue depth of the executor's io_uring rings. Only the log's few tasks use them, and glommio
+/// allocates 1.3 KiB for each entry.
+pub(super) const RING_DEPTH: usize = 32;
 const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// How often one turn submits file operations, if each time some complete at once.
 const ROUNDS_MAX: usize = 4;
