@@ -12,6 +12,9 @@ use std::rc::Rc;
 /// After each scrape, at least this many lines are compacted, if that many are waiting for
 /// compaction.
 const LINES_PER_STEP: usize = 256;
+/// More new lines than this in an otherwise known body may be those of a new version, which other
+/// targets will share. Compressed labels stay so, and large blocks of them are sent in another way.
+const OWN_LINES_MAX: u32 = 255;
 
 /// Memory use in bytes by purpose, excluding allocator overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -56,7 +59,6 @@ impl Tables {
             blocks.retain(|block| Rc::strong_count(block) > 1);
             !blocks.is_empty()
         });
-        self.index.sweep();
         self.syntaxes.sweep();
         StoredLabels::clear_cache();
         self.derivations
@@ -87,6 +89,8 @@ impl Tables {
                 }
             }
         }
+        // Only now, because the index takes a block without text for one that nobody shares.
+        self.index.sweep();
     }
 
     /// Releases the cached lines (`layout`) that a target no longer uses, and frees them if no
@@ -110,13 +114,13 @@ impl Tables {
     /// shares it. Waiting for the periodic `sweep` would keep the text of all targets in memory at
     /// once, and leave a fragmented heap.
     ///
-    /// If most lines are in blocks with ids up to `before`, which other targets have made, the rest
-    /// is likely this host's own, and is compacted at the end of this scrape too.
+    /// A few lines that the blocks of other targets lack are likely this host's own, and do not
+    /// wait either. Those blocks have ids up to `before`.
     pub(crate) fn compact_early(&mut self, layout: &Layout, before: Id) {
-        if has_mostly(layout, |run| run.block.id <= before) {
+        let is_large = layout.len() >= LARGE_SERIES_MIN;
+        if !is_large && has_few_new_lines(layout, before) {
             self.compact_new(layout, before);
         }
-        let is_large = layout.len() >= LARGE_SERIES_MIN;
         let recent = self.recent();
         let recent = recent.borrow();
         let runs = match recent.first() {
@@ -137,14 +141,12 @@ impl Tables {
         }
     }
 
-    /// Schedules the blocks added in `new` for compaction at the end of this scrape, if some of the
-    /// `old` layout was compacted. Otherwise a target whose series keep changing would hold its new
-    /// text until `sweep` has run twice.
+    /// Schedules the blocks added in `new` for compaction at the end of this scrape, if most of the
+    /// `old` layout was compacted, or some of it and they are small. Otherwise a target whose
+    /// series keep changing would hold its new text until `sweep` has run twice.
     pub(crate) fn compact_changes(&mut self, old: &Layout, new: &Layout, before: Id) {
-        let is_hashed = |run: &TextRun| run.block.is_hashed();
-        // A body that is mostly new may be that of a new version, which other targets will share.
-        let is_small_change = || has_mostly(new, |run| run.block.id <= before);
-        if has_mostly(old, is_hashed) || (old.runs.iter().any(is_hashed) && is_small_change()) {
+        let hashed = lines_where(old, |run| run.block.is_hashed());
+        if hashed > old.len() / 2 || (hashed > 0 && has_few_new_lines(new, before)) {
             self.compact_new(new, before);
         }
     }
@@ -271,10 +273,13 @@ impl Tables {
     }
 }
 
-/// Whether more than half of a layout's lines are in runs for which `is` holds.
-fn has_mostly(layout: &Layout, is: impl Fn(&TextRun) -> bool) -> bool {
+fn has_few_new_lines(layout: &Layout, before: Id) -> bool {
+    lines_where(layout, |run| run.block.id > before) <= OWN_LINES_MAX.min(layout.len() / 2)
+}
+
+fn lines_where(layout: &Layout, is: impl Fn(&TextRun) -> bool) -> u32 {
     let runs = layout.runs.iter().filter(|run| is(run));
-    runs.map(|run| run.to - run.from).sum::<u32>() > layout.len() / 2
+    runs.map(|run| run.to - run.from).sum()
 }
 
 fn block_bytes(block: &Block) -> usize {

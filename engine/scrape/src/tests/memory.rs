@@ -165,7 +165,7 @@ fn blocks_with_different_lines_share_their_comments() {
 #[test]
 fn the_few_lines_of_a_hosts_own_are_compacted_without_a_sweep() {
     let mut h = Harness::new(ScrapeRules::default());
-    let shared = pods(0..10);
+    let shared = pods(0..50);
     h.scrape(&shared);
     let text_bytes = h.tables.memory_use().text_bytes;
     let labels = [("instance", "i"), ("job", "j")];
@@ -179,7 +179,8 @@ fn the_few_lines_of_a_hosts_own_are_compacted_without_a_sweep() {
             (text_bytes, blocks)
         );
     }
-    // A page that is mostly new waits for other targets.
-    h.scrape(&pods(100..110));
+    // Many new lines wait for other targets.
+    let many = String::from_iter((0..256).map(|line| format!("c{{n=\"{line}\"}} 1\n")));
+    h.scrape(&(shared + &many));
     assert_eq!(h.tables.memory_use().hashed_blocks, 2);
 }
