@@ -68,11 +68,14 @@ pub(super) fn apply(program: &Path) -> Result<(), String> {
     }
     for command in OTHERS {
         // Only the trace matters, and under callgrind their checks of times may fail.
-        run::shown(
+        let failures = run::shown(
             Command::new("sh")
                 .current_dir(program.with_file_name(""))
                 .args(["-c", command]),
         );
+        for failure in failures {
+            run::say(&format!("this trace may be incomplete: {failure}"));
+        }
         traces.extend(take_traces(&calls)?);
     }
     let list = program.with_file_name("functions");
