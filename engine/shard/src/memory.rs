@@ -22,8 +22,9 @@ static TRIMMED_PAGES: AtomicU64 = AtomicU64::new(0);
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const MMAP_THRESHOLD_BYTES: i32 = 512 << 10;
 /// The free memory that may stay at the top of each thread's heap, which `trim` does not reach.
+/// With less, a short-lived buffer there would be returned and faulted in at each use.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-const TRIM_THRESHOLD_BYTES: i32 = 256 << 10;
+const TRIM_THRESHOLD_BYTES: i32 = MMAP_THRESHOLD_BYTES;
 
 /// Makes glibc return large allocations when they are freed. Call it before starting threads.
 pub fn give_large_back() {

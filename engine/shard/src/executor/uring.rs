@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 /// log writes through the page cache.
 const IO_MEMORY_BYTES: usize = 64 << 10;
 /// Queue depth of the executor's io_uring rings. Only the log's few tasks use them, and glommio
-/// allocates 1.3 KiB for each entry.
+/// allocates 1.3 KiB for each entry. It also preempts after this many completions in one turn.
 pub(super) const RING_DEPTH: usize = 32;
 const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// How often one turn submits file operations, if each time some complete at once.
