@@ -125,7 +125,18 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
         || (is_listed() && planned().len() == 3 && skew(&planned()) <= 1.10).then_some(()),
     );
     testbed.fleet.wait_rounds(1);
-    let weighted = measured(&testbed, &nodes, 3);
+    // A scrape of the giant at an edge of the window makes four of three, or two. The sum over all
+    // nodes shows that, wherever the targets are.
+    let expected = SMALL.targets as f64 * rate(SMALL) + rate(GIANT);
+    let is_whole = |rates: &BTreeMap<String, f64>| {
+        (rates.values().sum::<f64>() - expected).abs() < rate(GIANT) / 6.0
+    };
+    let weighted = wait::until(
+        "a window has each target's share of samples",
+        LIMIT,
+        || format!("{:?}", samples(&nodes)),
+        || Some(measured(&testbed, &nodes, 3)).filter(is_whole),
+    );
     eprintln!(
         "samples a second by the ring alone: {unweighted:.0?}, max / mean {:.3}",
         skew(&unweighted)
