@@ -10,8 +10,6 @@ use crate::error::DamageKind;
 /// Only values below this magnitude are encoded as differences, because every integer below it is
 /// exactly representable as an `f64`.
 const INTEGER_LIMIT: i64 = 1 << 53;
-/// The number of values whose codes fill a `u64`.
-const GROUP: usize = 32;
 
 /// The encoded values of one record: a two-bit code per value, and arrays of 16-bit differences,
 /// 32-bit differences and raw values. The buffers are reused from record to record.
@@ -42,30 +40,56 @@ impl Columns {
         self.diffs16.clear();
         self.diffs32.clear();
         self.raw.clear();
-        let count = base.map_or(values.len(), <[f64]>::len);
-        assert_eq!(
-            count,
-            values.len(),
-            "BUG: the number of base values is wrong"
-        );
-        let mut bases = base.unwrap_or_default().chunks(GROUP);
-        for values in values.chunks(GROUP) {
-            let base = bases.next().unwrap_or(&[0.0; GROUP]);
-            // Which values have changed cannot be predicted, so they are found without branches.
-            let (mut changed, mut codes) = (changed(base, values), 0);
-            while changed != 0 {
-                let at = changed.trailing_zeros() as usize;
-                codes |= u64::from(self.code(base[at], values[at])) << (2 * at);
-                changed &= changed - 1;
+        self.codes.reserve(values.len().div_ceil(4));
+        match base {
+            Some(base) => {
+                assert_eq!(
+                    base.len(),
+                    values.len(),
+                    "BUG: the number of base values differs from the number of values"
+                );
+                let (base4, base_rest) = base.as_chunks::<4>();
+                let (values4, values_rest) = values.as_chunks::<4>();
+                for (base, values) in base4.iter().zip(values4) {
+                    // Unrolled by hand, because the compiler does not unroll a loop of this size.
+                    let byte = self.code(base[0], values[0])
+                        | self.code(base[1], values[1]) << 2
+                        | self.code(base[2], values[2]) << 4
+                        | self.code(base[3], values[3]) << 6;
+                    self.codes.push(byte);
+                }
+                self.encode_rest(base_rest, values_rest);
             }
-            self.codes.extend_from_slice(&codes.to_le_bytes());
+            None => {
+                let (values4, rest) = values.as_chunks::<4>();
+                for values in values4 {
+                    let mut byte = 0;
+                    for (i, value) in values.iter().enumerate() {
+                        byte |= self.code(0.0, *value) << (2 * i);
+                    }
+                    self.codes.push(byte);
+                }
+                self.encode_rest(&[0.0; 3][..rest.len()], rest);
+            }
         }
-        self.codes.truncate(values.len().div_ceil(4));
     }
 
-    /// Stores a value that differs from its base value, and returns its code.
+    fn encode_rest(&mut self, base: &[f64], values: &[f64]) {
+        if values.is_empty() {
+            return;
+        }
+        let mut byte = 0;
+        for (i, (base, value)) in base.iter().zip(values).enumerate() {
+            byte |= self.code(*base, *value) << (2 * i);
+        }
+        self.codes.push(byte);
+    }
+
     #[inline(always)]
     fn code(&mut self, base: f64, value: f64) -> u8 {
+        if base.to_bits() == value.to_bits() {
+            return 0;
+        }
         if let Some(diff) = difference(base, value) {
             if let Ok(diff) = i16::try_from(diff) {
                 self.diffs16.push(diff);
@@ -79,15 +103,6 @@ impl Columns {
         self.raw.push(value.to_bits());
         3
     }
-}
-
-/// A bit for each of up to `GROUP` values that differs from its base value.
-#[inline(always)]
-fn changed(base: &[f64], values: &[f64]) -> u32 {
-    let add = |bits: u32, (base, value): (&f64, &f64)| {
-        2 * bits + u32::from(base.to_bits() != value.to_bits())
-    };
-    base.iter().zip(values).rev().fold(0, add)
 }
 
 /// Decodes `values.len()` values in place. When called, `values` must hold the base values that the
