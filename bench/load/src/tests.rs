@@ -16,15 +16,15 @@ use crate::sink::{Protocol, Sink, SinkArgs};
 
 const INTERVAL_MS: i64 = 10_000;
 const START_MS: i64 = 1_700_000_000_000;
+/// Only ends a test that hangs. Unit tests run at idle priority, and may get no CPU for long.
+const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Labels = BTreeMap<String, String>;
 
 /// Sends one request on a new connection and returns the raw status, headers and body.
 fn http(address: SocketAddr, request: &[u8]) -> (u16, String, Vec<u8>) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream
-        .set_read_timeout(Some(Duration::from_secs(10)))
-        .unwrap();
+    stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
     stream.write_all(request).unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();
