@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 /// The number of buffers, a power of two. They are filled round-robin, so a small number keeps them
 /// in the CPU cache.
-pub(super) const BUFFERS: u16 = 32;
+pub(super) const BUFFERS: u16 = 16;
 pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 /// The id of the buffer group.
 pub(super) const GROUP: u16 = 1;
