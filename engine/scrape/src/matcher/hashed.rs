@@ -35,7 +35,7 @@ pub(crate) struct Hashed {
 struct Syntax {
     /// For each sample line, an index into `order_table`, or `KEPT` if its text is stored verbatim.
     orders: Box<[u8]>,
-    order_table: Box<[Order]>,
+    order_table: Box<[Rc<Order>]>,
     /// The sample lines that follow comments, in ascending order, each with those comments.
     comments: Box<[(u32, Comments)]>,
     /// The lines that are stored verbatim from their name to their value, in ascending order.
@@ -61,6 +61,7 @@ type Comments = Rc<Box<[u8]>>;
 pub(super) struct Syntaxes {
     syntaxes: Interner<Syntax>,
     comments: Interner<Box<[u8]>>,
+    orders: Interner<Order>,
 }
 
 impl Syntaxes {
@@ -68,12 +69,14 @@ impl Syntaxes {
     pub(super) fn sweep(&mut self) {
         self.syntaxes.sweep();
         self.comments.sweep();
+        self.orders.sweep();
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let comments = &self.comments;
+        let (comments, orders) = (&self.comments, &self.orders);
         self.syntaxes.memory_bytes(Syntax::memory_bytes)
             + comments.memory_bytes(|text| RC_BYTES + size_of_val(text) + text.len())
+            + orders.memory_bytes(|order| RC_BYTES + size_of_val(order) + order.labels.capacity())
     }
 }
 
@@ -151,7 +154,10 @@ impl Hashed {
         let syntax = Syntax {
             comments: commented.iter().map(intern).collect(),
             orders: orders.into(),
-            order_table: table.into(),
+            order_table: table
+                .drain(..)
+                .map(|order| shared.orders.intern(order))
+                .collect(),
             stored: stored.into(),
             bytes: bytes.as_slice().into(),
         };
@@ -218,16 +224,12 @@ impl Hashed {
 
 impl Syntax {
     fn memory_bytes(&self) -> usize {
-        let orders = self
-            .order_table
-            .iter()
-            .map(|order| size_of::<Order>() + order.labels.capacity());
         size_of::<Self>()
             + self.orders.len()
             + self.bytes.len()
             + size_of_val(&*self.comments)
             + size_of_val(&*self.stored)
-            + orders.sum::<usize>()
+            + size_of_val(&*self.order_table)
     }
 }
 

@@ -299,7 +299,7 @@ impl Tables {
         let (mut blocks, pass) = (Vec::new(), Some(pass));
         for (from, to) in fresh.cuts() {
             let hash = fresh.hash(&self.hasher, from, to);
-            let known = self.texts.entry(hash).or_default();
+            let known = self.texts.entry(hash).or_insert_with(bucket);
             let found = known.iter().find(|block| {
                 block.dialect == dialect
                     && block.taken.get() != pass
@@ -341,7 +341,7 @@ impl Tables {
     /// exists.
     pub(crate) fn layout(&mut self, derivation: &Rc<Derivation>, parts: Parts<'_>) -> Rc<Layout> {
         let hash = self.layout_hash(derivation, &parts.runs, &parts.stamped);
-        let known = self.layouts.entry(hash).or_default();
+        let known = self.layouts.entry(hash).or_insert_with(bucket);
         let mut equal = known
             .iter()
             .filter(|layout| layout.equals(derivation.id, &parts.runs, &parts.stamped))
@@ -396,4 +396,9 @@ impl Tables {
         let blocks = self.place_fresh((derivation.id, dialect), None, &fresh, Reuse::WholeBlocks);
         self.join(derivation, None, &[all], &blocks)
     }
+}
+
+/// An empty list for the values that have one hash. There is seldom more than one.
+fn bucket<T>() -> Vec<T> {
+    Vec::with_capacity(1)
 }
