@@ -42,7 +42,8 @@ struct KnownBlock {
 #[derive(Debug)]
 pub(super) struct Index {
     texts: Texts,
-    by_hash: AHashMap<u64, SeriesId>,
+    /// By 48 bits of the hash, so that an entry takes one word.
+    by_hash: AHashMap<[u8; 6], SeriesId>,
     candidates: Candidates,
     label_lists: Vec<(u8, u16)>,
     /// By address, because relabelled copies of a block share its ID.
@@ -82,7 +83,7 @@ impl Index {
     pub(super) fn memory_bytes(&self) -> usize {
         self.texts.memory_bytes()
             + self.candidates.memory_bytes()
-            + 16 * self.by_hash.capacity()
+            + 8 * self.by_hash.capacity()
             + size_of::<(usize, KnownBlock)>() * self.blocks.capacity()
             + self.ids_bytes
     }
@@ -186,7 +187,8 @@ impl Index {
             }
         }
         let hash = self.by_hash.hasher().hash_one(&text);
-        if let Some(id) = self.by_hash.get(&hash) {
+        let [short @ .., _, _] = hash.to_le_bytes();
+        if let Some(id) = self.by_hash.get(&short) {
             return self.texts.is(*id, text).then_some(*id);
         }
         let is_full = self.len() >= SERIES_MAX || self.texts.stored_bytes() >= TEXT_BYTES_MAX;
@@ -198,7 +200,7 @@ impl Index {
             list = self.add_list(list, hole.target_label)?;
         }
         let id = self.texts.add(text);
-        self.by_hash.insert(hash, id);
+        self.by_hash.insert(short, id);
         Some(id)
     }
 
