@@ -175,10 +175,10 @@ impl LogReader {
         std::mem::take(&mut self.damage)
     }
 
-    /// Closes the file and clears the caches.
+    /// Closes the file, and frees the caches and buffers.
     pub fn close(&mut self) {
         self.open = None;
-        self.window.clear();
+        self.window.free();
         self.loader.clear();
     }
 

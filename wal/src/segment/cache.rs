@@ -52,9 +52,7 @@ impl<T: Clone> Cache<T> {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.young.clear();
-        self.old.clear();
-        self.young_bytes = 0;
+        *self = Self::new(self.cap_bytes);
     }
 }
 

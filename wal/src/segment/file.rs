@@ -293,6 +293,11 @@ impl Window {
         self.start = 0;
     }
 
+    /// Like `clear`, and gives the memory back.
+    pub(crate) fn free(&mut self) {
+        *self = Self::new(self.ahead);
+    }
+
     fn fill(
         &mut self,
         file: &dyn StorageFile,

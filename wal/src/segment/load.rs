@@ -94,7 +94,8 @@ impl Loader {
         self.known.clear();
         self.cache.clear();
         self.keyframes.clear();
-        self.window.clear();
+        self.window.free();
+        self.scratch = AlignedVec::new();
     }
 
     /// Loads the `Route` (set of endpoints) that the frame at `offset` defines.
