@@ -14,7 +14,10 @@ use ringscrape_remote_write::encode::{Options, positions};
 use ringscrape_remote_write::request::{Compression, Compressor, Form, OpenRequest};
 use ringscrape_wal::definition::{Route, Target, next_id};
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
+use ringscrape_wal::reader::LogReader;
 use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::segments::DiskRead;
+use ringscrape_wal::storage::{MemoryStorage, Storage};
 use ringscrape_wal::tail::TailRead;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -281,4 +284,66 @@ fn memory_stays_flat_through_a_week_of_churn() {
         peaks.iter().all(|peak| *peak <= flat),
         "bytes by hour: {peaks:?}"
     );
+}
+
+#[test]
+fn only_records_that_all_readers_have_are_recycled() {
+    let mut shard = Shard::new();
+    let mut scrape = || {
+        shard.scrape(0, body(0).as_bytes());
+        shard.log.end()
+    };
+    let ends = [(); 4].map(|()| scrape());
+    let (begin, mut log) = (shard.read_to, shard.log);
+    let mut left_after = |change: &dyn Fn(&mut ShardLog)| {
+        change(&mut log);
+        log.recycle_acknowledged();
+        log.stats().tail_records
+    };
+    assert_eq!(left_after(&|_| {}), 4, "the endpoints are not known yet");
+    assert_eq!(
+        left_after(&|log| log.cursors_mut().configure(["a", "b"], begin, 0)),
+        4
+    );
+    assert_eq!(
+        left_after(&|log| log.cursors_mut().advance("a", ends[3], ends[3])),
+        4
+    );
+    left_after(&|log| log.keep_from(Some(ends[0])));
+    left_after(&|log| log.keep_unread_from(Some(ends[1])));
+    assert_eq!(
+        left_after(&|log| log.cursors_mut().advance("b", ends[2], ends[3])),
+        3
+    );
+    assert_eq!(left_after(&|log| log.keep_from(None)), 2);
+    assert_eq!(left_after(&|log| log.keep_unread_from(None)), 1);
+}
+
+#[test]
+fn a_closed_reader_of_the_log_keeps_no_memory() {
+    let (mut shard, storage) = (Shard::new(), Arc::new(MemoryStorage::new()));
+    shard.scrape(0, body(0).as_bytes());
+    for write in shard.log.take_writes(shard.now_ms) {
+        if let Write::Bytes {
+            segment,
+            offset,
+            bytes,
+        } = write
+        {
+            let path = format!("/wal/{segment:020}.wal");
+            storage
+                .write_at(path.as_ref(), offset.into(), &bytes)
+                .unwrap();
+        }
+    }
+    shard.log.written(shard.log.end());
+    let DiskRead::Segment(readable) = shard.log.segments().readable_from(shard.read_to) else {
+        panic!("nothing is written");
+    };
+    let mut reader = LogReader::new(storage, "/wal".into());
+    let before = LIVE_BYTES.get();
+    let read = reader.next(&readable, shard.read_to, &mut |_| true);
+    assert!(read.unwrap().is_some());
+    reader.close();
+    assert_eq!(LIVE_BYTES.get(), before);
 }

@@ -194,6 +194,12 @@ impl LogSource for FromLog<'_> {
         let reader = &mut *self.reader;
         let from = self.log.place_of(from);
         match self.log.tail_after(from) {
+            // A backfill also needs the records that their own endpoints have acknowledged.
+            TailRead::Empty | TailRead::Entry(_)
+                if from < reader.all_until && self.log.awaits_write(from) =>
+            {
+                Next::Pending
+            }
             TailRead::Empty => {
                 reader.caught_up();
                 Next::End

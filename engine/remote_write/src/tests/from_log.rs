@@ -3,12 +3,13 @@
 
 use super::bench::{Rng, Source, expected_series, now_of, queue_options, source, status};
 use super::decode::{TimeSeries, decode_body};
-use super::log::{dir, write_out};
+use super::log::{apply, dir, write_out};
 use super::model::endpoint;
 use crate::read::from_log::EndpointReader;
 use crate::{Now, ShardQueue};
 use proptest::prelude::*;
 use ringscrape_wal::definition::Route;
+use ringscrape_wal::error::WriteFailure;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::recovery::{next_segment, recover};
 use ringscrape_wal::scrape::Position;
@@ -236,6 +237,43 @@ proptest! {
         });
         prop_assert_eq!(&world.sent, &world.logged);
     }
+}
+
+/// A backfill begins with five records in a file, and five that another endpoint has acknowledged
+/// before they were written. One more follows.
+fn backfill_of_unwritten_records() -> World {
+    let mut world = World::new(1);
+    world.wants_other = true;
+    (0..5).for_each(|_| world.append());
+    world.write();
+    (0..5).for_each(|_| world.append());
+    let end = world.log.end();
+    world.log.cursors_mut().configure(["other"], end, 0);
+    world.log.recycle_acknowledged();
+    assert_eq!(world.log.stats().tail_records, 0);
+    world.reader.set_all_until(end);
+    world.routes[1] = world.routes[0].clone();
+    world.append();
+    (0..20).for_each(|_| world.poll());
+    world
+}
+
+#[test]
+fn a_backfill_waits_for_records_that_left_memory_before_they_were_written() {
+    let mut world = backfill_of_unwritten_records();
+    let writes = world.log.take_writes(world.now_ms);
+    (0..20).for_each(|_| world.poll());
+    apply(writes, &mut world.log, &world.storage);
+    let world = world.drained();
+    assert_eq!(world.sent, world.logged);
+}
+
+#[test]
+fn a_backfill_does_not_wait_for_a_write_that_has_failed() {
+    let mut world = backfill_of_unwritten_records();
+    world.log.write_failed(WriteFailure::Io);
+    let world = world.drained();
+    assert_eq!(world.sent.last(), world.logged.last());
 }
 
 #[test]

@@ -104,7 +104,13 @@ pub(super) fn dir() -> &'static Path {
 
 /// Writes and syncs the log's pending bytes, as the log's I/O code does in production.
 pub(super) fn write_out(log: &mut ShardLog, storage: &MemoryStorage, now_ms: i64) {
-    for write in log.take_writes(now_ms) {
+    let writes = log.take_writes(now_ms);
+    apply(writes, log, storage);
+}
+
+/// The second half of `write_out`, for a disk that takes its time.
+pub(super) fn apply(writes: Vec<Write>, log: &mut ShardLog, storage: &MemoryStorage) {
+    for write in writes {
         if let Write::Bytes {
             segment,
             offset,
