@@ -287,39 +287,6 @@ fn memory_stays_flat_through_a_week_of_churn() {
 }
 
 #[test]
-fn only_records_that_all_readers_have_are_recycled() {
-    let mut shard = Shard::new();
-    let mut scrape = || {
-        shard.scrape(0, body(0).as_bytes());
-        shard.log.end()
-    };
-    let ends = [(); 4].map(|()| scrape());
-    let (begin, mut log) = (shard.read_to, shard.log);
-    let mut left_after = |change: &dyn Fn(&mut ShardLog)| {
-        change(&mut log);
-        log.recycle_acknowledged();
-        log.stats().tail_records
-    };
-    assert_eq!(left_after(&|_| {}), 4, "the endpoints are not known yet");
-    assert_eq!(
-        left_after(&|log| log.cursors_mut().configure(["a", "b"], begin, 0)),
-        4
-    );
-    assert_eq!(
-        left_after(&|log| log.cursors_mut().advance("a", ends[3], ends[3])),
-        4
-    );
-    left_after(&|log| log.keep_from(Some(ends[0])));
-    left_after(&|log| log.keep_unread_from(Some(ends[1])));
-    assert_eq!(
-        left_after(&|log| log.cursors_mut().advance("b", ends[2], ends[3])),
-        3
-    );
-    assert_eq!(left_after(&|log| log.keep_from(None)), 2);
-    assert_eq!(left_after(&|log| log.keep_unread_from(None)), 1);
-}
-
-#[test]
 fn a_closed_reader_of_the_log_keeps_no_memory() {
     let (mut shard, storage) = (Shard::new(), Arc::new(MemoryStorage::new()));
     shard.scrape(0, body(0).as_bytes());

@@ -20,16 +20,6 @@ impl ShardLog {
         self.unread_from = from.map(|from| self.place_of(from));
     }
 
-    /// Drops from memory the records that every endpoint has acknowledged, so that the next scrapes
-    /// reuse their buffers. They may not be in a file yet. Those of `keep_from` therefore wait for
-    /// `release`: if their write fails, they are written again from memory.
-    #[doc(hidden)]
-    pub fn recycle_acknowledged(&mut self) {
-        if let Some(low_water) = self.cursors.low_water(self.end()) {
-            self.drop_records(self.kept_from.map_or(low_water, |kept| kept.min(low_water)));
-        }
-    }
-
     /// Whether records from `from` on may have left memory and still be on their way to a file.
     /// `tail_after` passes over such records.
     #[doc(hidden)]
@@ -37,16 +27,12 @@ impl ShardLog {
         from.max(self.written) < self.tail.start() && self.pending_bytes() + self.taken_bytes > 0
     }
 
-    fn drop_records(&mut self, low_water: Position) {
-        self.low_water = self.low_water.max(low_water);
-        let read = self.unread_from.map_or(low_water, |at| at.min(low_water));
-        self.tail.drop_before(read, &self.pool);
-    }
-
     /// Drops from memory the records before `low_water`, which every endpoint has acknowledged.
     /// Returns the closed segments that may be deleted.
     pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
-        self.drop_records(low_water);
+        self.low_water = self.low_water.max(low_water);
+        let read = self.unread_from.map_or(low_water, |at| at.min(low_water));
+        self.tail.drop_before(read, &self.pool);
         let low_water = self.kept_from.map_or(low_water, |kept| kept.min(low_water));
         self.cursors.forget_moves(low_water);
         let deletions = self.segments.release(low_water);

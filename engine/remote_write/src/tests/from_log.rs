@@ -248,8 +248,7 @@ fn backfill_of_unwritten_records() -> World {
     world.write();
     (0..5).for_each(|_| world.append());
     let end = world.log.end();
-    world.log.cursors_mut().configure(["other"], end, 0);
-    world.log.recycle_acknowledged();
+    world.log.release(end);
     assert_eq!(world.log.stats().tail_records, 0);
     world.reader.set_all_until(end);
     world.routes[1] = world.routes[0].clone();

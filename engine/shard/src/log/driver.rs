@@ -200,10 +200,7 @@ impl<D: Disk> Shared<D> {
     fn poll(&self, now: Instant) -> Option<Instant> {
         let unsynced = self.is_unsynced();
         let view = {
-            let mut log = self.log.borrow_mut();
-            if log.adopted() {
-                log.recycle_acknowledged();
-            }
+            let log = self.log.borrow();
             LogState {
                 pending_bytes: log.pending_bytes(),
                 suspended: log.suspended(),
