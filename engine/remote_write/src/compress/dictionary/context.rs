@@ -33,6 +33,15 @@ pub(super) struct Position {
     link: u32,
 }
 
+impl Position {
+    /// The position after this many more bytes of text.
+    fn after(mut self, len: u16) -> Self {
+        self.place.text += len;
+        self.offset += u32::from(len);
+        self
+    }
+}
+
 /// The symbols in `start..end` equal those `back` symbols earlier.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Repeat {
@@ -92,15 +101,16 @@ impl Context {
             offset: self.positions[start - 1].offset + SAMPLE_LEN,
             ..Position::default()
         };
-        for symbol in symbols {
-            self.positions.push(at);
-            if let Some(label) = symbol.checked_sub(LABEL) {
+        for part in symbols.split_inclusive(|symbol| *symbol >= LABEL) {
+            let start = at;
+            self.positions
+                .extend((0..part.len() as u16).map(move |len| start.after(len)));
+            let label = part.last().and_then(|symbol| symbol.checked_sub(LABEL));
+            at = at.after(part.len() as u16 - u16::from(label.is_some()));
+            if let Some(label) = label {
                 let list = find_list(lists, at.place.list, label);
                 at.place.list = list.expect("BUG: a numbered series has an unknown label list");
                 at.offset += LABEL_LEN;
-            } else {
-                at.place.text += 1;
-                at.offset += 1;
             }
         }
         self.positions.push(at);
@@ -122,31 +132,18 @@ impl Context {
 
     /// Finds the repeats in the last series, each as long as it can be, ordered by their start.
     pub(super) fn repeats(&self) -> Vec<Repeat> {
-        let mut found = Vec::new();
         let Some((own, others)) = self.series.split_last() else {
-            return found;
+            return Vec::new();
         };
-        // The latest repeat for each `back` modulo their number, to skip those already found.
-        let mut latest = [Repeat::default(); 128];
         let symbols = &self.symbols[..];
-        let mut pair = |at: usize, source: usize| {
-            let back = at - source;
-            let latest = &mut latest[back % 128];
-            let is_known = latest.back == back && (latest.start..latest.end).contains(&at);
-            if is_known || symbols[at] != symbols[source] {
-                return;
-            }
-            let is_equal = |at: &usize| symbols[*at] == symbols[*at - back];
-            let start = at - (0..at).rev().take_while(is_equal).count();
-            let end = at + (at..symbols.len()).take_while(is_equal).count();
-            *latest = Repeat { start, end, back };
-            if self.len(start, end) >= MATCH_LEN_MIN && found.len() < REPEATS_MAX {
-                found.push(*latest);
-            }
+        let mut repeats = Repeats {
+            of: self,
+            found: Vec::with_capacity(own.symbols.len()),
+            latest: [[0; 3]; LATEST_LEN],
         };
         if let Some(previous) = others.last() {
-            pair(own.symbols.start, previous.symbols.start);
-            pair(own.symbols.end - 1, previous.symbols.end - 1);
+            repeats.pair(own.symbols.start, previous.symbols.start);
+            repeats.pair(own.symbols.end - 1, previous.symbols.end - 1);
         }
         // A target label cannot be a literal, so these go first.
         for at in own
@@ -156,7 +153,7 @@ impl Context {
         {
             let before = &symbols[..own.symbols.start];
             if let Some(source) = before.iter().rposition(|symbol| *symbol == symbols[at]) {
-                pair(at, source);
+                repeats.pair(at, source);
             }
         }
         for at in own.symbols.clone() {
@@ -164,9 +161,46 @@ impl Context {
             let sources = std::iter::successors(next(&at), next);
             sources
                 .take(CANDIDATES_MAX)
-                .for_each(|source| pair(at, source));
+                .for_each(|source| repeats.pair(at, source));
         }
-        found.sort_unstable_by_key(|repeat| repeat.start);
-        found
+        repeats.found.sort_unstable_by_key(|repeat| repeat.start);
+        repeats.found
+    }
+}
+
+const LATEST_LEN: usize = 128;
+
+/// Collects the repeats of one series.
+struct Repeats<'a> {
+    of: &'a Context,
+    found: Vec<Repeat>,
+    /// For each `back` modulo their number, the latest repeat as `[back, start, end]`.
+    latest: [[u32; 3]; LATEST_LEN],
+}
+
+impl Repeats<'_> {
+    /// Adds the repeat in which `at` copies from `source`. Most have been found already.
+    #[inline(always)]
+    fn pair(&mut self, at: usize, source: usize) {
+        let [back, start, end] = self.latest[(at - source) % LATEST_LEN];
+        let is_known = back as usize == at - source && (start..end).contains(&(at as u32));
+        if !is_known && self.of.symbols[at] == self.of.symbols[source] {
+            self.add(at, source);
+        }
+    }
+
+    fn add(&mut self, at: usize, source: usize) {
+        let (symbols, back) = (&self.of.symbols[..], at - source);
+        let before = symbols[..at]
+            .iter()
+            .rev()
+            .zip(symbols[..source].iter().rev());
+        let after = symbols[at..].iter().zip(&symbols[source..]);
+        let start = at - before.take_while(|(a, b)| a == b).count();
+        let end = at + after.take_while(|(a, b)| a == b).count();
+        self.latest[back % LATEST_LEN] = [back as u32, start as u32, end as u32];
+        if self.of.len(start, end) >= MATCH_LEN_MIN && self.found.len() < REPEATS_MAX {
+            self.found.push(Repeat { start, end, back });
+        }
     }
 }

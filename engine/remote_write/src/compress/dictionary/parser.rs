@@ -22,21 +22,22 @@ const FAR_OFFSET: u32 = u32::MAX;
 /// A step of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Edge {
-    Literal,
+    /// The symbols from one stop to the next.
+    Literals,
     /// A match that copies from this many symbols back.
-    Near(usize),
+    Near(u32),
     /// A match against the same series in an earlier scrape. It has no target label.
     Far,
 }
 
-/// The cheapest known way to a position in the series.
+/// The cheapest known way to a stop: a position at which a match can start or end.
 #[derive(Debug, Clone, Copy)]
 struct Node {
     /// `u32::MAX` if there is no way.
     bits: u32,
-    /// The last edge, and the position at which it starts.
+    /// The last edge, and the index of the stop at which it starts.
     edge: Edge,
-    from: usize,
+    from: u32,
     /// The repeat offsets here, the latest first.
     offsets: [u32; 3],
     /// At the end of the series: the index of the series whose sample the last match goes on into.
@@ -56,22 +57,27 @@ impl Node {
     }
 }
 
+/// A repeat, as the source of matches.
+#[derive(Debug, Clone, Copy)]
+struct Source {
+    /// The indices of the stops at its start and its end.
+    start: usize,
+    end: usize,
+    /// How far back it copies from, in symbols and in assumed bytes.
+    back: u32,
+    offset: u32,
+}
+
 /// Parses the last series of `context`, for its first time in a body and for the later times.
 /// `far_bits` is the cost of a match against an earlier scrape. Returns `None` if the context
 /// lacks one of the series' target labels.
 pub(super) fn parse(context: &mut Context, far_bits: u32) -> Option<[NewParse; 2]> {
-    let series = context.series.len() as u32 - 1;
-    let parser = Parser {
-        of: context,
-        series,
-        own: context.series[series as usize].symbols.clone(),
-        repeats: context.repeats(),
-    };
+    let parser = Parser::new(context);
     let paths = [
         parser.find_path(context.offsets[0], None),
         parser.find_path(context.offsets[1], Some(far_bits)),
     ];
-    let ends = paths.each_ref().map(|nodes| nodes[parser.own.len()]);
+    let ends = paths.each_ref().map(|nodes| nodes[nodes.len() - 1]);
     if ends.iter().any(|end| end.bits == u32::MAX) {
         return None;
     }
@@ -85,94 +91,150 @@ struct Parser<'a> {
     /// The index of the series, and its symbols.
     series: u32,
     own: Range<usize>,
-    repeats: Vec<Repeat>,
+    /// Both are in ascending order.
+    stops: Vec<usize>,
+    sources: Vec<Source>,
 }
 
-impl Parser<'_> {
+impl<'a> Parser<'a> {
+    fn new(of: &'a Context) -> Self {
+        let series = of.series.len() as u32 - 1;
+        let own = of.series[series as usize].symbols.clone();
+        let repeats = of.repeats();
+        // Text ends at a target label, and at the separator after the series.
+        let symbols = of.symbols[own.start..=own.end].iter();
+        let mut is_stop = Vec::from_iter(symbols.map(|symbol| *symbol >= LABEL.into()));
+        is_stop[0] = true;
+        for repeat in &repeats {
+            is_stop[repeat.start - own.start] = true;
+            is_stop[repeat.end - own.start] = true;
+        }
+        let (mut stops, mut count) = (vec![0; is_stop.len()], 0);
+        let indices = Vec::from_iter((own.start..).zip(&is_stop).map(|(at, is_stop)| {
+            let index = count;
+            stops[index] = at;
+            count += usize::from(*is_stop);
+            index
+        }));
+        stops.truncate(count);
+        let source = |repeat: &Repeat| Source {
+            start: indices[repeat.start - own.start],
+            end: indices[repeat.end - own.start],
+            back: repeat.back as u32,
+            offset: of.len(repeat.start - repeat.back, repeat.start),
+        };
+        let sources = repeats.iter().map(source).collect();
+        Self {
+            of,
+            series,
+            own,
+            stops,
+            sources,
+        }
+    }
+
     fn symbols_of(&self, series: u32) -> &Range<usize> {
         &self.of.series[series as usize].symbols
     }
 
-    /// Returns a node for each position of the series, and one for its end.
+    /// Returns a node for each stop.
     fn find_path(&self, offsets: [u32; 3], far_bits: Option<u32>) -> Vec<Node> {
-        let (own, repeats) = (&self.own, &self.repeats);
+        let (stops, sources) = (&self.stops[..], &self.sources[..]);
         let unreached = Node {
             bits: u32::MAX,
-            edge: Edge::Literal,
+            edge: Edge::Literals,
             from: 0,
             offsets,
             continued: None,
         };
-        let mut nodes = vec![unreached; own.len() + 1];
+        let mut nodes = vec![unreached; stops.len()];
         nodes[0].bits = 0;
-        let (mut begun, mut text_end) = (0, own.start);
-        for at in own.clone() {
-            let node = nodes[at - own.start];
+        let (mut ended, mut begun, mut text_end) = (0, 0, 0);
+        for (from, at) in stops[..stops.len() - 1].iter().copied().enumerate() {
+            let node = nodes[from];
             // After a literal, only a match that starts here can be better than it was before.
-            let is_fresh = node.edge != Edge::Literal || at == own.start;
-            let first = if is_fresh { 0 } else { begun };
-            begun += repeats[begun..]
-                .iter()
-                .take_while(|repeat| repeat.start <= at)
-                .count();
+            let is_fresh = node.edge != Edge::Literals || from == 0;
+            ended += (sources[ended..].iter().take_while(|one| one.end <= from)).count();
+            let first = if is_fresh { ended } else { begun };
+            begun += (sources[begun..].iter().take_while(|one| one.start <= from)).count();
             if node.bits == u32::MAX {
                 continue;
             }
-            text_end = text_end.max(at);
-            while self.of.symbols[text_end] < u32::from(LABEL) {
+            text_end = text_end.max(from);
+            while self.of.symbols[stops[text_end]] < u32::from(LABEL) {
                 text_end += 1;
             }
-            let near = repeats[first..begun].iter();
-            let near = near.map(|repeat| (repeat.end, Edge::Near(repeat.back)));
-            let far = (is_fresh && far_bits.is_some()).then_some((text_end, Edge::Far));
-            let matches = near
-                .chain(far)
-                .filter(|(end, _)| *end > at && self.of.len(at, *end) >= MATCH_LEN_MIN);
-            for (end, edge) in matches.chain((text_end > at).then_some((at + 1, Edge::Literal))) {
-                let mut next = self.follow(&node, at, edge, far_bits.unwrap_or(0));
-                if end == own.end {
-                    self.add_sample(&mut next);
-                }
-                if next.bits < nodes[end - own.start].bits {
-                    nodes[end - own.start] = next;
-                }
+            let is_short = |end: &&usize| self.of.len(at, **end) < MATCH_LEN_MIN;
+            let end_min = from + stops[from..].iter().take_while(is_short).count();
+            for source in sources[first..begun]
+                .iter()
+                .filter(|one| one.end >= end_min)
+            {
+                let (edge, cost) = (Edge::Near(source.back), node.offset(source.offset));
+                self.follow(&mut nodes, from..source.end, edge, cost);
+            }
+            if let Some(bits) = far_bits.filter(|_| is_fresh && text_end >= end_min) {
+                let offsets = [FAR_OFFSET, node.offsets[0], node.offsets[1]];
+                self.follow(&mut nodes, from..text_end, Edge::Far, (bits, offsets));
+            }
+            if text_end > from {
+                let cost = (LITERAL_BITS * (stops[from + 1] - at) as u32, node.offsets);
+                self.follow(&mut nodes, from..from + 1, Edge::Literals, cost);
             }
         }
         nodes
     }
 
-    /// The node after an edge that starts at `at`.
-    fn follow(&self, node: &Node, at: usize, edge: Edge, far_bits: u32) -> Node {
-        let (mut bits, offsets) = match edge {
-            Edge::Literal => (LITERAL_BITS, node.offsets),
-            Edge::Near(back) => node.offset(self.of.len(at - back, at)),
-            Edge::Far => (far_bits, [FAR_OFFSET, node.offsets[0], node.offsets[1]]),
+    /// Takes an edge between two stops if it is the cheapest way so far. It costs `bits`, and
+    /// leaves these repeat offsets.
+    #[inline(always)]
+    fn follow(
+        &self,
+        nodes: &mut [Node],
+        stops: Range<usize>,
+        edge: Edge,
+        (bits, offsets): (u32, [u32; 3]),
+    ) {
+        let bits = match stops.start {
+            0 => self.with_length(bits, edge, offsets[0] == nodes[0].offsets[0]),
+            _ => nodes[stops.start].bits + bits,
         };
-        if at == self.own.start {
-            let end = |series: u32| self.of.positions[self.symbols_of(series).end].place;
-            bits = match (self.like(edge), edge) {
-                (None, _) => bits + LENGTH_BITS,
-                (Some(source), Edge::Near(back)) if end(source) == end(self.series) => {
-                    // With the same offset, the match continues the previous series' last.
-                    bits * u32::from(self.of.len(at - back, at) != node.offsets[0])
-                }
-                (Some(_), _) => bits + LOW_LENGTH_BITS,
-            };
+        if bits >= nodes[stops.end].bits {
+            return;
         }
-        Node {
-            bits: node.bits + bits,
+        let mut next = Node {
+            bits,
             edge,
-            from: at,
+            from: stops.start as u32,
             offsets,
             continued: None,
+        };
+        if stops.end == nodes.len() - 1 {
+            next = self.with_sample(next);
+        }
+        if next.bits < nodes[stops.end].bits {
+            nodes[stops.end] = next;
+        }
+    }
+
+    /// Adds the cost of the series' length to the bits of its first edge.
+    fn with_length(&self, bits: u32, edge: Edge, is_same_offset: bool) -> u32 {
+        let end = |series: u32| self.of.positions[self.symbols_of(series).end].place;
+        match (self.like(edge), edge) {
+            (None, _) => bits + LENGTH_BITS,
+            // With the same offset, the match continues the previous series' last.
+            (Some(source), Edge::Near(_)) if end(source) == end(self.series) => {
+                bits * u32::from(!is_same_offset)
+            }
+            (Some(_), _) => bits + LOW_LENGTH_BITS,
         }
     }
 
     /// The series whose start is copied if the series begins with this edge.
     fn like(&self, edge: Edge) -> Option<u32> {
         let at = match edge {
-            Edge::Literal => return None,
-            Edge::Near(back) => self.own.start - back,
+            Edge::Literals => return None,
+            Edge::Near(back) => self.own.start - back as usize,
             Edge::Far => self.own.start,
         };
         Some(self.of.positions[at].series).filter(|series| self.symbols_of(*series).start == at)
@@ -180,9 +242,9 @@ impl Parser<'_> {
 
     /// Adds the cost of the sample to a node at the end of the series. The sample copies from the
     /// previous series, unless it is cheaper for the last match to go on into its source's sample.
-    fn add_sample(&self, node: &mut Node) {
+    fn with_sample(&self, mut node: Node) -> Node {
         let Some(previous) = self.series.checked_sub(1) else {
-            return;
+            return node;
         };
         let value = |of: u32| self.of.series[of as usize].value;
         let value_bits = |source: u32| match value(source) ^ value(self.series) {
@@ -195,40 +257,45 @@ impl Parser<'_> {
         let (bits, offsets) = node.offset(self.of.len(self.symbols_of(previous).end, self.own.end));
         let bits = bits + value_bits(previous);
         if let Edge::Near(back) = node.edge
-            && let source = self.of.positions[self.own.end - back].series
-            && self.symbols_of(source).end == self.own.end - back
+            && let end = self.own.end - back as usize
+            && let source = self.of.positions[end].series
+            && self.symbols_of(source).end == end
             && value_bits(source) <= bits
         {
             (node.bits, node.continued) = (node.bits + value_bits(source), Some(source));
         } else {
             (node.bits, node.offsets) = (node.bits + bits, offsets);
         }
+        node
     }
 
     /// Collects the steps along the cheapest path.
     fn steps(&self, nodes: &[Node]) -> NewParse {
         let (own, of) = (&self.own, self.of);
         let id = |series: u32| of.series[series as usize].id;
-        let node = |at: usize| nodes[at - own.start];
-        let before = |end: &usize| Some(node(*end).from).filter(|at| *at > own.start);
-        let ends = Vec::from_iter(std::iter::successors(Some(own.end), before));
-        let like = ends.last().and_then(|end| self.like(node(*end).edge));
+        let before = |end: &usize| Some(nodes[*end].from as usize).filter(|from| *from > 0);
+        let mut ends = Vec::with_capacity(nodes.len());
+        ends.extend(std::iter::successors(Some(nodes.len() - 1), before));
+        let like = ends.last().and_then(|end| self.like(nodes[*end].edge));
         let mut parse = NewParse {
-            sample_source: node(own.end).continued.map_or(UNKNOWN, id),
+            steps: Vec::with_capacity(ends.len()),
+            literals: Vec::with_capacity(own.len()),
+            sample_source: nodes[nodes.len() - 1].continued.map_or(UNKNOWN, id),
             end: of.positions[own.end].place,
             like: like.map_or(UNKNOWN, id),
-            ..NewParse::default()
         };
         let mut literal_len = 0;
         for end in ends.into_iter().rev() {
-            let Node { from, edge, .. } = node(end);
+            let Node { from, edge, .. } = nodes[end];
+            let end = self.stops[end];
             let source = match edge {
-                Edge::Literal => {
-                    parse.literals.push(of.symbols[from] as u8);
-                    literal_len += 1;
+                Edge::Literals => {
+                    let text = &of.symbols[self.stops[from as usize]..end];
+                    parse.literals.extend(text.iter().map(|byte| *byte as u8));
+                    literal_len += text.len() as u16;
                     continue;
                 }
-                Edge::Near(back) => of.positions[end - back],
+                Edge::Near(back) => of.positions[end - back as usize],
                 Edge::Far => of.positions[end],
             };
             let (place, is_far) = (of.positions[end].place, edge == Edge::Far);
