@@ -1,7 +1,6 @@
 //! The `Sink` trait, which accepts literals and matches, and a byte buffer for its implementations.
 
 use bytes::Bytes;
-use std::ops::Range;
 
 /// The shortest match that a sink takes.
 pub(super) const COPY_LEN_MIN: usize = 3;
@@ -137,16 +136,6 @@ impl Buffer {
     pub(super) fn put_word(&mut self, word: u64, len: usize) {
         self.bytes[self.len..self.len + 8].copy_from_slice(&word.to_le_bytes());
         self.len += len;
-    }
-
-    /// Appends `bytes[range]`, with a single store in the usual case of at most 8 bytes. The space
-    /// must already be reserved.
-    #[inline]
-    pub(super) fn put_short(&mut self, bytes: &[u8], range: Range<usize>) {
-        match bytes.get(range.start..).and_then(|rest| rest.first_chunk()) {
-            Some(wide) if range.len() <= 8 => self.put_word(u64::from_le_bytes(*wide), range.len()),
-            _ => self.put(&bytes[range]),
-        }
     }
 
     /// Appends `bytes[..len]`, with one fixed-size copy if possible (see `PART_LEN`).

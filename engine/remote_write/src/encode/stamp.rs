@@ -5,7 +5,7 @@ use super::wire::{TAG_SAMPLES, put_varint};
 /// An encoded `samples` field with a replaceable value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stamp {
-    /// The encoded field, padded so that eight bytes can be read from any offset in it.
+    /// The encoded field, padded for copies of a fixed size.
     bytes: [u8; 32],
     len: usize,
     pub(crate) timestamp_ms: i64,
@@ -34,20 +34,6 @@ impl Stamp {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len
-    }
-
-    /// The three bytes before the value, the first in the lowest bits.
-    #[inline]
-    pub(crate) fn head(&self) -> u32 {
-        u32::from_le_bytes([self.bytes[0], self.bytes[1], self.bytes[2], 0])
-    }
-
-    /// Reads eight bytes at offset `at`, which must be within the field, as a little-endian word.
-    #[inline]
-    pub(crate) fn word(&self, at: usize) -> u64 {
-        self.bytes[at..]
-            .first_chunk()
-            .map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 
     /// The encoded field, holding the most recently set value.

@@ -55,7 +55,7 @@ impl Differences {
         (0..target.ends.len()).filter_map(span).sum::<usize>() <= LABEL_BYTES_MAX
     }
 
-    /// Symbols where two targets' labels, of equal lengths, differ. Returns whether any label's
+    /// Notes where two targets' labels, of equal lengths, differ. Returns whether any label's
     /// range of differing bytes grew.
     pub(super) fn add_labels(&mut self, before: &TargetLabels, target: &TargetLabels) -> bool {
         self.labels.resize(target.ends.len(), 0..0);
@@ -83,7 +83,7 @@ impl Differences {
         is_new
     }
 
-    /// Symbols where two scrapes' values differ. Returns whether any new bytes differ.
+    /// Notes where two scrapes' values differ. Returns whether any new bytes differ.
     pub(super) fn add_values(&mut self, before: &[f64], values: &[f64]) -> bool {
         self.equal.resize(values.len(), u64::MAX);
         let pairs = || before.iter().zip(values);
@@ -110,17 +110,14 @@ impl Differences {
     }
 }
 
-/// Identifies one literal in a scrape: part of a target label or of a sample.
+/// At most a word of a scrape's literals, as a range of the bytes that `Own::put` writes.
 #[derive(Debug, Clone, Copy)]
 struct Fragment {
-    /// The position of the series in the scrape.
-    number: u32,
-    /// The index of the target label that the literal is part of, or `RECORD_END` if it is part of
-    /// the sample.
-    label: u16,
-    /// If the literal is part of a sample, the offset in the encoded sample at which it starts.
-    from: u8,
+    at: u32,
+    len: u8,
 }
+
+const WORD_LEN: usize = 8;
 
 /// The literals of a scrape and the matches between them, before they are split into blocks.
 #[derive(Debug, Default)]
@@ -130,59 +127,60 @@ struct Found {
     sequences: Vec<(u32, u32, u32)>,
     /// The length of the match before the first literal.
     head_len: usize,
+    /// The offset in the scrape after the last literal.
+    end: usize,
 }
 
 impl Found {
     /// Finds the sequences for a scrape of `len` bytes. Returns `None` if there is no literal, or
     /// if a match would be too short.
-    fn new(
-        patches: &PatchOffsets,
-        differences: &Differences,
-        stamp_len: usize,
-        timestamp_len: usize,
-        len: usize,
-    ) -> Option<Self> {
+    fn new(patches: &PatchOffsets, own: Own<'_>, timestamp_len: usize, len: usize) -> Option<Self> {
         let mut found = Self::default();
-        let mut end = 0;
+        let labels_at = own.stamp.len();
+        let values_at = labels_at + own.target.bytes.len();
         for patch in patches.as_slice() {
-            let at = patch.at as usize;
-            let (mut from, mut range) = (0, 0..0);
+            let (at, number) = (patch.at as usize, patch.number as usize);
             if patch.label == RECORD_END {
-                let stamp_at = at - stamp_len;
-                let equal = differences.equal[patch.number as usize];
-                from = VALUE_AT + equal.trailing_ones() as usize / 8;
-                range = stamp_at + from..stamp_at + VALUE_END;
-                if timestamp_len > 0 {
-                    range.end = stamp_at + TIMESTAMP_AT + timestamp_len;
-                }
-                if range.start < end + COPY_LEN_MIN {
+                let stamp_at = at - own.stamp.len();
+                let mut equal = own.differences.equal[number].trailing_ones() as usize / 8;
+                if stamp_at + VALUE_AT + equal < found.end + COPY_LEN_MIN {
                     // The previous literal ends too close for a match in between, so start this one
                     // at the beginning of the encoded sample.
-                    (from, range.start) = (0, stamp_at);
+                    found.put(stamp_at, 0..VALUE_AT);
+                    equal = 0;
                 }
-            } else if let Some(place) = differences.labels.get(usize::from(patch.label)) {
-                range = at + place.start..at + place.end;
+                let value = values_at + WORD_LEN * number;
+                found.put(stamp_at + VALUE_AT + equal, value + equal..value + WORD_LEN);
+                if timestamp_len > 0 {
+                    found.put(
+                        stamp_at + VALUE_END,
+                        VALUE_END..TIMESTAMP_AT + timestamp_len,
+                    );
+                }
+            } else if let Some(place) = own.differences.labels.get(usize::from(patch.label)) {
+                let label = labels_at + own.target.range(patch.label).start;
+                found.put(at + place.start, label + place.start..label + place.end);
             }
-            if range.is_empty() {
-                continue;
-            }
-            found.put(range.clone(), end);
-            found.fragments.push(Fragment {
-                number: patch.number,
-                label: patch.label,
-                from: from as u8,
-            });
-            end = range.end;
         }
         let last = found.sequences.last_mut()?;
-        (last.1, last.2) = ((len - end) as u32, found.fragments.len() as u32);
+        (last.1, last.2) = ((len - found.end) as u32, found.fragments.len() as u32);
         let is_fine = |(_, match_len, _): &(u32, u32, u32)| *match_len as usize >= COPY_LEN_MIN;
         (found.head_len >= HEAD_LEN_MIN && found.sequences.iter().all(is_fine)).then_some(found)
     }
 
-    fn put(&mut self, range: Range<usize>, end: usize) {
+    /// Adds literals at this offset of the scrape. `source` is a range like that of a `Fragment`.
+    fn put(&mut self, at: usize, source: Range<usize>) {
+        if source.is_empty() {
+            return;
+        }
         let fragments = self.fragments.len() as u32;
-        let (gap, len) = (range.start - end, range.len() as u32);
+        let (gap, len) = (at - self.end, source.len() as u32);
+        self.end = at + source.len();
+        let words = source.clone().step_by(WORD_LEN).map(|at| Fragment {
+            at: at as u32,
+            len: (source.end - at).min(WORD_LEN) as u8,
+        });
+        self.fragments.extend(words);
         match self.sequences.last_mut() {
             None => self.head_len = gap,
             Some(last) if gap == 0 => {
@@ -214,11 +212,10 @@ pub(super) struct Pattern {
     /// that also includes the match before the scrape's first literal.
     precoded: Precoded,
     head_len: usize,
-    timestamp_len: usize,
 }
 
 impl Pattern {
-    fn new(found: Found, timestamp_len: usize) -> Option<Self> {
+    fn new(found: Found) -> Option<Self> {
         let sequence = |literal_len, match_len| Sequence {
             literal_len,
             match_len,
@@ -275,12 +272,11 @@ impl Pattern {
             blocks,
             precoded,
             head_len: found.head_len,
-            timestamp_len,
         })
     }
 
     /// Writes a scrape as a match against the one that starts `distance` bytes earlier.
-    fn write(&self, sink: &mut ZstdStream, distance: usize, own: Own<'_>, literals: &mut Buffer) {
+    fn write(&self, sink: &mut ZstdStream, distance: usize, source: &[u8], literals: &mut Buffer) {
         let has_head = sink.is_at(distance);
         if !has_head {
             // Write the match before the scrape's first literal as a separate zstd block. That
@@ -301,12 +297,13 @@ impl Pattern {
             if is_whole {
                 literals.put(&[TAG_FIELD_1]);
             }
-            own.put(
-                &self.fragments[from..block.fragments_end],
-                self.timestamp_len,
-                block.literal_len,
-                literals,
+            let fragments = &self.fragments[from..block.fragments_end];
+            gather(
+                fragments,
+                source,
+                literals.spare(block.literal_len + WORD_LEN),
             );
+            literals.advance(block.literal_len);
             from = block.fragments_end;
             let part = Part {
                 precoded: &self.precoded,
@@ -316,6 +313,16 @@ impl Pattern {
             };
             sink.part(part);
         }
+    }
+}
+
+/// Copies whole words, so that no branch depends on a fragment. Both slices need a spare word.
+fn gather(fragments: &[Fragment], source: &[u8], out: &mut [u8]) {
+    let mut end = 0;
+    for fragment in fragments {
+        let at = fragment.at as usize;
+        out[end..end + WORD_LEN].copy_from_slice(&source[at..at + WORD_LEN]);
+        end += usize::from(fragment.len);
     }
 }
 
@@ -329,33 +336,14 @@ pub(super) struct Own<'a> {
 }
 
 impl Own<'_> {
-    /// Appends the literal bytes of `fragments`, which total `len` bytes.
-    fn put(&self, fragments: &[Fragment], timestamp_len: usize, len: usize, out: &mut Buffer) {
-        out.reserve(len);
-        let timestamp = self.stamp.word(VALUE_END);
-        let timestamp_more = self.stamp.word(VALUE_END + 8);
-        for fragment in fragments {
-            if fragment.label != RECORD_END {
-                let label = self.target.range(fragment.label).start;
-                let place = &self.differences.labels[usize::from(fragment.label)];
-                out.put_short(&self.target.bytes, label + place.start..label + place.end);
-                continue;
-            }
-            let mut from = usize::from(fragment.from);
-            if from < VALUE_AT {
-                out.put_word(u64::from(self.stamp.head()), VALUE_AT);
-                from = VALUE_AT;
-            }
-            let bits = self.values[fragment.number as usize].to_bits();
-            if from < VALUE_END {
-                out.put_word(bits >> (8 * (from - VALUE_AT)), VALUE_END - from);
-            }
-            if timestamp_len > 0 {
-                let len = TIMESTAMP_AT - VALUE_END + timestamp_len;
-                out.put_word(timestamp, len.min(8));
-                out.put_word(timestamp_more, len.saturating_sub(8));
-            }
-        }
+    /// Replaces `out` with the stamp, the target's labels, the values and a spare word.
+    fn put(&self, out: &mut Vec<u8>) {
+        out.clear();
+        out.extend_from_slice(self.stamp.bytes());
+        out.extend_from_slice(&self.target.bytes);
+        out.reserve(WORD_LEN * (self.values.len() + 1));
+        out.extend(self.values.iter().flat_map(|value| value.to_le_bytes()));
+        out.extend([0; WORD_LEN]);
     }
 }
 
@@ -364,6 +352,7 @@ impl Own<'_> {
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
     patterns: [Option<Pattern>; TIMESTAMP_LENS.len()],
+    source: Vec<u8>,
     literals: Buffer,
 }
 
@@ -392,13 +381,13 @@ impl Patterns {
         let timestamp_len = TIMESTAMP_LENS[index].min(new.len() - TIMESTAMP_AT);
         let slot = &mut self.patterns[index];
         if slot.is_none() {
-            let found = Found::new(patches, own.differences, new.len(), timestamp_len, len);
-            *slot = found.and_then(|found| Pattern::new(found, timestamp_len));
+            *slot = Found::new(patches, own, timestamp_len, len).and_then(Pattern::new);
         }
         let Some(pattern) = slot else {
             return false;
         };
-        pattern.write(sink, distance, own, &mut self.literals);
+        own.put(&mut self.source);
+        pattern.write(sink, distance, &self.source, &mut self.literals);
         true
     }
 }
