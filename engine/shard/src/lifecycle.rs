@@ -1,6 +1,7 @@
 //! Moves targets between [`Lifecycle`] states when they are removed, their assignment ends or
 //! scraping pauses. Also starts handovers to other nodes. A slot is one scheduled scrape time.
 
+use crate::assignment::CompactAssignment;
 use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal};
 use crate::scrapes::Scrapes;
 use crate::targets::{Departure, Lifecycle, TargetEntry};
@@ -15,6 +16,18 @@ use std::sync::Arc;
 const UNCLAIMED_MS_MAX: u64 = 10 * 60_000;
 
 impl Scrapes {
+    /// Adds a target, or gives it a new assignment.
+    pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
+        let overdue = self.targets.apply_overdue(&assignment, now_ms);
+        if let Some((index, missed @ 1..)) = overdue {
+            self.count_missed(index, missed);
+        }
+        let (index, to_schedule) = self.targets.add(assignment, now_ms);
+        if (to_schedule || overdue.is_some()) && self.targets.slab[index].running.is_none() {
+            self.schedule(index);
+        }
+    }
+
     /// Handles a target after the last scrape of its assignment. Its series are continued by the
     /// next assignment, marked stale, or handed to the next owner.
     pub(super) fn end_assignment(&mut self, index: usize) {

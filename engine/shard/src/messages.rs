@@ -26,11 +26,7 @@ impl Shard {
         for assignment in assignments {
             self.scrapes.limits.note(&assignment.target);
             self.scrapes.moves.note_assignment(&assignment, now_ms);
-            let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
-            let idle = self.scrapes.targets.slab[index].running.is_none();
-            if to_schedule && idle {
-                self.scrapes.schedule(index);
-            }
+            self.scrapes.assign(assignment, now_ms);
         }
     }
 

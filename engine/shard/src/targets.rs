@@ -74,17 +74,18 @@ impl Targets {
         let Some(index) = self.find(assignment.target.key.0) else {
             return (self.insert(assignment), true);
         };
-        if let Lifecycle::Ending(end) = &mut self.slab[index].lifecycle
-            && let Some(due) = end.replacement.take_if(|next| next.slots.from_ms <= now_ms)
-        {
-            // The queued assignment should have begun already, but the previous assignment's last
-            // scrape is still running. Apply it now, so that the new one does not overwrite it.
-            let from_ms = due.slots.from_ms;
-            self.replace(index, *due, from_ms);
-        }
-        let from_ms = assignment.slots.from_ms;
-        match &mut self.slab[index].lifecycle {
-            Lifecycle::Ending(end) if end.until.at_ms == from_ms => {
+        let (entry, own) = (&mut self.slab[index], &assignment.slots);
+        let from_ms = own.from_ms;
+        let is_last_slot_due = entry.running.is_none() && entry.timer.is_some();
+        match &mut entry.lifecycle {
+            // A target that has moved away may be assigned again before a late shard has begun its
+            // last slot.
+            Lifecycle::Ending(end)
+                if end.until.at_ms == from_ms
+                    || (end.until.at_ms <= now_ms.min(from_ms)
+                        && is_last_slot_due
+                        && !own.after_crash) =>
+            {
                 end.replacement = Some(Box::new(assignment));
                 return (index, false);
             }
@@ -96,6 +97,30 @@ impl Targets {
             _ => self.replace(index, assignment, now_ms),
         }
         (index, true)
+    }
+
+    /// Applies a target's queued assignment if `next` would overwrite it: one that should have
+    /// begun already, or that `next` follows. It was still waiting for the previous assignment's
+    /// last scrape. Returns the target's index, and the number of slots that this skips.
+    pub(super) fn apply_overdue(
+        &mut self,
+        next: &CompactAssignment,
+        now_ms: i64,
+    ) -> Option<(usize, u64)> {
+        let index = self.find(next.target.key.0)?;
+        let entry = &mut self.slab[index];
+        let Lifecycle::Ending(end) = &mut entry.lifecycle else {
+            return None;
+        };
+        let until_ms = end.until.at_ms;
+        let due = end.replacement.take_if(|queued| {
+            let queued_until_ms = queued.slots.until.as_ref().map(|until| until.at_ms);
+            queued.slots.from_ms <= now_ms
+                || (until_ms <= now_ms && queued_until_ms == Some(next.slots.from_ms))
+        })?;
+        let missed = entry.progress.close(&entry.slots, until_ms);
+        self.replace(index, *due, until_ms);
+        Some((index, missed))
     }
 
     /// Applies a new assignment to a target. If its scheduled scrape times change, the new schedule

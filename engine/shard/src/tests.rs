@@ -57,10 +57,7 @@ impl Shard {
     fn assign(&mut self, interval: &str, slots: OwnSlots) {
         let assignment = assignment(interval, slots);
         let now_ms = self.now_ms();
-        let (index, to_schedule) = self.scrapes.targets.add(assignment, now_ms);
-        if to_schedule {
-            self.scrapes.schedule(index);
-        }
+        self.scrapes.assign(assignment, now_ms);
     }
 
     /// Advances the wall clock to this time.

@@ -1,6 +1,6 @@
-//! Tests assignments whose start changes before they have begun.
+//! Tests assignments that arrive or change before they have begun.
 
-use super::{HOUR_MS, Shard, current_ms, slots};
+use super::{Ending, HOUR_MS, Shard, current_ms, move_to, slots};
 
 #[test]
 fn a_start_that_moves_earlier_takes_effect() {
@@ -27,4 +27,41 @@ fn a_start_that_moves_earlier_repeats_no_slot() {
     assert_eq!(shard.scraped(), 1);
     shard.at(current_ms + HOUR_MS + 1);
     assert_eq!(shard.scraped(), 2);
+}
+
+/// A shard that has not begun a target's last slot, although the target has moved away since.
+fn late_shard() -> (Shard, i64) {
+    let mut shard = Shard::new(0);
+    let last_ms = current_ms(&shard);
+    shard.start.unix_ns = (last_ms + 10) * 1_000_000;
+    shard.at_once();
+    shard.assign("1h", slots(last_ms, Some((last_ms + 5, move_to("b")))));
+    (shard, last_ms)
+}
+
+#[test]
+fn a_planned_return_does_not_cancel_a_late_last_slot() {
+    let (mut shard, last_ms) = late_shard();
+    shard.assign("1h", slots(last_ms + 2 * HOUR_MS, None));
+    for (hours, scraped) in [(0, 1), (1, 1), (2, 2)] {
+        shard.at(last_ms + hours * HOUR_MS + 20);
+        assert_eq!(shard.scraped(), scraped, "after {hours} h");
+    }
+    assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
+}
+
+#[test]
+fn a_late_last_slot_that_gives_way_to_two_assignments_is_counted() {
+    let (mut shard, last_ms) = late_shard();
+    let (back_ms, next_ms) = (last_ms + 2 * HOUR_MS, last_ms + 3 * HOUR_MS);
+    shard.assign(
+        "1h",
+        slots(back_ms, Some((next_ms, Ending::ContinuedElsewhere))),
+    );
+    shard.assign("1h", slots(next_ms, None));
+    for (hours, scraped) in [(1, 0), (2, 1), (3, 2)] {
+        shard.at(last_ms + hours * HOUR_MS + 20);
+        assert_eq!(shard.scraped(), scraped, "after {hours} h");
+    }
+    assert_eq!(shard.scrapes.figures.slots_missed_late, 1);
 }
