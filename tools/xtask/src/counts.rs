@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// How many characters of a panic message the closing lines show.
+const CAUSE_CHARS: usize = 300;
+
 /// Test results collected from libtest's output.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
@@ -56,11 +59,32 @@ impl Counts {
         }
     }
 
+    /// Adds the place and message of its panic in `output` to each failed test. CI services often
+    /// show only the end of a long log.
+    pub(crate) fn add_causes(&mut self, output: &str) {
+        for failure in &mut self.failed {
+            let name = failure.strip_prefix("test ");
+            if let Some(cause) = name.and_then(|name| panic_of(name, output)) {
+                *failure += &format!(": {cause}");
+            }
+        }
+    }
+
     /// Marks the tests that were still running as failed. Call this after killing their binary.
     pub(crate) fn fail_unfinished(&mut self) {
         let named = |name| format!("test {name} did not end");
         self.failed.extend(self.unfinished.drain(..).map(named));
     }
+}
+
+/// The start of a test's panic message, as one line.
+fn panic_of(test: &str, output: &str) -> Option<String> {
+    let (_, rest) = output.split_once(&format!("thread '{test}' "))?;
+    let (_, rest) = rest.split_once("panicked at ")?;
+    let ends = ["stack backtrace:", "note: run with", "---"];
+    let is_part = |line: &&str| !line.is_empty() && !ends.iter().any(|end| line.starts_with(end));
+    let lines = Vec::from_iter(rest.lines().take_while(is_part).map(str::trim));
+    Some(lines.join(" ").chars().take(CAUSE_CHARS).collect())
 }
 
 #[cfg(test)]
@@ -86,6 +110,22 @@ mod tests {
         let took = [("a::b", 1_250), ("c", 0)];
         let took = took.map(|(name, ms)| (name.to_owned(), Duration::from_millis(ms)));
         assert_eq!(counts.took, took);
+    }
+
+    #[test]
+    fn failed_tests_get_their_own_panic_messages() {
+        let output = "test a ... FAILED\ntest ab ... FAILED\ntest c ... FAILED\n\
+            thread 'ab' (8) panicked at x.rs:2:5:\nlate\n--- last output of etcd:\nready\n\n\
+            thread 'a' (7) panicked at x.rs:1:5:\nmissed\n  left: 5\nstack backtrace:\n 0: f\n";
+        let mut counts = Counts::default();
+        output.lines().for_each(|line| counts.take(line));
+        counts.add_causes(output);
+        let failed = [
+            "test a: x.rs:1:5: missed left: 5",
+            "test ab: x.rs:2:5: late",
+            "test c",
+        ];
+        assert_eq!(counts.failed, failed);
     }
 
     #[test]

@@ -48,6 +48,14 @@ pub(crate) fn in_idle_time(command: &Command) -> Command {
     with_settings_of(idle, command)
 }
 
+/// Wraps a command to get a tenth of a usual process's CPU share, which is still far more than that
+/// of `SCHED_IDLE`.
+pub(crate) fn at_low_priority(command: &Command) -> Command {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "10"]).arg(command.get_program());
+    with_settings_of(nice, command)
+}
+
 /// Moves a process and its descendants to `SCHED_IDLE`. New children inherit the class.
 pub(crate) fn make_idle(id: u32) {
     visit_tree(id, &mut |id| {

@@ -4,8 +4,6 @@ use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc::Receiver;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -27,12 +25,29 @@ pub(crate) const HEAVY: [&str; 4] = [
 /// The package of end-to-end tests, which start real processes and spend most of their time
 /// waiting.
 const DRIVING: &str = "ringscrape-tests";
-/// How many tests of one end-to-end suite run in parallel.
-pub(crate) const WAITING_THREADS: &str = "--test-threads=8";
-/// How many end-to-end suites run in parallel.
-const AT_ONCE: usize = 3;
-/// The slowest suites, which are started first.
-const LONG: [&str; 5] = ["cluster", "surface", "crash", "service", "waltools"];
+/// The end-to-end suites that have enough tests to use all test threads throughout.
+const LARGE: [&str; 2] = ["cluster", "surface"];
+
+/// A group of suites that run one after another. The groups run in parallel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Group {
+    /// The large end-to-end suites. Run together, they would overload two cores.
+    Large,
+    /// The other end-to-end suites.
+    Small,
+    /// Unit tests. They yield the CPU to end-to-end tests, but not to the compiler, because some
+    /// wait for servers.
+    Unit,
+}
+
+/// The libtest flag for how many tests of an end-to-end suite run in parallel.
+///
+/// Such a test takes a tenth of a core on average and half a core at most. Scrapes time out when no
+/// core is free, so more than half of the machine is left for bursts and slow hosts.
+pub(crate) fn test_threads() -> String {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    format!("--test-threads={}", (3 * cores).clamp(6, 12))
+}
 
 /// The settings with which test suites are run.
 #[derive(Debug, Default)]
@@ -102,15 +117,12 @@ impl Suite {
         })
     }
 
-    /// Whether this is an end-to-end suite, whose tests start real processes and mostly wait.
-    pub(crate) fn drives_processes(&self) -> bool {
-        self.package == DRIVING
-    }
-
-    /// The suite's position in the start order. The slowest suites come first.
-    pub(crate) fn rank(&self) -> usize {
-        let place = LONG.iter().position(|name| *name == self.name);
-        place.unwrap_or(LONG.len())
+    pub(crate) fn group(&self) -> Group {
+        match self.package.as_str() {
+            DRIVING if LARGE.contains(&self.name.as_str()) => Group::Large,
+            DRIVING => Group::Small,
+            _ => Group::Unit,
+        }
     }
 
     /// Builds the command that runs the suite in its package's directory, with the environment
@@ -135,9 +147,10 @@ impl Suite {
                 command.args(HEAVY.map(|name| format!("--skip={name}")));
             }
         }
-        if self.drives_processes() {
-            command.arg(WAITING_THREADS);
+        if self.group() == Group::Unit {
+            return run::at_low_priority(&command);
         }
+        command.arg(test_threads());
         command
     }
 }
@@ -179,6 +192,7 @@ pub(crate) fn run(name: &str, command: &mut Command, limit: Duration, report: &m
     let (output, ending) = bounded::run(name, command, limit);
     let mut counts = Counts::default();
     output.lines().for_each(|line| counts.take(line));
+    counts.add_causes(&output);
     if ending == Ending::TimedOut {
         counts.fail_unfinished();
     }
@@ -194,36 +208,14 @@ pub(crate) fn run(name: &str, command: &mut Command, limit: Duration, report: &m
     report.suite(name, counts);
 }
 
-/// Runs suites in parallel as they arrive on the channel, and prints each result when it is ready.
-pub(crate) fn side_by_side(suites: Receiver<Suite>, environment: &Environment) -> Report {
-    let (suites, report) = (Mutex::new(suites), Mutex::new(Report::default()));
-    let next = || lock(&suites).recv().ok();
-    thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
-            scope.spawn(|| {
-                while let Some(suite) = next() {
-                    let (mut command, mut one) = (suite.command(environment), Report::default());
-                    run(&suite.name, &mut command, environment.time_limit, &mut one);
-                    lock(&report).merge(one);
-                }
-            });
-        }
-    });
-    report.into_inner().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Runs suites sequentially as they arrive, at idle priority.
-pub(crate) fn in_idle_time(
+/// Runs suites as they arrive, and prints each result when it is ready.
+pub(crate) fn one_after_another(
     suites: impl IntoIterator<Item = Suite>,
     environment: &Environment,
 ) -> Report {
     let mut report = Report::default();
     for suite in suites {
-        let mut command = run::in_idle_time(&suite.command(environment));
+        let mut command = suite.command(environment);
         run(
             &suite.name,
             &mut command,
@@ -289,6 +281,16 @@ mod tests {
         assert_eq!(command.get_current_dir(), Some(Path::new("/root/some")));
         assert!(command.get_args().any(|word| word == "--report-time"));
         let command = suite(id, "x", "bench").command(&Environment::default());
-        assert_eq!(command.get_args().count(), 0);
+        let program = "/root/target/checked/deps/x-1";
+        assert_eq!(command.get_args().last(), Some(program.as_ref()));
+    }
+
+    #[test]
+    fn the_large_end_to_end_suites_are_one_group() {
+        let group = |package, name| suite(&format!("/x#{package}@0.1.0"), name, "test").group();
+        assert_eq!(group(DRIVING, "cluster"), Group::Large);
+        assert_eq!(group(DRIVING, "surface"), Group::Large);
+        assert_eq!(group(DRIVING, "crash"), Group::Small);
+        assert_eq!(group("ringscrape-micro", "cluster"), Group::Unit);
     }
 }

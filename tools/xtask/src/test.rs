@@ -1,7 +1,7 @@
 //! Runs every check and test of the repository and counts the results.
 //!
 //! End-to-end suites spend most of their time waiting, so they run in parallel as soon as the
-//! program is built. Unit tests and the rest of the build run alongside them at idle priority.
+//! program is built. Unit tests and the rest of the build run alongside them at lower priority.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::instructions::{self, Purpose};
 use crate::report::Report;
-use crate::suites::{self, Built, Environment, Suite};
+use crate::suites::{self, Built, Environment, Group, Suite};
 use crate::{deny, fuzz, image, packages, public_items, released, run, simulations, tidy};
 
 /// The cargo profile of all builds and tests. Using only one means that nothing is built twice.
@@ -47,9 +47,9 @@ const DEEP: [(&str, &str); 4] = [
     ("RINGSCRAPE_TEST_OUTAGE_S", "120"),
 ];
 /// The timeout of one suite, so that a hung test is reported by name instead of blocking the run.
-/// The slowest suite takes about 200 s.
-const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// The timeout of one suite with `--deep`, where the slowest takes about 450 s.
+/// The slowest suite takes about 8 minutes.
+const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
+/// The timeout of one suite with `--deep`, where the slowest takes about 15 minutes.
 const DEEP_TIME_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// Runs all steps. A failed step does not stop later ones, except that tests need a successful
@@ -89,21 +89,25 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
 fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let environment = environment(root, extent);
     let limit = environment.time_limit;
-    let (driving, driving_queue) = mpsc::channel();
+    let (large, large_queue) = mpsc::channel();
+    let (small, small_queue) = mpsc::channel();
     let (unit, unit_queue) = mpsc::channel();
     thread::scope(|scope| {
         let mut lanes = vec![
             scope.spawn(|| {
-                let mut report = suites::side_by_side(driving_queue, &environment);
+                let mut report = suites::one_after_another(large_queue, &environment);
                 if extent == Extent::Deep {
                     over_epoll(root, limit, &mut report);
                 }
                 report
             }),
-            scope.spawn(|| suites::in_idle_time(unit_queue, &environment)),
+            scope.spawn(|| suites::one_after_another(small_queue, &environment)),
+            scope.spawn(|| suites::one_after_another(unit_queue, &environment)),
         ];
         let mut dispatcher = Dispatcher {
-            driving: (extent != Extent::Quick).then_some(driving),
+            extent,
+            large,
+            small,
             unit,
             early: Vec::new(),
             is_program_built: false,
@@ -171,18 +175,18 @@ fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
             "--test=crash",
             "--test=surface",
             "--",
-            suites::WAITING_THREADS,
+            &suites::test_threads(),
         ])
         .env("RINGSCRAPE_BIN", programs(root).join(PROGRAM))
         .env("RINGSCRAPE_TEST_IO", "epoll");
     suites::run("crash and surface over epoll", &mut command, limit, report);
 }
 
-/// Sends each newly built test suite to the queue of end-to-end suites or to that of unit tests.
+/// Sends each newly built test suite to the queue of its [`Group`].
 struct Dispatcher {
-    /// The queue of end-to-end suites; `None` with `--quick`.
-    driving: Option<Sender<Suite>>,
-    /// The queue of unit test suites.
+    extent: Extent,
+    large: Sender<Suite>,
+    small: Sender<Suite>,
     unit: Sender<Suite>,
     /// Suites that are held back until the `ringscrape` binary is built, because they may run it.
     early: Vec<Suite>,
@@ -195,7 +199,7 @@ impl Dispatcher {
         match built {
             Built::Program(path) if path.ends_with(PROGRAM) => {
                 self.is_program_built = true;
-                if self.driving.is_some() {
+                if self.extent != Extent::Quick {
                     run::make_idle(cargo);
                 }
             }
@@ -205,15 +209,14 @@ impl Dispatcher {
         if !self.is_program_built {
             return;
         }
-        self.early.sort_by_key(Suite::rank);
         for suite in self.early.drain(..) {
-            let runner = match suite.drives_processes() {
-                true => self.driving.as_ref(),
-                false => Some(&self.unit),
+            let queue = match suite.group() {
+                Group::Unit => &self.unit,
+                _ if self.extent == Extent::Quick => continue,
+                Group::Large => &self.large,
+                Group::Small => &self.small,
             };
-            if let Some(runner) = runner {
-                let _runner_is_gone = runner.send(suite);
-            }
+            let _runner_is_gone = queue.send(suite);
         }
     }
 }
