@@ -13,6 +13,7 @@ pub mod certificates;
 pub mod clock;
 pub mod command;
 pub mod debian;
+pub mod demanding;
 pub mod engine;
 pub mod etcd;
 pub mod exporter;

@@ -26,7 +26,7 @@ pub fn free_address() -> SocketAddr {
     let begin = std::process::id().wrapping_mul(97) as usize + claims.len();
     for number in 0..usize::from(COUNT) {
         let port = FIRST + ((begin + number) % usize::from(COUNT)) as u16;
-        let Some(claim) = claim(port) else {
+        let Some(claim) = claim_port(port) else {
             continue;
         };
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -38,9 +38,13 @@ pub fn free_address() -> SocketAddr {
     panic!("cannot find a free loopback port");
 }
 
-/// Reserves `port` against other test processes; `None` if it is already reserved.
-fn claim(port: u16) -> Option<UnixDatagram> {
-    let name = UnixAddress::from_abstract_name(format!("ringscrape-tests-port-{port}"));
+fn claim_port(port: u16) -> Option<UnixDatagram> {
+    claim(&format!("port-{port}"))
+}
+
+/// Reserves `name` against other tests in any process; `None` if it is already reserved.
+pub(crate) fn claim(name: &str) -> Option<UnixDatagram> {
+    let name = UnixAddress::from_abstract_name(format!("ringscrape-tests-{name}"));
     UnixDatagram::bind_addr(&name.ok()?).ok()
 }
 
@@ -56,6 +60,6 @@ mod tests {
         distinct.dedup();
         assert_eq!(distinct.len(), ports.len());
         // Reserving a port a second time, as another process might try, must fail.
-        assert!(ports.iter().all(|port| claim(*port).is_none()));
+        assert!(ports.iter().all(|port| claim_port(*port).is_none()));
     }
 }

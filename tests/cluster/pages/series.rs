@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::recorder::Recorder;
-use ringscrape_tests::{debian, node};
+use ringscrape_tests::{debian, demanding, node};
 
 use super::browser::Browser;
 use crate::CpuLock;
@@ -72,6 +72,7 @@ fn look_at_targets(browser: &mut Browser) {
 
 #[test]
 fn three_clicks_lead_to_the_label_of_a_flood() {
+    let _turn = demanding::turn();
     let Some(chromium) = debian::program("chromium", "chromium") else {
         return;
     };
