@@ -4,6 +4,7 @@
 //! tasks that work on the log run on glommio if the kernel allows io_uring, otherwise on tokio with
 //! blocking file I/O. Their functions here (`spawn`, `sleep` and so on) detect which it is.
 
+mod heartbeat;
 mod probe;
 mod sleeper;
 mod uring;

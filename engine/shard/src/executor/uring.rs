@@ -1,18 +1,16 @@
-//! Runs a shard on glommio, which never sleeps: the shard sleeps in tokio, and gives glommio a turn
-//! while the log has work.
+//! Runs a shard on glommio, which is kept from sleeping: the shard sleeps in tokio, and gives
+//! glommio a turn while the log has work.
 //!
-//! glommio 0.9 cannot wait for tokio's sockets, and its sleep costs an interrupt on every core. It
-//! also goes to sleep with tasks ready, possibly for ever, if its preemption timer expires between
-//! being set and the start of a task. So that timer is set never to expire.
+//! glommio 0.9 cannot wait for tokio's sockets, and its sleep costs an interrupt on every core. Its
+//! preemption timer is set never to expire, because that can send it to sleep too; see `heartbeat`.
 
-use glommio::timer::Timer;
+use super::heartbeat;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use ringscrape_runtime::task::LocalTask;
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
@@ -45,6 +43,7 @@ pub(super) fn start(
 ) -> Result<ExecutorJoinHandle<()>, String> {
     let run = move || async move {
         IS_HERE.set(true);
+        let _heartbeat = heartbeat::start();
         let mut main = main();
         while !run_until_turn(&runtime, &mut main) {
             turn().await;
@@ -116,26 +115,14 @@ async fn turn() {
     }
 }
 
-/// Makes glommio submit operations and collect completions. It does so only when no task is ready,
-/// and then sleeps unless something wakes one. So this waits for a timer that has just expired.
+/// Makes glommio submit operations and collect completions. It does so only when no task is ready.
 async fn poll_rings() {
-    let mut registered = None;
-    let mut time = Duration::from_micros(1);
+    let mut is_over = false;
     poll_fn(|context| {
-        if registered.is_some() {
+        if std::mem::replace(&mut is_over, true) {
             return Poll::Ready(());
         }
-        // A timer that has expired before its first poll is not registered.
-        while registered.is_none() {
-            time *= 2;
-            let mut timer = Timer::new(time);
-            let is_pending = Pin::new(&mut timer).poll(context).is_pending();
-            registered = is_pending.then_some(timer);
-        }
-        let expiry = Instant::now() + time;
-        while Instant::now() <= expiry {
-            std::hint::spin_loop();
-        }
+        heartbeat::wake_at_next_poll(context.waker());
         Poll::Pending
     })
     .await;

@@ -1,0 +1,158 @@
+//! Keeps a short timer pending in glommio at all times, so that it cannot sleep for long.
+//!
+//! glommio 0.9 goes to sleep with tasks ready if a completion reaches its latency ring just before
+//! it would run them. Only a timer then wakes it. No task can renew that timer, since none runs,
+//! and its waker cannot either, since the timers are borrowed. So that waker waits for a channel to
+//! connect. glommio wakes such waiters right after its timers, and the second waker renews it.
+
+use glommio::channels::shared_channel;
+use glommio::timer::Timer;
+use ringscrape_runtime::task::LocalTask;
+use std::cell::RefCell;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+/// The longest sleep. The timer wakes nothing while the thread sleeps in tokio.
+const PERIOD: Duration = Duration::from_millis(1);
+
+thread_local! {
+    static HEARTBEAT: RefCell<Option<Heartbeat>> = const { RefCell::new(None) };
+}
+
+struct Heartbeat {
+    timer: Timer,
+    /// Connects a channel whose other end never does.
+    connecting: LocalTask,
+}
+
+/// Ends the heartbeat of this thread when dropped.
+pub(super) struct Running;
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        HEARTBEAT.take();
+    }
+}
+
+/// Starts the heartbeat of the calling task's executor.
+pub(super) fn start() -> Running {
+    let connecting = Box::pin(async {
+        let (sender, _receiver) = shared_channel::new_bounded::<u8>(1);
+        sender.connect().await;
+    });
+    let timer = Timer::new(PERIOD);
+    HEARTBEAT.set(Some(Heartbeat { timer, connecting }));
+    Arc::new(Renew).wake();
+    Running
+}
+
+/// Makes glommio call `waker` when it next polls for events, instead of going to sleep.
+pub(super) fn wake_at_next_poll(waker: &Waker) {
+    HEARTBEAT.with_borrow_mut(|heartbeat| {
+        if let Some(Heartbeat { connecting, .. }) = heartbeat {
+            let polled = connecting.as_mut().poll(&mut Context::from_waker(waker));
+            assert!(polled.is_pending(), "BUG: an unused channel has connected");
+        }
+    });
+}
+
+/// The waker of the timer.
+struct Expired;
+
+impl Wake for Expired {
+    fn wake(self: Arc<Self>) {
+        wake_at_next_poll(&Arc::new(Renew).into());
+    }
+}
+
+/// The waker that sets the timer again.
+struct Renew;
+
+impl Wake for Renew {
+    fn wake(self: Arc<Self>) {
+        let expired = Arc::new(Expired).into();
+        let mut context = Context::from_waker(&expired);
+        HEARTBEAT.with_borrow_mut(|heartbeat| {
+            // A timer that has expired before its poll is not registered.
+            while let Some(Heartbeat { timer, .. }) = heartbeat
+                && Pin::new(&mut *timer).poll(&mut context).is_ready()
+            {
+                timer.reset(PERIOD);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::executor::{Io, run_tasks, spawn, start, uring_refused};
+    use glommio::LocalExecutorBuilder;
+    use glommio::io::BufferedFile;
+    use std::sync::mpsc;
+    use std::time::{Duration, Instant};
+
+    const LIMIT: Duration = Duration::from_secs(120);
+
+    #[test]
+    fn an_executor_that_runs_no_task_wakes_again_and_again() {
+        if let Some(reason) = uring_refused() {
+            return eprintln!("skipped: {reason}");
+        }
+        let (started, thread_dir) = mpsc::channel();
+        let (end, ended) = tokio::sync::oneshot::channel();
+        let thread = LocalExecutorBuilder::default().io_memory(64 << 10);
+        let thread = thread.spawn(move || async move {
+            let _heartbeat = super::start();
+            let dir = std::fs::canonicalize("/proc/thread-self").unwrap();
+            started.send(dir).unwrap();
+            ended.await.unwrap()
+        });
+        let path = thread_dir.recv().unwrap().join("status");
+        let sleeps = || {
+            let status = std::fs::read_to_string(&path).unwrap();
+            let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:").unwrap();
+            rest.split_whitespace().next().unwrap().parse::<u64>()
+        };
+        let (before, began) = (sleeps().unwrap(), Instant::now());
+        while sleeps().unwrap() < before + 100 {
+            assert!(began.elapsed() < LIMIT, "it sleeps on");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        end.send(()).unwrap();
+        thread.unwrap().join().unwrap();
+    }
+
+    /// Without the heartbeat, about one turn in 100,000 never ends on an idle machine.
+    #[test]
+    fn every_turn_ends_while_the_kernel_completes_writes() {
+        if let Some(reason) = uring_refused() {
+            return eprintln!("skipped: {reason}");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (done, ended) = mpsc::channel();
+        let threads = ["a", "b", "c", "d"].map(|name| {
+            let (path, done) = (dir.path().join(name), done.clone());
+            let main = move || async move {
+                let mut writing = spawn(async {
+                    let file = BufferedFile::create(path).await.unwrap();
+                    let began = Instant::now();
+                    while began.elapsed() < Duration::from_secs(8) {
+                        file.write_at(vec![1; 100], 0).await.unwrap();
+                    }
+                    file.close().await.unwrap();
+                });
+                while !writing.has_ended() {
+                    run_tasks().await;
+                }
+                done.send(()).unwrap();
+            };
+            start(Io::Uring, "test", None, main).unwrap()
+        });
+        for _ in &threads {
+            assert_eq!(ended.recv_timeout(LIMIT), Ok(()), "a turn has not ended");
+        }
+        threads.into_iter().for_each(|thread| thread.join());
+    }
+}
