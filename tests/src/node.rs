@@ -247,7 +247,11 @@ pub fn addresses(nodes: &[Node]) -> String {
 pub fn wait_shared<'a>(nodes: impl IntoIterator<Item = &'a Node>, targets: usize) {
     let running: Vec<&Node> = nodes.into_iter().filter(|n| n.running.is_some()).collect();
     let shares = || -> Vec<u64> { running.iter().map(|node| node.targets()).collect() };
-    let state = || format!("{:?} of {targets}", shares());
+    let state = || {
+        let status = |node: &&Node| node.get("/metrics").map_or(0, |answer| answer.status);
+        let statuses = Vec::from_iter(running.iter().map(status));
+        format!("{:?} of {targets}; /metrics answers {statuses:?}", shares())
+    };
     wait::until("the targets are shared by all", LIMIT, state, || {
         let shares = shares();
         (shares.iter().sum::<u64>() == targets as u64 && !shares.contains(&0)).then_some(())

@@ -19,6 +19,7 @@ mod io;
 mod kubernetes;
 mod lifecycle;
 mod listed;
+mod liveness;
 mod memory;
 mod monitoring;
 mod names;

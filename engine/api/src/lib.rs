@@ -14,6 +14,7 @@ mod explain;
 mod gate;
 mod inspect;
 mod json;
+mod liveness;
 mod metadata;
 mod parameters;
 mod router;

@@ -54,7 +54,7 @@ pub fn router_with(
     };
     Router::new()
         .route("/metrics", get(metrics))
-        .route("/-/healthy", get(|| async { "ringscrape is healthy.\n" }))
+        .route("/-/healthy", get(healthy))
         .route("/-/ready", get(ready))
         .route("/-/reload", any(reload))
         .route("/-/quit", any(quit))
@@ -118,8 +118,13 @@ async fn metrics(State(context): State<Context>) -> Result<impl IntoResponse, Re
     Ok(([(header::CONTENT_TYPE, content_type)], text))
 }
 
+async fn healthy(State(context): State<Context>) -> impl IntoResponse {
+    (context.inspector.liveness.check()).map(|()| "ringscrape is healthy.\n")
+}
+
 async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     use crate::Readiness::{Isolated, Ready, Starting};
+    (context.inspector.liveness.check()).map_err(IntoResponse::into_response)?;
     // An isolated node still answers 200, so that a load balancer keeps routing to the surviving
     // nodes, for example an operator's request to declare the silent nodes dead.
     let isolated = "ringscrape is ready, but most of its cluster does not answer: targets may be \

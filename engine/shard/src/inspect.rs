@@ -198,6 +198,12 @@ impl Shards {
         Ok(self.ask_all::<Vec<_>, _>(begin).await?.concat())
     }
 
+    /// Waits until each shard has run its loop once, or has ended.
+    #[doc(hidden)]
+    pub async fn ping(&self) {
+        let _ = self.ask_all(|| |_: &Shard| Some(())).await;
+    }
+
     /// Each shard's figures for the graphs.
     pub async fn readings(&self) -> Result<Vec<Reading>, InspectError> {
         let begin = || {

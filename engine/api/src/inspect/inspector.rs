@@ -5,6 +5,7 @@ use super::history::{History, STEP_MS};
 use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
+use crate::liveness::Liveness;
 use ringscrape_runtime::{clock, task};
 use ringscrape_shard::cardinality::{By, Question, Stage, Tally};
 use ringscrape_shard::inspect::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
@@ -160,6 +161,7 @@ pub(super) enum Refusal {
 pub struct Inspector {
     shards: Shards,
     shows_bodies: bool,
+    pub(crate) liveness: Liveness,
     history: Arc<Mutex<History>>,
     counts: Arc<Semaphore>,
     fetches: Arc<Semaphore>,
@@ -178,6 +180,7 @@ impl Inspector {
         Self {
             shards,
             shows_bodies,
+            liveness: Liveness::default(),
             history: Arc::default(),
             counts: Arc::new(Semaphore::new(AT_ONCE)),
             fetches: Arc::new(Semaphore::new(AT_ONCE)),
@@ -208,7 +211,8 @@ impl Inspector {
         })
     }
 
-    /// Adds a point to the graphs at each multiple of their step, for ever.
+    /// Adds a point to the graphs at each multiple of their step, for ever. That also tells the
+    /// probes whether the shards answer.
     pub async fn record_history(self) {
         let mut last = (Instant::now(), 0);
         loop {
@@ -216,7 +220,8 @@ impl Inspector {
             let now_ms = clock::now_ms();
             let at_ms = (now_ms + STEP_MS / 10) / STEP_MS * STEP_MS + STEP_MS;
             tokio::time::sleep(Duration::from_millis(at_ms.abs_diff(now_ms))).await;
-            let Ok(readings) = self.shards.readings().await else {
+            let readings = self.liveness.watch(&self.shards, self.shards.readings());
+            let Ok(readings) = readings.await else {
                 return;
             };
             let samples: u64 = readings.iter().map(|one| one.samples).sum();
