@@ -11,6 +11,7 @@ mod uring;
 
 pub(crate) use sleeper::Sleeper;
 
+use futures_util::FutureExt;
 use glommio::ExecutorJoinHandle;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
@@ -160,9 +161,15 @@ impl Task {
 }
 
 /// Starts a task that works on the log. It makes progress only if the main task calls `run_tasks`.
+/// If it panics, so does the main task's next sleep.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> Task {
     // Boxed, so that glommio's task code is compiled once.
-    let task: LocalTask = Box::pin(task);
+    let task: LocalTask = Box::pin(async {
+        // tokio would go on without the task, and glommio would end without the main task knowing.
+        if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
+            sleeper::pass_on(panic);
+        }
+    });
     match is_on_tokio() {
         true => Task::Epoll(task::spawn_local(task)),
         false => Task::Uring(uring::spawn(task)),
@@ -250,7 +257,6 @@ pub(crate) fn run_test<T: Send + 'static, F: Future<Output = T> + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::FutureExt;
     use nix::sys::pthread::{pthread_kill, pthread_self};
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use std::sync::{Arc, mpsc};
@@ -287,6 +293,28 @@ mod tests {
                 (has_panicked, blocking(|| 7).await)
             });
             assert_eq!(result, (true, 7), "{io:?}");
+        }
+    }
+
+    #[test]
+    fn a_panic_in_a_task_reaches_the_main_task() {
+        for io in allowed_backends() {
+            let (done, ended) = mpsc::channel();
+            let main = move || async move {
+                let mut task = spawn(async {
+                    blocking(|| ()).await;
+                    panic!("on purpose")
+                });
+                while !task.has_ended() {
+                    run_tasks().await;
+                }
+                let sleeper = Sleeper::new().unwrap();
+                let sleep = AssertUnwindSafe(sleeper.sleep(Duration::ZERO, false));
+                let panic = sleep.catch_unwind().await.unwrap_err();
+                done.send(*panic.downcast::<&str>().unwrap()).unwrap();
+            };
+            start(io, "test", None, main).expect("a thread").join();
+            assert_eq!(ended.try_recv(), Ok("on purpose"), "{io:?}");
         }
     }
 

@@ -5,6 +5,7 @@
 
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use std::any::Any;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
@@ -17,6 +18,13 @@ use tokio::io::unix::AsyncFd;
 thread_local! {
     /// The main task, while it sleeps with file operations running.
     static AWAITS_DISK: Cell<Option<Waker>> = const { Cell::new(None) };
+    /// The panic of another task of this thread.
+    static PANIC: Cell<Option<Box<dyn Any + Send>>> = const { Cell::new(None) };
+}
+
+/// Makes the main task's next sleep resume this panic.
+pub(super) fn pass_on(panic: Box<dyn Any + Send>) {
+    PANIC.set(Some(panic));
 }
 
 /// To be called whenever tokio's wait returns. glommio does not give out its rings, so they cannot
@@ -51,6 +59,9 @@ impl Sleeper {
     /// Sleeps for `time`, or until anything wakes the task. With `awaits_disk`, the end of a file
     /// operation usually does. tokio's tasks run even if `time` is zero.
     pub(crate) async fn sleep(&self, time: Duration, awaits_disk: bool) -> io::Result<()> {
+        if let Some(panic) = PANIC.take() {
+            std::panic::resume_unwind(panic);
+        }
         if time.is_zero() {
             tokio::task::yield_now().await;
             return Ok(());
