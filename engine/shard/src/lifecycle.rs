@@ -2,7 +2,7 @@
 //! scraping pauses. Also starts handovers to other nodes. A slot is one scheduled scrape time.
 
 use crate::assignment::CompactAssignment;
-use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal};
+use crate::mailbox::{Ending, HANDOVERS_PER_MESSAGE_MAX, Removal, Until};
 use crate::scrapes::Scrapes;
 use crate::targets::{Departure, Lifecycle, TargetEntry};
 use crate::{Fetcher, clock};
@@ -18,9 +18,9 @@ const UNCLAIMED_MS_MAX: u64 = 10 * 60_000;
 impl Scrapes {
     /// Adds a target, or gives it a new assignment.
     pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
-        let overdue = self.targets.apply_overdue(&assignment, now_ms);
-        if let Some((index, missed @ 1..)) = overdue {
-            self.count_missed(index, missed);
+        let overdue = self.targets.find_overdue(&assignment, now_ms);
+        if let Some(index) = overdue {
+            self.close_assignment(index);
         }
         let (index, to_schedule) = self.targets.add(assignment, now_ms);
         if (to_schedule || overdue.is_some()) && self.targets.slab[index].running.is_none() {
@@ -28,25 +28,46 @@ impl Scrapes {
         }
     }
 
-    /// Handles a target after the last scrape of its assignment. Its series are continued by the
-    /// next assignment, marked stale, or handed to the next owner.
-    pub(super) fn end_assignment(&mut self, index: usize) {
+    /// Counts the slots that an ending assignment has left as missed, and applies the queued one.
+    /// If there is none, returns how the assignment ends.
+    fn close_assignment(&mut self, index: usize) -> Option<Until> {
         let entry = &mut self.targets.slab[index];
         let Lifecycle::Ending(end) = &mut entry.lifecycle else {
-            return;
+            return None;
         };
         let (until, replacement) = (end.until.clone(), end.replacement.take());
         let missed = entry.progress.close(&entry.slots, until.at_ms);
         self.count_missed(index, missed);
         let entry = &mut self.targets.slab[index];
-        entry.was_paused = false;
         if entry.trouble.owner_crashed_ms.is_some() {
             entry.trouble.owner_crashed_ms = None;
         }
-        if let Some(replacement) = replacement {
-            self.targets.replace(index, *replacement, until.at_ms);
-            return self.schedule(index);
+        let Some(next) = replacement else {
+            return Some(until);
+        };
+        // Another node scrapes the target until it returns.
+        if let Ending::HandOverTo(node) = &until.series
+            && next.slots.from_ms > until.at_ms
+            && !next.slots.after_crash
+            && entry.running.is_none()
+        {
+            self.hand_over(index, node);
+            self.handovers.needs_flush = true;
         }
+        self.targets.replace(index, *next, until.at_ms);
+        None
+    }
+
+    /// Handles a target after the last scrape of its assignment. Its series are continued by the
+    /// next assignment, marked stale, or handed to the next owner.
+    pub(super) fn end_assignment(&mut self, index: usize) {
+        if !matches!(self.targets.slab[index].lifecycle, Lifecycle::Ending(_)) {
+            return;
+        }
+        let Some(until) = self.close_assignment(index) else {
+            return self.schedule(index);
+        };
+        let entry = &mut self.targets.slab[index];
         let next_owner = match until.series {
             Ending::Stale => return self.mark_removed(index, false),
             Ending::Replaced => return self.mark_removed(index, true),

@@ -74,17 +74,11 @@ impl Targets {
         let Some(index) = self.find(assignment.target.key.0) else {
             return (self.insert(assignment), true);
         };
-        let (entry, own) = (&mut self.slab[index], &assignment.slots);
-        let from_ms = own.from_ms;
-        let is_last_slot_due = entry.running.is_none() && entry.timer.is_some();
-        match &mut entry.lifecycle {
-            // A target that has moved away may be assigned again before a late shard has begun its
-            // last slot.
+        let from_ms = assignment.slots.from_ms;
+        match &mut self.slab[index].lifecycle {
+            // A target that has moved away may be assigned again before its last scrape is over.
             Lifecycle::Ending(end)
-                if end.until.at_ms == from_ms
-                    || (end.until.at_ms <= now_ms.min(from_ms)
-                        && is_last_slot_due
-                        && !own.after_crash) =>
+                if end.until.at_ms == from_ms || end.until.at_ms <= now_ms.min(from_ms) =>
             {
                 end.replacement = Some(Box::new(assignment));
                 return (index, false);
@@ -99,28 +93,17 @@ impl Targets {
         (index, true)
     }
 
-    /// Applies a target's queued assignment if `next` would overwrite it: one that should have
-    /// begun already, or that `next` follows. It was still waiting for the previous assignment's
-    /// last scrape. Returns the target's index, and the number of slots that this skips.
-    pub(super) fn apply_overdue(
-        &mut self,
-        next: &CompactAssignment,
-        now_ms: i64,
-    ) -> Option<(usize, u64)> {
+    /// The index of the target of `next`, if it has a queued assignment that `next` must not
+    /// overwrite: one that should have begun already, or that `next` follows.
+    pub(super) fn find_overdue(&self, next: &CompactAssignment, now_ms: i64) -> Option<usize> {
         let index = self.find(next.target.key.0)?;
-        let entry = &mut self.slab[index];
-        let Lifecycle::Ending(end) = &mut entry.lifecycle else {
+        let Lifecycle::Ending(end) = &self.slab[index].lifecycle else {
             return None;
         };
-        let until_ms = end.until.at_ms;
-        let due = end.replacement.take_if(|queued| {
-            let queued_until_ms = queued.slots.until.as_ref().map(|until| until.at_ms);
-            queued.slots.from_ms <= now_ms
-                || (until_ms <= now_ms && queued_until_ms == Some(next.slots.from_ms))
-        })?;
-        let missed = entry.progress.close(&entry.slots, until_ms);
-        self.replace(index, *due, until_ms);
-        Some((index, missed))
+        let queued = &end.replacement.as_ref()?.slots;
+        let is_followed =
+            (queued.until.as_ref()).is_some_and(|one| one.at_ms == next.slots.from_ms);
+        (queued.from_ms <= now_ms || (end.until.at_ms <= now_ms && is_followed)).then_some(index)
     }
 
     /// Applies a new assignment to a target. If its scheduled scrape times change, the new schedule

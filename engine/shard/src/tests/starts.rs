@@ -48,6 +48,39 @@ fn a_planned_return_does_not_cancel_a_late_last_slot() {
         assert_eq!(shard.scraped(), scraped, "after {hours} h");
     }
     assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
+    let (to, scrapes) = shard.handed_over().unwrap();
+    assert_eq!((&*to, scrapes.len()), ("b", 1));
+    assert!(shard.handed_over().is_none());
+}
+
+#[test]
+fn a_return_during_a_pause_leaves_the_last_slot_to_be_scraped_or_counted() {
+    for (hours, scraped, missed) in [(0, 1, 0), (1, 0, 1)] {
+        let (mut shard, last_ms) = late_shard();
+        shard.scrapes.is_paused = true;
+        shard.at(last_ms + 20);
+        shard.assign("1h", slots(last_ms + 2 * HOUR_MS, None));
+        shard.at(last_ms + hours * HOUR_MS + 30);
+        shard.scrapes.resume();
+        shard.at(last_ms + hours * HOUR_MS + 40);
+        let held = shard.scrapes.figures.slots_missed_held;
+        assert_eq!((shard.scraped(), held), (scraped, missed));
+        shard.at(last_ms + 2 * HOUR_MS + 20);
+        assert_eq!(shard.scraped(), scraped + 1);
+    }
+}
+
+#[test]
+fn a_crash_of_the_next_owner_does_not_cancel_a_late_last_slot() {
+    let (mut shard, last_ms) = late_shard();
+    let mut own = slots(last_ms + 8, None);
+    own.after_crash = true;
+    shard.assign("1h", own);
+    for (hours, scraped) in [(0, 1), (1, 2)] {
+        shard.at(last_ms + hours * HOUR_MS + 20);
+        assert_eq!(shard.scraped(), scraped, "after {hours} h");
+    }
+    assert!(shard.handed_over().is_none());
 }
 
 #[test]
