@@ -124,7 +124,7 @@ mod tests {
         thread.unwrap().join().unwrap();
     }
 
-    /// Without the heartbeat, this hangs within seconds on an idle machine.
+    /// Without the heartbeat, about every second run hangs on an idle machine.
     #[test]
     fn every_turn_ends_while_the_kernel_completes_writes() {
         if let Some(reason) = uring_refused() {
