@@ -10,13 +10,13 @@ struct Frozen(libc::pid_t);
 
 impl Frozen {
     fn shard_of(process: u32) -> std::io::Result<Self> {
-        let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
+        let threads = std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs");
         let shard = threads.flatten().find(|thread| {
             let name = std::fs::read_to_string(thread.path().join("comm"));
             name.is_ok_and(|name| name.starts_with("shard-1"))
         });
-        let id = shard.unwrap().file_name();
-        let id: libc::pid_t = id.to_str().unwrap().parse().unwrap();
+        let id = shard.expect("a second shard").file_name();
+        let id: libc::pid_t = id.to_string_lossy().parse().expect("a number");
         // SAFETY: the calls get no pointers other than null.
         let is_frozen = unsafe {
             libc::ptrace(libc::PTRACE_SEIZE, id, 0_usize, 0_usize) == 0
