@@ -97,7 +97,7 @@ fn decimal(token: &[u8]) -> Result<f64, NumberError> {
 pub(super) fn plain(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     match short(bytes, at) {
         Some(read) => Some(read),
-        None => any(bytes.get(at..)?),
+        None => any::<b'\n'>(bytes.get(at..)?),
     }
 }
 
@@ -159,20 +159,30 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     Some((mantissa as f64 * up / down, used))
 }
 
-/// Parses `VALUE\n` at the start of `rest`, for values that the SIMD fast path (`short`) cannot
-/// parse.
+/// Parses `VALUE MILLISECONDS\n` at the start of `rest`, in their usual spellings. Returns both, and
+/// the length including the newline.
+#[inline]
+pub(super) fn stamped(rest: &[u8]) -> Option<(f64, i64, usize)> {
+    let (value, start) = any::<b' '>(rest)?;
+    let (timestamp_ms, end) = digits_from(rest, start, 0);
+    let is_valid = (1..DIGITS_MAX).contains(&(end - start)) && rest.get(end) == Some(&b'\n');
+    is_valid.then_some((value, timestamp_ms as i64, end + 1))
+}
+
+/// Parses a value and the byte `END` at the start of `rest`, where the SIMD fast path (`short`)
+/// cannot.
 ///
 /// A mantissa below 2^53 and a power of ten up to 10^22 are both exact, so one multiplication or
 /// division rounds once and gives the nearest f64 (Clinger, "How to read floating point numbers
 /// accurately", 1990); everything else goes to the standard library.
-fn any(rest: &[u8]) -> Option<(f64, usize)> {
+fn any<const END: u8>(rest: &[u8]) -> Option<(f64, usize)> {
     let negative = *rest.first()? == b'-';
     let start = usize::from(negative);
     let (mut mantissa, mut at) = digits_from(rest, start, 0);
     let mut digits = at - start;
     let mut power = 0_i32;
     let mut next = *rest.get(at)?;
-    if next != b'\n' {
+    if next != END {
         if next == b'.' {
             let point = at + 1;
             (mantissa, at) = digits_from(rest, point, mantissa);
@@ -186,8 +196,8 @@ fn any(rest: &[u8]) -> Option<(f64, usize)> {
             at = end;
             next = *rest.get(at)?;
         }
-        if next != b'\n' {
-            return special(rest);
+        if next != END {
+            return special(rest).filter(|_| END == b'\n');
         }
     }
     if digits == 0 {

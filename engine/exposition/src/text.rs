@@ -153,6 +153,14 @@ pub(super) fn series(input: &Input<'_>, at: usize) -> Result<(usize, usize), Sto
 /// Reads value and timestamp from `at` on, to the end of the line.
 pub(super) fn value<'a>(input: &Input<'a>, at: usize) -> Result<ValueLine<'a>, Stop> {
     let token = &input.bytes[at.min(input.bytes.len())..];
+    if let Some((value, timestamp_ms, len)) = number::stamped(token) {
+        return Ok(ValueLine {
+            value,
+            timestamp_ms: Some(timestamp_ms),
+            exemplar: None,
+            len: at + len,
+        });
+    }
     let length = token
         .iter()
         .position(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'{' | 0))

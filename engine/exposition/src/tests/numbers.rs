@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use crate::fuzz::plain;
 use crate::number::{NumberError, bound, float};
+use crate::{Dialect, value_line};
 
 #[test]
 fn go_grammar() {
@@ -137,6 +138,21 @@ proptest! {
     fn integers_read_as_std_does(value: i64) {
         same_as_std(&value.to_string());
         same_as_std(&(value >> 20).to_string());
+    }
+
+    /// After a tab, a timestamp takes the slow path.
+    #[test]
+    fn a_timestamp_reads_the_same_after_a_space_and_a_tab(
+        value in "-?[0-9]{0,20}(\\.[0-9]{0,9})?(e[+-]?[0-9]{0,3})?|NaN\n?|[+-]Inf",
+        timestamp in "[-+ ]?[0-9]{0,20}[ .x]?\n?[0-9a]{0,9}",
+        last: bool,
+    ) {
+        let [fast, slow] = [' ', '\t'].map(|blank| {
+            let text = format!("{value}{blank}{timestamp}");
+            let line = value_line(Dialect::Text, text.as_bytes(), last).ok()?;
+            Some(line.map(|line| (line.value.to_bits(), line.timestamp_ms, line.len)))
+        });
+        prop_assert_eq!(fast, slow);
     }
 
     /// Whatever the fast path accepts, the slow path accepts too.
