@@ -285,7 +285,9 @@ impl<S: Output> Writer<S> {
             return positions.end;
         }
         // A run that has no pack yet gets one only if the next requests are not the library's.
-        self.searched += if can_pack { 0 } else { positions.len() };
+        if !can_pack && !is_mostly_stamped(encoder.scrape) {
+            self.searched += positions.len();
+        }
         self.dictionary.flush(&mut self.sink);
         encoder.run(self.search.input(), block, first, positions, room)
     }
@@ -357,4 +359,12 @@ impl<S: Output> Writer<S> {
         }
         Some(())
     }
+}
+
+/// Whether most samples have a timestamp of their own, or were rejected for it, as with cAdvisor.
+/// Such scrapes are always searched. If they counted, a cluster's other scrapes would go to the
+/// library with them.
+fn is_mostly_stamped(scrape: &Scrape) -> bool {
+    let sides = scrape.sides.as_deref();
+    2 * sides.map_or(0, |sides| sides.timestamps.len() + sides.skipped.len()) > scrape.values.len()
 }

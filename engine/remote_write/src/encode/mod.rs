@@ -342,7 +342,7 @@ impl Writer<'_> {
         let mut timestamps = tail_from(&sides.timestamps, from, |side| side.index);
         let mut histograms = tail_from(&sides.histograms, from, |side| side.index);
         let mut exemplars = tail_from(&sides.exemplars, from, |side| side.index);
-        let mut tail = Vec::new();
+        let (mut tail, mut stamp) = (Vec::new(), self.stamp.clone());
         for (offset, value) in values.iter().enumerate() {
             let position = from + offset as u32;
             let skip = take(&mut skipped, position, |index| *index).is_some();
@@ -374,7 +374,10 @@ impl Writer<'_> {
                     self.counts.histograms += 1;
                 }
                 None => {
-                    tail.extend_from_slice(Stamp::new(timestamp_ms).with(value.to_bits()));
+                    if stamp.timestamp_ms != timestamp_ms {
+                        stamp = Stamp::new(timestamp_ms);
+                    }
+                    tail.extend_from_slice(stamp.with(value.to_bits()));
                 }
             }
             if self.options.exemplars {

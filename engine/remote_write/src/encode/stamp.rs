@@ -1,6 +1,6 @@
 //! A pre-encoded `Sample` message with a scrape's timestamp, into which each value is patched.
 
-use super::wire::{TAG_SAMPLES, put_varint};
+use super::wire::{TAG_SAMPLES, varint_len};
 
 /// An encoded `samples` field with a replaceable value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
 #[derive(Debug, Clone, Default)]
@@ -16,17 +16,17 @@ impl Stamp {
     pub(crate) const VALUE: std::ops::Range<usize> = 3..11;
 
     pub(crate) fn new(timestamp_ms: i64) -> Self {
-        let mut timestamp = Vec::with_capacity(10);
-        put_varint(&mut timestamp, timestamp_ms as u64);
+        let len = 12 + varint_len(timestamp_ms as u64);
         let mut bytes = [0; 32];
-        bytes[0] = TAG_SAMPLES;
-        bytes[1] = (10 + timestamp.len()) as u8;
-        bytes[2] = 0x09;
+        bytes[..3].copy_from_slice(&[TAG_SAMPLES, len as u8 - 2, 0x09]);
         bytes[11] = 0x10;
-        bytes[12..12 + timestamp.len()].copy_from_slice(&timestamp);
+        for (index, byte) in bytes[12..len].iter_mut().enumerate() {
+            *byte = (timestamp_ms as u64 >> (7 * index)) as u8 | 0x80;
+        }
+        bytes[len - 1] &= 0x7f;
         Self {
             bytes,
-            len: 12 + timestamp.len(),
+            len,
             timestamp_ms,
         }
     }

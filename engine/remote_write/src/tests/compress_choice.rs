@@ -6,7 +6,7 @@ use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncom
 use crate::compress::template::Template;
 use crate::encode::{Options, TargetLabels};
 use ringscrape_wal::definition::Prefer;
-use ringscrape_wal::scrape::Scrape;
+use ringscrape_wal::scrape::{Scrape, SideTimestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 fn random(seed: u64) -> u64 {
@@ -91,6 +91,24 @@ fn hosts_that_share_nothing_go_to_the_library_until_others_come() {
     }
     let alike = Vec::from_iter((0..60).map(|key| host(key, "eu")));
     assert_is_own(send(&mut batch, &alike));
+}
+
+#[test]
+fn hosts_with_timestamps_do_not_take_the_others_to_the_library() {
+    let mut scrapes = Vec::from_iter((0..60).map(|key| host(key, "eu")));
+    for scrape in scrapes.iter_mut().step_by(2) {
+        let side = |index: u32| SideTimestamp {
+            index,
+            timestamp_ms: scrape.timestamp_ms - i64::from(index / 50),
+        };
+        let timestamps = Vec::from_iter((0..scrape.layout.len).map(side));
+        scrape.sides.get_or_insert_default().timestamps = timestamps;
+    }
+    let mut batch = Batch::default();
+    send(&mut batch, &scrapes);
+    for scrapes in scrapes.chunks(5) {
+        assert_is_own(send(&mut batch, scrapes));
+    }
 }
 
 #[test]
