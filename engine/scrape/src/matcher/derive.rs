@@ -205,6 +205,7 @@ impl Derivation {
             rejects: rejects.into(),
             blocks: Box::new([Arc::new(wal)]),
             places: Box::default(),
+            is_rarely_read: false,
             usage: Usage::default(),
         }
     }

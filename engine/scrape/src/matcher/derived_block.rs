@@ -37,6 +37,9 @@ pub(crate) struct DerivedBlock {
     /// If the `regroup` module has sorted the series by object (such as a pod), holds for each
     /// series an index into `blocks` and the series' index in that block. Otherwise empty.
     pub(super) places: Box<[(u16, u16)]>,
+    /// Whether the series are among many that `regroup` has sorted. Remote write encodes those in
+    /// advance, and then does not read their labels.
+    pub(super) is_rarely_read: bool,
     pub(super) usage: Usage,
     /// For each line of the text block, how many earlier lines relabelling kept, followed by the
     /// total. `None` if all are kept.
@@ -90,16 +93,6 @@ impl DerivedBlock {
     #[inline]
     pub(super) fn ids_of(&self, from: u32, to: u32) -> &[u32] {
         &self.ids[self.kept_before(from) as usize..self.kept_before(to) as usize]
-    }
-
-    /// Whether to compress the labels for speed or for size. Blocks whose series were sorted by
-    /// object (see `regroup`) are large enough to be pre-encoded for remote write requests, so they
-    /// favour size.
-    pub(super) fn prefer(&self) -> wal::Prefer {
-        match self.places.is_empty() {
-            true => wal::Prefer::Speed,
-            false => wal::Prefer::Size,
-        }
     }
 
     /// Whether relabelling kept every line.

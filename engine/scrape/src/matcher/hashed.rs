@@ -2,13 +2,14 @@
 //!
 //! A block that few targets use would hold each series twice, as exposed text and as labels.
 //! So its lines are matched by a keyed hash instead, and rebuilt from their labels when the text is
-//! needed. Lines that cannot be rebuilt keep their text. Each comment is kept once for all blocks.
+//! needed. Lines that cannot be rebuilt are compressed. Each comment is kept once for all blocks.
 
 use super::RC_BYTES;
 use super::derived_block::DerivedBlock;
 use super::interner::Interner;
 use super::lines::Lines;
 use super::template::{Label, constant_labels};
+use super::verbatim::{Verbatim, VerbatimBuilder};
 use ringscrape_exposition::{self as exposition, Dialect};
 use std::rc::Rc;
 
@@ -16,9 +17,6 @@ use std::rc::Rc;
 const ORDERS_MAX: usize = 250;
 /// A value in `Syntax::orders` meaning that the line's text is stored verbatim.
 const KEPT: u8 = u8::MAX;
-/// A flag in `Order::labels` meaning that normalisation appended `.0` to the label's value, as in
-/// `le="1.0"` for an exposed `le="1"`.
-const SHORT: u8 = 0x80;
 
 /// The lines of a block, in a form from which their text can be rebuilt.
 #[derive(Debug)]
@@ -38,19 +36,7 @@ struct Syntax {
     order_table: Box<[Rc<Order>]>,
     /// The sample lines that follow comments, in ascending order, each with those comments.
     comments: Box<[(u32, Comments)]>,
-    /// The lines that are stored verbatim from their name to their value, in ascending order.
-    stored: Box<[Stored]>,
-    bytes: Box<[u8]>,
-}
-
-/// The text of one sample line that is stored verbatim.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Stored {
-    entry: u32,
-    /// The exclusive end offset in `Syntax::bytes`.
-    end: u32,
-    /// The length of the name and labels.
-    series_len: u32,
+    verbatim: Verbatim,
 }
 
 /// All text before a sample line's name.
@@ -76,15 +62,37 @@ impl Syntaxes {
         let (comments, orders) = (&self.comments, &self.orders);
         self.syntaxes.memory_bytes(Syntax::memory_bytes)
             + comments.memory_bytes(|text| RC_BYTES + size_of_val(text) + text.len())
-            + orders.memory_bytes(|order| RC_BYTES + size_of_val(order) + order.labels.capacity())
+            + orders.memory_bytes(Order::memory_bytes)
     }
 }
 
-/// The order in which a line's labels were exposed, as indices into their sorted list.
+/// A line's labels in the order in which they were exposed.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Order {
-    labels: Vec<u8>,
+    labels: Box<[Exposed]>,
     trailing_comma: bool,
+}
+
+/// How to write one exposed label. A number is an index into the series' sorted labels.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Exposed {
+    Same(u8),
+    /// Normalisation appended `.0` to the value, as in `le="1.0"` for an exposed `le="1"`.
+    Short(u8),
+    /// The label had this name, as `exported_pod` was `pod`.
+    Renamed(u8, Box<str>),
+    /// The label with this name had no value, so the series lacks it.
+    Empty(Box<str>),
+}
+
+impl Order {
+    fn memory_bytes(&self) -> usize {
+        let names = self.labels.iter().map(|label| match label {
+            Exposed::Same(_) | Exposed::Short(_) => 0,
+            Exposed::Renamed(_, name) | Exposed::Empty(name) => name.len(),
+        });
+        RC_BYTES + size_of::<Self>() + size_of_val(&*self.labels) + names.sum::<usize>()
+    }
 }
 
 impl Hashed {
@@ -100,7 +108,7 @@ impl Hashed {
     ) -> Option<Self> {
         let count = lines.ends.len();
         let (mut lens, mut orders) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        let (mut commented, mut stored, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut commented, mut verbatim) = (Vec::new(), VerbatimBuilder::default());
         let mut table: Vec<Order> = Vec::new();
         let (mut encoded, mut again) = (Vec::new(), Vec::new());
         for entry in 0..count as u32 {
@@ -138,16 +146,12 @@ impl Hashed {
                 commented.push((entry, &prefix[..start as usize]));
             }
             if known.is_none() {
-                bytes.extend_from_slice(&prefix[start as usize..]);
-                stored.push(Stored {
-                    entry,
-                    end: bytes.len() as u32,
-                    series_len: end - start,
-                });
+                verbatim.push(entry, &prefix[start as usize..], end - start);
             }
             orders.push(known.map_or(KEPT, |known| known as u8));
         }
-        if bytes.len() > kept_max {
+        let verbatim = verbatim.finish();
+        if verbatim.text_bytes() > kept_max {
             return None;
         }
         let intern = |&(entry, text): &(u32, &[u8])| (entry, shared.comments.intern(text.into()));
@@ -158,8 +162,7 @@ impl Hashed {
                 .drain(..)
                 .map(|order| shared.orders.intern(order))
                 .collect(),
-            stored: stored.into(),
-            bytes: bytes.as_slice().into(),
+            verbatim,
         };
         Some(Self {
             lens: lens.into(),
@@ -174,11 +177,8 @@ impl Hashed {
         let (base, syntax) = (out.len(), &*self.syntax);
         out.extend_from_slice(self.comments(entry));
         let start = (out.len() - base) as u32;
-        if let Ok(place) = syntax.stored.binary_search_by_key(&entry, |own| own.entry) {
-            let stored = &syntax.stored[place];
-            let from = place.checked_sub(1).map_or(0, |at| syntax.stored[at].end);
-            out.extend_from_slice(&syntax.bytes[from as usize..stored.end as usize]);
-            return (start, start + stored.series_len);
+        if let Some(series_len) = syntax.verbatim.append(entry, out) {
+            return (start, start + series_len);
         }
         let order = usize::from(syntax.orders[entry as usize]);
         if let Some(order) = syntax.order_table.get(order) {
@@ -226,9 +226,8 @@ impl Syntax {
     fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + self.orders.len()
-            + self.bytes.len()
+            + self.verbatim.memory_bytes()
             + size_of_val(&*self.comments)
-            + size_of_val(&*self.stored)
             + size_of_val(&*self.order_table)
     }
 }
@@ -252,37 +251,49 @@ fn own_labels<'a>(derived: &DerivedBlock, entry: u32, encoded: &'a mut Vec<u8>) 
 
 /// Determines the order in which the text `series` lists its labels.
 fn order_of(dialect: Dialect, series: &[u8], labels: &[Label<'_>]) -> Option<Order> {
-    let mut order = Order {
-        labels: Vec::new(),
-        trailing_comma: series.ends_with(b",}"),
-    };
-    for label in exposition::exposed_labels(dialect, series) {
-        if label.name == "__name__" {
-            continue;
-        }
-        let place = labels
-            .iter()
-            .position(|(name, value)| *name == label.name.as_bytes() && !value.is_empty())?;
-        let short = labels[place].1 != label.value.as_bytes();
-        let place = u8::try_from(place).ok().filter(|place| *place < SHORT)?;
-        order.labels.push(place | if short { SHORT } else { 0 });
+    if labels.is_empty() {
+        return None;
     }
-    Some(order)
+    let place = |is: &dyn Fn(&Label<'_>) -> bool| u8::try_from(labels.iter().position(is)?).ok();
+    let exposed = exposition::exposed_labels(dialect, series);
+    let exposed = exposed.iter().filter(|label| label.name != "__name__");
+    let found = exposed.map(|label| {
+        let (name, value) = (label.name.as_bytes(), label.value.as_bytes());
+        if value.is_empty() {
+            return Some(Exposed::Empty((*label.name).into()));
+        }
+        let short = || place(&|own| own.0 == name && own.1.strip_suffix(b".0") == Some(value));
+        let renamed = || {
+            Some(Exposed::Renamed(
+                place(&|own| own.1 == value)?,
+                (*label.name).into(),
+            ))
+        };
+        (place(&|own| *own == (name, value)).map(Exposed::Same))
+            .or_else(|| short().map(Exposed::Short))
+            .or_else(renamed)
+    });
+    Some(Order {
+        labels: found.collect::<Option<_>>()?,
+        trailing_comma: series.ends_with(b",}"),
+    })
 }
 
 /// Rebuilds a series' text from its labels, followed by a space.
 fn write_series(order: &Order, labels: &[Label<'_>], out: &mut Vec<u8>) -> Option<()> {
     let (_, metric) = labels.iter().find(|(name, _)| *name == b"__name__")?;
     out.extend_from_slice(metric);
-    for (number, place) in order.labels.iter().enumerate() {
-        let (name, value) = labels.get(usize::from(place & !SHORT))?;
+    let label = |place: &u8| labels.get(usize::from(*place));
+    for (number, exposed) in order.labels.iter().enumerate() {
+        let (name, mut value) = match exposed {
+            Exposed::Same(place) => *label(place)?,
+            Exposed::Short(place) => (label(place)?.0, label(place)?.1.strip_suffix(b".0")?),
+            Exposed::Renamed(place, name) => (name.as_bytes(), label(place)?.1),
+            Exposed::Empty(name) => (name.as_bytes(), &[][..]),
+        };
         out.push(if number == 0 { b'{' } else { b',' });
         out.extend_from_slice(name);
         out.extend_from_slice(b"=\"");
-        let mut value = match place & SHORT {
-            0 => *value,
-            _ => value.strip_suffix(b".0")?,
-        };
         while let Some(at) = memchr::memchr3(b'\n', b'"', b'\\', value) {
             out.extend_from_slice(&value[..at]);
             out.extend([b'\\', if value[at] == b'\n' { b'n' } else { value[at] }]);

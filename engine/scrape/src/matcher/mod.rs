@@ -49,6 +49,7 @@ mod tables;
 pub(crate) mod template;
 mod text_block;
 mod usage;
+mod verbatim;
 mod walk;
 
 pub(crate) use derive::{Derivation, SeriesRules};

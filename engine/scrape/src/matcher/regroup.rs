@@ -5,6 +5,9 @@
 //! thousand lines. That is too far apart for the compression of a block or a request to exploit.
 //! With each object's series adjacent, the labels that name the object are stored only once in
 //! memory, in the log and in requests.
+//!
+//! A smaller body is reordered if its objects have very long names, as cAdvisor's containers do.
+//! Otherwise the block of each family would hold all of those names.
 
 use super::derived_block::DerivedBlock;
 use super::template::{BlockBuilder, Label, constant_labels};
@@ -16,6 +19,12 @@ use std::sync::Arc;
 
 /// A block is closed once it holds this many bytes of labels.
 const BLOCK_BYTES_SOFT: usize = 1 << 20;
+/// Whatever `Regrouping` says, this many new series are regrouped if that saves
+/// `LONG_GAIN_MIN` bytes per series of label values that several blocks have.
+const LONG_SERIES_MIN: u32 = 500;
+const LONG_GAIN_MIN: i64 = 48;
+/// Lines that are shorter on average seldom save that much, and are not examined.
+const LONG_LINE_BYTES: usize = 192;
 
 /// The thresholds that decide when and how series are reordered by the object (such as a pod) that
 /// they describe.
@@ -45,6 +54,17 @@ impl Default for Regrouping {
 }
 
 impl Regrouping {
+    /// Whether so many new lines may be regrouped, if they are long.
+    pub(super) fn may_take(self, lines: u32) -> bool {
+        lines >= self.series_min.min(LONG_SERIES_MIN)
+    }
+
+    /// Whether the series of these blocks are worth examining.
+    pub(super) fn takes(self, texts: &[&Rc<TextBlock>]) -> bool {
+        let lines = texts.iter().map(|text| text.len()).sum();
+        lines >= self.series_min || (self.may_take(lines) && are_long(texts))
+    }
+
     /// Moves the series of `derived`, the relabelled form of `texts`, into new blocks grouped by
     /// object (such as a pod), if that saves enough.
     pub(super) fn apply(self, texts: &[&Rc<TextBlock>], derived: &mut [DerivedBlock]) {
@@ -59,7 +79,7 @@ impl Regrouping {
                 origins.push((source, kept));
             }
         }
-        let Some(order) = self.order(&series) else {
+        let Some((order, is_large)) = self.order(texts, &series, &origins) else {
             return;
         };
 
@@ -93,42 +113,41 @@ impl Regrouping {
                 .iter()
                 .map(|&(block, entry)| (index(block), entry))
                 .collect();
+            own.is_rarely_read = is_large;
             own.blocks = used.iter().map(|block| blocks[*block].clone()).collect();
         }
     }
 
-    /// Returns the series indices in their new order, or `None` if reordering saves too little.
-    /// Series are grouped by the value of the label that has the most bytes repeating too far apart
-    /// to be compressed (see `far_bytes`).
-    fn order(self, series: &[&[u8]]) -> Option<Vec<u32>> {
+    /// Returns the series indices in their new order and whether that is the order of a large body,
+    /// or `None` if reordering saves too little. `origins` has the index in `texts` of each series.
+    fn order(
+        self,
+        texts: &[&Rc<TextBlock>],
+        series: &[&[u8]],
+        origins: &[(usize, u32)],
+    ) -> Option<(Vec<u32>, bool)> {
         let table = LabelTable::new(series);
-        let mut order: Vec<u32> = (0..series.len() as u32).collect();
-        let costs = table.far_bytes(&order, self.near);
-        let cost = |label: &u32| costs[table.labels[*label as usize].0];
-        // Group the series by the object, such as a pod, that they describe. It is named by the
-        // label that compresses worst. Objects are sorted by their first series, and series without
-        // an object come last.
-        let (mut objects, mut by_label) = (Vec::<Vec<u32>>::new(), AHashMap::new());
-        let mut others = Vec::new();
-        for number in order.drain(..) {
-            let key = table.of(number).iter().copied().max_by_key(cost);
-            let Some(key) = key.filter(|key| cost(key) > 0) else {
-                others.push(number);
-                continue;
-            };
-            let object = *by_label.entry(key).or_insert_with(|| {
-                objects.push(Vec::new());
-                objects.len() - 1
-            });
-            objects[object].push(number);
+        let is_large = texts.iter().map(|text| text.len()).sum::<u32>() >= self.series_min;
+        let is_far = |a: u32, b: u32| b - a > self.near;
+        if is_large && let Some(order) = table.order(series, [&is_far, &is_far], self.gain_min) {
+            return Some((order, true));
         }
-        // Similar objects, such as the pods of one deployment, become neighbours.
-        objects.sort_unstable_by_key(|object| series[object[0] as usize]);
-        order.extend(objects.iter().flatten().chain(&others));
-        let after = table.far_bytes(&order, self.near);
-        let gain = costs.iter().sum::<i64>() - after.iter().sum::<i64>();
-        (gain >= self.gain_min * series.len() as i64).then_some(order)
+        let block_len = u32::from(self.block_len);
+        let were_apart = |a: u32, b: u32| origins[a as usize].0 != origins[b as usize].0;
+        let are_apart = |a: u32, b: u32| a / block_len != b / block_len;
+        if !are_long(texts) {
+            return None;
+        }
+        let order = table.order(series, [&were_apart, &are_apart], LONG_GAIN_MIN)?;
+        Some((order, false))
     }
+}
+
+fn are_long(texts: &[&Rc<TextBlock>]) -> bool {
+    let lens = texts
+        .iter()
+        .flat_map(|text| (0..text.len()).map(|entry| text.prefix_len(entry)));
+    lens.clone().sum::<usize>() >= LONG_LINE_BYTES * lens.count()
 }
 
 /// Copies a text block's metric metadata to each regrouped block that received one of its lines
@@ -154,6 +173,9 @@ fn copy_families(
         }
     }
 }
+
+/// Whether the series at the second place cannot share a label with that at the first, earlier one.
+type IsFar<'a> = &'a dyn Fn(u32, u32) -> bool;
 
 /// Series as lists of interned label ids.
 struct LabelTable {
@@ -191,15 +213,50 @@ impl LabelTable {
         &self.lists[self.starts[series as usize]..self.starts[series as usize + 1]]
     }
 
-    /// For each label name, sums the bytes of values that repeat more than `near` series after
-    /// their previous occurrence.
-    fn far_bytes(&self, order: &[u32], near: u32) -> Vec<i64> {
+    /// Groups the series by the value of the label that has the most `far_bytes`, if that saves
+    /// `gain_min` of them per series. What is far may differ between the old and the new order.
+    fn order(
+        &self,
+        series: &[&[u8]],
+        [was_far, is_far]: [IsFar<'_>; 2],
+        gain_min: i64,
+    ) -> Option<Vec<u32>> {
+        let mut order: Vec<u32> = (0..series.len() as u32).collect();
+        let costs = self.far_bytes(&order, was_far);
+        let cost = |label: &u32| costs[self.labels[*label as usize].0];
+        // Group the series by the object, such as a pod, that they describe. It is named by the
+        // label that compresses worst. Objects are sorted by their first series, and series without
+        // an object come last.
+        let (mut objects, mut by_label) = (Vec::<Vec<u32>>::new(), AHashMap::new());
+        let mut others = Vec::new();
+        for number in order.drain(..) {
+            let key = self.of(number).iter().copied().max_by_key(cost);
+            let Some(key) = key.filter(|key| cost(key) > 0) else {
+                others.push(number);
+                continue;
+            };
+            let object = *by_label.entry(key).or_insert_with(|| {
+                objects.push(Vec::new());
+                objects.len() - 1
+            });
+            objects[object].push(number);
+        }
+        // Similar objects, such as the pods of one deployment, become neighbours.
+        objects.sort_unstable_by_key(|object| series[object[0] as usize]);
+        order.extend(objects.iter().flatten().chain(&others));
+        let after = self.far_bytes(&order, is_far);
+        let gain = costs.iter().sum::<i64>() - after.iter().sum::<i64>();
+        (gain >= gain_min * series.len() as i64).then_some(order)
+    }
+
+    /// For each label name, sums the bytes of values that are far from their previous occurrence.
+    fn far_bytes(&self, order: &[u32], is_far: IsFar<'_>) -> Vec<i64> {
         let mut bytes = vec![0; self.names];
         let mut previous = vec![None; self.labels.len()];
         for (series, place) in order.iter().zip(0_u32..) {
             for &label in self.of(*series) {
                 let before = previous[label as usize].replace(place);
-                if before.is_some_and(|before| place - before > near) {
+                if before.is_some_and(|before| is_far(before, place)) {
                     let (name, len) = self.labels[label as usize];
                     bytes[name] += len;
                 }

@@ -5,7 +5,7 @@ use super::RC_BYTES;
 use super::tables::{LARGE_SERIES_MIN, RECENT_MAX, Tables};
 use super::usage::Verdict;
 use super::{Layout, Scratch, TextRun};
-use ringscrape_wal::definition::{Block, Family, Id, StoredLabels};
+use ringscrape_wal::definition::{Block, Family, Id, Prefer, StoredLabels};
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
@@ -85,7 +85,8 @@ impl Tables {
                     Verdict::Compact | Verdict::Leave => {}
                 }
                 if run.derived.usage.take(lens) == Verdict::Compact {
-                    self.labels_to_compress.push(Rc::downgrade(&run.pair));
+                    self.labels_to_compress
+                        .push((Rc::downgrade(&run.pair), prefer(layout, run)));
                 }
             }
         }
@@ -123,20 +124,22 @@ impl Tables {
         }
         let recent = self.recent();
         let recent = recent.borrow();
-        let runs = match recent.first() {
-            _ if is_large => &layout.runs,
+        let layout = match recent.first() {
+            _ if is_large => layout,
             // No other target shares the layout if it has exactly three references: from
             // `self.layouts`, from `recent` and from its own target.
-            Some(oldest) if recent.len() == RECENT_MAX && Rc::strong_count(oldest) == 3 => {
-                &oldest.runs
-            }
+            Some(oldest) if recent.len() == RECENT_MAX && Rc::strong_count(oldest) == 3 => oldest,
             _ => return,
         };
-        for run in runs.iter().filter(|run| !run.block.usage.was_common()) {
+        for run in layout
+            .runs
+            .iter()
+            .filter(|run| !run.block.usage.was_common())
+        {
             // No other layout shares the text block if it and its pair have two references each:
             // one from these tables, and one from the pair or from `run`.
             if is_large || Rc::strong_count(&run.block) + Rc::strong_count(&run.pair) == 4 {
-                self.compact_soon(run);
+                self.compact_soon(layout, run);
             }
         }
     }
@@ -159,14 +162,15 @@ impl Tables {
         for run in &new.runs {
             if run.block.id > newest {
                 newest = run.block.id;
-                self.compact_soon(run);
+                self.compact_soon(new, run);
             }
         }
     }
 
-    fn compact_soon(&mut self, run: &TextRun) {
+    fn compact_soon(&mut self, layout: &Layout, run: &TextRun) {
         self.texts_to_drop.push(Rc::downgrade(&run.pair));
-        self.labels_to_compress.push(Rc::downgrade(&run.pair));
+        self.labels_to_compress
+            .push((Rc::downgrade(&run.pair), prefer(layout, run)));
     }
 
     /// Frees the spare buffers for new lines, which have the size that the largest first scrape
@@ -202,14 +206,14 @@ impl Tables {
             }
         }
         while left > 0
-            && let Some(pair) = self.labels_to_compress.pop()
+            && let Some((pair, prefer)) = self.labels_to_compress.pop()
         {
             let Some(pair) = pair.upgrade() else {
                 continue;
             };
             for block in &pair.derived.blocks {
                 let is_new = !block.labels.is_compressed();
-                let freed = block.labels.compress(pair.derived.prefer());
+                let freed = block.labels.compress(prefer);
                 if is_new && freed > 0 {
                     self.bytes_freed += freed;
                     left = left.saturating_sub(block.labels.count() as usize);
@@ -226,15 +230,12 @@ impl Tables {
     /// Compacts all blocks, shared or not.
     #[cfg(test)]
     pub(crate) fn compact_all(&mut self) {
-        for run in self
-            .layouts
-            .values()
-            .flatten()
-            .flat_map(|layout| &layout.runs)
-        {
-            run.block.drop_any_text(&run.derived, &mut self.syntaxes);
-            for block in &run.derived.blocks {
-                block.labels.compress(run.derived.prefer());
+        for layout in self.layouts.values().flatten() {
+            for run in &layout.runs {
+                run.block.drop_any_text(&run.derived, &mut self.syntaxes);
+                for block in &run.derived.blocks {
+                    block.labels.compress(prefer(layout, run));
+                }
             }
         }
     }
@@ -270,6 +271,14 @@ impl Tables {
         }
         memory.scratch_bytes = self.scratch.iter().map(Scratch::memory_bytes).sum();
         memory
+    }
+}
+
+/// Samples with timestamps of their own cannot be encoded in advance.
+fn prefer(layout: &Layout, run: &TextRun) -> Prefer {
+    match !run.derived.is_rarely_read || layout.stamped.len() > layout.len() as usize / 2 {
+        true => Prefer::Speed,
+        false => Prefer::Size,
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Tables {
     /// Unshared blocks whose text is to be dropped. The next field lists blocks whose labels are to
     /// be compressed.
     pub(super) texts_to_drop: Vec<Weak<BlockPair>>,
-    pub(super) labels_to_compress: Vec<Weak<BlockPair>>,
+    pub(super) labels_to_compress: Vec<(Weak<BlockPair>, wal::Prefer)>,
     /// Bytes of text, labels and large buffers that were freed since `take_bytes_freed`.
     pub(super) bytes_freed: usize,
 }
@@ -180,7 +180,7 @@ impl Tables {
         let mut runs: Vec<TextRun> = Vec::with_capacity(old_runs + segments.len() + blocks.len());
         let derive = |block: &Rc<TextBlock>| derivation.pair(block, &self.hasher);
         let known = old.is_some_and(|old| old.derivation.id == derivation.id);
-        if !known || fresh_len >= self.regrouping.series_min {
+        if !known || self.regrouping.may_take(fresh_len) {
             let old = old.filter(|_| !known).into_iter().flat_map(|old| &old.runs);
             let texts = old
                 .map(|run| &run.block)
@@ -237,7 +237,7 @@ impl Tables {
         let mut seen = ahash::AHashSet::new();
         let is_known = |id: &Id| derivation.blocks.borrow().contains_key(id);
         texts.retain(|text| !is_known(&text.id) && seen.insert(text.id));
-        if texts.iter().map(|text| text.len()).sum::<u32>() < self.regrouping.series_min {
+        if !self.regrouping.takes(&texts) {
             return;
         }
         let derived = texts

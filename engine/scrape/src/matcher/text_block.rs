@@ -95,8 +95,7 @@ impl TextBlock {
         matches!(*self.form.borrow(), Form::Hashed(_))
     }
 
-    /// Drops the text if most series can be rebuilt from the labels in `derived`. Returns the bytes
-    /// freed.
+    /// Drops the text if that halves it, given the labels in `derived`. Returns the bytes freed.
     pub(super) fn drop_text(&self, derived: &Rc<DerivedBlock>, syntaxes: &mut Syntaxes) -> usize {
         if !self.may_drop_text() {
             return 0;
