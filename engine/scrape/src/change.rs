@@ -109,13 +109,25 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// The ranges of lines in the new layout that must be compared with old ones by labels, in
-    /// ascending order.
-    fn unclear(&self) -> Vec<(u32, u32)> {
-        match self.by_labels {
+    /// The series that are in both bodies although their text does not tell, each as the indices of
+    /// its first old and its first new sample line.
+    pub(super) fn found_by_labels(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
+        let unclear = match self.by_labels {
             true => vec![(0, self.new.len())],
             false => self.new_ranges().collect(),
-        }
+        };
+        let lines = unclear.into_iter().flat_map(|(from, to)| from..to);
+        lines.filter_map(|raw| Some((self.old_series(raw)?, self.new.canonical(raw))))
+    }
+
+    /// Whether both bodies have the same lines in the same places.
+    pub(super) fn is_empty(&self) -> bool {
+        let whole = Segment {
+            at: 0,
+            len: self.new.len(),
+            source: Source::Old(0),
+        };
+        self.old.is_some_and(|old| old.id() == self.new.id()) && *self.segments == [whole]
     }
 
     /// The index of the first old sample line that has the same series as line `raw` of the new
@@ -154,14 +166,10 @@ impl<'a> Change<'a> {
                 }
             }
         }
-        for (from, to) in self.unclear() {
-            for raw in from..to {
-                let value = self.old_series(raw).and_then(|old| known.get(&old));
-                if let Some(&value) = value {
-                    carried.insert(self.new.canonical(raw), value);
-                }
-            }
-        }
+        carried.extend(
+            self.found_by_labels()
+                .filter_map(|(old, new)| Some((new, *known.get(&old)?))),
+        );
         carried
     }
 

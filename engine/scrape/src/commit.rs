@@ -24,7 +24,7 @@ pub(super) fn commit(
     mut stats: Stats,
 ) -> Outcome {
     let len = layout.len();
-    let mut judged = timestamps::judge(change, state, &scratch.stamps, len, report);
+    let mut judged = timestamps::judge(change, state, scratch, len, report);
     let added = series_added::count(change, state, len, len, &judged.rejected);
     let track_stamped = state.rules.track_timestamps_staleness;
     let before = change.old.map(|old| Tracking {
@@ -36,7 +36,7 @@ pub(super) fn commit(
     let now = Tracking {
         layout,
         to: len,
-        except: &judged.rejected,
+        except: &judged.untracked,
         stamped: track_stamped,
     };
     let stale = staleness::ended_series(
@@ -60,8 +60,8 @@ pub(super) fn commit(
             .carry(&stale.raw.iter().filter_map(canonical).collect())
             .into_keys()
         {
-            let last_ms = times.entry(series).or_insert(report.timestamp_ms);
-            *last_ms = report.timestamp_ms.max(*last_ms);
+            let last_ms = times.get(series).unwrap_or(report.timestamp_ms);
+            times.set(series, last_ms.max(report.timestamp_ms));
         }
     }
     state.rare.exemplars = change.carry(&state.rare.exemplars);
@@ -73,7 +73,7 @@ pub(super) fn commit(
     state.layout = Some(layout.clone());
     state.tracked_to = len;
     state.tracked_stamped = track_stamped;
-    state.rare.untracked = judged.rejected;
+    state.rare.untracked = judged.untracked;
     state.rare.counts_as_added = added.counts_as_added;
     state.patched = false;
     state.rare.restored.clear();

@@ -16,6 +16,8 @@
 //! 4. An automatic series that the target exposes itself is not written a second time at the same
 //!    timestamp, and gets no staleness marker as long as the target is scraped.
 //! 5. A repeated line is a duplicate even if the first one was dropped for its timestamp.
+//! 6. A sample with the explicit timestamp and the value of its series' last one is dropped, but
+//!    keeps the series from going stale, as in a Prometheus server. Its agent writes a marker.
 //!
 //! Fetching, splitting a body into windows, scheduling and writing the log happen in other crates.
 
@@ -30,6 +32,7 @@ mod excess;
 mod exemplars;
 pub mod fuzz;
 mod handover;
+mod last_times;
 mod limits;
 mod line_buffer;
 #[doc(hidden)]

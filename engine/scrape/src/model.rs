@@ -35,6 +35,8 @@ pub struct Model {
     kinds: HashMap<Vec<u8>, FamilyKind>,
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
+    /// The explicit timestamp and the value of the newest sample that has one.
+    last_stamped: HashMap<Labels, (i64, u64)>,
     last_exemplar: HashMap<Labels, Shown>,
     reported: bool,
 }
@@ -57,6 +59,8 @@ struct Pass {
     cache: HashSet<(Vec<u8>, Labels)>,
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
+    /// The explicit timestamp and the value of the newest sample that has one.
+    last_stamped: HashMap<Labels, (i64, u64)>,
     samples: Vec<Sample>,
     exemplars: Vec<ExemplarOf>,
     last_exemplar: HashMap<Labels, Shown>,
@@ -73,6 +77,7 @@ impl Model {
             kinds: HashMap::new(),
             tracked: BTreeSet::new(),
             last_ms: HashMap::new(),
+            last_stamped: HashMap::new(),
             last_exemplar: HashMap::new(),
             reported: false,
         }
@@ -87,6 +92,7 @@ impl Model {
         if !same {
             self.cache.clear();
             self.last_ms.clear();
+            self.last_stamped.clear();
             self.last_exemplar.clear();
         }
         self.rules = rules;
@@ -124,6 +130,7 @@ impl Model {
         }
         let mut pass = Pass {
             last_ms: self.last_ms.clone(),
+            last_stamped: self.last_stamped.clone(),
             last_exemplar: self.last_exemplar.clone(),
             ..Pass::default()
         };
@@ -163,6 +170,7 @@ impl Model {
             for (series, last_ms) in &mut pass.last_ms {
                 *last_ms = (*last_ms).max(self.last_ms.get(series).copied().unwrap_or(i64::MIN));
             }
+            self.last_stamped = pass.last_stamped;
             self.last_ms = pass.last_ms;
             self.last_ms
                 .retain(|series, _| pass.series.contains(series));
@@ -238,6 +246,7 @@ impl Model {
             pass.counted += 1;
             let first_plain = explicit_ms.is_some() || pass.plain.insert(labels.clone());
             let last_ms = pass.last_ms.get(&labels);
+            let sample = (timestamp_ms, piece.value.to_bits());
             if rules.sample_limit > 0 && pass.counted > rules.sample_limit {
                 pass.over_limit = true;
                 rejected = true;
@@ -252,7 +261,15 @@ impl Model {
             } else if last_ms.is_some_and(|&last_ms| timestamp_ms <= last_ms - window_ms) {
                 pass.dropped[1] += 1;
                 rejected = true;
+                let is_repeat = explicit_ms.as_ref() == last_ms
+                    && pass.last_stamped.get(&labels) == Some(&sample);
+                if is_repeat && rules.track_timestamps_staleness {
+                    pass.tracked.insert(labels.clone());
+                }
             } else {
+                if explicit_ms.as_ref() > last_ms {
+                    pass.last_stamped.insert(labels.clone(), sample);
+                }
                 appended = true;
                 let newest_ms = last_ms.map_or(timestamp_ms, |&last_ms| last_ms.max(timestamp_ms));
                 pass.last_ms.insert(labels.clone(), newest_ms);

@@ -1,6 +1,7 @@
 //! The part of a target's state that stays empty while its scrapes succeed and have neither
 //! timestamps nor exemplars. It takes memory only while it is not empty.
 
+use crate::last_times::LastTimes;
 use crate::zero_samples::LastWritten;
 use ringscrape_wal::definition as wal;
 use std::collections::HashMap;
@@ -23,9 +24,7 @@ pub(crate) struct Rare {
     /// `scrape_series_added`. Cleared after the first successful scrape, because `layout` then
     /// holds the known series.
     pub(crate) taken_over: Vec<wal::Run>,
-    /// The last timestamp of each series that has explicit ones, keyed by the index of its first
-    /// sample line.
-    pub(crate) times: HashMap<u32, i64>,
+    pub(crate) times: LastTimes,
     /// The hash or timestamp of each series' last exemplar, keyed by the index of its first sample
     /// line.
     pub(crate) exemplars: HashMap<u32, u64>,

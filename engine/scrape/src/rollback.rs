@@ -68,14 +68,16 @@ pub(super) fn roll_back(
     let limit = state.rules.sample_limit;
     let to = limits::first_beyond(&layout, seen, limit).unwrap_or(seen);
 
-    let mut judged = timestamps::judge(&change, state, &scratch.stamps, to, report);
+    let mut judged = timestamps::judge(&change, state, scratch, to, report);
     if let Some(admitted) = &state.admitted {
         // A series without a place has not been sent and may be refused later, so it must not get
         // a staleness marker.
-        let rejected = &mut judged.rejected;
-        rejected.extend(admitted.lines_without_place(&layout, to, &target, tables.hasher()));
-        rejected.sort_unstable();
-        rejected.dedup();
+        let refused = admitted.lines_without_place(&layout, to, &target, tables.hasher());
+        for lines in [&mut judged.rejected, &mut judged.untracked] {
+            lines.extend(&refused);
+            lines.sort_unstable();
+            lines.dedup();
+        }
     }
     let added = series_added::count(&change, state, seen, to, &judged.rejected);
     let track_stamped = state.rules.track_timestamps_staleness;
@@ -88,7 +90,7 @@ pub(super) fn roll_back(
     let now = Tracking {
         layout: &layout,
         to,
-        except: &judged.rejected,
+        except: &judged.untracked,
         stamped: track_stamped,
     };
     let stale = staleness::ended_series(
@@ -121,11 +123,11 @@ pub(super) fn roll_back(
     if let Some(old) = change.old {
         state.note_markers(old, &stale.raw, report.timestamp_ms);
     }
-    state.rare.times = change.carry(&state.rare.times);
+    state.rare.times = state.rare.times.carried(&change);
     state.rare.exemplars = change.carry(&state.rare.exemplars);
     state.tracked_to = to;
     state.tracked_stamped = track_stamped;
-    state.rare.untracked = judged.rejected;
+    state.rare.untracked = judged.untracked;
     state.rare.counts_as_added = added.counts_as_added;
     state.patched = true;
     state.rare.restored.clear();

@@ -65,7 +65,7 @@ fn reorder(sides: &mut OptionalColumns, order: &[u32]) {
     let place = |index: &mut u32| *index = *order.get(*index as usize).unwrap_or(index);
     for column in [&mut sides.timestamps, &mut sides.start_timestamps] {
         column.iter_mut().for_each(|side| place(&mut side.index));
-        column.sort_unstable_by_key(|side| side.index);
+        sort(column, order.len());
     }
     sides
         .exemplars
@@ -81,6 +81,23 @@ fn reorder(sides: &mut OptionalColumns, order: &[u32]) {
     sides.skipped.sort_unstable();
 }
 
+/// Sorts a column whose indices are distinct and below `len`, in linear time.
+fn sort(column: &mut Vec<SideTimestamp>, len: usize) {
+    if column.is_empty() {
+        return;
+    }
+    let mut by_index = vec![None; len];
+    for side in column.drain(..) {
+        by_index[side.index as usize] = Some(side.timestamp_ms);
+    }
+    column.extend((0..).zip(by_index).filter_map(|(index, time)| {
+        time.map(|timestamp_ms| SideTimestamp {
+            index,
+            timestamp_ms,
+        })
+    }));
+}
+
 fn by_position(layout: &Layout, by_raw: &[(u32, i64)]) -> Vec<SideTimestamp> {
     let mut positions = layout.positions();
     let side = |&(raw, timestamp_ms): &(u32, i64)| {
@@ -89,7 +106,9 @@ fn by_position(layout: &Layout, by_raw: &[(u32, i64)]) -> Vec<SideTimestamp> {
             timestamp_ms,
         })
     };
-    by_raw.iter().filter_map(side).collect()
+    let mut column = Vec::with_capacity(by_raw.len().min(layout.logged().len as usize));
+    column.extend(by_raw.iter().filter_map(side));
+    column
 }
 
 #[allow(clippy::too_many_arguments)]

@@ -5,10 +5,11 @@
 //! changed rule does not by itself make a series stale.
 
 use super::change::{Change, Tracking};
+use super::last_times::LastTimes;
 use crate::matcher::template::write_identity;
 use crate::matcher::{Layout, Source, push_run};
 use ringscrape_wal::definition::{Block, Run, Target};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// A tracked series that may need a staleness marker.
@@ -64,7 +65,7 @@ pub(super) fn ended_series(
     before: Option<&Tracking<'_>>,
     restored: &[Run],
     after: &Tracking<'_>,
-    times: &HashMap<u32, i64>,
+    times: &LastTimes,
     timestamp_ms: i64,
 ) -> Stale {
     let mut candidates = Vec::new();
@@ -85,9 +86,9 @@ pub(super) fn ended_series(
     for (candidate, _) in candidates.iter().zip(&ends).filter(|(_, ends)| **ends) {
         let last_ms = candidate.raw.and_then(|raw| {
             let canonical = change.old.map(|old| old.canonical(raw));
-            canonical.and_then(|raw| times.get(&raw))
+            canonical.and_then(|raw| times.get(raw))
         });
-        if last_ms.is_none_or(|&last_ms| last_ms < timestamp_ms) {
+        if last_ms.is_none_or(|last_ms| last_ms < timestamp_ms) {
             stale.push(candidate);
         }
     }
@@ -194,7 +195,7 @@ pub(super) fn end_all_series(
     restored: &[Run],
     automatic: &Block,
     target: &Target,
-    times: &HashMap<u32, i64>,
+    times: &LastTimes,
     timestamp_ms: i64,
 ) -> Stale {
     let mut stale = Stale::default();
@@ -217,8 +218,8 @@ pub(super) fn end_all_series(
             }
             let canonical = before.layout.canonical(raw);
             if before.layout.collisions.same.is_empty() || seen.insert(canonical) {
-                let last_ms = times.get(&canonical);
-                if last_ms.is_none_or(|&last_ms| last_ms < timestamp_ms) {
+                let last_ms = times.get(canonical);
+                if last_ms.is_none_or(|last_ms| last_ms < timestamp_ms) {
                     let raw = Some(raw);
                     stale.push(&Candidate { raw, block, kept });
                 }
@@ -254,6 +255,10 @@ fn gone<'a>(
     };
     if change.relabelled {
         (0..before.to).for_each(push);
+        return;
+    }
+    if change.is_empty() && (before.to, before.stamped) == (after.to, after.stamped) {
+        after.except.iter().copied().for_each(push);
         return;
     }
     for (from, to) in change.removed() {

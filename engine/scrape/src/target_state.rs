@@ -254,8 +254,8 @@ impl TargetState {
         }
         for &raw in stale {
             let series = layout.canonical(raw);
-            if layout.is_stamped(raw) || self.rare.times.contains_key(&series) {
-                self.rare.times.insert(series, timestamp_ms);
+            if layout.is_stamped(raw) || self.rare.times.get(series).is_some() {
+                self.rare.times.set(series, timestamp_ms);
             }
         }
     }

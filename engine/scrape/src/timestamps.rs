@@ -7,9 +7,10 @@
 //! out-of-order window), scrape/target.go `timeLimitAppender`.
 
 use super::change::Change;
+use super::last_times::LastTimes;
 use super::outcome::Report;
 use super::target_state::TargetState;
-use std::collections::{BTreeSet, HashMap};
+use crate::matcher::Scratch;
 
 /// How far ahead of the wall clock a sample's timestamp may be.
 const AHEAD_MAX_MS: i64 = 10 * 60 * 1000;
@@ -19,6 +20,9 @@ const AHEAD_MAX_MS: i64 = 10 * 60 * 1000;
 pub(super) struct Judged {
     /// The line indices of the rejected samples, in ascending order.
     pub(super) rejected: Vec<u32>,
+    /// Those of them that are not tracked for staleness: all but the ones that repeat the last
+    /// sample of their series (deviation 6 in the crate's documentation).
+    pub(super) untracked: Vec<u32>,
     /// The line index and timestamp of each accepted sample with an explicit timestamp, sorted by
     /// index.
     pub(super) accepted: Vec<(u32, i64)>,
@@ -26,17 +30,15 @@ pub(super) struct Judged {
     pub(super) out_of_order: u32,
     /// The number of samples rejected for being too far in the future.
     pub(super) out_of_bounds: u32,
-    /// The last timestamp of each series, keyed by the index of its first sample line in the new
-    /// layout.
-    pub(super) times: HashMap<u32, i64>,
+    /// By the lines of the new layout.
+    pub(super) times: LastTimes,
 }
 
-/// Checks the timestamps of the samples before line `to`. `stamps` holds pairs of line index and
-/// explicit timestamp, sorted by index.
+/// Checks the timestamps of the samples before line `to`.
 pub(super) fn judge(
     change: &Change<'_>,
     state: &TargetState,
-    stamps: &[(u32, i64)],
+    Scratch { stamps, values, .. }: &Scratch,
     to: u32,
     report: &Report,
 ) -> Judged {
@@ -46,66 +48,58 @@ pub(super) fn judge(
     }
     let new = change.new;
     let window_ms = state.rules.out_of_order_window_ms;
-    let carried = change.carry(&state.rare.times);
-    let mut last_ms = carried.clone();
-    let mut stamped_series = BTreeSet::new();
-    for raw in affected(change, stamps, &carried, to) {
-        if new.kept(raw).is_none() || new.is_duplicate(raw) {
+    let ahead_ms = report.now_ms.saturating_add(AHEAD_MAX_MS);
+    let mut times = state.rare.times.carried(change);
+    // A sample without a timestamp needs checking too if its series had one, or has other lines.
+    let repeats = new.collisions.same.iter();
+    let mut repeats = Vec::from_iter(repeats.flat_map(|same| [same.first, same.raw]));
+    repeats.sort_unstable();
+    let last = repeats.last().max(stamps.last().map(|(raw, _)| raw));
+    let end = last.map_or(0, |raw| raw + 1).max(times.end());
+    let mut is_stamped = vec![false; end as usize];
+    judged.accepted.reserve(stamps.len());
+    let mut stamps = stamps.iter().peekable();
+    for (raw, is_kept) in (0..end.min(to)).zip(new.are_kept()) {
+        let stamp = stamps.next_if(|stamp| stamp.0 == raw).map(|stamp| stamp.1);
+        let is_affected =
+            stamp.is_some() || times.get(raw).is_some() || repeats.binary_search(&raw).is_ok();
+        if !is_affected || !is_kept || new.is_duplicate(raw) {
             continue;
         }
         let series = new.canonical(raw);
-        let last = match last_ms.get(&series) {
-            Some(&last) => Some(last),
-            None => written_ms(change, state, series),
-        };
-        let stamp = stamps.binary_search_by_key(&raw, |&(raw, _)| raw);
-        let timestamp_ms = match stamp {
-            Ok(index) => {
-                stamped_series.insert(series);
-                stamps[index].1
-            }
-            Err(_) => report.timestamp_ms,
-        };
-        let too_far = stamp.is_ok() && timestamp_ms > report.now_ms.saturating_add(AHEAD_MAX_MS);
+        is_stamped[series as usize] |= stamp.is_some();
+        let last = times
+            .get(series)
+            .or_else(|| written_ms(change, state, series));
+        let timestamp_ms = stamp.unwrap_or(report.timestamp_ms);
+        let too_far = stamp > Some(ahead_ms);
         if too_far
             || last.is_some_and(|last| timestamp_ms <= last.saturating_sub_unsigned(window_ms))
         {
             judged.rejected.push(raw);
+            if !stamp.is_some_and(|ms| times.is_last(series, ms, values[raw as usize])) {
+                judged.untracked.push(raw);
+            }
             match too_far {
                 true => judged.out_of_bounds += 1,
                 false => judged.out_of_order += 1,
             }
             if let Some(last) = last {
-                last_ms.insert(series, last);
+                times.set(series, last);
             }
             continue;
         }
-        last_ms.insert(series, timestamp_ms.max(last.unwrap_or(i64::MIN)));
-        if stamp.is_ok() {
+        times.set(series, timestamp_ms.max(last.unwrap_or(i64::MIN)));
+        if stamp.is_some() {
             judged.accepted.push((raw, timestamp_ms));
+            if state.rules.track_timestamps_staleness && stamp > last {
+                times.set_value(series, values[raw as usize]);
+            }
         }
     }
-    last_ms.retain(|series, last| stamped_series.contains(series) || *last > report.timestamp_ms);
-    judged.times = last_ms;
+    times.retain(|series, last| is_stamped[series as usize] || last > report.timestamp_ms);
+    judged.times = times;
     judged
-}
-
-/// The samples before `to` whose timestamps need checking: those with an explicit timestamp, and
-/// other samples of series that have or had one.
-fn affected(
-    change: &Change<'_>,
-    stamps: &[(u32, i64)],
-    carried: &HashMap<u32, i64>,
-    to: u32,
-) -> BTreeSet<u32> {
-    let mut affected: BTreeSet<u32> = stamps.iter().map(|&(raw, _)| raw).collect();
-    affected.extend(carried.keys());
-    for same in &change.new.collisions.same {
-        affected.insert(same.raw);
-        affected.insert(same.first);
-    }
-    affected.split_off(&to);
-    affected
 }
 
 /// When a series without explicit timestamps was last written.

@@ -176,6 +176,12 @@ impl Layout {
         derived.kept(entry).map(|index| derived.series(index))
     }
 
+    /// For each sample line, whether relabelling kept it.
+    pub(crate) fn are_kept(&self) -> impl Iterator<Item = bool> + '_ {
+        let runs = self.runs.iter();
+        runs.flat_map(|run| (run.from..run.to).map(|entry| run.derived.kept(entry).is_some()))
+    }
+
     /// The hash of a sample line's final labels, without the placeholders for target labels. `None`
     /// if relabelling dropped the line.
     pub(crate) fn labels_hash(&self, raw: u32) -> Option<u32> {

@@ -2,6 +2,7 @@
 //! reference model.
 
 mod admission;
+mod containers;
 mod converted;
 mod differential;
 mod excess;
