@@ -3,6 +3,7 @@
 use super::change::Change;
 use crate::matcher::Source;
 use ringscrape_wal::scrape::STALE_NAN_BITS;
+use std::ops::Range;
 
 /// Timestamps, and some of their values, by the index of each series' first sample line.
 #[derive(Debug, Default)]
@@ -14,12 +15,12 @@ pub(crate) struct LastTimes {
 
 impl LastTimes {
     pub(super) fn is_empty(&self) -> bool {
-        self.times.0.is_empty()
+        self.times.numbers.is_empty()
     }
 
     /// The index after the last line that has a timestamp.
     pub(super) fn end(&self) -> u32 {
-        self.times.0.len() as u32
+        self.times.end()
     }
 
     pub(super) fn clear(&mut self) {
@@ -52,7 +53,7 @@ impl LastTimes {
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(u32, i64) -> bool) {
-        for series in 0..self.end() {
+        for series in self.times.first..self.end() {
             if self
                 .get(series)
                 .is_some_and(|time_ms| !keep(series, time_ms))
@@ -78,43 +79,71 @@ impl LastTimes {
     }
 }
 
-/// A number or `NONE` for every line up to the last that has a number. An exporter that writes
-/// timestamps does so on nearly all lines.
+/// A number or `NONE` for every line from the first that has a number to the last. An exporter that
+/// writes timestamps does so on nearly all lines, or on a few neighbours.
 #[derive(Debug, Default)]
-struct Column<const NONE: i64>(Vec<i64>);
+struct Column<const NONE: i64> {
+    first: u32,
+    numbers: Vec<i64>,
+}
 
 impl<const NONE: i64> Column<NONE> {
+    fn end(&self) -> u32 {
+        self.first + self.numbers.len() as u32
+    }
+
     #[inline]
     fn get(&self, line: u32) -> Option<i64> {
-        (self.0.get(line as usize).copied()).filter(|number| *number != NONE)
+        let number = self.numbers.get(line.wrapping_sub(self.first) as usize);
+        number.copied().filter(|number| *number != NONE)
     }
 
     #[inline]
     fn set(&mut self, line: u32, number: i64) {
-        if line as usize >= self.0.len() {
-            self.0.resize(line as usize + 1, NONE);
-        }
-        self.0[line as usize] = number;
+        self.room(line..line + 1)[0] = number;
     }
 
     #[inline]
     fn remove(&mut self, line: u32) {
-        if let Some(number) = self.0.get_mut(line as usize) {
+        if let Some(number) = self.numbers.get_mut(line.wrapping_sub(self.first) as usize) {
             *number = NONE;
         }
     }
 
+    /// The places of these lines, which are added if need be.
+    #[inline]
+    fn room(&mut self, lines: Range<u32>) -> &mut [i64] {
+        if lines.start < self.first || lines.end > self.end() {
+            self.grow(&lines);
+        }
+        &mut self.numbers[(lines.start - self.first) as usize..][..lines.len()]
+    }
+
+    #[cold]
+    fn grow(&mut self, lines: &Range<u32>) {
+        if self.numbers.is_empty() {
+            self.first = lines.start;
+        } else if lines.start < self.first {
+            // Back to line 0, so that the numbers move only once.
+            let missing = std::mem::take(&mut self.first) as usize;
+            self.numbers.splice(..0, std::iter::repeat_n(NONE, missing));
+        }
+        self.numbers
+            .resize((self.end().max(lines.end) - self.first) as usize, NONE);
+    }
+
     /// `found` is the result of `Change::found_by_labels`.
     fn carried(&self, change: &Change<'_>, found: &[(u32, u32)]) -> Self {
-        if self.0.is_empty() {
-            return Self::default();
-        }
-        let mut carried = Self(vec![NONE; change.new.len() as usize]);
+        let mut carried = Self::default();
         for segment in change.segments.iter().filter(|_| !change.by_labels) {
-            if let Source::Old(from) = segment.source {
-                let old = self.0.get(from as usize..).unwrap_or_default();
-                let len = old.len().min(segment.len as usize);
-                carried.0[segment.at as usize..][..len].copy_from_slice(&old[..len]);
+            let Source::Old(from) = segment.source else {
+                continue;
+            };
+            let (start, end) = (from.max(self.first), (from + segment.len).min(self.end()));
+            if start < end {
+                let old = &self.numbers[(start - self.first) as usize..(end - self.first) as usize];
+                let lines = segment.at + (start - from)..segment.at + (end - from);
+                carried.room(lines).copy_from_slice(old);
             }
         }
         for &(old, new) in found {
@@ -127,8 +156,31 @@ impl<const NONE: i64> Column<NONE> {
     }
 
     fn trim(&mut self) {
-        let last = self.0.iter().rposition(|number| *number != NONE);
-        self.0.truncate(last.map_or(0, |last| last + 1));
-        self.0.shrink_to(self.0.len() + self.0.len() / 4);
+        let Some(last) = self.numbers.iter().rposition(|number| *number != NONE) else {
+            *self = Self::default();
+            return;
+        };
+        self.numbers.truncate(last + 1);
+        let unused = self.numbers.iter().take_while(|one| **one == NONE).count();
+        self.numbers.drain(..unused);
+        self.first += unused as u32;
+        self.numbers
+            .shrink_to(self.numbers.len() + self.numbers.len() / 4);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_timestamps_late_in_a_body_take_little_memory() {
+        let mut last = LastTimes::default();
+        last.set(100_000, 1);
+        last.set(99_998, 2);
+        last.retain(|_, _| true);
+        let times = [0, 99_998, 99_999, 100_000, 100_001].map(|series| last.get(series));
+        assert_eq!(times, [None, Some(2), None, Some(1), None]);
+        assert!(last.times.numbers.capacity() < 10);
     }
 }

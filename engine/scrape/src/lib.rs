@@ -18,6 +18,7 @@
 //! 5. A repeated line is a duplicate even if the first one was dropped for its timestamp.
 //! 6. A sample with the explicit timestamp and the value of its series' last one is dropped, but
 //!    keeps the series from going stale, as in a Prometheus server. Its agent writes a marker.
+//!    Of a native histogram only the timestamp is compared.
 //!
 //! Fetching, splitting a body into windows, scheduling and writing the log happen in other crates.
 

@@ -81,10 +81,10 @@ fn reorder(sides: &mut OptionalColumns, order: &[u32]) {
     sides.skipped.sort_unstable();
 }
 
-/// Sorts a column whose indices are distinct and below `len`, in linear time.
+/// Sorts a column whose indices are distinct and below `len`, in linear time if it is dense.
 fn sort(column: &mut Vec<SideTimestamp>, len: usize) {
-    if column.is_empty() {
-        return;
+    if column.len() < len / 8 {
+        return column.sort_unstable_by_key(|side| side.index);
     }
     let mut by_index = vec![None; len];
     for side in column.drain(..) {

@@ -177,7 +177,11 @@ impl TargetState {
         }
         let mut hidden: Vec<u32> = Vec::new();
         if let Some(sides) = &scrape.sides {
-            hidden.extend(&sides.skipped);
+            // A handover, which has no values, skips the series that are not tracked. A record also
+            // skips repeated samples and does not tell them apart, so a marker may come twice.
+            if scrape.values.is_empty() || !self.rules.track_timestamps_staleness {
+                hidden.extend(&sides.skipped);
+            }
             if !self.rules.track_timestamps_staleness {
                 hidden.extend(sides.timestamps.iter().map(|side| side.index));
             }

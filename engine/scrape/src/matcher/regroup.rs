@@ -30,12 +30,12 @@ const LONG_LINE_BYTES: usize = 192;
 /// they describe.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Regrouping {
-    /// Series are only regrouped if at least this many are new.
+    /// A body counts as large if at least this many series are new.
     pub(crate) series_min: u32,
     /// A label counts as far from its previous occurrence if more than this many series lie between
     /// them.
     pub(crate) near: u32,
-    /// Series are only regrouped if that saves at least this many bytes per series. The saving is
+    /// A large body is regrouped if that saves at least this many bytes per series. The saving is
     /// measured in bytes of label values that repeat too far apart to be compressed.
     pub(crate) gain_min: i64,
     /// The maximum number of series in a regrouped block.

@@ -62,6 +62,6 @@ pub(crate) fn is_fragmented(runs: &[TextRun], len: u32) -> bool {
     }
     held > LINES_SPARE + 2 * len as usize
         || blocks > RUNS_SPARE + len as usize / BLOCK_LINES_MIN
-        // Only lines that are new together can be sorted by object.
-        || (is_scattered(runs, len) && is_regrouped(runs))
+        // Only lines that are new together can be sorted by object. Small bodies do without that.
+        || (is_scattered(runs, len) && runs.iter().any(|run| run.derived.is_rarely_read))
 }

@@ -4,9 +4,10 @@
 use super::RC_BYTES;
 use std::cell::RefCell;
 use std::rc::Rc;
+use zstd::bulk::Decompressor;
 
 /// A chunk ends once it has this many bytes, which bounds the time to read any one line.
-const CHUNK_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 4 << 10;
 /// A smaller chunk is not compressed.
 const COMPRESSED_BYTES_MIN: usize = 256;
 const ZSTD_LEVEL: i32 = 1;
@@ -14,6 +15,7 @@ const ZSTD_LEVEL: i32 = 1;
 thread_local! {
     /// The `Chunk::bytes` that were read last, and their text. Lines are mostly read in order.
     static LATEST: RefCell<(Rc<[u8]>, Vec<u8>)> = RefCell::default();
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
 /// Some lines of a block, each from its name to its value.
@@ -122,7 +124,8 @@ impl Chunk {
         }
         LATEST.with_borrow_mut(|(bytes, text)| {
             if !Rc::ptr_eq(bytes, &self.bytes) {
-                *text = zstd::bulk::decompress(&self.bytes, len)
+                *text = DECOMPRESSOR
+                    .with_borrow_mut(|zstd| zstd.decompress(&self.bytes, len))
                     .expect("BUG: cannot decompress the stored lines");
                 *bytes = self.bytes.clone();
             }

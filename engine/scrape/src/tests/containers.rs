@@ -112,6 +112,29 @@ fn a_repeated_sample_does_not_end_its_series() {
     assert_eq!(stale(&record), ["b"]);
 }
 
+#[test]
+fn a_series_whose_sample_repeated_gets_its_marker_after_a_restart() {
+    let [mut h, mut restarted] =
+        [(); 2].map(|()| Harness::with(|rules| rules.track_timestamps_staleness = true));
+    for _ in 0..2 {
+        h.scrape("a 1 5\nb 1 5\n");
+    }
+    restarted.now_ms = h.now_ms;
+    assert!(restarted.state.restore(&h.take_scrape()));
+    assert_eq!(stale(&restarted.scrape("a 2 6\n")), ["b"]);
+}
+
+#[test]
+fn a_page_in_another_order_keeps_its_blocks() {
+    let mut h = Harness::new(ScrapeRules::default());
+    let [before, after] = [1, 7].map(|step| {
+        let all = Vec::from_iter((0..40).map(|n| (n * step % 40, h.now_ms, 0)));
+        h.scrape(&page(FAMILIES, &all));
+        Vec::from_iter(h.take_scrape().layout.runs.iter().map(|run| run.block.id))
+    });
+    assert_eq!(before, after);
+}
+
 proptest! {
     #[test]
     fn samples_may_repeat_while_containers_come_and_go(
