@@ -169,7 +169,8 @@ impl FleetHandler {
         let mut reply = match &self.bodies {
             Some(bodies) => {
                 let protobuf = contains(request.headers.accept, b"vnd.google.protobuf");
-                let response = bodies.response(number, n, protobuf, gzip);
+                let response =
+                    bodies.response(number, (n, (wall_ns() / 1_000_000) as i64), protobuf, gzip);
                 Reply {
                     rest: Some(response.chunks.into()),
                     token: token(number, response.body_bytes),

@@ -24,7 +24,7 @@ pub(crate) struct Bodies {
     levels: Vec<i32>,
     /// By [`Bodies::owner`] and index of the answer.
     ready: HashMap<(u32, usize), SharedPart>,
-    /// Whether `ready` has all bodies. Others are written for each request.
+    /// Whether `ready` has all bodies without timestamps. Others are written for each request.
     pub(crate) is_complete: bool,
 }
 
@@ -62,7 +62,7 @@ impl Bodies {
         let mut bytes = 0;
         for target in targets {
             let (owner, program) = (bodies.owner(target), recording.program(target));
-            if bodies.ready.contains_key(&(owner, 0)) {
+            if program.is_stamped() || bodies.ready.contains_key(&(owner, 0)) {
                 continue;
             }
             if bytes > bytes_max {
@@ -72,7 +72,7 @@ impl Bodies {
             let kept = program.kept(recording.host(target));
             let answers = program.answers.iter().enumerate();
             for (index, _) in answers.filter(|(_, one)| protobuf || one.format == Format::Text) {
-                let body = bodies.make(target, index, &kept, true);
+                let body = bodies.make(target, index, (&kept, "\n"), true);
                 bytes += body.bytes.len();
                 bodies.ready.insert((owner, index), body);
             }
@@ -88,28 +88,40 @@ impl Bodies {
         }
     }
 
-    fn make(&self, target: u32, index: usize, kept: &[bool], accepts_gzip: bool) -> SharedPart {
+    fn make(
+        &self,
+        target: u32,
+        index: usize,
+        (kept, line_end): (&[bool], &str),
+        accepts_gzip: bool,
+    ) -> SharedPart {
         let (program, host) = (self.recording.program(target), self.recording.host(target));
         let answer = &program.answers[index];
         let gzip = accepts_gzip && answer.gzip_bytes.is_some();
         if let Some(own) = &answer.deflated
             && gzip
+            && !program.is_stamped()
             && host.is_as_recorded()
         {
             return own.clone();
         }
         let (series, mut plain) = (&program.series, Vec::new());
-        let writing = Writing { host, series, kept };
+        let writing = Writing {
+            host,
+            series,
+            kept,
+            line_end,
+        };
         answer.template.write(writing, &mut plain);
         let level = self.levels[target as usize % self.levels.len()];
         Encoder::at_level(level).encode(&plain, gzip)
     }
 
-    /// Response `n` of `target`.
+    /// Response `n` of `target`, at the Unix time `now_ms`.
     pub(crate) fn response(
         &self,
         target: u32,
-        n: u64,
+        (n, now_ms): (u64, i64),
         accepts_protobuf: bool,
         accepts_gzip: bool,
     ) -> Response {
@@ -124,15 +136,16 @@ impl Bodies {
         let number = target / self.levels.len() as u32;
         let index = range.start + place(number, n, range.len() as u32) as usize;
         let is_compressed = program.answers[index].gzip_bytes.is_some();
+        let line_end = &line_end(program, now_ms);
         let ready = self.ready.get(&(self.owner(target), index));
         let rest = match ready.filter(|_| accepts_gzip || !is_compressed) {
             Some(rest) => rest.clone(),
             None => {
                 let kept = program.kept(self.recording.host(target));
-                self.make(target, index, &kept, accepts_gzip)
+                self.make(target, index, (&kept, line_end), accepts_gzip)
             }
         };
-        let front = front(target, n, index, format);
+        let front = front(target, n, index, format, line_end);
         let (body, encoding) = if accepts_gzip && is_compressed {
             let (before, after) = gzip_around(&front, &rest);
             let body = [&before, &rest.bytes[..], &after].concat();
@@ -165,19 +178,32 @@ fn nearest_level(recording: &Recording, first_target: u32, program: &Program) ->
         return 1;
     };
     let (series, kept, mut plain) = (&program.series, &program.kept(host), Vec::new());
-    let writing = Writing { host, series, kept };
+    let line_end = &line_end(program, 1 << 40);
+    let writing = Writing {
+        host,
+        series,
+        kept,
+        line_end,
+    };
     answer.template.write(writing, &mut plain);
     let size = |level: i32| Encoder::at_level(level).encode(&plain, true).bytes.len();
     let nearest = (1..=7).min_by_key(|level| size(*level).abs_diff(wanted));
     nearest.unwrap_or(1)
 }
 
+fn line_end(program: &Program, now_ms: i64) -> String {
+    match program.is_stamped() {
+        true => format!(" {now_ms}\n"),
+        false => "\n".to_owned(),
+    }
+}
+
 /// The two series with which a response begins.
-fn front(target: u32, n: u64, answer: usize, format: Format) -> Vec<u8> {
+fn front(target: u32, n: u64, answer: usize, format: Format, line_end: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(256);
     if format == Format::Text {
         body::front(target, n, body::Format::Text, None, &mut out);
-        let _ = writeln!(out, "# TYPE {ANSWER} gauge\n{ANSWER} {answer}");
+        let _ = write!(out, "# TYPE {ANSWER} gauge\n{ANSWER} {answer}{line_end}");
         return out;
     }
     for (name, value) in [

@@ -23,6 +23,9 @@ const OWN: [&[u8]; 11] = [
     b"uuid",
     b"wwn",
 ];
+/// Labels that name one of the host's containers or pods, if their value has a long hexadecimal id.
+const OBJECTS: [&[u8]; 4] = [b"container_id", b"id", b"name", b"uid"];
+const ID_DIGITS_MIN: usize = 12;
 /// A host has a name of its own for one in this many values of the label `device`.
 const OWN_DEVICE_ONE_IN: u64 = 4;
 /// Labels whose values stand for things that a host may lack, or may not have used yet.
@@ -70,7 +73,9 @@ pub(super) struct Varying {
 impl Varying {
     /// `None` for a label that all hosts have alike.
     pub(super) fn of(name: &[u8], value: &[u8]) -> Option<Varying> {
-        let is_own = OWN.contains(&name);
+        let mut numbers = value.split(|byte| !byte.is_ascii_hexdigit());
+        let is_own = OWN.contains(&name)
+            || OBJECTS.contains(&name) && numbers.any(|digits| digits.len() >= ID_DIGITS_MIN);
         (!value.is_empty() && (is_own || OPTIONAL.contains(&name))).then(|| Varying {
             hash: label_hash(name, value),
             is_own,

@@ -209,6 +209,11 @@ impl Program {
         })
     }
 
+    /// Whether its samples are replayed in text with the time of the response as a timestamp.
+    pub(crate) fn is_stamped(&self) -> bool {
+        self.answers[0].template.is_stamped
+    }
+
     /// The indexes of the answers in `format`.
     pub(crate) fn range(&self, format: Format) -> std::ops::Range<usize> {
         let text = self.answers.partition_point(|a| a.format == Format::Text);

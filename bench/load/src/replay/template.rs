@@ -102,6 +102,8 @@ pub(super) enum Part {
     Suffix(Varying),
     /// A value in text, with its recorded spelling.
     Decimal(u32, Vec<u8>),
+    /// What follows a value in text.
+    LineEnd,
     Double(u32),
     Varint(u32),
     /// Parts that are preceded by their length.
@@ -142,6 +144,8 @@ pub(super) struct Builder<'a> {
     values: Vec<Option<Value>>,
     /// Whether the replay has all that was recorded.
     pub(super) is_whole: bool,
+    /// How many of the samples had a timestamp.
+    pub(super) stamped: usize,
 }
 
 impl<'a> Builder<'a> {
@@ -150,6 +154,7 @@ impl<'a> Builder<'a> {
             catalog,
             values: Vec::new(),
             is_whole: true,
+            stamped: 0,
         }
     }
 
@@ -193,6 +198,7 @@ impl<'a> Builder<'a> {
     pub(super) fn finish(self, parts: Vec<Part>) -> Template {
         Template {
             parts,
+            is_stamped: 2 * self.stamped > self.values.iter().flatten().count(),
             values: self.values,
         }
     }
@@ -212,6 +218,8 @@ fn as_scraped((name, value): &Label, labels: &[Label]) -> Label {
 /// One answer, from which the body of any host can be written.
 pub(super) struct Template {
     parts: Vec<Part>,
+    /// Whether most samples had a timestamp.
+    pub(super) is_stamped: bool,
     /// By index of series.
     values: Vec<Option<Value>>,
 }
@@ -222,6 +230,8 @@ pub(super) struct Writing<'a> {
     pub(super) host: Host,
     pub(super) series: &'a [Series],
     pub(super) kept: &'a [bool],
+    /// A newline, perhaps after a timestamp.
+    pub(super) line_end: &'a str,
 }
 
 impl Template {
@@ -249,6 +259,7 @@ impl Template {
                     }
                     (_, own) => write_like(out, own, spelling),
                 },
+                Part::LineEnd => out.extend_from_slice(writing.line_end.as_bytes()),
                 Part::Double(index) => out.extend_from_slice(&values(*index).1.to_le_bytes()),
                 Part::Varint(index) => put_varint(out, values(*index).1 as u64),
                 Part::Delimited(inner) => {

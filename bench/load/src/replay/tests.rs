@@ -51,9 +51,13 @@ fn bodies(dir: &Path, alike: bool, bytes_max: usize) -> Bodies {
     Bodies::new(recording.into(), 0..4, false, bytes_max)
 }
 
+fn time_of(n: u64) -> i64 {
+    1_700_000_000_000 + n as i64 * 10_000
+}
+
 /// The body of a response, without the framing of its chunks.
 fn body(bodies: &Bodies, target: u32, n: u64, gzip: bool) -> Vec<u8> {
-    let response = bodies.response(target, n, false, gzip);
+    let response = bodies.response(target, (n, time_of(n) + 3), false, gzip);
     let (mut rest, mut body) = (&response.chunks[..], Vec::new());
     while let Ok(httparse::Status::Complete((head, size @ 1..))) = httparse::parse_chunk_size(rest)
     {
@@ -121,6 +125,10 @@ fn hosts_differ_in_names_devices_and_moving_values() {
 fn scraped(bodies: &Bodies, target: u32, n: u64) -> Vec<OwnedSeries> {
     let text = text(bodies, target, n);
     let one = |(series, value): (&str, &str)| {
+        let (series, value, time_ms) = match series.split_once(' ') {
+            Some((series, own)) => (series, own, value.parse().unwrap()),
+            None => (series, value, time_of(n)),
+        };
         let (name, rest) = series.split_once('{').unwrap_or((series, "}"));
         let mut labels = vec![("__name__".to_owned(), name.to_owned())];
         for pair in rest.trim_end_matches('}').split_terminator(',') {
@@ -135,7 +143,7 @@ fn scraped(bodies: &Bodies, target: u32, n: u64) -> Vec<OwnedSeries> {
         labels.extend(TARGET_LABELS.map(String::from).into_iter().zip(own));
         labels.sort();
         let bits = value.parse::<f64>().unwrap().to_bits();
-        (labels, vec![(bits, 1_700_000_000_000 + n as i64 * 10_000)])
+        (labels, vec![(bits, time_ms)])
     };
     let lines = crate::portrait::sample_lines(&text);
     lines.into_iter().rev().map(one).collect()
@@ -180,6 +188,24 @@ fn the_verifier_finds_each_kind_of_damage() {
     for label in [0, 1, 3, 4] {
         let found = findings(|sent| sent[0].0[label].1.push('x'));
         assert_eq!(found.summary(), "1 gaps, 1 wrong labels", "{label}");
+    }
+}
+
+#[test]
+fn a_page_with_timestamps_gets_new_ones_and_needs_no_markers() {
+    let page = |n| format!("a{{id=\"/pod0123456789ab\"}} {n} 5\nb{{id=\"/\"}} 2 6\nc{n} 1\n");
+    let dir = folder(&[0, 1, 2].map(|n| (Format::Text.file(n, true), gzip(&page(n)))));
+    let bodies = bodies(dir.path(), false, 1 << 20);
+    let sent = text(&bodies, 1, 2);
+    assert!(sent.contains("/pod0123456789ab-") && sent.contains("b{id=\"/\"} 2 1700000020003\n"));
+    for (lost, expected) in [(0, "none"), (1, "1 gaps")] {
+        let recording = Some(bodies.recording.clone());
+        let mut verifier = SinkArgs::default().verifier(recording).unwrap();
+        for n in 1..=8 {
+            let sent = &scraped(&bodies, 1, n)[if n == 3 { lost } else { 0 }..];
+            verifier.request(&encode::request(sent), 0).unwrap();
+        }
+        assert_eq!(verifier.sweep(i64::MAX).summary(), expected);
     }
 }
 
@@ -239,7 +265,8 @@ proptest! {
         let read = [(&text, Format::Text), (&delimited, Format::Protobuf)]
             .map(|(bytes, format)| Answer::read(bytes, format, false, &mut catalog));
         let (series, host) = (&catalog.finish(), Host::new(1, false));
-        let writing = template::Writing { host, series, kept: &vec![true; series.len()] };
+        let kept = &vec![true; series.len()];
+        let writing = template::Writing { host, series, kept, line_end: "\n" };
         for answer in read.into_iter().flatten() {
             answer.template.write(writing, &mut Vec::new());
         }

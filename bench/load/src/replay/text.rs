@@ -43,14 +43,15 @@ fn sample(line: &[u8], builder: &mut Builder<'_>) -> Result<Option<Part>, &'stat
     let length = rest.iter().take_while(|b| !b.is_ascii_whitespace()).count();
     let (spelling, tail) = rest.split_at(length);
     let value = number(spelling).ok_or("expected a value")?;
-    // A timestamp is left out, since a receiver refuses one that comes again.
+    // The recorded timestamp is left out, since a receiver refuses one that comes again.
     builder.is_whole &= tail == b"\n";
     let Some(series) = builder.sample(name, &labels, value) else {
         return Ok(None);
     };
     put_bytes(&mut parts, &line[copied..offset(rest)]);
     parts.push(Part::Decimal(series, spelling.to_vec()));
-    put_bytes(&mut parts, b"\n");
+    parts.push(Part::LineEnd);
+    builder.stamped += usize::from(!tail.trim_ascii().is_empty());
     Ok(Some(Part::IfAny(vec![series], parts)))
 }
 

@@ -29,6 +29,8 @@ pub(super) const ENDED: u8 = 1;
 pub(super) const PLACED: u8 = 2;
 /// The series' value changes from response to response.
 pub(super) const CHANGING: u8 = 4;
+/// The series is exposed with timestamps, so it needs no staleness marker.
+pub(super) const STAMPED: u8 = 8;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -278,7 +280,7 @@ impl Verifier {
         let returned = state.flags & ENDED != 0;
         if returned && state.last != 0 {
             self.check_returned(&state, class, at);
-        } else if state.last != 0 && class.is_of_page() {
+        } else if state.last != 0 && class.is_of_page() && state.flags & STAMPED == 0 {
             self.check_continued(&state, at, series);
         }
         match class {

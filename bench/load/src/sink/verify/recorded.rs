@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{CHANGING, Verifier};
+use super::{CHANGING, STAMPED, Verifier};
 use crate::replay::{self, ANSWER, Recording, TARGET_LABELS};
 use crate::scheme::{Check, Law, RESPONSES};
 use crate::sink::labels::{self, Class};
@@ -122,6 +122,9 @@ impl Replayed {
             series.class = Class::Recorded;
             // Missing samples are counted by scrape, not by series.
             series.flags |= CHANGING;
+        }
+        if series.class != Class::Responses && self.recording.program(number).is_stamped() {
+            series.flags |= STAMPED;
         }
         Ok(())
     }

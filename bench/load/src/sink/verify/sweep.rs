@@ -1,6 +1,6 @@
 //! Scans all series for the defects that only show when a whole target is considered.
 
-use super::{CHANGING, ENDED, Verifier};
+use super::{CHANGING, ENDED, STAMPED, Verifier};
 use crate::sink::report::{Completeness, Findings};
 use crate::sink::table::Series;
 use crate::sink::targets::Target;
@@ -31,7 +31,7 @@ impl Verifier {
             }
             let target = self.targets.get(state.target);
             findings.gaps += shortfall(state, target);
-            if state.flags & ENDED == 0 {
+            if state.flags & (ENDED | STAMPED) == 0 {
                 let scrapes = &target.scrapes;
                 let next = scrapes.partition_point(|at| *at <= state.last);
                 let ended = scrapes.len() - next >= 2 && scrapes[next] < settled;
