@@ -16,13 +16,14 @@ use crate::run;
 /// The arguments that all loads of the training have in common.
 const TRAINING: &str = "--agent ringscrape --scrape-interval 1s";
 /// The other arguments of each.
-const LOADS: [&str; 4] = [
+const LOADS: [&str; 5] = [
     "--scenario real --scenario real-snappy --scenario real-protobuf --record-interval 1s \
      --targets 200 --window-seconds 10",
     "--scenario 1000x1000 --scenario 5000x100 --scenario churn --scenario busy \
      --scenario 1000x1000-https --scenario aggregate --targets 100 --window-seconds 6",
     "--scenario ksm --unlike --targets 2 --window-seconds 4",
     "--scenario 1000x1000 --remote-write-2.0 --targets 200 --window-seconds 4",
+    "--scenario real --scenario real-snappy --pages containers --targets 20 --window-seconds 6",
 ];
 /// With fewer targets, listing them would count as rare beside the loads, and get slower.
 const LISTS: &str = "load listed --targets 200000 --source file --source kubernetes";
@@ -57,6 +58,7 @@ fn build_all(root: &Path) -> Result<(), String> {
 
     let flag = format!("-Cprofile-generate={}", raw.display());
     let counting = build(root, &flag, &folder.join("counting"))?;
+    write_containers(&folder.join("containers"))?;
     for load in LOADS {
         compare(&counting, TRAINING.split_whitespace(), load)?;
     }
@@ -72,6 +74,28 @@ fn build_all(root: &Path) -> Result<(), String> {
     order::apply(&program)?;
     run::say(&program.display().to_string());
     Ok(())
+}
+
+/// Writes a recording like that of a kubelet's cAdvisor, which needs containers to run. No other
+/// load has timestamps.
+fn write_containers(folder: &Path) -> Result<(), String> {
+    let hex = |number: u128| number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+    let mut page = String::new();
+    for family in 1..=50 {
+        let name = format!("container_{:x}_total", hex(family) >> (64 + family));
+        page += &format!("# TYPE {name} counter\n");
+        for container in 1..=50 {
+            let [pod, id] = [hex(100 + container / 2), hex(container)];
+            let value = (hex(family * container) >> 100) * (family % 2);
+            page += &format!(
+                "{name}{{container=\"\",id=\"/kubepods/burstable/pod{pod:x}/{id}\",\
+                 image=\"pause:3.10\",name=\"{id}\",namespace=\"default\"}} {value} 1\n"
+            );
+        }
+    }
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(folder.join("00.txt"), page))
+        .map_err(|error| about(folder, &error))
 }
 
 /// Runs `load compare` with these arguments and those in `load`. An agent that counts or is traced
