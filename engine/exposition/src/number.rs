@@ -159,8 +159,8 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     Some((mantissa as f64 * up / down, used))
 }
 
-/// Parses `VALUE MILLISECONDS\n` at the start of `rest`, in their usual spellings. Returns both, and
-/// the length including the newline.
+/// Parses `VALUE MILLISECONDS\n` at the start of `rest`, in their usual spellings. Returns both,
+/// and the length including the newline.
 #[inline]
 pub(super) fn stamped(rest: &[u8]) -> Option<(f64, i64, usize)> {
     let (value, start) = any::<b' '>(rest)?;
