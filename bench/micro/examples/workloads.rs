@@ -37,6 +37,7 @@ const WORKLOADS: &[(&str, Workload)] = &[
         let (one, two) = (node_like(SAMPLES, 1), node_like(SAMPLES, 99));
         matching(&[churned(&one, 3), churned(&two, 11)])
     }),
+    ("match_timestamps", match_timestamps),
     ("first_scrape", first_scrape),
     ("log_append", log_append),
     ("encode_and_compress", encode_and_compress),
@@ -85,6 +86,23 @@ fn matching(bodies: &[String; 2]) -> u32 {
         scraper.scrape(black_box(&bodies[run % bodies.len()]));
     });
     lines(&bodies[0])
+}
+
+/// Every sample has a timestamp of its own, as cAdvisor's have.
+fn match_timestamps() -> u32 {
+    let body = kube_like(SAMPLES, 1);
+    let at = |time_ms: i64| {
+        String::from_iter(body.lines().map(|line| match line.starts_with('#') {
+            true => format!("{line}\n"),
+            false => format!("{line} {time_ms}\n"),
+        }))
+    };
+    let bodies = Vec::from_iter((START_MS..).take(WARM_UP_RUNS + COUNTED_RUNS).map(at));
+    let mut scraper = Scraper::default();
+    repeat(|run| {
+        scraper.scrape(black_box(&bodies[run]));
+    });
+    lines(&body)
 }
 
 fn first_scrape() -> u32 {
