@@ -1,4 +1,5 @@
-//! Writes and compresses the bodies of a replaying fleet in advance, and frames them as responses.
+//! Writes and compresses the bodies of a replaying fleet, in advance unless they have timestamps,
+//! and frames them as responses.
 
 use std::collections::HashMap;
 use std::fmt;
