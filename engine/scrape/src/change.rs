@@ -239,12 +239,22 @@ impl Tracking<'_> {
             && self.layout.kept(raw).is_some()
     }
 
-    /// Whether every sample line before `to` that relabelling kept is tracked for staleness.
-    pub(super) fn tracks_all_before(&self, to: u32) -> bool {
-        to <= self.to
+    /// The lines among `from..to` that are not tracked, in ascending order. Those that relabelling
+    /// dropped may be left out.
+    #[inline]
+    pub(super) fn untracked(&self, from: u32, to: u32) -> Vec<u32> {
+        let only_duplicates = to <= self.to
             && self.except.is_empty()
-            && (self.stamped || self.layout.stamped.is_empty())
-            && self.layout.collisions.same.is_empty()
+            && (self.stamped || self.layout.stamped.is_empty());
+        if !only_duplicates {
+            return (from..to).filter(|raw| !self.contains(*raw)).collect();
+        }
+        if self.layout.collisions.same.is_empty() {
+            return Vec::new();
+        }
+        let same = self.layout.collisions.within(from, to).iter();
+        let duplicates = same.filter(|same| same.duplicate);
+        duplicates.map(|same| same.raw).collect()
     }
 
     /// If sample line `raw` is tracked for staleness, returns the block of series (as stored in the
@@ -254,22 +264,23 @@ impl Tracking<'_> {
     }
 }
 
-/// Returns the ranges of new lines if only they need checking for duplicate series, which is the
-/// case if the previous body had no duplicates and the rules are unchanged.
+/// Returns the ascending ranges of the lines that may repeat a series: the new ones, and those that
+/// did so before. `None` if any may.
 pub(super) fn known_apart(
     old: Option<&Layout>,
     derivation: &Derivation,
     segments: &[Segment],
 ) -> Option<Vec<(u32, u32)>> {
-    let old = old?;
-    let apart = old.derivation.id == derivation.id
-        && old.collisions.shared
-        && old.collisions.same.is_empty();
-    let new = segments
-        .iter()
-        .filter(|segment| matches!(segment.source, Source::New(_)));
-    apart.then(|| {
-        new.map(|segment| (segment.at, segment.at + segment.len))
-            .collect()
-    })
+    let old = old.filter(|old| old.derivation.id == derivation.id)?;
+    let mut ranges = Vec::new();
+    for segment in segments {
+        let Source::Old(from) = segment.source else {
+            ranges.push((segment.at, segment.at + segment.len));
+            continue;
+        };
+        let same = old.collisions.within(from, from + segment.len).iter();
+        let lines = same.map(|same| segment.at + (same.raw - from));
+        ranges.extend(lines.map(|raw| (raw, raw + 1)));
+    }
+    Some(ranges)
 }

@@ -9,7 +9,7 @@
 use super::change::Change;
 use super::target_state::TargetState;
 use crate::matcher::template::write_identity;
-use crate::matcher::{Layout, Source};
+use crate::matcher::{Layout, SeriesHasher, Source};
 use ringscrape_wal::definition::Block;
 use std::collections::HashSet;
 
@@ -133,7 +133,7 @@ fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {
 /// A hash of sample line `raw` that is equal for lines with the same exposed text and final labels,
 /// whether in the previous or the current body. `None` if relabelling dropped the line.
 fn line_hash(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<u64> {
-    let labels_hash = layout.labels_hash(raw)?;
+    let labels_hash = layout.labels_hash(raw, &SeriesHasher::default())?;
     Some(match change.by_labels {
         // Hash the exposed text rather than the labels, because several lines may have the same
         // labels, or a line's labels may have changed.

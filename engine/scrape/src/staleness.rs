@@ -7,7 +7,7 @@
 use super::change::{Change, Tracking};
 use super::last_times::LastTimes;
 use crate::matcher::template::write_identity;
-use crate::matcher::{Layout, Source, push_run};
+use crate::matcher::{Layout, SeriesHasher, Source, push_run};
 use ringscrape_wal::definition::{Block, Run, Target};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -76,9 +76,14 @@ pub(super) fn ended_series(
     if candidates.is_empty() {
         return Stale::default();
     }
-    let recheck_all = change.by_labels || !restored.is_empty();
-    let successors = successors(change, before, after, recheck_all);
-    let ends = match !recheck_all && hashes_differ(change, &candidates, &successors) {
+    let recheck_all = change.relabelled || !restored.is_empty();
+    let mut successors = successors(change, before, after, recheck_all);
+    let old = change.old.filter(|_| !recheck_all);
+    if let Some(old) = old {
+        retain_equal_hashes(change, old, &candidates, &mut successors);
+    }
+    let are_distinct = |old: &Layout| old.collisions.same.is_empty() && !old.exposes_automatic();
+    let ends = match successors.is_empty() && old.is_some_and(are_distinct) {
         true => vec![true; candidates.len()],
         false => compare_labels(change, &candidates, &successors),
     };
@@ -104,36 +109,39 @@ fn successors(
     recheck_all: bool,
 ) -> Vec<u32> {
     let before = before.filter(|_| !recheck_all);
-    let all_were_tracked =
-        before.is_some_and(|before| before.tracks_all_before(before.layout.len()));
     let mut lines = Vec::new();
     for segment in change.segments {
-        let was_tracked = |raw: u32| match (segment.source, before) {
-            (Source::Old(from), Some(before)) => before.contains(from + (raw - segment.at)),
-            _ => false,
-        };
-        if !all_were_tracked || matches!(segment.source, Source::New(_)) {
-            let own = segment.at..(segment.at + segment.len).min(after.to);
-            lines.extend(own.filter(|&raw| !was_tracked(raw) && after.contains(raw)));
+        match (segment.source, before) {
+            (Source::Old(from), Some(before)) => {
+                let untracked = before.untracked(from, from + segment.len);
+                lines.extend(untracked.iter().map(|raw| segment.at + (raw - from)));
+            }
+            _ => lines.extend(segment.at..segment.at + segment.len),
         }
     }
+    let repeated = before.iter().flat_map(|old| &old.layout.collisions.same);
+    let repeated = repeated.flat_map(|same| [same.first, same.raw]);
+    lines.extend(repeated.filter_map(|raw| change.new_index_of(raw)));
+    lines.retain(|raw| after.contains(*raw));
     lines
 }
 
-/// Whether the stored hashes prove that none of the `candidates` for a staleness marker is still
-/// exposed, as is usual under churn. This avoids reading the labels, which may be compressed. Valid
-/// only if the rules are unchanged, no two lines have the same labels and no series was restored
-/// from the log.
-fn hashes_differ(change: &Change<'_>, candidates: &[Candidate<'_>], successors: &[u32]) -> bool {
-    let is_comparable = |old: &&Layout| old.has_holes_of(change.new) && !old.exposes_automatic();
-    let Some(old) = change.old.filter(is_comparable) else {
-        return false;
-    };
+/// Keeps the `successors` that have the hash of one of the `candidates`, which are lines of `old`.
+/// Usually none is left, and no labels have to be read.
+fn retain_equal_hashes(
+    change: &Change<'_>,
+    old: &Layout,
+    candidates: &[Candidate<'_>],
+    successors: &mut Vec<u32>,
+) {
+    let hasher = SeriesHasher::new(change.hasher, change.target);
     let mut hashes = ahash::AHashSet::with_capacity(candidates.len());
-    hashes.extend(candidates.iter().map(|own| old.labels_hash(own.raw?)));
-    successors
-        .iter()
-        .all(|&raw| !hashes.contains(&change.new.labels_hash(raw)))
+    hashes.extend(
+        candidates
+            .iter()
+            .map(|own| old.labels_hash(own.raw?, &hasher)),
+    );
+    successors.retain(|raw| hashes.contains(&change.new.labels_hash(*raw, &hasher)));
 }
 
 /// For each candidate, whether it goes stale because neither a line in `successors` nor an
@@ -268,13 +276,8 @@ fn gone<'a>(
         let Source::Old(from) = segment.source else {
             continue;
         };
-        if after.tracks_all_before(segment.at + segment.len) {
-            continue;
-        }
-        for offset in 0..segment.len {
-            if !after.contains(segment.at + offset) {
-                push(from + offset);
-            }
+        for raw in after.untracked(segment.at, segment.at + segment.len) {
+            push(from + (raw - segment.at));
         }
     }
     candidates.sort_by_key(|candidate| candidate.raw);

@@ -11,6 +11,7 @@
 use super::derive::Derivation;
 use super::derived_block::Pattern;
 use super::run::TextRun;
+use super::series_hash::SeriesHasher;
 use super::template::write_identity;
 use ahash::RandomState;
 use ringscrape_wal::definition as wal;
@@ -47,6 +48,12 @@ pub(crate) struct Collisions {
 }
 
 impl Collisions {
+    /// Those of the sample lines `from..to` that repeat an earlier series.
+    pub(crate) fn within(&self, from: u32, to: u32) -> &[Same] {
+        let index = |raw| self.same.partition_point(|same| same.raw < raw);
+        &self.same[index(from)..index(to)]
+    }
+
     /// How sample line `raw` repeats an earlier series, or `None` if it is the first line of its
     /// series.
     pub(crate) fn get(&self, raw: u32) -> Option<&Same> {
@@ -82,7 +89,7 @@ pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
     for run in runs {
         let this = match &run.derived.pattern {
             Pattern::Nothing => continue,
-            Pattern::Mixed => return false,
+            Pattern::Mixed(_) => return false,
             Pattern::Same(this) => &this[..],
         };
         if **pattern.get_or_insert(this) != *this {
@@ -96,13 +103,15 @@ pub(super) fn is_shared(derivation: &Derivation, runs: &[TextRun]) -> bool {
 }
 
 /// Finds the lines of a body that have equal labels after relabelling. `fresh` lists the ascending
-/// ranges of new lines, if the other lines are known to differ from each other.
+/// ranges of the lines to check, if the others are known to differ from each other.
 pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Collisions {
     let shared = is_shared(subject.derivation, subject.runs);
-    let mut members = match fresh {
-        Some(fresh) if shared => with_hashes(subject.runs, &repeated_hashes(subject.runs, fresh)),
-        _ => all_members(subject, shared),
+    let hasher = match shared {
+        true => SeriesHasher::default(),
+        false => SeriesHasher::new(subject.hasher, subject.target),
     };
+    let repeated = fresh.map(|fresh| repeated_hashes(subject.runs, fresh, &hasher));
+    let mut members = members(subject.runs, repeated.as_deref(), &hasher);
     retain_repeated(&mut members);
     let same = group(subject, shared, members);
     let mut automatic = automatic(subject);
@@ -117,36 +126,17 @@ pub(super) fn find(subject: &Subject<'_>, fresh: Option<&[(u32, u32)]>) -> Colli
     }
 }
 
-fn all_members<'a>(subject: &Subject<'a>, shared: bool) -> Vec<Member<'a>> {
+/// The lines whose labels have one of the sorted hashes `only`, or else all.
+fn members<'a>(
+    runs: &'a [TextRun],
+    only: Option<&[u32]>,
+    hasher: &SeriesHasher,
+) -> Vec<Member<'a>> {
     let mut members = Vec::new();
-    let mut identity = Vec::new();
-    each(subject.runs, |raw, run, entry, kept| {
-        let hash = if shared {
-            u64::from(run.derived.ids[kept as usize])
-        } else {
-            identity.clear();
-            let (block, index) = run.derived.series(kept);
-            write_identity(block, index, Some(subject.target), &mut identity);
-            subject.hasher.hash_one(&identity[..])
-        };
-        members.push(Member {
-            hash,
-            raw,
-            run,
-            entry,
-            kept,
-        });
-    });
-    members
-}
-
-/// The lines whose labels have one of these sorted hashes.
-fn with_hashes<'a>(runs: &'a [TextRun], hashes: &[u32]) -> Vec<Member<'a>> {
-    let mut members = Vec::new();
-    if !hashes.is_empty() {
+    if only != Some(&[]) {
         each(runs, |raw, run, entry, kept| {
-            let id = run.derived.ids[kept as usize];
-            if hashes.binary_search(&id).is_ok() {
+            let id = hasher.hash(&run.derived, kept);
+            if only.is_none_or(|only| only.binary_search(&id).is_ok()) {
                 members.push(Member {
                     hash: id.into(),
                     raw,
@@ -162,15 +152,15 @@ fn with_hashes<'a>(runs: &'a [TextRun], hashes: &[u32]) -> Vec<Member<'a>> {
 
 /// The sorted hashes of labels that a new line has in common with any other line. `fresh` lists the
 /// ascending ranges of new lines.
-fn repeated_hashes(runs: &[TextRun], fresh: &[(u32, u32)]) -> Vec<u32> {
+fn repeated_hashes(runs: &[TextRun], fresh: &[(u32, u32)], hasher: &SeriesHasher) -> Vec<u32> {
     let count = fresh.iter().map(|(from, to)| (to - from) as usize).sum();
-    let mut hashes = Vec::with_capacity(count);
+    let (mut hashes, mut buffer) = (Vec::with_capacity(count), Vec::new());
     let (mut fresh, mut start) = (fresh.iter().peekable(), 0);
     for run in runs {
         let end = start + (run.to - run.from);
         while let Some(&&(from, to)) = fresh.peek().filter(|(from, _)| *from < end) {
             let [from, to] = [from.max(start), to.min(end)].map(|raw| run.from + (raw - start));
-            hashes.extend_from_slice(run.derived.ids_of(from, to));
+            hashes.extend_from_slice(hasher.of_lines(&run.derived, (from, to), &mut buffer));
             if fresh.next_if(|(_, to)| *to <= end).is_none() {
                 break;
             }
@@ -189,7 +179,7 @@ fn repeated_hashes(runs: &[TextRun], fresh: &[(u32, u32)]) -> Vec<u32> {
     // The new lines, and the old ones that pass the filter.
     let mut passed = Vec::with_capacity(2 * hashes.len());
     for run in runs {
-        for &id in run.derived.ids_of(run.from, run.to) {
+        for &id in hasher.of_lines(&run.derived, (run.from, run.to), &mut buffer) {
             let (word, bit) = place(id);
             if filter[word] & bit != 0 {
                 passed.push(id);

@@ -8,6 +8,7 @@
 use super::derived_block::{DerivedBlock, Pattern, Reject};
 use super::lines::Lines;
 use super::run::BlockPair;
+use super::series_hash::sum_labels;
 use super::shape::Shape;
 use super::template::BlockBuilder;
 use super::text_block::TextBlock;
@@ -157,7 +158,6 @@ impl Derivation {
         let mut before = Vec::with_capacity(block.len() as usize + 1);
         let mut rejects = Vec::new();
         let mut automatic_like = Vec::new();
-        let mut pattern = Pattern::Nothing;
         let mut exposed = Vec::new();
         let mut own = self.shape.labels.iter();
         let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));
@@ -171,7 +171,6 @@ impl Derivation {
                 if AUTOMATIC_NAMES.contains(&name) {
                     automatic_like.push(builder.entries.len() as u32 - 1);
                 }
-                pattern.add(self.shape.holes());
                 continue;
             }
             match self.series(block, lines.series(index), index, &mut labels, &mut room) {
@@ -181,7 +180,6 @@ impl Derivation {
                     if AUTOMATIC_NAMES.contains(&labels.text("__name__")) {
                         automatic_like.push(builder.entries.len() as u32);
                     }
-                    pattern.add(holes(&labels));
                     builder.push(&labels);
                 }
             }
@@ -192,15 +190,13 @@ impl Derivation {
             families: families(block.dialect, lines),
             ..builder.finish()
         };
-        // The hashes leave out the placeholders for target labels, so they are compared only
-        // between series with the same placeholders.
         let series = wal.labels.get();
         let ids = (0..wal.labels.count())
-            .map(|index| hasher.hash_one(&series.bytes[series.entry(index).0]) as u32);
+            .map(|index| sum_labels(hasher, &series.bytes[series.entry(index).0]));
         DerivedBlock {
             ids: ids.collect(),
             kept_before: (!all_kept).then(|| before.into()),
-            pattern,
+            pattern: Pattern::of(&series),
             automatic_like: automatic_like.into(),
             rejects: rejects.into(),
             blocks: Box::new([Arc::new(wal)]),
@@ -405,14 +401,6 @@ fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), Reject> {
         ))),
         None => Ok(()),
     }
-}
-
-/// The indices of the target labels that `labels` holds as placeholders, in name order.
-fn holes(labels: &LabelsBuilder) -> impl Iterator<Item = u16> + '_ {
-    labels.iter().filter_map(|(_, value)| match value {
-        Value::Target(index) => Some(*index),
-        Value::Text(_) => None,
-    })
 }
 
 /// HELP, TYPE and UNIT of the families that a block's text declares.

@@ -15,7 +15,15 @@ pub(crate) enum Pattern {
     /// All series have placeholders for these target labels, in ascending order.
     Same(Box<[u16]>),
     /// The series differ in which target labels they have placeholders for.
-    Mixed,
+    Mixed(Box<HoleSets>),
+}
+
+/// The distinct sets of placeholders in a block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HoleSets {
+    sets: Vec<Box<[u16]>>,
+    /// For each series, an index into `sets`.
+    of_series: Vec<u16>,
 }
 
 /// Why a series fails the whole scrape.
@@ -44,8 +52,7 @@ pub(crate) struct DerivedBlock {
     /// For each line of the text block, how many earlier lines relabelling kept, followed by the
     /// total. `None` if all are kept.
     pub(super) kept_before: Option<Box<[u32]>>,
-    /// A keyed hash of each kept series' encoded labels, without the placeholders for target
-    /// labels.
+    /// For each kept series, the hash of its own labels (see `series_hash`).
     pub(crate) ids: Box<[u32]>,
     pub(crate) pattern: Pattern,
     /// The indices, among the kept series, of those that have the name of an automatic series such
@@ -89,12 +96,6 @@ impl DerivedBlock {
         }
     }
 
-    /// The hashes of the series that relabelling kept of the lines `from..to`.
-    #[inline]
-    pub(super) fn ids_of(&self, from: u32, to: u32) -> &[u32] {
-        &self.ids[self.kept_before(from) as usize..self.kept_before(to) as usize]
-    }
-
     /// Whether relabelling kept every line.
     #[inline]
     pub(crate) fn all_kept(&self) -> bool {
@@ -112,15 +113,48 @@ impl DerivedBlock {
                 .map_or(0, |before| before.len() * 4)
             + size_of_val(&*self.blocks)
             + size_of_val(&*self.places)
+            + self.pattern.memory_bytes()
     }
 }
 
 impl Pattern {
-    pub(super) fn add(&mut self, holes: impl Iterator<Item = u16>) {
+    pub(super) fn of(labels: &wal::BlockLabels) -> Self {
+        let holes = |kept| labels.entry(kept).1.iter().map(|hole| hole.target_label);
+        let all = 0..labels.entries.len() as u32;
+        if all.is_empty() {
+            return Self::Nothing;
+        }
+        let first: Box<[u16]> = holes(0).collect();
+        let has = |kept, set: &[u16]| holes(kept).eq(set.iter().copied());
+        if all.clone().all(|kept| has(kept, &first)) {
+            return Self::Same(first);
+        }
+        let mut sets = vec![first];
+        let index = |kept| {
+            let known = sets.iter().rposition(|set| has(kept, set));
+            known.unwrap_or_else(|| {
+                sets.push(holes(kept).collect());
+                sets.len() - 1
+            }) as u16
+        };
+        let of_series = all.map(index).collect();
+        Self::Mixed(Box::new(HoleSets { sets, of_series }))
+    }
+
+    /// The placeholders of the series with the index `kept`.
+    #[inline]
+    pub(super) fn holes(&self, kept: u32) -> &[u16] {
         match self {
-            Pattern::Nothing => *self = Pattern::Same(holes.collect()),
-            Pattern::Same(have) if have.iter().copied().eq(holes) => {}
-            _ => *self = Pattern::Mixed,
+            Self::Nothing => &[],
+            Self::Same(holes) => holes,
+            Self::Mixed(mixed) => &mixed.sets[usize::from(mixed.of_series[kept as usize])],
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Nothing | Self::Same(_) => 0,
+            Self::Mixed(mixed) => size_of_val(&*mixed.sets) + size_of_val(&*mixed.of_series),
         }
     }
 }

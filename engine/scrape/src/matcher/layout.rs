@@ -3,8 +3,8 @@
 
 use super::collide::{Collisions, Same};
 use super::derive::Derivation;
-use super::derived_block::Pattern;
 use super::run::{TextRun, is_regrouped, is_scattered};
+use super::series_hash::SeriesHasher;
 use ringscrape_exposition::Dialect;
 use ringscrape_wal::definition::{self as wal, Id, next_id};
 use std::cell::OnceCell;
@@ -182,27 +182,11 @@ impl Layout {
         runs.flat_map(|run| (run.from..run.to).map(|entry| run.derived.kept(entry).is_some()))
     }
 
-    /// The hash of a sample line's final labels, without the placeholders for target labels. `None`
-    /// if relabelling dropped the line.
-    pub(crate) fn labels_hash(&self, raw: u32) -> Option<u32> {
+    /// The hash of a sample line's final labels. `None` if relabelling dropped the line.
+    pub(crate) fn labels_hash(&self, raw: u32, hasher: &SeriesHasher) -> Option<u32> {
         let (run, entry) = self.locate(raw);
         let derived = &self.runs[run].derived;
-        derived.kept(entry).map(|index| derived.ids[index as usize])
-    }
-
-    /// Whether all series of both layouts use the same target labels. Only then do equal series
-    /// have the same `labels_hash`.
-    pub(crate) fn has_holes_of(&self, other: &Self) -> bool {
-        let [own, others] = [self, other].map(|layout| {
-            layout
-                .runs
-                .iter()
-                .find_map(|run| match &run.derived.pattern {
-                    Pattern::Same(holes) => Some(holes),
-                    Pattern::Nothing | Pattern::Mixed => None,
-                })
-        });
-        self.collisions.shared && other.collisions.shared && own == others
+        derived.kept(entry).map(|kept| hasher.hash(derived, kept))
     }
 
     /// Whether a line may have the name of an automatic series, such as `up`.

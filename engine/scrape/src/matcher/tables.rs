@@ -75,8 +75,8 @@ pub(crate) struct Parts<'a> {
     /// The text after the last sample line, or `None` if the scrape failed.
     pub(crate) tail: Option<&'a [u8]>,
     pub(crate) target: &'a wal::Target,
-    /// If set, the ascending ranges of new lines. All other lines are known to have distinct
-    /// labels.
+    /// If set, the ascending ranges of the lines that may repeat a series. All others are known to
+    /// have distinct labels.
     pub(crate) fresh: Option<Vec<(u32, u32)>>,
 }
 

@@ -215,7 +215,7 @@ pub(crate) fn write_label(out: &mut Vec<u8>, name: &str, value: &str) {
 }
 
 #[inline]
-fn read_field<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
+pub(super) fn read_field<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     let (&have, mut bytes) = rest.split_first()?;
     if have != tag {
         return None;

@@ -10,6 +10,7 @@ mod families;
 mod generate;
 mod growth;
 mod handover;
+mod honoured;
 mod job_options;
 mod matching;
 mod memory;
