@@ -264,7 +264,18 @@ pub fn parse_float(text: &str) -> Option<f64> {
 
 /// Parses an exemplar's label set (from `{` to `}`) into unescaped pairs, in the order exposed.
 pub fn exemplar_labels(labels: &[u8]) -> Vec<(String, String)> {
-    series::exemplar(labels)
+    let mut pairs = Vec::new();
+    read_exemplar_labels(labels, &mut pairs);
+    let pairs = pairs.into_iter();
+    pairs
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
+}
+
+/// Like [`exemplar_labels`], without copying. Overwrites `pairs`.
+#[doc(hidden)]
+pub fn read_exemplar_labels<'a>(labels: &'a [u8], pairs: &mut Vec<(Cow<'a, str>, Cow<'a, str>)>) {
+    series::exemplar(labels, pairs);
 }
 
 /// Returns the HELP, TYPE and UNIT lines in `prefix`, in order. `prefix` is the text before a

@@ -91,13 +91,12 @@ pub(super) fn kind_matters(dialect: Dialect, series: &[u8]) -> bool {
 }
 
 /// Decodes an exemplar's label set into unescaped name-value pairs.
-pub(super) fn exemplar(labels: &[u8]) -> Vec<(String, String)> {
-    let mut out = Vec::new();
+pub(super) fn exemplar<'a>(labels: &'a [u8], out: &mut Vec<(Cow<'a, str>, Cow<'a, str>)>) {
+    out.clear();
     // This cannot fail, because the exemplar has been parsed before.
     let _walked = walk(labels, Style::Exemplar, 1, true, |label| {
-        out.push((label.name.into_owned(), label.value.into_owned()));
+        out.push((label.name, label.value));
     });
-    out
 }
 
 /// Normalises an `le` or `quantile` value as Prometheus does, if that changes it. Source:

@@ -45,19 +45,21 @@ pub(super) fn take(
     // The line index of the current native histogram, and its newest exemplar time before this
     // scrape.
     let mut native: Option<(u32, u64)> = None;
+    let mut labels = Vec::new();
     for exemplar in &scratch.exemplars {
         if layout.kept(exemplar.raw).is_none() {
             continue;
         }
         let (from, to) = exemplar.labels;
-        let mut labels = exposition::exemplar_labels(&scratch.arena[from..to]);
+        exposition::read_exemplar_labels(&scratch.arena[from..to], &mut labels);
         labels.retain(|(_, value)| !value.is_empty());
         labels.sort();
         let repeated = labels.windows(2).any(|pair| pair[0].0 == pair[1].0);
         let chars = labels
             .iter()
             .map(|(name, value)| name.chars().count() + value.chars().count());
-        let too_long = chars.sum::<usize>() > LABEL_SET_CHARS_MAX;
+        let too_long =
+            to - from > LABEL_SET_CHARS_MAX && chars.sum::<usize>() > LABEL_SET_CHARS_MAX;
         if repeated || too_long || rejected.binary_search(&exemplar.raw).is_ok() {
             taken.dropped += 1;
             continue;
@@ -96,7 +98,7 @@ pub(super) fn take(
                 .unwrap_or_else(|| timestamp_ms(exemplar.raw)),
             value: exemplar.value,
             labels: labels
-                .into_iter()
+                .drain(..)
                 .map(|(n, v)| (n.into(), v.into()))
                 .collect(),
         });
