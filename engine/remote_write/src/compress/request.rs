@@ -125,7 +125,7 @@ impl OpenRequest {
         match &mut self.body {
             Body::Snappy(writer) => writer.write(scrape, target, range, options, block),
             Body::Zstd(writer) => writer.write(scrape, target, range, options, block),
-            Body::Symbols(request, _) => request.encode(scrape, range, options, template),
+            Body::Symbols(request, _) => request.encode(scrape, target, range, options, template),
         }
     }
 

@@ -1,14 +1,15 @@
 //! Encodes the labels of a series by inserting the target's labels at the placeholders (`Hole`s) in
 //! its stored labels.
 
-use super::wire::put_label;
+use super::wire::{get_label, put_label};
 use ringscrape_wal::definition::{BlockLabels, Hole, LabelTable, Target};
 use std::ops::Range;
 
 /// A target's labels, protobuf-encoded once per target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetLabels {
-    /// Concatenated `labels` fields, in the order of `Target::labels`.
+    /// Concatenated `labels` fields, in the order of `Target::labels`. Labels that write
+    /// relabelling adds may follow.
     pub(crate) bytes: Box<[u8]>,
     /// End (exclusive) of each label in `bytes`.
     pub(crate) ends: Box<[u32]>,
@@ -17,11 +18,17 @@ pub struct TargetLabels {
 impl TargetLabels {
     /// Encodes the labels of `target`.
     pub fn new(target: &Target) -> Self {
+        Self::of(target.labels.iter())
+    }
+
+    pub(super) fn of<'a>(labels: impl Iterator<Item = &'a (Box<str>, Box<str>)> + Clone) -> Self {
         // A label has three tags and three lengths, each usually of one byte.
-        let sizes = (target.labels.iter()).map(|(name, value)| name.len() + value.len() + 6);
+        let sizes = labels
+            .clone()
+            .map(|(name, value)| name.len() + value.len() + 6);
         let mut bytes = Vec::with_capacity(sizes.sum());
-        let mut ends = Vec::with_capacity(target.labels.len());
-        for (name, value) in &target.labels {
+        let mut ends = Vec::with_capacity(labels.size_hint().0);
+        for (name, value) in labels {
             put_label(&mut bytes, name, value);
             ends.push(bytes.len() as u32);
         }
@@ -29,6 +36,11 @@ impl TargetLabels {
             bytes: bytes.into(),
             ends: ends.into(),
         }
+    }
+
+    /// The name and value of label `index`.
+    pub(crate) fn get(&self, index: u16) -> Option<(&str, &str)> {
+        get_label(&self.bytes[self.range(index)], &mut 0).ok()
     }
 
     /// The byte range of label `index`, or an empty range if the target has no such label.

@@ -1,8 +1,8 @@
 //! Interns the strings of a block and lists each series' references to them, for remote write 2.0.
 //!
 //! This is done once per relabelled block and cached, so a request only has to assign symbol
-//! numbers to the strings ("texts"). Target labels remain placeholders. Each series also refers to
-//! its family's metadata, if known.
+//! numbers to the strings ("texts"). A target label has two empty texts as placeholders. Each
+//! series also refers to its family's metadata, if known.
 
 use super::labels::segments;
 use crate::encode::wire::{Malformed, get_label};
@@ -10,19 +10,8 @@ use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, next_id};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A flag marking a reference to a target label, whose index is in the low bits.
-const TARGET: u32 = 1 << 31;
 /// The family index of a series without metadata.
 const NO_FAMILY: u32 = u32::MAX;
-
-/// A reference to a label name, a label value or a whole target label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reference {
-    /// The block's interned string with this index.
-    Text(u32),
-    /// The name and value of the target label with this index.
-    Target(u16),
-}
 
 #[derive(Debug, Clone, Copy)]
 struct Text {
@@ -56,8 +45,9 @@ pub struct References {
     references: Box<[u32]>,
     entries: Box<[Entry]>,
     families: Box<[FamilyTexts]>,
-    /// The indices of the target labels that the block's series use.
-    pub(crate) labels: Box<[u16]>,
+    /// The indices of the target labels that the block's series use, each with the index of the
+    /// text that stands for its name. The next text stands for its value.
+    pub(crate) labels: Box<[(u16, u32)]>,
     /// Where each series begins in the label bytes of the block, and where the last one ends.
     pub(crate) label_offsets: Box<[u32]>,
 }
@@ -76,7 +66,7 @@ impl References {
         let mut references = Vec::new();
         let mut entries = Vec::with_capacity(block.entries.len());
         let mut families = Vec::new();
-        let mut labels_of_target = Vec::new();
+        let mut labels_of_target: Vec<(u16, u32)> = Vec::new();
         // A family's series are consecutive, so it is enough to remember the previous family.
         let mut family_before: Option<(&Family, u32)> = None;
         for index in 0..block.entries.len() as u32 {
@@ -94,10 +84,13 @@ impl References {
                     references.push(texts.index(value));
                 }
                 if let Some(label) = hole {
-                    references.push(TARGET | u32::from(label));
-                    if !labels_of_target.contains(&label) {
-                        labels_of_target.push(label);
-                    }
+                    let known = labels_of_target.iter().find(|known| known.0 == label);
+                    let name = known.map(|known| known.1).unwrap_or_else(|| {
+                        let [name, _value] = [texts.push(0, ""), texts.push(0, "")];
+                        labels_of_target.push((label, name));
+                        name
+                    });
+                    references.extend([name, name + 1]);
                 }
             }
             let own = match name_of_metric {
@@ -167,8 +160,9 @@ impl References {
         (text.hash, &self.bytes[start as usize..text.end as usize])
     }
 
-    /// Returns a series' label references (names and values alternating) and its family's index.
-    pub(crate) fn entry(&self, index: u32) -> (impl Iterator<Item = Reference>, Option<u32>) {
+    /// Returns the texts of a series' labels (names and values alternating), and its metadata.
+    #[inline]
+    pub(crate) fn entry(&self, index: u32) -> (&[u32], Option<&FamilyTexts>) {
         let index = index as usize;
         let start = match index {
             0 => 0,
@@ -176,19 +170,7 @@ impl References {
         };
         let entry = self.entries[index];
         let own = &self.references[start as usize..entry.end as usize];
-        let references = own.iter().map(|reference| match reference & TARGET {
-            0 => Reference::Text(*reference),
-            _ => Reference::Target(*reference as u16),
-        });
-        (
-            references,
-            (entry.family != NO_FAMILY).then_some(entry.family),
-        )
-    }
-
-    /// Metadata of the families.
-    pub(crate) fn families(&self) -> &[FamilyTexts] {
-        &self.families
+        (own, self.families.get(entry.family as usize))
     }
 }
 
@@ -214,14 +196,18 @@ impl Texts {
                 return index;
             }
         }
-        let index = self.texts.len() as u32;
+        let index = self.push(hash, text);
+        self.indexes.entry(hash).or_insert(index);
+        index
+    }
+
+    fn push(&mut self, hash: u64, text: &str) -> u32 {
         self.bytes.push_str(text);
         self.texts.push(Text {
             hash,
             end: self.bytes.len() as u32,
         });
-        self.indexes.entry(hash).or_insert(index);
-        index
+        self.texts.len() as u32 - 1
     }
 
     fn present(&mut self, text: &str) -> Option<u32> {

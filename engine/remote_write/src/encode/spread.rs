@@ -108,7 +108,7 @@ impl Spreader {
     ) -> Arc<Block> {
         let keys = self.keys(&block, shape, target);
         let sum = |holes: &Vec<u16>| {
-            let labels = holes.iter().filter_map(|hole| label_of(target, *hole));
+            let labels = holes.iter().filter_map(|hole| target.get(*hole));
             labels.map(hash).fold(0, u64::wrapping_add)
         };
         let (sums, variant) = match &*keys.series {
@@ -210,7 +210,7 @@ impl Contest {
 impl Keys {
     fn new(block: &BlockLabels, target: &TargetLabels, settings: &Spread) -> Self {
         let (mut series, mut sets, mut dropped) = (Vec::new(), Vec::<Vec<u16>>::new(), Vec::new());
-        let counts = |hole: &u16| label_of(target, *hole).is_some_and(|one| settings.counts(one.0));
+        let counts = |hole: &u16| target.get(*hole).is_some_and(|one| settings.counts(one.0));
         let counting = Vec::from_iter((0..target.ends.len() as u16).filter(counts));
         let mut set = Vec::new();
         for index in 0..block.entries.len() as u32 {
@@ -241,10 +241,6 @@ impl Keys {
             dropped: dropped.into(),
         }
     }
-}
-
-fn label_of(target: &TargetLabels, index: u16) -> Option<(&str, &str)> {
-    get_label(&target.bytes[target.range(index)], &mut 0).ok()
 }
 
 /// The series of a histogram or summary count as having the name of their family.

@@ -98,7 +98,6 @@ proptest! {
         let mut both = Both::new(&endpoint, compression);
         let mut compressor = Compressor::new();
         let options = Options { exemplars, bytes_max, timestamp_ms_min: min, ..Options::default() };
-        // Some requests use only part of the symbols kept from the previous request.
         for pick in again {
             for (index, plain) in plains.iter().enumerate() {
                 if pick >> index & 1 == 0 {
@@ -249,9 +248,8 @@ fn start_timestamps_go_with_samples_and_histograms() {
     assert_eq!(decode(&as_first_version(&raw)).series, first.series);
 }
 
-/// Symbols shared by targets of the same exporter are kept from one request to the next.
 #[test]
-fn symbols_stay_while_they_are_used_and_go_when_they_are_not() {
+fn a_request_has_no_symbols_of_earlier_ones() {
     let job = ["instance".to_owned(), "job".to_owned()];
     let series = |prefix: &str| -> Vec<LabelMap> {
         let name = |n: usize| map(&[("__name__", &format!("{prefix}_metric_{n}"))]);
@@ -278,12 +276,28 @@ fn symbols_stay_while_they_are_used_and_go_when_they_are_not() {
     let (count, len) = request(&mut both, &one, 0);
     assert_eq!(count, 1 + 1 + 200 + 4);
     for number in 1..30 {
-        // The symbol table may still contain the `instance` values of earlier requests.
         let (symbols, _) = request(&mut both, &one, number);
-        assert!(symbols <= count + 29, "{symbols}");
+        assert_eq!(symbols, count);
     }
     // A request for the second block contains none of the first block's metric names.
     let (symbols, other_len) = request(&mut both, &other, 31);
     assert_eq!(symbols, count);
     assert!(other_len <= len + "1".len(), "{other_len}");
+}
+
+#[test]
+fn long_series_and_many_symbols_keep_their_labels() {
+    let blocks = Vec::from_iter((0..20).map(|number| {
+        let series = (1..100).map(|labels| {
+            let label = |at| (format!("l{at}"), format!("{number}-{labels}-{at}"));
+            LabelMap::from_iter((0..labels).map(label))
+        });
+        block(&["job".to_owned()], &Vec::from_iter(series), &[])
+    }));
+    let mut both = Both::new(&endpoint(), Compression::Snappy);
+    for block in blocks.iter().chain(&blocks) {
+        both.add(&scrape(block), 0..99, Options::default());
+    }
+    let (first, second, _) = both.finish(&mut Compressor::new());
+    assert!(second.series.len() == 40 * 99 && second.series == first.series);
 }

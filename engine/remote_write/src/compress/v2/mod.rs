@@ -1,7 +1,7 @@
 //! Encodes scrapes as remote write 2.0 requests, whose labels refer to a symbol table.
 //!
 //! The modules, in reading order: `symbols` is a request's symbol table. `references` interns the
-//! strings of a block of series once, and `resolved` maps them to the symbol numbers of the request
+//! strings of a block of series once, and `numbers` maps them to the symbol numbers of the request
 //! being built. `series` encodes a scrape, `request` assembles the body and `alike` compresses it.
 //! `rewrite` reads or splits a finished request, or converts it to 1.0.
 //!
@@ -10,8 +10,8 @@
 //! prompb/io/prometheus/write/v2/types.proto.
 
 mod alike;
+mod numbers;
 pub(crate) mod request;
-mod resolved;
 pub(crate) mod rewrite;
 mod series;
 mod symbols;

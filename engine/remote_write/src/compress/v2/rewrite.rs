@@ -1,6 +1,6 @@
 //! Reads a finished 2.0 request in order to split it or convert it to remote write 1.0.
 //!
-//! This is needed when a receiver refuses a request, and to remove unused symbols. Reading stops at
+//! This is needed when a receiver refuses a request. Reading stops at
 //! malformed bytes.
 
 use super::symbols::Symbols;
@@ -105,10 +105,6 @@ impl<'a> Reader<'a> {
     /// Reads the symbols of an uncompressed request.
     pub(crate) fn new(raw: &'a [u8]) -> Self {
         let (symbols, series) = sections(raw);
-        Self::of(symbols, series)
-    }
-
-    fn of(symbols: &'a [u8], series: &'a [u8]) -> Self {
         let text = |(_, content, _)| std::str::from_utf8(content).unwrap_or_default();
         Self {
             symbols: fields(symbols).map(text).collect(),
@@ -218,17 +214,6 @@ impl Part {
         };
         [symbols.fields(), &self.series].concat()
     }
-}
-
-/// Removes the symbols that no series refers to. Returns the new symbols and renumbered series.
-pub(crate) fn without_unused(symbols: &[u8], series: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    let mut reader = Reader::of(symbols, series);
-    let mut part = Part::default();
-    while let Some(series) = reader.next() {
-        part.put(&reader, series);
-    }
-    let fields = part.symbols.map(|symbols| symbols.fields().to_vec());
-    (fields.unwrap_or_default(), part.series)
 }
 
 /// For each series, whether 1.0 can carry it. Only histograms with custom buckets do not fit.

@@ -1,9 +1,7 @@
 //! The symbol table of a remote write 2.0 request: interns strings and numbers them.
-//!
-//! The table can be kept for the next request, and tracks how much of it each request uses.
 
 use super::TAG_SYMBOL;
-use crate::encode::wire::{put_bytes, varint_len};
+use crate::encode::wire::put_bytes;
 use ahash::AHashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,8 +10,6 @@ struct Symbol {
     /// The offset at which the symbol's string starts in the encoded table, `Symbols::fields`.
     start: u32,
     end: u32,
-    /// The last request that used the symbol.
-    request: u32,
 }
 
 /// A symbol table. Symbol 0 is always the empty string.
@@ -26,10 +22,6 @@ pub(super) struct Symbols {
     numbers: AHashMap<u64, u32>,
     /// Symbol numbers of strings whose hash collides with another symbol's.
     others: AHashMap<Box<str>, u32>,
-    /// A counter that identifies the current request.
-    request: u32,
-    /// How many bytes of the encoded symbol table the current request uses.
-    used_len: usize,
 }
 
 impl Default for Symbols {
@@ -45,8 +37,6 @@ impl Symbols {
             symbols: Vec::new(),
             numbers: AHashMap::new(),
             others: AHashMap::new(),
-            request: 0,
-            used_len: 0,
         };
         new.clear();
         new
@@ -58,21 +48,7 @@ impl Symbols {
         self.symbols.clear();
         self.numbers.clear();
         self.others.clear();
-        self.request = 0;
-        self.used_len = 0;
         self.number("");
-    }
-
-    /// Keeps the symbols for another request.
-    pub(super) fn next_request(&mut self) {
-        self.request += 1;
-        self.used_len = 0;
-        self.mark(0);
-    }
-
-    /// The counter that identifies the current request.
-    pub(super) fn request(&self) -> u32 {
-        self.request
     }
 
     /// All symbols as fields of a request.
@@ -80,12 +56,7 @@ impl Symbols {
         &self.fields
     }
 
-    /// How many bytes of the encoded symbol table the current request uses.
-    pub(super) fn used_len(&self) -> usize {
-        self.used_len
-    }
-
-    /// Interns `text`, marks it as used by the current request and returns its symbol number.
+    /// Interns `text` and returns its symbol number.
     pub(super) fn number(&mut self, text: &str) -> u32 {
         self.hashed(xxh3_64(text.as_bytes()), text)
     }
@@ -95,11 +66,9 @@ impl Symbols {
         if let Some(number) = self.numbers.get(&hash).copied() {
             let known = self.symbols[number as usize];
             if self.fields[known.start as usize..known.end as usize] == *text.as_bytes() {
-                self.mark(number);
                 return number;
             }
             if let Some(number) = self.others.get(text).copied() {
-                self.mark(number);
                 return number;
             }
             let number = self.add(text);
@@ -111,27 +80,13 @@ impl Symbols {
         number
     }
 
-    /// Marks a symbol as used by the current request.
-    #[inline]
-    pub(super) fn mark(&mut self, number: u32) {
-        let symbol = &mut self.symbols[number as usize];
-        if symbol.request != self.request {
-            symbol.request = self.request;
-            let len = (symbol.end - symbol.start) as usize;
-            self.used_len += 1 + varint_len(len as u64) + len;
-        }
-    }
-
     fn add(&mut self, text: &str) -> u32 {
         let number = self.symbols.len() as u32;
-        let before = self.fields.len();
         put_bytes(&mut self.fields, TAG_SYMBOL, text.as_bytes());
         let end = self.fields.len();
-        self.used_len += end - before;
         self.symbols.push(Symbol {
             start: (end - text.len()) as u32,
             end: end as u32,
-            request: self.request,
         });
         number
     }
@@ -153,21 +108,5 @@ mod tests {
         assert_eq!(symbols.fields(), b"\x22\x00\x22\x01a\x22\x01b\x22\x00");
         symbols.clear();
         assert_eq!(symbols.fields(), b"\x22\x00");
-    }
-
-    #[test]
-    fn what_a_request_uses_is_counted_once() {
-        let mut symbols = Symbols::new();
-        symbols.number("job");
-        symbols.number("job");
-        symbols.number("node");
-        assert_eq!(symbols.used_len(), symbols.fields().len());
-        symbols.next_request();
-        assert_eq!(symbols.used_len(), 2);
-        assert_eq!(symbols.number("job"), 1);
-        assert_eq!(symbols.number("job"), 1);
-        assert_eq!(symbols.used_len(), 2 + 5);
-        assert_eq!(symbols.number("zone"), 3);
-        assert_eq!(symbols.used_len(), 2 + 5 + 6);
     }
 }

@@ -1,0 +1,222 @@
+//! Writes a series of a remote write 2.0 request, with symbol numbers in place of its strings.
+
+use super::symbols::Symbols;
+use super::{TAG_HELP, TAG_METADATA, TAG_REFERENCES, TAG_SERIES, TAG_TYPE, TAG_UNIT};
+use crate::compress::sink::{Buffer, PART_LEN};
+use crate::encode::TargetLabels;
+use crate::encode::references::{FamilyTexts, References};
+use ahash::AHashMap;
+use ringscrape_wal::definition::Id;
+
+/// With more numbers than this, those of earlier blocks are forgotten.
+const NUMBERS_MAX: usize = 1 << 16;
+/// The tags and lengths before the references, in a series below 128 bytes.
+const HEAD_LEN: usize = 4;
+const VARINT_LEN_MAX: usize = 5;
+/// The most bytes of a series' tags, lengths and metadata.
+const FRAME_LEN_MAX: usize = 4 * (1 + VARINT_LEN_MAX) + 4;
+
+/// An encoded varint in the low bytes, and its length in the highest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Varint(u64);
+
+impl Varint {
+    /// The string has no symbol yet.
+    const UNKNOWN: Self = Self(0);
+    /// No bytes, for a label that the target lacks.
+    const NONE: Self = Self(1);
+
+    fn new(mut number: u32) -> Self {
+        let (mut word, mut len) = (0, 0);
+        while number >= 0x80 {
+            word |= u64::from(number as u8 | 0x80) << (8 * len);
+            (number, len) = (number >> 7, len + 1);
+        }
+        Self(word | u64::from(number) << (8 * len) | (len + 1) << 56)
+    }
+
+    #[inline(always)]
+    fn len(self) -> usize {
+        (self.0 >> 56) as usize
+    }
+
+    /// Overwrites eight bytes from `at` on, and returns the varint's end.
+    #[inline(always)]
+    fn put(self, out: &mut [u8], at: usize) -> usize {
+        out[at..at + 8].copy_from_slice(&self.0.to_le_bytes());
+        at + self.len()
+    }
+}
+
+/// A request's symbols, and the numbers that the strings of its blocks have got so far.
+#[derive(Debug, Default)]
+pub(super) struct Numbers {
+    symbols: Symbols,
+    /// Where the numbers of a block begin, by the id of its `References`.
+    starts: AHashMap<Id, usize>,
+    numbers: Vec<Varint>,
+    /// The name and value of each label of the current target.
+    target: Vec<[Varint; 2]>,
+}
+
+impl Numbers {
+    /// All symbols as fields of a request.
+    pub(super) fn symbols(&self) -> &[u8] {
+        self.symbols.fields()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.symbols.clear();
+        self.starts.clear();
+        self.numbers.clear();
+    }
+
+    pub(super) fn start_scrape(&mut self, target: &TargetLabels) {
+        self.target.clear();
+        self.target.resize(target.ends.len(), [Varint::UNKNOWN; 2]);
+    }
+
+    /// Prepares to write series of a block for the target of `start_scrape`.
+    pub(super) fn of_block<'a>(
+        &'a mut self,
+        references: &'a References,
+        target: &TargetLabels,
+    ) -> BlockNumbers<'a> {
+        if self.numbers.len() > NUMBERS_MAX && !self.starts.contains_key(&references.id) {
+            self.starts.clear();
+            self.numbers.clear();
+        }
+        let start = *self.starts.entry(references.id).or_insert_with(|| {
+            let start = self.numbers.len();
+            (self.numbers).resize(start + references.texts(), Varint::UNKNOWN);
+            start
+        });
+        let numbers = &mut self.numbers[start..start + references.texts()];
+        // The target's labels go first: every series refers to them, and small numbers are shorter.
+        for &(label, text) in &references.labels {
+            let missing = &mut [Varint::NONE; 2];
+            let pair = self.target.get_mut(usize::from(label)).unwrap_or(missing);
+            if pair[0] == Varint::UNKNOWN
+                && let Some((name, value)) = target.get(label)
+            {
+                *pair = [name, value].map(|text| Varint::new(self.symbols.number(text)));
+            }
+            numbers[text as usize..][..2].copy_from_slice(pair);
+        }
+        BlockNumbers {
+            references,
+            numbers,
+            symbols: &mut self.symbols,
+        }
+    }
+}
+
+/// Writes the series of one block.
+pub(super) struct BlockNumbers<'a> {
+    references: &'a References,
+    numbers: &'a mut [Varint],
+    pub(super) symbols: &'a mut Symbols,
+}
+
+impl BlockNumbers<'_> {
+    /// Whether write relabelling has dropped series `index`.
+    #[inline]
+    pub(super) fn is_dropped(&self, index: u32) -> bool {
+        self.references.entry(index).0.is_empty()
+    }
+
+    /// Appends series `index`, with `sample[..len]` between its labels and its metadata.
+    #[inline(always)]
+    pub(super) fn put(&mut self, out: &mut Buffer, index: u32, (sample, len): (&[u8], usize)) {
+        let (texts, family) = self.references.entry(index);
+        let room = out.spare(FRAME_LEN_MAX + VARINT_LEN_MAX * texts.len() + len + PART_LEN);
+        let mut at = HEAD_LEN;
+        for text in texts {
+            at = self.number(*text).put(room, at);
+        }
+        let labels_len = at - HEAD_LEN;
+        match sample.first_chunk::<PART_LEN>() {
+            Some(wide) if len <= PART_LEN => room[at..at + PART_LEN].copy_from_slice(wide),
+            _ => put_long(&mut room[at..], &sample[..len]),
+        }
+        at += len;
+        if let Some(family) = family {
+            at = self.put_metadata(room, at, family);
+        }
+        match at - 2 {
+            len @ ..0x80 => {
+                let head = [TAG_SERIES, len as u8, TAG_REFERENCES, labels_len as u8];
+                room[..HEAD_LEN].copy_from_slice(&head);
+            }
+            _ => at = put_long_head(room, at, labels_len),
+        }
+        out.advance(at);
+    }
+
+    /// Writes the `metadata` field at `start` unless it is empty, and returns its end.
+    #[inline(always)]
+    fn put_metadata(&mut self, room: &mut [u8], start: usize, family: &FamilyTexts) -> usize {
+        let kind = family.kind as u8;
+        room[start..start + 4].copy_from_slice(&[TAG_METADATA, 0, TAG_TYPE, kind]);
+        let mut at = start + if kind == 0 { 2 } else { 4 };
+        for (tag, text) in [(TAG_HELP, family.help), (TAG_UNIT, family.unit)] {
+            if let Some(text) = text {
+                room[at] = tag;
+                at = self.number(text).put(room, at + 1);
+            }
+        }
+        room[start + 1] = (at - start - 2) as u8;
+        if at == start + 2 { start } else { at }
+    }
+
+    #[inline(always)]
+    fn number(&mut self, text: u32) -> Varint {
+        match self.numbers[text as usize] {
+            Varint::UNKNOWN => self.intern(text),
+            known => known,
+        }
+    }
+
+    #[inline(never)]
+    fn intern(&mut self, index: u32) -> Varint {
+        let (hash, text) = self.references.text(index);
+        let number = Varint::new(self.symbols.hashed(hash, text));
+        self.numbers[index as usize] = number;
+        number
+    }
+}
+
+/// Not inlined, or the compiler makes one call of `memcpy` of this and the copy of a fixed size.
+#[inline(never)]
+fn put_long(room: &mut [u8], bytes: &[u8]) {
+    room[..bytes.len()].copy_from_slice(bytes);
+}
+
+/// Moves the series that ends at `end` to make room for its lengths, and returns its new end.
+fn put_long_head(room: &mut [u8], end: usize, labels_len: usize) -> usize {
+    let (labels, rest) = (Varint::new(labels_len as u32), end - HEAD_LEN);
+    let mut head = [TAG_SERIES; 16];
+    let at = Varint::new((1 + labels.len() + rest) as u32).put(&mut head, 1);
+    head[at] = TAG_REFERENCES;
+    let len = labels.put(&mut head, at + 1);
+    room.copy_within(HEAD_LEN..end, len);
+    room[..len].copy_from_slice(&head[..len]);
+    len + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::encode::wire::put_varint;
+
+    #[test]
+    fn varints_of_each_length_are_those_of_protobuf() {
+        let limits = (0..32).flat_map(|bits| [(1 << bits) - 1, 1 << bits]);
+        for number in limits.chain([u32::MAX]) {
+            let (mut have, mut want) = ([0; 8], Vec::new());
+            let len = Varint::new(number).put(&mut have, 0);
+            put_varint(&mut want, number.into());
+            assert_eq!(have[..len], want);
+        }
+    }
+}
