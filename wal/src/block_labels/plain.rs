@@ -2,7 +2,7 @@
 //! (`Hole`s) where target labels are inserted into them.
 
 /// The labels of a block's series, ready to be read.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct BlockLabels {
     /// The encoded labels of all series, concatenated, without the labels that come from the
     /// target.
@@ -15,7 +15,7 @@ pub struct BlockLabels {
 }
 
 /// Where one series of a block ends in the block's arrays; it begins where the one before ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct BlockEntry {
     /// End (exclusive) in `BlockLabels::bytes`.
     pub bytes_end: u32,
@@ -24,7 +24,7 @@ pub struct BlockEntry {
 }
 
 /// A place in a series' label bytes where one label of the target is inserted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Hole {
     /// Absolute offset in `bytes`, on a label boundary: the label goes before this byte.
     pub offset: u32,

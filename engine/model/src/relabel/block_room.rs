@@ -8,8 +8,8 @@ use crate::labels::{Labels, LabelsBuilder, Value};
 const SERIES_BYTES_FREE: usize = 2 << 10;
 /// What the series of one block may have beyond that, together.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
-/// The target labels that rules read stay in each series as text if they have at most this size.
-const COPIED_BYTES_MAX: usize = 1 << 10;
+/// Up to this size, rules may rewrite the target labels that they read without using any room.
+const REWRITTEN_BYTES_FREE: usize = 1 << 10;
 
 /// A label of a target: the index for its placeholder, its name and its value.
 type TargetLabel<'a> = (u16, &'a str, &'a str);
@@ -18,15 +18,16 @@ type TargetLabel<'a> = (u16, &'a str, &'a str);
 #[derive(Debug)]
 pub struct BlockRoom<'a> {
     rules: &'a Rules,
-    /// The target labels that become placeholders again unless a rule changes them.
-    not_copied: Vec<TargetLabel<'a>>,
+    /// The target labels that the rules read, each with whether the current series has its
+    /// placeholder.
+    read: Vec<(TargetLabel<'a>, bool)>,
     free_bytes: usize,
     bytes_left: usize,
 }
 
 impl<'a> BlockRoom<'a> {
-    /// Each series comes with the `external` labels, and with the text of the target's labels that
-    /// the rules `read`.
+    /// Each series comes with the `external` labels, and with placeholders for the target's.
+    /// Those that the rules `read` are filled in for them, and come back unless they were changed.
     pub fn new(
         rules: &'a Rules,
         read: impl Iterator<Item = TargetLabel<'a>> + Clone,
@@ -34,15 +35,11 @@ impl<'a> BlockRoom<'a> {
     ) -> Self {
         let bytes = |(name, value): (&str, &str)| name.len() + value.len() + LABEL_BYTES;
         let read_bytes: usize = read.clone().map(|one| bytes((one.1, one.2))).sum();
-        let (not_copied, copied_bytes) = match read_bytes > COPIED_BYTES_MAX {
-            true => (read.collect(), 0),
-            false => (Vec::new(), read_bytes),
-        };
         let external_bytes: usize = external.iter().map(bytes).sum();
         Self {
             rules,
-            not_copied,
-            free_bytes: SERIES_BYTES_FREE + copied_bytes + external_bytes,
+            read: read.map(|label| (label, false)).collect(),
+            free_bytes: SERIES_BYTES_FREE + read_bytes.min(REWRITTEN_BYTES_FREE) + external_bytes,
             bytes_left: BLOCK_BYTES_MAX,
         }
     }
@@ -59,12 +56,18 @@ impl<'a> BlockRoom<'a> {
         if self.rules.is_empty() {
             return Ok(Verdict::Keep);
         }
+        for ((index, name, value), is_filled) in &mut self.read {
+            *is_filled = labels.get(name) == Some(&Value::Target(*index));
+            if *is_filled {
+                labels.set_text(name, value);
+            }
+        }
         let limit = Limit::of_series(labels);
         if self.rules.apply_within(labels, limit)? == Verdict::Drop {
             return Ok(Verdict::Drop);
         }
-        for &(index, name, value) in &self.not_copied {
-            if matches!(labels.get(name), Some(Value::Text(text)) if text == value) {
+        for &((index, name, value), is_filled) in &self.read {
+            if is_filled && matches!(labels.get(name), Some(Value::Text(text)) if text == value) {
                 labels.set(name, Value::Target(index));
             }
         }

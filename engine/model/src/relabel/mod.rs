@@ -252,6 +252,27 @@ impl Rules {
         self.rules().iter().any(|rule| rule.reads(name))
     }
 
+    /// Whether the value of label `name` may end up in a label, rather than only decide which rules
+    /// take effect. It is a guide to what is worth sharing, and no result may depend on it.
+    #[doc(hidden)]
+    pub fn copies(&self, name: &str) -> bool {
+        self.rules().iter().any(|rule| rule.copies(name))
+    }
+
+    /// Applies the rules to the labels of a series as if none of them dropped it.
+    ///
+    /// # Errors
+    /// As [`Rules::apply_within`].
+    #[doc(hidden)]
+    pub fn apply_changes(&self, labels: &mut LabelsBuilder) -> Result<(), Excess> {
+        let mut room = Room::new(Limit::of_series(labels), self.rules().len());
+        for rule in self.rules() {
+            room.rule += 1;
+            rule.apply(labels, &mut room)?;
+        }
+        Ok(())
+    }
+
     /// Whether there are no rules.
     pub fn is_empty(&self) -> bool {
         self.inner.is_none()

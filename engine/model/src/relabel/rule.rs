@@ -260,6 +260,17 @@ impl Rule {
         }
     }
 
+    /// See `Rules::copies`.
+    pub(super) fn copies(&self, name: &str) -> bool {
+        use Action::{Drop, DropEqual, Keep, KeepEqual, Replace};
+        let is_constant = || self.target_label.is_constant() && self.replacement.is_constant();
+        match self.config.action {
+            Keep | Drop | KeepEqual | DropEqual => false,
+            Replace if self.extension.is_none() && is_constant() => false,
+            _ => self.reads(name),
+        }
+    }
+
     fn action_reads(&self, name: &str) -> bool {
         match self.config.action {
             Action::LabelDrop | Action::LabelKeep => false,

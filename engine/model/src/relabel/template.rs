@@ -52,6 +52,11 @@ impl Template {
         Self { parts }
     }
 
+    /// Whether it refers to no group.
+    pub(super) fn is_constant(&self) -> bool {
+        self.parts.iter().all(|part| matches!(part, Part::Text(_)))
+    }
+
     /// Expands the template. `group` returns the text of a capture group, or `""` if the group did
     /// not take part in the match.
     pub(super) fn expand<'a>(

@@ -3,31 +3,27 @@
 //!
 //! A `Block` holds the encoded labels of many series, with placeholders ("holes") for the target's
 //! labels. The labels sent depend only on the block, the endpoint's settings and the target's shape
-//! (see below). So the relabelled (*derived*) block can be shared by targets too: a target label
-//! remains a placeholder unless a rule reads its value. A series that write relabelling drops is
-//! left without labels.
+//! (see below). The relabelled (*derived*) block has placeholders too, and is shared by all targets
+//! for which it is equal. A series that write relabelling drops is left without labels.
 //!
 //! **Shape**: the names of the target's labels, plus the values that write relabelling reads.
 //! **Invariant**: filling in a derived block's placeholders gives the same labels as applying
 //! external labels and `Rules::apply` to the plain label set (property test in `tests/derive.rs`).
-//!
-//! The order of the steps follows `StoreSeries` in prometheus/prometheus
-//! storage/remote/queue_manager.go: external labels are added before the rules run, and never
-//! override a series' own labels.
 
 use super::generations::Generations;
 use super::labels::SeriesLabels;
 use super::metadata::Metadata;
-use super::oversized::{Oversized, OversizedBlocks};
+use super::oversized::OversizedBlocks;
 use super::references::References;
+use super::relabel::{Shape, relabel, without_series};
 use super::spread::Spreader;
-use super::wire::{Malformed, get_label, put_label};
+use super::wire::Malformed;
 use super::{TargetLabels, clip};
-use ahash::{AHashMap, AHashSet};
-use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
-use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
+use ahash::{AHashMap, AHashSet, RandomState};
+use ringscrape_model::labels::Labels;
+use ringscrape_model::relabel::Rules;
 use ringscrape_model::settings::Endpoint;
-use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Target};
+use ringscrape_wal::definition::{Block, Id, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -38,6 +34,8 @@ const DERIVED_BYTES_MAX: usize = 256 << 20;
 /// Approximate size limit of the cache that holds, for remote write 2.0, each series' labels as
 /// references to interned strings.
 const REFERENCES_BYTES_MAX: usize = 64 << 20;
+/// Approximate memory used by one entry of `Deriver::versions`.
+const VERSION_BYTES: usize = 48;
 /// Approximate memory used by one target's encoded labels.
 const TARGET_BYTES: usize = 224;
 /// Approximate limit on the number of targets whose encoded labels are cached.
@@ -57,8 +55,15 @@ pub struct KnownTarget {
     source: Option<Weak<Target>>,
 }
 
-/// A target's label names, each with its value if a write relabelling rule reads it.
-type Shape = Box<[(Box<str>, Option<Box<str>>)]>;
+/// Tells the relabelled versions of a block apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Version {
+    /// The index of a shape of which the rules read no value.
+    Shape(u32),
+    /// A keyed hash of the result. Rules that read `pod` run for each target, but seldom give
+    /// another result.
+    Content(u64),
+}
 
 /// Applies one endpoint's external labels and write relabelling to blocks, with caching.
 #[derive(Debug)]
@@ -72,11 +77,14 @@ pub struct Deriver {
     /// The cached targets that only their record holds, oldest first. They are evicted soon after
     /// it, because a sweep would find those of thousands of small targets.
     short_lived: VecDeque<(Id, Weak<Target>)>,
-    blocks: Generations<(Id, u32), Arc<Block>>,
-    references: Generations<(Id, u32), Arc<References>>,
+    /// The hash in `Version::Content`, by block and shape.
+    versions: Generations<(Id, u32), u64>,
+    blocks: Generations<(Id, Version), Arc<Block>>,
+    references: Generations<(Id, Version), Arc<References>>,
     /// The original blocks from which cached values were computed. `sweep` evicts a value once its
     /// original is dropped.
     sources: AHashMap<Id, Weak<Block>>,
+    hasher: RandomState,
     malformed_blocks: u64,
     pub(crate) oversized: OversizedBlocks,
     /// Set if the endpoint is one of several URLs.
@@ -95,9 +103,11 @@ impl Deriver {
             next_shape: 0,
             targets: Generations::new(TARGETS_MAX),
             short_lived: VecDeque::new(),
+            versions: Generations::new(DERIVED_BYTES_MAX),
             blocks: Generations::new(DERIVED_BYTES_MAX),
             references: Generations::new(REFERENCES_BYTES_MAX),
             sources: AHashMap::new(),
+            hasher: RandomState::new(),
             malformed_blocks: 0,
             oversized: OversizedBlocks::new(),
             spreader: Spreader::new(endpoint).map(Box::new),
@@ -113,15 +123,15 @@ impl Deriver {
         target: &KnownTarget,
         known: Option<&Metadata>,
     ) -> Option<Arc<References>> {
+        let derived = self.block(block, target);
         // Which series are left for one of several URLs can differ from target to target.
-        let share = self.spreader.is_some().then(|| self.block(block, target));
-        let share = share.flatten().filter(|share| share.id != block.id);
-        let source = share.as_ref().unwrap_or(block);
-        let key = (source.id, target.shape);
+        let share = derived.as_ref().filter(|share| share.id != block.id);
+        let source = share.unwrap_or(block);
+        let version = self.version(source.id, target);
+        let key = (source.id, version.unwrap_or(Version::Shape(target.shape)));
         if let Some(references) = self.references.get(&key) {
             return Some(references);
         }
-        let derived = self.block(block, target);
         let family = |name: &str| known.and_then(|known| known.family(&block.families, name));
         match References::new(derived.as_deref().unwrap_or(block), family) {
             Ok(references) => {
@@ -238,9 +248,15 @@ impl Deriver {
     }
 
     fn add_target(&mut self, target: &Target, source: Option<Weak<Target>>) -> Arc<KnownTarget> {
-        let (names, shape) = (!self.is_identity()).then(|| self.shape(target)).unzip();
+        // A caller of the public `target` may fill placeholders from `TargetLabels::new`.
+        let may_add = source.is_some();
+        let shape = (!self.is_identity()).then(|| self.shape(target, may_add));
+        let (names, shape) = shape.unzip();
         let known = Arc::new(KnownTarget {
-            labels: TargetLabels::new(target),
+            labels: match &names {
+                Some(shape) => shape.labels_of(target),
+                None => TargetLabels::new(target),
+            },
             shape: shape.unwrap_or(0),
             names,
             source,
@@ -267,26 +283,18 @@ impl Deriver {
         if self.is_identity() {
             return None;
         }
-        let key = (block.id, target.shape);
+        let version = self.version(block.id, target);
+        let known = version.and_then(|own| Some((own, self.blocks.get(&(block.id, own))?)));
         let compresses = block.labels.is_compressed();
-        let derived = match self.blocks.get(&key) {
-            Some(derived) if !compresses || derived.labels.is_compressed() => return Some(derived),
-            Some(derived) => {
-                self.blocks.remove(&key);
-                derived
+        let (version, derived) = match known {
+            Some((_, derived)) if !compresses || derived.labels.is_compressed() => {
+                return Some(derived);
             }
-            None => {
-                let shape = target.names.as_deref()?;
-                let mut oversized = None;
-                let (labels, rules) = (&self.external_labels, &self.rules);
-                let derived = derive(block, shape, labels, rules, &mut oversized);
-                self.oversized.insert(key, oversized);
-                Arc::new(derived.unwrap_or_else(|Malformed| {
-                    self.malformed_blocks += 1;
-                    without_series(block)
-                }))
-            }
+            Some(known) => known,
+            None => self.relabel(block, target.names.as_deref()?, target.shape),
         };
+        let key = (block.id, version);
+        self.blocks.remove(&key);
         if compresses {
             derived.labels.compress(match block.labels.table() {
                 Some(_) => Prefer::Speed,
@@ -297,6 +305,40 @@ impl Deriver {
         self.sources.insert(block.id, Arc::downgrade(block));
         self.blocks.insert(key, derived.clone(), bytes);
         Some(derived)
+    }
+
+    /// The version of a block that `target` gets, if that is known.
+    fn version(&mut self, block: Id, target: &KnownTarget) -> Option<Version> {
+        match target.names.as_deref().is_some_and(Shape::is_read) {
+            true => self
+                .versions
+                .get(&(block, target.shape))
+                .map(Version::Content),
+            false => Some(Version::Shape(target.shape)),
+        }
+    }
+
+    /// Runs the rules for the shape with this index. Returns the cached result if it is equal.
+    fn relabel(&mut self, block: &Block, shape: &Shape, index: u32) -> (Version, Arc<Block>) {
+        let (key, mut oversized) = ((block.id, index), None);
+        let (labels, rules) = (&self.external_labels, &self.rules);
+        let derived = relabel(block, shape, labels, rules, &mut oversized);
+        self.oversized.insert(key, oversized);
+        let derived = derived.unwrap_or_else(|Malformed| {
+            self.malformed_blocks += 1;
+            without_series(block)
+        });
+        if !shape.is_read() {
+            return (Version::Shape(index), Arc::new(derived));
+        }
+        let hash = self.hasher.hash_one(derived.labels.get());
+        self.versions.remove(&key);
+        self.versions.insert(key, hash, VERSION_BYTES);
+        let equal = self.blocks.get(&(block.id, Version::Content(hash)));
+        (
+            Version::Content(hash),
+            equal.unwrap_or_else(|| Arc::new(derived)),
+        )
     }
 
     /// Evicts the cache entries of blocks and targets that no longer exist.
@@ -316,7 +358,16 @@ impl Deriver {
         let lives = |(block, shape): &(Id, u32)| {
             self.sources.contains_key(block) && (is_identity || shapes.contains(shape))
         };
-        self.references.retain(&|key, _| lives(key));
+        self.versions.retain(&|key, _| lives(key));
+        let mut contents = AHashSet::new();
+        for ((block, _), hash) in self.versions.iter() {
+            contents.insert((*block, *hash));
+        }
+        let is_used = |&(block, version): &(Id, Version)| match version {
+            Version::Shape(shape) => lives(&(block, shape)),
+            Version::Content(hash) => contents.contains(&(block, hash)),
+        };
+        self.references.retain(&|key, _| is_used(key));
         self.oversized.retain(&lives);
         if let Some(spreader) = &mut self.spreader {
             spreader.retain(&lives);
@@ -325,19 +376,21 @@ impl Deriver {
             if block.labels.is_compressed() {
                 block.labels.compress(Prefer::Size);
             }
-            lives(key)
+            is_used(key)
         });
     }
 
     /// Approximate memory used by the caches, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let shares = self.spreader.as_ref().map_or(0, |one| one.memory_bytes());
-        self.targets.cost() * TARGET_BYTES + self.blocks.cost() + self.references.cost() + shares
+        let blocks = self.versions.cost() + self.blocks.cost() + self.references.cost();
+        self.targets.cost() * TARGET_BYTES + blocks + shares
     }
 
     /// Clears the caches, for when the IDs of blocks and targets are no longer valid.
     pub fn forget(&mut self) {
         self.targets.clear();
+        self.versions.clear();
         self.blocks.clear();
         self.references.clear();
         self.oversized.retain(&|_| false);
@@ -346,14 +399,13 @@ impl Deriver {
         }
     }
 
-    fn shape(&mut self, target: &Target) -> (Arc<Shape>, u32) {
-        let shape: Shape = target
-            .labels
-            .iter()
-            .map(|(name, value)| (name.clone(), self.rules.reads(name).then(|| value.clone())))
-            .collect();
+    fn shape(&mut self, target: &Target, may_add: bool) -> (Arc<Shape>, u32) {
+        let mut shape = Shape::new(target, &self.rules);
         if let Some((shape, index)) = self.shapes.get_key_value(&shape) {
             return (shape.clone(), *index);
+        }
+        if may_add {
+            shape.find_added(&self.external_labels, &self.rules);
         }
         // Targets share a `Shape` if relabelling cannot tell them apart. If a rule reads a label
         // such as `instance`, each target has its own, so clear the caches to bound their number.
@@ -371,110 +423,4 @@ impl Deriver {
 
 fn count_kept(block: &impl SeriesLabels, entries: Range<u32>) -> u32 {
     entries.filter(|index| !block.is_dropped(*index)).count() as u32
-}
-
-/// Applies external labels and write relabelling to all series of `block`. The result is valid for
-/// all targets that have the label names and values listed in `shape`.
-fn derive(
-    block: &Block,
-    shape: &Shape,
-    external_labels: &Labels,
-    rules: &Rules,
-    oversized: &mut Option<Oversized>,
-) -> Result<Block, Malformed> {
-    let (id, block) = (block.id, &*block.labels.get());
-    let mut bytes = Vec::with_capacity(block.bytes.len());
-    let mut holes = Vec::with_capacity(block.holes.len());
-    let mut entries = Vec::with_capacity(block.entries.len());
-    let mut labels = LabelsBuilder::new();
-    let read = (0..=u16::MAX).zip(shape);
-    let read = read.filter_map(|(index, (name, value))| Some((index, &**name, value.as_deref()?)));
-    let mut room = BlockRoom::new(rules, read, external_labels);
-    for index in 0..block.entries.len() as u32 {
-        read_entry(block, index, shape, &mut labels)?;
-        for (name, value) in external_labels.iter() {
-            if labels.get(name).is_none() {
-                labels.set_text(name, value);
-            }
-        }
-        let own = &block.bytes[block.entry(index).0];
-        let verdict = room.apply(&mut labels, own.len());
-        if let Err(excess) = verdict {
-            let first = || Oversized::new(own, excess);
-            oversized.get_or_insert_with(first).indexes.push(index);
-        }
-        if verdict == Ok(Verdict::Keep) {
-            // `labelmap` can produce an empty name, which no receiver accepts.
-            for (name, value) in labels.iter().filter(|(name, _)| !name.is_empty()) {
-                match value {
-                    Value::Text(text) => put_label(&mut bytes, name, text),
-                    Value::Target(target_label) => holes.push(Hole {
-                        offset: bytes.len() as u32,
-                        target_label: *target_label,
-                    }),
-                }
-            }
-        }
-        entries.push(BlockEntry {
-            bytes_end: bytes.len() as u32,
-            holes_end: holes.len() as u32,
-        });
-    }
-    Ok(Block {
-        // Keep the original block's id. The caches tell relabelled versions of a block apart by the
-        // target labels (`Shape`) that they were made for.
-        id,
-        labels: BlockLabels {
-            bytes: bytes.into(),
-            entries: entries.into(),
-            holes: holes.into(),
-        }
-        .into(),
-        families: Box::default(),
-    })
-}
-
-/// Decodes the labels of series `index` into `labels`. A target label gets its value if `shape` has
-/// it, and otherwise stays a placeholder.
-fn read_entry(
-    block: &BlockLabels,
-    index: u32,
-    shape: &Shape,
-    labels: &mut LabelsBuilder,
-) -> Result<(), Malformed> {
-    labels.clear();
-    let (range, holes) = block.entry(index);
-    for hole in holes {
-        let (name, value) = shape.get(usize::from(hole.target_label)).ok_or(Malformed)?;
-        let value = match value {
-            Some(text) => Value::Text(text.to_string()),
-            None => Value::Target(hole.target_label),
-        };
-        labels.set(name, value);
-    }
-    let bytes = block.bytes.get(range).ok_or(Malformed)?;
-    let mut at = 0;
-    while at < bytes.len() {
-        let (name, value) = get_label(bytes, &mut at)?;
-        labels.set_text(name, value);
-    }
-    Ok(())
-}
-
-/// Returns a block with as many series as `block`, all marked as dropped.
-fn without_series(block: &Block) -> Block {
-    let dropped = BlockEntry {
-        bytes_end: 0,
-        holes_end: 0,
-    };
-    Block {
-        id: block.id,
-        labels: BlockLabels {
-            bytes: Box::default(),
-            entries: vec![dropped; block.labels.count() as usize].into(),
-            holes: Box::default(),
-        }
-        .into(),
-        families: Box::default(),
-    }
 }

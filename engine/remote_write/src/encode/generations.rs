@@ -56,6 +56,11 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
         self.young_cost = self.young.values().map(|(_, cost)| cost).sum();
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        let all = self.young.iter().chain(&self.old);
+        all.map(|(key, (value, _))| (key, value))
+    }
+
     /// The total size of all cached values, as given when each was inserted.
     pub(crate) fn cost(&self) -> usize {
         self.young_cost + self.old.values().map(|(_, cost)| cost).sum::<usize>()

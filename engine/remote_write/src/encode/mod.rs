@@ -15,6 +15,7 @@ pub(crate) mod merged;
 pub(crate) mod metadata;
 pub(crate) mod oversized;
 pub(crate) mod references;
+mod relabel;
 pub(crate) mod spread;
 pub(crate) mod stamp;
 pub(crate) mod wire;

@@ -1,10 +1,12 @@
 //! Checks that the cached relabelling of blocks gives the same labels as applying external labels
 //! and write relabelling to plain label sets.
 
-use super::decode::{TimeSeries, decode};
+use super::decode::{TimeSeries, decode, decode_v2};
 use super::model::{
     LabelMap, Plain, block, endpoint, label_map, layout, map, plain, scrape, target, whole,
 };
+use crate::compress::request::{Compression, Compressor, Form, Message, OpenRequest, uncompress};
+use crate::compress::template::Template;
 use crate::encode::derive::Deriver;
 use crate::encode::{Counts, Options, encode, positions};
 use proptest::prelude::*;
@@ -109,6 +111,38 @@ fn send(deriver: &mut Deriver, scrape: &Scrape) -> (Vec<TimeSeries>, Counts) {
     (decode(&raw).series, counts)
 }
 
+/// Sends the scrapes in one request as a queue does, with placeholders for added labels.
+fn send_all(
+    deriver: &mut Deriver,
+    request: &mut OpenRequest,
+    scrapes: &[&Scrape],
+) -> Vec<TimeSeries> {
+    for scrape in scrapes {
+        let (known, all) = (deriver.target_of(scrape), 0..positions(scrape));
+        request.encode(scrape, &known.labels, all, Options::default(), |block| {
+            Template {
+                references: deriver.references(block, &known, None),
+                block: deriver.block(block, &known),
+                ..Template::default()
+            }
+        });
+    }
+    if request.raw_len() == 0 {
+        return Vec::new();
+    }
+    let form = request.form();
+    let raw = uncompress(&request.finish(&mut Compressor::new()), form.compression);
+    match form.message {
+        Message::V1 => decode(&raw).series,
+        Message::V2 => decode_v2(&raw).0.series,
+    }
+}
+
+fn forms() -> [Form; 3] {
+    let (snappy, zstd) = (Compression::Snappy, Compression::Zstd);
+    [Form::v1(snappy), Form::v1(zstd), Form::v2(snappy)]
+}
+
 fn deriver(external: &LabelMap, rules: &Rules) -> Deriver {
     let mut endpoint = endpoint();
     endpoint.external_labels = Labels::from_pairs(external.clone());
@@ -125,8 +159,10 @@ proptest! {
         external in label_map(0..3),
         rules in prop::collection::vec(rule(), 0..4),
         other in label_map(0..4),
+        form in prop::sample::select(forms().to_vec()),
     ) {
         let rules = Rules::new(rules).unwrap();
+        let (mut of_queue, mut request) = (deriver(&external, &rules), OpenRequest::new(form));
         let mut deriver = deriver(&external, &rules);
         let expected = model(&plain, &external, &rules);
         let (series, counts) = send(&mut deriver, &plain.scrape);
@@ -134,6 +170,7 @@ proptest! {
         let all = plain.expected(false).len();
         prop_assert_eq!(counts.relabel_dropped as usize, all - expected.len());
         prop_assert_eq!(&series, &expected);
+        prop_assert_eq!(send_all(&mut of_queue, &mut request, &[&plain.scrape]), expected);
 
         // A second target with the same label names uses the same blocks of series.
         let mut sibling = plain;
@@ -152,7 +189,8 @@ proptest! {
         }
         sibling.scrape.target = target(2, &labels);
         let expected = model(&sibling, &external, &rules);
-        prop_assert_eq!(send(&mut deriver, &sibling.scrape).0, expected);
+        prop_assert_eq!(&send(&mut deriver, &sibling.scrape).0, &expected);
+        prop_assert_eq!(send_all(&mut of_queue, &mut request, &[&sibling.scrape]), expected);
     }
 }
 
@@ -193,6 +231,47 @@ fn replicas_share_a_derived_block_unless_a_rule_reads_what_differs() {
     };
     assert!(same(&reads("job")));
     assert!(!same(&reads("instance")));
+}
+
+#[test]
+fn a_queue_keeps_equal_results_once_although_rules_read_and_copy_instance() {
+    let rule = |action, sources: &[&str], regex: &str, target_label: &str| RuleConfig {
+        source_labels: Some(sources.iter().map(|name| (*name).to_owned()).collect()),
+        regex: Some(regex.to_owned()),
+        target_label: target_label.to_owned(),
+        action,
+        ..RuleConfig::default()
+    };
+    let rules = Rules::new(vec![
+        rule(Action::Keep, &["__name__"], "m.*", ""),
+        rule(Action::Drop, &["__name__", "instance"], "m5;h7:.*", ""),
+        rule(Action::Replace, &["instance"], "(.*)", "address"),
+        rule(Action::Replace, &["instance"], "(.*):.*", "instance"),
+    ]);
+    let (rules, external) = (rules.unwrap(), map(&[("cluster", "eu")]));
+    // The last series has an `instance` of its own, as under `honor_labels`.
+    let mut series = Vec::from_iter((0..300).map(|n| map(&[("__name__", &format!("m{n}"))])));
+    series.push(map(&[("__name__", "m"), ("instance", "other:1")]));
+    let shared = block(&["instance".to_owned(), "job".to_owned()], &series, &[]);
+    let layout = layout(&[whole(&shared)]);
+    let scrapes = Vec::from_iter((0..20).map(|key| {
+        let instance = format!("h{key}:9100");
+        scrape(key, &[("instance", &instance), ("job", "node")], &layout)
+    }));
+    let scrapes = Vec::from_iter(&scrapes);
+    let alone = |scrape: &&Scrape| send(&mut deriver(&external, &rules), scrape).0;
+    let expected = Vec::from_iter(scrapes.iter().flat_map(alone));
+    assert_eq!(expected.len(), 20 * 301 - 1);
+    for form in forms() {
+        let (mut deriver, mut request) = (deriver(&external, &rules), OpenRequest::new(form));
+        send_all(&mut deriver, &mut request, &scrapes[..1]);
+        let bytes = deriver.memory_bytes();
+        for _ in 0..4 {
+            assert!(send_all(&mut deriver, &mut request, &scrapes) == expected);
+            deriver.sweep();
+            assert!((2 * bytes..3 * bytes).contains(&deriver.memory_bytes()));
+        }
+    }
 }
 
 #[test]
@@ -293,4 +372,18 @@ fn a_long_target_label_that_rules_read_is_sent_but_not_copied() {
     let label = ("long".to_owned(), long);
     assert!(series.iter().all(|one| one.labels.last() == Some(&label)));
     assert!(bytes < 1 << 20, "{bytes}");
+}
+
+#[test]
+fn a_name_that_rules_make_of_a_target_label_stays_text() {
+    let rules = Rules::new(vec![RuleConfig {
+        source_labels: Some(vec!["job".to_owned()]),
+        target_label: "__name__".to_owned(),
+        ..RuleConfig::default()
+    }]);
+    let mut deriver = deriver(&map(&[]), &rules.unwrap());
+    let known = deriver.shared_target(&target(1, &map(&[("job", "node")])));
+    let shared = block(&["job".to_owned()], &[map(&[("__name__", "up")])], &[]);
+    let derived = deriver.block(&shared, &known).unwrap();
+    assert!(derived.labels.get().bytes.ends_with(b"node"));
 }

@@ -1,10 +1,11 @@
 //! Turns a block of exposed lines into relabelled series. The result is shared by all targets that
 //! have the same scrape rules, the same label names, and the same values in the labels that rules
-//! read (the same `Shape`).
+//! read (the same `Shape`), and by others for which it turns out equal (`block_cache`).
 //!
 //! Source of the semantics: Prometheus scrape/scrape.go `mutateSampleLabels`,
 //! `resolveConflictingExposedLabels`, `verifyLabelLimits`.
 
+use super::block_cache::BlockCache;
 use super::derived_block::{DerivedBlock, Pattern, Reject};
 use super::lines::Lines;
 use super::run::BlockPair;
@@ -23,8 +24,6 @@ use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_model::series_limits::SeriesLimits;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, FamilyKind, Id, next_id};
-use std::cell::RefCell;
-use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -92,12 +91,11 @@ pub(crate) struct Derivation {
     pub(crate) automatic_layout: Arc<wal::Layout>,
     /// An empty list of series, for a log record that holds nothing but staleness markers.
     pub(crate) empty_layout: Arc<wal::Layout>,
-    /// The relabelled blocks, keyed by the text block's id.
-    pub(super) blocks: RefCell<HashMap<Id, Rc<BlockPair>, RandomState>>,
+    pub(super) blocks: BlockCache,
 }
 
 impl Derivation {
-    pub(crate) fn new(rules: SeriesRules, shape: Shape) -> Self {
+    pub(super) fn new(rules: SeriesRules, shape: Shape, blocks: BlockCache) -> Self {
         let mut builder = BlockBuilder::default();
         let extra = &AUTOMATIC_NAMES[5..if rules.extra_scrape_metrics { 8 } else { 5 }];
         let of_limit = &AUTOMATIC_NAMES[8..if rules.has_series_limit { 11 } else { 8 }];
@@ -132,23 +130,17 @@ impl Derivation {
             }),
             rules,
             shape,
-            blocks: RefCell::default(),
+            blocks,
         }
     }
 
     /// Returns `block` with its relabelled form, which is computed and cached on first use.
     pub(super) fn pair(&self, block: &Rc<TextBlock>, hasher: &RandomState) -> Rc<BlockPair> {
-        let known = self.blocks.borrow().get(&block.id).cloned();
-        known.unwrap_or_else(|| self.add(block, self.derive(block, hasher)))
-    }
-
-    pub(super) fn add(&self, block: &Rc<TextBlock>, derived: DerivedBlock) -> Rc<BlockPair> {
-        let pair = Rc::new(BlockPair {
-            block: block.clone(),
-            derived: Rc::new(derived),
-        });
-        self.blocks.borrow_mut().insert(block.id, pair.clone());
-        pair
+        self.blocks.get(block.id).unwrap_or_else(|| {
+            let derived = self.derive(block, hasher);
+            let key = self.blocks.identify(block.id, &derived);
+            self.blocks.add(key, block, derived)
+        })
     }
 
     pub(super) fn derive(&self, block: &TextBlock, hasher: &RandomState) -> DerivedBlock {
@@ -162,7 +154,7 @@ impl Derivation {
         let mut own = self.shape.labels.iter();
         let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));
         let rules = &self.rules.metric_relabel_configs;
-        let mut room = BlockRoom::new(rules, self.shape.texts(), &Labels::default());
+        let mut room = BlockRoom::new(rules, self.shape.read(), &Labels::default());
         for index in 0..block.len() {
             before.push(builder.entries.len() as u32);
             if plain

@@ -27,7 +27,7 @@ pub(crate) struct HoleSets {
 }
 
 /// Why a series fails the whole scrape.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Reject {
     /// The series' labels are invalid.
     Series(String),

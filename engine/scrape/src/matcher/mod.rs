@@ -26,6 +26,7 @@
 //!
 //! Failures are handled in `body_reader`. See also `staleness`, `limits` and `timestamps`.
 
+mod block_cache;
 mod collide;
 mod derive;
 mod derived_block;

@@ -2,6 +2,7 @@
 //! Targets with the same `Shape` share their relabelled series.
 
 use ringscrape_model::labels::Value;
+use ringscrape_model::relabel::Rules;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::Target;
 
@@ -10,40 +11,54 @@ use ringscrape_wal::definition::Target;
 /// (`Layout`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Shape {
-    /// The labels, sorted by name. A value is text if a metric relabelling rule can read or copy
-    /// it, and a placeholder otherwise.
+    /// The labels, sorted by name. Their values are placeholders. A placeholder stands for the name
+    /// too, so a label that an option renames has its text.
     pub(crate) labels: Box<[(Box<str>, Value)]>,
+    /// The index and value of each label that a rule can read.
+    read: Box<[(u16, Box<str>)]>,
 }
 
 impl Shape {
     /// The shape of `target` under `rules`.
     pub(crate) fn of(target: &Target, rules: &ScrapeRules) -> Self {
         let (relabel, options) = (&rules.metric_relabel_configs, &rules.options().series);
-        // A placeholder stands for the name too, so a label that is renamed cannot be one.
-        let is_read = |name| relabel.reads(name) || options.renames(name);
         let labels = target
             .labels
             .iter()
             .enumerate()
             .map(|(index, (name, value))| {
                 let value = match u16::try_from(index) {
-                    Ok(index) if !is_read(name) => Value::Target(index),
+                    Ok(index) if !options.renames(name) => Value::Target(index),
                     _ => Value::Text(value.as_ref().to_owned()),
                 };
                 (name.clone(), value)
             });
+        let read = (0..=u16::MAX).zip(&target.labels);
+        let read = read.filter(|(_, (name, _))| relabel.reads(name));
         Self {
             labels: labels.collect(),
+            read: read
+                .map(|(index, label)| (index, label.1.clone()))
+                .collect(),
         }
     }
 
-    /// The index, name and value of each label that is text.
-    pub(crate) fn texts(&self) -> impl Iterator<Item = (u16, &str, &str)> + Clone {
-        let labels = (0..=u16::MAX).zip(&self.labels);
-        labels.filter_map(|(index, (name, value))| match value {
-            Value::Text(text) => Some((index, &**name, &**text)),
-            Value::Target(_) => None,
-        })
+    /// The shape without the values that `rules` only test. Targets that differ just in those
+    /// mostly get the same series.
+    pub(super) fn without_tested(&self, rules: &Rules) -> Self {
+        let copied = self.read().filter(|(_, name, _)| rules.copies(name));
+        Self {
+            labels: self.labels.clone(),
+            read: copied
+                .map(|(index, _, value)| (index, value.into()))
+                .collect(),
+        }
+    }
+
+    /// The index, name and value of each label that a rule can read.
+    pub(super) fn read(&self) -> impl Iterator<Item = (u16, &str, &str)> + Clone {
+        let read = self.read.iter();
+        read.map(|(index, value)| (*index, &*self.labels[usize::from(*index)].0, &**value))
     }
 
     /// The indices of the labels whose values are placeholders, in ascending order.

@@ -35,19 +35,19 @@ pub(super) type Places = Vec<Option<(Rc<TextBlock>, u32)>>;
 /// Leads from some lines to the latest block that has them.
 #[derive(Debug, Default)]
 pub(super) struct BlockIndex {
-    /// By a line's hash mixed with the ID of a `Derivation`. A block that other rules have
-    /// relabelled would have to be relabelled whole, also the lines that the body lacks.
+    /// By a line's hash mixed with the ID of a `BlockStore`. Another store would have to keep all
+    /// series of the block again, also those that the body lacks.
     blocks: AHashMap<u64, Weak<TextBlock>>,
 }
 
 impl BlockIndex {
     /// Adds a block of a body that has `new_lines` in all.
-    pub(super) fn add(&mut self, derivation: Id, block: &Rc<TextBlock>, new_lines: u32) {
+    pub(super) fn add(&mut self, store: Id, block: &Rc<TextBlock>, new_lines: u32) {
         let room = match new_lines < MANY_LINES {
             true => INDEXED_MAX,
             false => INDEXED_MAX / 2,
         };
-        for key in keys(derivation, block.hashes.iter().copied()) {
+        for key in keys(store, block.hashes.iter().copied()) {
             if self.blocks.len() < room {
                 self.blocks.insert(key, Rc::downgrade(block));
             }
@@ -73,11 +73,11 @@ impl BlockIndex {
     /// Blocks that are marked already are left out. Returns `None` if no block is worth using.
     pub(super) fn find(
         &self,
-        (derivation, dialect): (Id, Dialect),
+        (store, dialect): (Id, Dialect),
         fresh: &Fresh,
         pass: Id,
     ) -> Option<Places> {
-        let found = keys(derivation, fresh.hashes()).filter_map(|key| self.blocks.get(&key));
+        let found = keys(store, fresh.hashes()).filter_map(|key| self.blocks.get(&key));
         let mut blocks: Vec<_> = found.filter_map(Weak::upgrade).collect();
         blocks.retain(|block| block.dialect == dialect && block.taken.get() != Some(pass));
         // The oldest go first, so that all targets come to use the same blocks.
@@ -98,9 +98,9 @@ impl BlockIndex {
     }
 }
 
-fn keys(derivation: Id, hashes: impl Iterator<Item = u64>) -> impl Iterator<Item = u64> {
+fn keys(store: Id, hashes: impl Iterator<Item = u64>) -> impl Iterator<Item = u64> {
     let indexed = hashes.filter(|hash| hash.is_multiple_of(INDEXED_ONE_IN));
-    indexed.map(move |hash| hash ^ derivation.get())
+    indexed.map(move |hash| hash ^ store.get())
 }
 
 /// Joins the places of consecutive lines.

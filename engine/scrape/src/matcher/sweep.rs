@@ -51,9 +51,12 @@ impl Tables {
             layouts.retain(|layout| Rc::strong_count(layout) > 1);
             !layouts.is_empty()
         });
+        self.derivations
+            .retain(|_, derivation| Rc::strong_count(derivation) > 1);
+        self.stores.retain(|_, store| Rc::strong_count(store) > 1);
+        self.stores.values().for_each(|store| store.sweep());
         for derivation in self.derivations.values() {
-            let mut blocks = derivation.blocks.borrow_mut();
-            blocks.retain(|_, pair| Rc::strong_count(pair) > 1);
+            derivation.blocks.sweep();
         }
         self.texts.retain(|_, blocks| {
             blocks.retain(|block| Rc::strong_count(block) > 1);
@@ -61,8 +64,6 @@ impl Tables {
         });
         self.syntaxes.sweep();
         StoredLabels::clear_cache();
-        self.derivations
-            .retain(|_, derivation| Rc::strong_count(derivation) > 1);
         self.texts_to_drop.clear();
         self.labels_to_compress.clear();
         for layout in self.layouts.values().flatten() {
@@ -187,9 +188,7 @@ impl Tables {
         self.labels_to_compress = Vec::new();
         self.texts.shrink_to_fit();
         self.layouts.shrink_to_fit();
-        for derivation in self.derivations.values() {
-            derivation.blocks.borrow_mut().shrink_to_fit();
-        }
+        self.stores.values().for_each(|store| store.trim());
     }
 
     /// Compacts some of the queued blocks, in proportion to the number of lines just `scraped`,
@@ -253,17 +252,17 @@ impl Tables {
         }
         memory.hashed_bytes += self.index.memory_bytes();
         memory.hashed_bytes += self.syntaxes.memory_bytes();
-        for derivation in self.derivations.values() {
-            for pair in derivation.blocks.borrow().values() {
+        for store in self.stores.values() {
+            store.each(|pair| {
                 let derived = &pair.derived;
                 memory.derived_blocks += 1;
-                memory.derived_bytes += RC_BYTES + size_of_val(&**pair) + derived.memory_bytes();
+                memory.derived_bytes += RC_BYTES + size_of_val(pair) + derived.memory_bytes();
                 for block in &derived.blocks {
                     if derived.places.is_empty() || regrouped.insert(block.id) {
                         memory.derived_bytes += block_bytes(block);
                     }
                 }
-            }
+            });
         }
         for layout in self.layouts.values().flatten() {
             memory.layouts += 1;

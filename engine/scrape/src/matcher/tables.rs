@@ -1,6 +1,7 @@
 //! The caches through which one shard's targets share blocks of exposed text, their relabelled
 //! series, and the line lists of whole bodies (`Layout`).
 
+use super::block_cache::{BlockCache, BlockStore};
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
 use super::hashed::Syntaxes;
@@ -37,6 +38,8 @@ pub struct Tables {
     hasher: RandomState,
     pub(super) texts: HashMap<u64, Vec<Rc<TextBlock>>, RandomState>,
     pub(super) derivations: HashMap<(SeriesRules, Shape), Rc<Derivation>, RandomState>,
+    /// By `Shape::without_tested`.
+    pub(super) stores: HashMap<(SeriesRules, Shape), Rc<BlockStore>, RandomState>,
     pub(super) layouts: HashMap<u64, Vec<Rc<Layout>>, RandomState>,
     pub(super) index: BlockIndex,
     pub(super) syntaxes: Syntaxes,
@@ -148,7 +151,11 @@ impl Tables {
             .derivations
             .entry(key)
             .or_insert_with_key(|(rules, shape)| {
-                Rc::new(Derivation::new(rules.clone(), shape.clone()))
+                let common = shape.without_tested(&rules.metric_relabel_configs);
+                let tests_labels = common != *shape;
+                let store = self.stores.entry((rules.clone(), common)).or_default();
+                let blocks = BlockCache::new(store.clone(), tests_labels);
+                Rc::new(Derivation::new(rules.clone(), shape.clone(), blocks))
             });
         made.clone()
     }
@@ -163,7 +170,8 @@ impl Tables {
         segments: &[Segment],
         fresh: &Fresh,
     ) -> Vec<TextRun> {
-        let blocks = self.place_fresh((derivation.id, dialect), old, fresh, Reuse::Lines);
+        let store = derivation.blocks.store_id();
+        let blocks = self.place_fresh((store, dialect), old, fresh, Reuse::Lines);
         self.join(derivation, old, segments, &blocks)
     }
 
@@ -235,18 +243,22 @@ impl Tables {
     /// in total.
     fn derive_together(&self, derivation: &Derivation, mut texts: Vec<&Rc<TextBlock>>) {
         let mut seen = ahash::AHashSet::new();
-        let is_known = |id: &Id| derivation.blocks.borrow().contains_key(id);
-        texts.retain(|text| !is_known(&text.id) && seen.insert(text.id));
+        let cache = &derivation.blocks;
+        texts.retain(|text| cache.get(text.id).is_none() && seen.insert(text.id));
         if !self.regrouping.takes(&texts) {
             return;
         }
-        let derived = texts
-            .iter()
-            .map(|text| derivation.derive(text, &self.hasher));
-        let mut derived: Vec<_> = derived.collect();
-        self.regrouping.apply(&texts, &mut derived);
-        for (text, derived) in texts.iter().zip(derived) {
-            derivation.add(text, derived);
+        let new = texts.into_iter().filter_map(|text| {
+            let derived = derivation.derive(text, &self.hasher);
+            let key = cache.identify(text.id, &derived);
+            cache.get(text.id).is_none().then_some((key, text, derived))
+        });
+        let (keys, texts, mut derived): (Vec<_>, Vec<_>, Vec<_>) = new.collect();
+        if self.regrouping.takes(&texts) {
+            self.regrouping.apply(&texts, &mut derived);
+        }
+        for ((key, text), derived) in keys.into_iter().zip(texts).zip(derived) {
+            cache.add(key, text, derived);
         }
     }
 
@@ -255,7 +267,7 @@ impl Tables {
     /// not used, because no line of a block may occur twice in a layout.
     fn place_fresh(
         &mut self,
-        (derivation, dialect): (Id, Dialect),
+        (store, dialect): (Id, Dialect),
         old: Option<&Layout>,
         fresh: &Fresh,
         reuse: Reuse,
@@ -269,10 +281,10 @@ impl Tables {
         }
         let is_small = fresh.len() < LARGE_SERIES_MIN;
         let places = match reuse {
-            Reuse::Lines if is_small => self.index.find((derivation, dialect), fresh, pass),
+            Reuse::Lines if is_small => self.index.find((store, dialect), fresh, pass),
             _ => None,
         };
-        let indexed = is_small.then_some(derivation);
+        let indexed = is_small.then_some(store);
         let Some(places) = places else {
             return self.intern(dialect, fresh, pass, indexed);
         };
@@ -288,7 +300,7 @@ impl Tables {
     }
 
     /// Stores the lines of `fresh` as blocks, reusing equal blocks that `pass` has not taken. The
-    /// blocks are added to the index for the derivation `indexed`.
+    /// blocks are added to the index for the `BlockStore` `indexed`.
     fn intern(
         &mut self,
         dialect: Dialect,
@@ -314,8 +326,8 @@ impl Tables {
                 }
             };
             block.taken.set(pass);
-            if let Some(derivation) = indexed {
-                self.index.add(derivation, &block, fresh.len());
+            if let Some(store) = indexed {
+                self.index.add(store, &block, fresh.len());
             }
             blocks.push(Placed {
                 start: from,
@@ -393,7 +405,8 @@ impl Tables {
             len: fresh.len(),
             source: Source::New(0),
         };
-        let blocks = self.place_fresh((derivation.id, dialect), None, &fresh, Reuse::WholeBlocks);
+        let store = derivation.blocks.store_id();
+        let blocks = self.place_fresh((store, dialect), None, &fresh, Reuse::WholeBlocks);
         self.join(derivation, None, &[all], &blocks)
     }
 }

@@ -174,7 +174,16 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-const RULES: [super::Rule<'static>; 18] = [
+const RULES: [super::Rule<'static>; 21] = [
+    (
+        Action::Drop,
+        &["__name__", "instance"],
+        "b;i1|d;v.*",
+        "",
+        "$1",
+    ),
+    (Action::Replace, &["l", "instance"], ".+;i1", "env", "1"),
+    (Action::Replace, &["l"], "(.+)", "instance", "$1"),
     (Action::Replace, &["env"], "(.+)", "l", "$1"),
     (
         Action::Replace,

@@ -129,3 +129,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_long_target_label_yields_to_an_external_one_under_rules_too() {
+    let mut options = JobOptions::default();
+    options.series.external_names = vec!["job".to_owned()];
+    let rules = ScrapeRules {
+        metric_relabel_configs: relabel(&[(Action::Drop, &["job"], "x", "", "$1")]),
+        ..ScrapeRules::default()
+    };
+    let (mut h, long) = (Harness::new(rules.with_options(options)), "j".repeat(1_500));
+    h.state = TargetState::new(target(1, &[("job", &long)]), h.state.rules.clone());
+    let labels = &h.scrape("a 1\n").samples[0].0;
+    assert_eq!(
+        (labels.get("job"), labels.get("exported_job")),
+        ("", &*long)
+    );
+}

@@ -85,6 +85,40 @@ fn large_bodies_that_share_nothing_leave_room_for_small_ones() {
     assert!(kept < 1_100, "{kept}");
 }
 
+/// Rules that test `instance`, and give host 1 and host 2 results of their own.
+fn testing_rules() -> Arc<ScrapeRules> {
+    Arc::new(ScrapeRules {
+        metric_relabel_configs: relabel(&[
+            (Action::Drop, &["device", "instance"], "3;1", "", "$1"),
+            (Action::Replace, &["instance"], "2", "canary", "yes"),
+        ]),
+        ..ScrapeRules::default()
+    })
+}
+
+#[test]
+fn hosts_share_their_series_if_rules_that_test_their_labels_give_equal_results() {
+    for regroups in [false, true] {
+        let (mut h, mut states) = (Harness::new(ScrapeRules::default()), Vec::new());
+        if regroups {
+            regroup_everything(&mut h.tables);
+        }
+        let blocks = [0, 1, 2, 3, 4].map(|key| {
+            let state = TargetState::new(host(key).target().clone(), testing_rules());
+            states.push(std::mem::replace(&mut h.state, state));
+            h.scrape(&body(0, |_, _| 1, |_| true));
+            h.tables.sweep();
+            BTreeSet::from_iter(h.state.blocks().iter().map(|block| block.id))
+        });
+        let is_shared = blocks.each_ref().map(|own| *own == blocks[0]);
+        assert_eq!(is_shared, [true, false, false, true, true]);
+        let all = h.tables.memory_use().derived_blocks;
+        states.clear();
+        h.tables.sweep();
+        assert_eq!(h.tables.memory_use().derived_blocks * 3, all);
+    }
+}
+
 proptest! {
     #[test]
     fn shared_lines_change_no_sample_marker_or_metadata(
@@ -94,13 +128,16 @@ proptest! {
             1..12,
         ),
         regroups in any::<bool>(),
+        has_rules in any::<bool>(),
     ) {
         let mut h = Harness::new(ScrapeRules::default());
         if regroups {
             regroup_everything(&mut h.tables);
         }
-        let mut states: Vec<_> = (0..4).map(host).collect();
-        let model = |state: &TargetState| Model::new(state.target().clone(), Arc::default());
+        let rules = if has_rules { testing_rules() } else { Arc::default() };
+        let state = |key| TargetState::new(host(key).target().clone(), rules.clone());
+        let mut states: Vec<_> = (0..4).map(state).collect();
+        let model = |state: &TargetState| Model::new(state.target().clone(), rules.clone());
         let mut models: Vec<_> = states.iter().map(model).collect();
         let mut ever = vec![BTreeSet::new(); 4];
         for (key, changes, without_help, chore) in steps {

@@ -1,0 +1,206 @@
+//! Applies external labels and write relabelling to the series of one block.
+//!
+//! The order of the steps follows `StoreSeries` in prometheus/prometheus
+//! storage/remote/queue_manager.go: external labels are added before the rules run, and never
+//! override a series' own labels.
+
+use super::TargetLabels;
+use super::oversized::Oversized;
+use super::wire::{Malformed, get_label, put_label};
+use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
+use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Target};
+use std::hash::{Hash, Hasher};
+
+/// The most bytes of names and values in `Shape::added`.
+const ADDED_BYTES_MAX: usize = 1 << 10;
+
+/// What relabelling knows of a target.
+#[derive(Debug)]
+pub(super) struct Shape {
+    names: Box<[Box<str>]>,
+    /// The index and value of each label that a rule reads.
+    read: Box<[(u16, Box<str>)]>,
+    /// The labels that rules make of the target's alone, such as `instance` without its port. They
+    /// get placeholders too, numbered after the target's.
+    added: Vec<(Box<str>, Box<str>)>,
+}
+
+/// `added` follows from the other fields, and is worked out only for a shape that is new.
+impl PartialEq for Shape {
+    fn eq(&self, other: &Self) -> bool {
+        self.names == other.names && self.read == other.read
+    }
+}
+
+impl Eq for Shape {}
+
+impl Hash for Shape {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.names, &self.read).hash(state);
+    }
+}
+
+impl Shape {
+    pub(super) fn new(target: &Target, rules: &Rules) -> Self {
+        let read = (0..=u16::MAX).zip(&target.labels);
+        let read = read.filter(|(_, (name, _))| rules.reads(name));
+        Self {
+            names: target.labels.iter().map(|label| label.0.clone()).collect(),
+            read: read
+                .map(|(index, label)| (index, label.1.clone()))
+                .collect(),
+            added: Vec::new(),
+        }
+    }
+
+    /// Finds the labels that the rules are likely to give all series of the target. A series that
+    /// gets another value keeps it as text.
+    pub(super) fn find_added(&mut self, external_labels: &Labels, rules: &Rules) {
+        if !self.read().any(|(_, name, _)| rules.copies(name)) {
+            return;
+        }
+        let mut before = LabelsBuilder::from(external_labels);
+        for (_, name, value) in self.read() {
+            before.set_text(name, value);
+        }
+        let mut after = before.clone();
+        if rules.apply_changes(&mut after).is_err() {
+            return;
+        }
+        // A series' metadata is found by the text of its name.
+        after.remove("__name__");
+        let mut bytes = 0;
+        for (name, _) in after.iter() {
+            let value = after.text(name);
+            if value != before.text(name) && bytes + name.len() + value.len() <= ADDED_BYTES_MAX {
+                bytes += name.len() + value.len();
+                self.added.push((name.into(), value.into()));
+            }
+        }
+    }
+
+    /// Whether the rules read any of the target's values.
+    pub(super) fn is_read(&self) -> bool {
+        !self.read.is_empty()
+    }
+
+    /// The labels that fill the placeholders of the relabelled blocks.
+    pub(super) fn labels_of(&self, target: &Target) -> TargetLabels {
+        TargetLabels::of(target.labels.iter().chain(&self.added))
+    }
+
+    fn read(&self) -> impl Iterator<Item = (u16, &str, &str)> + Clone {
+        let read = self.read.iter();
+        read.map(|(index, value)| (*index, &*self.names[usize::from(*index)], &**value))
+    }
+
+    /// The number of a label's placeholder, or else its text.
+    fn placeholder<'a>(&self, name: &str, value: &'a Value) -> Result<u16, &'a str> {
+        let text = match value {
+            Value::Target(index) => return Ok(*index),
+            Value::Text(text) => text.as_str(),
+        };
+        let added = (self.added.iter()).position(|label| (&*label.0, &*label.1) == (name, text));
+        let index = added.and_then(|index| u16::try_from(self.names.len() + index).ok());
+        index.ok_or(text)
+    }
+}
+
+/// Applies external labels and write relabelling to all series of `block`. The result is valid for
+/// all targets that have the label names and values listed in `shape`.
+pub(super) fn relabel(
+    block: &Block,
+    shape: &Shape,
+    external_labels: &Labels,
+    rules: &Rules,
+    oversized: &mut Option<Oversized>,
+) -> Result<Block, Malformed> {
+    let (id, block) = (block.id, &*block.labels.get());
+    let mut bytes = Vec::with_capacity(block.bytes.len());
+    let mut holes = Vec::with_capacity(block.holes.len());
+    let mut entries = Vec::with_capacity(block.entries.len());
+    let mut labels = LabelsBuilder::new();
+    let mut room = BlockRoom::new(rules, shape.read(), external_labels);
+    for index in 0..block.entries.len() as u32 {
+        read_entry(block, index, shape, &mut labels)?;
+        for (name, value) in external_labels.iter() {
+            if labels.get(name).is_none() {
+                labels.set_text(name, value);
+            }
+        }
+        let own = &block.bytes[block.entry(index).0];
+        let verdict = room.apply(&mut labels, own.len());
+        if let Err(excess) = verdict {
+            let first = || Oversized::new(own, excess);
+            oversized.get_or_insert_with(first).indexes.push(index);
+        }
+        if verdict == Ok(Verdict::Keep) {
+            // `labelmap` can produce an empty name, which no receiver accepts.
+            for (name, value) in labels.iter().filter(|(name, _)| !name.is_empty()) {
+                match shape.placeholder(name, value) {
+                    Err(text) => put_label(&mut bytes, name, text),
+                    Ok(target_label) => holes.push(Hole {
+                        offset: bytes.len() as u32,
+                        target_label,
+                    }),
+                }
+            }
+        }
+        entries.push(BlockEntry {
+            bytes_end: bytes.len() as u32,
+            holes_end: holes.len() as u32,
+        });
+    }
+    Ok(Block {
+        // The caches tell the relabelled versions of a block apart.
+        id,
+        labels: BlockLabels {
+            bytes: bytes.into(),
+            entries: entries.into(),
+            holes: holes.into(),
+        }
+        .into(),
+        families: Box::default(),
+    })
+}
+
+/// Decodes the labels of series `index` into `labels`.
+fn read_entry(
+    block: &BlockLabels,
+    index: u32,
+    shape: &Shape,
+    labels: &mut LabelsBuilder,
+) -> Result<(), Malformed> {
+    labels.clear();
+    let (range, holes) = block.entry(index);
+    for hole in holes {
+        let name = shape.names.get(usize::from(hole.target_label));
+        labels.set(name.ok_or(Malformed)?, Value::Target(hole.target_label));
+    }
+    let bytes = block.bytes.get(range).ok_or(Malformed)?;
+    let mut at = 0;
+    while at < bytes.len() {
+        let (name, value) = get_label(bytes, &mut at)?;
+        labels.set_text(name, value);
+    }
+    Ok(())
+}
+
+/// Returns a block with as many series as `block`, all marked as dropped.
+pub(super) fn without_series(block: &Block) -> Block {
+    let dropped = BlockEntry {
+        bytes_end: 0,
+        holes_end: 0,
+    };
+    Block {
+        id: block.id,
+        labels: BlockLabels {
+            bytes: Box::default(),
+            entries: vec![dropped; block.labels.count() as usize].into(),
+            holes: Box::default(),
+        }
+        .into(),
+        families: Box::default(),
+    }
+}

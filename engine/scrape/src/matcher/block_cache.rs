@@ -1,0 +1,118 @@
+//! Keeps relabelled blocks for all targets whose rules give the same result.
+//!
+//! A rule that tests `pod` has to run for each target, but seldom gives another result. So such
+//! targets have one `BlockStore`, in which equal results are kept once.
+
+use super::derived_block::DerivedBlock;
+use super::run::BlockPair;
+use super::text_block::TextBlock;
+use ahash::AHashMap;
+use ringscrape_wal::definition::{Id, next_id};
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// The id of a text block. If rules test the target's labels, a keyed hash of that id and of their
+/// result.
+pub(super) type Key = u64;
+
+/// The relabelled blocks of targets that differ at most in label values that rules test.
+#[derive(Debug)]
+pub(super) struct BlockStore {
+    id: Id,
+    pairs: RefCell<AHashMap<Key, Rc<BlockPair>>>,
+}
+
+impl Default for BlockStore {
+    fn default() -> Self {
+        Self {
+            id: next_id(),
+            pairs: RefCell::default(),
+        }
+    }
+}
+
+impl BlockStore {
+    /// Drops the blocks that no layout uses.
+    pub(super) fn sweep(&self) {
+        let mut pairs = self.pairs.borrow_mut();
+        pairs.retain(|_, pair| Rc::strong_count(pair) > 1);
+    }
+
+    pub(super) fn trim(&self) {
+        self.pairs.borrow_mut().shrink_to_fit();
+    }
+
+    pub(super) fn each(&self, mut visit: impl FnMut(&BlockPair)) {
+        self.pairs.borrow().values().for_each(|pair| visit(pair));
+    }
+}
+
+/// The part of a store that holds for one `Derivation`.
+#[derive(Debug)]
+pub(super) struct BlockCache {
+    store: Rc<BlockStore>,
+    /// By the id of the text block. `None` if no rule only tests a label of the target.
+    keys: Option<RefCell<AHashMap<Id, Key>>>,
+}
+
+impl BlockCache {
+    pub(super) fn new(store: Rc<BlockStore>, tests_labels: bool) -> Self {
+        Self {
+            store,
+            keys: tests_labels.then(RefCell::default),
+        }
+    }
+
+    pub(super) fn store_id(&self) -> Id {
+        self.store.id
+    }
+
+    pub(super) fn get(&self, text: Id) -> Option<Rc<BlockPair>> {
+        let key = match &self.keys {
+            Some(keys) => *keys.borrow().get(&text)?,
+            None => text.get(),
+        };
+        self.store.pairs.borrow().get(&key).cloned()
+    }
+
+    /// Notes that `derived` is the result for `text`, so that `get` finds an equal one. Call it
+    /// before the series are regrouped.
+    pub(super) fn identify(&self, text: Id, derived: &DerivedBlock) -> Key {
+        let Some(keys) = &self.keys else {
+            return text.get();
+        };
+        debug_assert!(derived.places.is_empty(), "BUG: the series are regrouped");
+        let labels = derived.blocks[0].labels.get();
+        let result = (text, labels, &derived.kept_before, &derived.rejects);
+        let key = self.store.pairs.borrow().hasher().hash_one(result);
+        keys.borrow_mut().insert(text, key);
+        key
+    }
+
+    /// Returns the stored block with this key, which is `derived` if there was none.
+    pub(super) fn add(
+        &self,
+        key: Key,
+        block: &Rc<TextBlock>,
+        derived: DerivedBlock,
+    ) -> Rc<BlockPair> {
+        let mut pairs = self.store.pairs.borrow_mut();
+        let pair = pairs.entry(key).or_insert_with(|| {
+            Rc::new(BlockPair {
+                block: block.clone(),
+                derived: Rc::new(derived),
+            })
+        });
+        pair.clone()
+    }
+
+    /// Forgets the blocks that the store has dropped.
+    pub(super) fn sweep(&self) {
+        if let Some(keys) = &self.keys {
+            let (mut keys, pairs) = (keys.borrow_mut(), self.store.pairs.borrow());
+            keys.retain(|_, key| pairs.contains_key(key));
+            let room = 2 * keys.len();
+            keys.shrink_to(room);
+        }
+    }
+}
