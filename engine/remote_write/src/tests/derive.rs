@@ -206,7 +206,7 @@ fn entry_at(scrape: &Scrape, position: u32) -> (&Block, u32) {
 }
 
 #[test]
-fn replicas_share_a_derived_block_unless_a_rule_reads_what_differs() {
+fn replicas_share_a_derived_block_unless_a_rule_gives_them_different_series() {
     let one = map(&[("instance", "a:1"), ("job", "node")]);
     let two = map(&[("instance", "b:1"), ("job", "node")]);
     let names: Vec<String> = one.keys().cloned().collect();

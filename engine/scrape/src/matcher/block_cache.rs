@@ -106,6 +106,15 @@ impl BlockCache {
         pair.clone()
     }
 
+    /// The memory besides that of the store.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let capacity = self
+            .keys
+            .as_ref()
+            .map_or(0, |keys| keys.borrow().capacity());
+        capacity * (size_of::<(Id, Key)>() + 1)
+    }
+
     /// Forgets the blocks that the store has dropped.
     pub(super) fn sweep(&self) {
         if let Some(keys) = &self.keys {

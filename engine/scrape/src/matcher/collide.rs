@@ -150,8 +150,8 @@ fn members<'a>(
     members
 }
 
-/// The sorted hashes of labels that a new line has in common with any other line. `fresh` lists the
-/// ascending ranges of new lines.
+/// The sorted hashes of labels that a line in `fresh` has in common with any other line. The ranges
+/// in `fresh` ascend.
 fn repeated_hashes(runs: &[TextRun], fresh: &[(u32, u32)], hasher: &SeriesHasher) -> Vec<u32> {
     let count = fresh.iter().map(|(from, to)| (to - from) as usize).sum();
     let (mut hashes, mut buffer) = (Vec::with_capacity(count), Vec::new());
@@ -176,7 +176,7 @@ fn repeated_hashes(runs: &[TextRun], fresh: &[(u32, u32)], hasher: &SeriesHasher
     for (word, bit) in hashes.iter().map(|id| place(*id)) {
         filter[word] |= bit;
     }
-    // The new lines, and the old ones that pass the filter.
+    // The lines in `fresh`, and the others that pass the filter.
     let mut passed = Vec::with_capacity(2 * hashes.len());
     for run in runs {
         for &id in hasher.of_lines(&run.derived, (run.from, run.to), &mut buffer) {

@@ -264,6 +264,9 @@ impl Tables {
                 }
             });
         }
+        for derivation in self.derivations.values() {
+            memory.derived_bytes += derivation.blocks.memory_bytes();
+        }
         for layout in self.layouts.values().flatten() {
             memory.layouts += 1;
             memory.layout_bytes += RC_BYTES + layout.memory_bytes();
