@@ -95,6 +95,11 @@ fn decimal(token: &[u8]) -> Result<f64, NumberError> {
 /// Parses `VALUE\n` at `at`. Returns the value and its length including the newline.
 #[inline(always)]
 pub(super) fn plain(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
+    // Three of four values on real pages have one digit. With a branch, the CPU need not wait for
+    // their length before it goes on to the next line.
+    if let Some(&[digit @ b'0'..=b'9', b'\n']) = bytes.get(at..).and_then(<[u8]>::first_chunk) {
+        return Some(((digit - b'0').into(), 2));
+    }
     match short(bytes, at) {
         Some(read) => Some(read),
         None => any::<b'\n'>(bytes.get(at..)?),

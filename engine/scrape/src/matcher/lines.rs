@@ -1,5 +1,8 @@
 //! The exposed text of a block, indexed by sample line.
 
+use ringscrape_exposition::plain_value;
+use std::ops::Range;
+
 /// The text of a block.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
@@ -19,6 +22,34 @@ impl Lines {
             0 => 0,
             _ => self.ends[index as usize - 1] as usize,
         }
+    }
+
+    /// Appends the values of these sample lines for as long as `window` has them from offset `at`
+    /// on, each with a plain value. Returns the line and the offset at which it stopped.
+    ///
+    /// Most lines of most bodies are read here. Inlined, the loop would run out of registers.
+    #[inline(never)]
+    pub(super) fn follow_plain(
+        &self,
+        lines: Range<u32>,
+        window: &[u8],
+        mut at: usize,
+        values: &mut Vec<f64>,
+    ) -> (u32, usize) {
+        let (mut start, values_before) = (self.start(lines.start), values.len());
+        for end in &self.ends[lines.start as usize..lines.end as usize] {
+            let prefix = &self.text[start..*end as usize];
+            let value_at = at + prefix.len();
+            if window.get(at..value_at) != Some(prefix) {
+                break;
+            }
+            let Some((value, len)) = plain_value(window, value_at) else {
+                break;
+            };
+            values.push(value);
+            (start, at) = (*end as usize, value_at + len);
+        }
+        (lines.start + (values.len() - values_before) as u32, at)
     }
 
     /// Everything before the value of sample line `index`.

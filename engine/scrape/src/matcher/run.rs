@@ -2,6 +2,7 @@
 
 use super::derived_block::DerivedBlock;
 use super::text_block::TextBlock;
+use ringscrape_base::prefetch::prefetch;
 use ringscrape_wal::definition::next_id;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -13,6 +14,8 @@ const RUNS_SPARE: usize = 64;
 const BLOCK_LINES_MIN: usize = 8;
 /// A body is rebuilt if its blocks hold more than twice its lines plus this slack.
 const LINES_SPARE: usize = 200;
+/// The blocks of this many runs are prefetched at once.
+const PREFETCH_RUNS: usize = 64;
 
 /// A text block with its series under one `Derivation`.
 #[derive(Debug)]
@@ -38,6 +41,30 @@ impl Deref for TextRun {
     #[inline]
     fn deref(&self) -> &BlockPair {
         &self.pair
+    }
+}
+
+/// Loads the lines of a body's runs into the CPU's cache before they are matched.
+#[derive(Debug, Default)]
+pub(super) struct Prefetcher {
+    /// The blocks of the runs before this index have been asked for.
+    end: usize,
+}
+
+impl Prefetcher {
+    /// Notes that the run at `index` is matched next.
+    #[inline]
+    pub(super) fn enter(&mut self, runs: &[TextRun], index: usize) {
+        if index >= self.end {
+            // Lines are behind four pointers. In short loops the CPU follows many at once.
+            self.end = runs.len().min(index + PREFETCH_RUNS);
+            let ahead = &runs[index..self.end];
+            ahead.iter().for_each(|run| prefetch(&*run.block));
+            (ahead.iter()).for_each(|run| run.block.prefetch_start(run.from));
+        }
+        if let Some(next) = runs.get(index + 1) {
+            next.block.prefetch_lines(next.from, next.to);
+        }
     }
 }
 

@@ -6,13 +6,18 @@
 //! the whole layout (the line moved), and otherwise treats it as new. No expected line is matched
 //! twice, so the second of two equal lines is new.
 
+mod error;
 pub(super) mod written;
 
+pub(crate) use error::BodyError;
+
 use super::layout::Layout;
+use super::run::Prefetcher;
 use super::scratch::{Scratch, Segment, Source};
 use super::tables::Recent;
 use super::text_block::{Form, PREFIX_BYTES_MAX, prefix_hash};
 use ahash::RandomState;
+use error::newlines;
 use ringscrape_exposition::{self as exposition, Dialect, Next, ParseError, Piece};
 use std::rc::Rc;
 
@@ -23,36 +28,6 @@ const LOOK_AHEAD: u32 = 32;
 const LOOK_AHEAD_INDEXED: u32 = 4;
 
 type Parsed = Result<(), ParseError>;
-
-/// A syntax error in a body, with its position.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BodyError {
-    /// The line number, counted from 1.
-    pub(crate) line: u64,
-    /// The column in bytes, counted from 1.
-    pub(crate) column: u64,
-    pub(crate) reason: String,
-    /// The offending text.
-    pub(crate) near: String,
-}
-
-impl BodyError {
-    /// An error in `rest`, which begins with line number `line` of the body.
-    pub(crate) fn new(line: u64, rest: &[u8], error: ParseError) -> Self {
-        let before = &rest[..error.offset.min(rest.len())];
-        let line_start = memchr::memrchr(b'\n', before).map_or(0, |at| at + 1);
-        Self {
-            line: line + newlines(before),
-            column: (before.len() - line_start) as u64 + 1,
-            reason: error.reason,
-            near: error.near,
-        }
-    }
-}
-
-fn newlines(bytes: &[u8]) -> u64 {
-    memchr::memchr_iter(b'\n', bytes).count() as u64
-}
 
 /// Matches one body against the lines that it is expected to have (a `Layout`).
 #[derive(Debug)]
@@ -69,6 +44,7 @@ pub(crate) struct Matcher {
     /// and `entry` is the line's index in the text block of that range.
     pub(super) run: usize,
     pub(super) entry: u32,
+    prefetcher: Prefetcher,
     /// The index in `expect` of the line at which the current stretch of matched lines begins.
     open: u32,
     /// Whether matching has jumped backwards, so that expected lines ahead may already have been
@@ -121,6 +97,7 @@ impl Matcher {
             guessed: false,
             run,
             entry,
+            prefetcher: Prefetcher::default(),
             open: 0,
             has_jumped_back: false,
             ended: false,
@@ -243,13 +220,17 @@ impl Matcher {
                 }
                 limit = limit.min(self.entry + free);
             }
+            if self.entry == run.from {
+                self.prefetcher.enter(&layout.runs, self.run);
+            }
             let block = &*run.block;
             let (entry, at) = (self.entry, *pos);
-            let place = (entry, limit, at);
             let (entry, at, stop) = match block.form() {
                 Form::Text(lines) => {
+                    let values = &mut self.scratch.values;
+                    let (entry, at) = lines.follow_plain(entry..limit, window, at, values);
                     let mut start = lines.start(entry);
-                    self.follow_block(place, window, last, |entry, rest| {
+                    self.follow_block((entry, limit, at), window, last, |entry, rest| {
                         let end = lines.ends[entry as usize] as usize;
                         let want = &lines.text[start..end];
                         start = end;
@@ -262,7 +243,7 @@ impl Matcher {
                 }
                 Form::Hashed(hashed) => {
                     let hasher = self.hasher.clone();
-                    self.follow_block(place, window, last, |entry, rest| {
+                    self.follow_block((entry, limit, at), window, last, |entry, rest| {
                         let len = usize::from(hashed.lens[entry as usize]);
                         match rest.get(..len) {
                             Some(prefix)
