@@ -195,8 +195,8 @@ impl<S: Output> Writer<S> {
         counts
     }
 
-    /// Lists the parts of the scrape within `range`, and the numbers of their series. In a loop of
-    /// its own, the CPU waits for the memory of several blocks at once.
+    /// Lists the parts of the scrape within `range`, and the numbers of their series. In loops of
+    /// their own, the CPU waits for the memory of several blocks at once.
     fn look_up(
         &mut self,
         encoder: &Encoder<'_>,
@@ -205,6 +205,10 @@ impl<S: Output> Writer<S> {
         (parts, ids): (&mut Vec<Part>, &mut Vec<SeriesId>),
     ) {
         let (scrape, mut at) = (encoder.scrape, 0);
+        let is_whole = range.start == 0 && range.end >= scrape.layout.len;
+        for run in scrape.layout.runs.iter().take_while(|_| is_whole) {
+            self.dictionary.prefetch(&run.block, run.from as usize);
+        }
         for (index, run) in scrape.layout.runs.iter().chain(&scrape.stale).enumerate() {
             let Some((first, from, to)) = clip(run, &mut at, range) else {
                 continue;

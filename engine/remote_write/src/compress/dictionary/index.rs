@@ -8,6 +8,7 @@ use super::parse::{LABEL, LabelLists, SERIES_SYMBOLS_MAX, SeriesId, UNKNOWN};
 use super::texts::{Text, Texts};
 use crate::encode::labels::segments;
 use ahash::AHashMap;
+use ringscrape_base::prefetch::prefetch;
 use ringscrape_wal::definition::{Block, BlockLabels};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -95,6 +96,15 @@ impl Index {
         let room = 2 * self.blocks.len();
         self.blocks.shrink_to(room);
         self.ids_bytes = self.blocks.values().map(KnownBlock::ids_bytes).sum();
+    }
+
+    /// See `Dictionary::prefetch`.
+    #[inline]
+    pub(super) fn prefetch(&self, block: &Arc<Block>, first: usize) {
+        let known = self.blocks.get(&address_of(block));
+        if let Some(id) = known.and_then(|known| known.ids.as_ref()?.0.get(first)) {
+            prefetch(id);
+        }
     }
 
     /// See `Dictionary::look_up`.

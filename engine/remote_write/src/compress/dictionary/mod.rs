@@ -142,6 +142,12 @@ impl Dictionary {
         self.index.look_up(block, entries, key, out)
     }
 
+    /// Starts to load what `look_up` reads for the series of `block` from index `first` on.
+    #[inline]
+    pub(super) fn prefetch(&self, block: &Arc<Block>, first: usize) {
+        self.index.prefetch(block, first);
+    }
+
     /// How many of these series, from the first on, are not in the dictionary.
     pub(super) fn unknown(ids: &[SeriesId]) -> usize {
         ids.iter().take_while(|id| **id == UNKNOWN).count()

@@ -25,8 +25,9 @@ const TRUST_MAX: usize = 15;
 /// SEEN_PARTS` each time the literals are sampled.
 const SEEN_UNIT: u32 = 8;
 const SEEN_PARTS: u32 = 8;
-/// A new Huffman table must save at least this many bytes to be worth building.
-const MAKING_BYTES: u64 = 64;
+/// A new Huffman table must save this many bytes to be worth building. For a small block of mixed
+/// literals, down to a quarter will do.
+const MAKING_BYTES: u64 = 256;
 /// Space for a section header, a Huffman tree description, a jump table and the bit writer's slack.
 pub(super) const HEAD_LEN_MAX: usize = 256;
 
@@ -157,8 +158,7 @@ impl Current {
         let own = cost::entropy(counts) * step as u64 + self.description();
         let making = (MAKING_BYTES * 8) << cost::SHIFT;
         let making = match kind {
-            // A table for mixed literals seldom suits the next block.
-            Kind::Mixed => (own / 6).clamp(making, 4 * making),
+            Kind::Mixed => (own / 6).clamp(making / 4, making),
             Kind::Values => making,
         };
         own + (own / 20).max(making)
