@@ -23,7 +23,9 @@ impl Shard {
     /// Sleeps until the next deadline or poll of the sockets, or until a message, an awaited
     /// response or the end of a file operation arrives.
     pub(super) async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
-        let mut write_at = self.driver.poll(Instant::now());
+        let scrape_at_ms = self.scrapes.wheel.next_deadline().unwrap_or(u64::MAX);
+        let idle = Duration::from_millis(scrape_at_ms.saturating_sub(self.turn_began_ms));
+        let mut write_at = self.driver.poll_before(Instant::now(), idle);
         if self.has_disk_work() {
             executor::run_tasks().await;
             write_at = self.driver.poll(Instant::now());

@@ -1,7 +1,8 @@
 //! Watches the storage folder. If it is deleted or replaced, locks it again and writes its files
 //! anew from handles that were opened before.
 //!
-//! Each shard does the same for its own log, because it is writing to it.
+//! Each shard does the same for its own log, because it is writing to it. It learns from here when
+//! to look.
 
 use super::{Storage, StorageError};
 use crate::metrics::Exposition;
@@ -9,6 +10,7 @@ use nix::unistd::{AccessFlags, access};
 use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
 use ringscrape_shard::log::folder::{Folder, copy_back, is_at};
 use ringscrape_store::note_storage_lock;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -38,6 +40,7 @@ pub(crate) struct WatchedFolder {
     /// Locked during disk I/O, so only blocking threads take it.
     handles: Mutex<Handles>,
     is_usable: AtomicBool,
+    thorough_checks: AtomicU64,
     deleted: AtomicU64,
     replaced: AtomicU64,
     read_only: AtomicU64,
@@ -51,8 +54,8 @@ struct Handles {
     lock: File,
     /// All files except the lock and the shards' logs, by path.
     files: BTreeMap<PathBuf, OpenFile>,
-    /// The directories in which those files were looked for. Empty if any of them or of the files
-    /// could not be read, so that the next check tries again.
+    /// The directories in which those files were looked for, and those of the shards' logs. Empty
+    /// if any of them or of the files could not be read, so that the next check tries again.
     dirs: Vec<PathBuf>,
     /// Whether the folder was lost and is not complete again.
     is_lost: bool,
@@ -72,10 +75,13 @@ struct OpenFile {
 /// What the last checks have seen of the folder's directories.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The device, inode and time of change of each. Deleting or renaming a file changes the time.
-    dirs: Vec<Option<(u64, u64, i64, i64)>>,
+    /// Empty if one of them could not be looked at.
+    dirs: Vec<DirState>,
     unchanged_checks: u64,
 }
+
+/// A directory's device, inode and time of change. Deleting or renaming a file changes the time.
+type DirState = ([u32; 2], u64, (i64, u32));
 
 impl WatchedFolder {
     /// `open_files_max` bounds the segments that are kept open, for each shard and once more for
@@ -94,6 +100,7 @@ impl WatchedFolder {
                 error: String::new(),
             }),
             is_usable: AtomicBool::new(true),
+            thorough_checks: AtomicU64::new(0),
             deleted: AtomicU64::new(0),
             replaced: AtomicU64::new(0),
             read_only: AtomicU64::new(0),
@@ -122,12 +129,10 @@ impl WatchedFolder {
 
     /// Checks the folder thoroughly, unless it is in order and its directories are as before.
     fn check_if_changed(&self, seen: &mut Seen) {
-        let state = |of: fs::Metadata| (of.dev(), of.ino(), of.ctime(), of.ctime_nsec());
-        // NFS answers from its cache unless the directory is opened.
-        let read = |dir| File::open(dir).and_then(|dir| dir.metadata()).ok();
         let dirs = {
             let handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
-            Vec::from_iter((handles.dirs.iter()).map(|dir| read(dir).map(state)))
+            let states = handles.dirs.iter().map(|dir| state_of(dir));
+            states.collect::<Option<Vec<_>>>().unwrap_or_default()
         };
         let is_same = !dirs.is_empty()
             && dirs == seen.dirs
@@ -138,6 +143,7 @@ impl WatchedFolder {
         if seen.unchanged_checks < THOROUGH_AFTER_CHANGE
             || seen.unchanged_checks.is_multiple_of(THOROUGH_ONE_IN)
         {
+            self.thorough_checks.fetch_add(1, Relaxed);
             // `claim` logs its errors.
             let _ = self.claim();
         }
@@ -260,6 +266,10 @@ impl Folder for WatchedFolder {
         Err(io::Error::new(kind, error))
     }
 
+    fn changes(&self) -> u64 {
+        self.thorough_checks.load(Relaxed)
+    }
+
     fn open_files_max(&self) -> usize {
         self.open_files_max
     }
@@ -275,6 +285,14 @@ impl Folder for WatchedFolder {
     fn count_unwritten(&self, samples: u64) {
         self.samples_unwritten.fetch_add(samples, Relaxed);
     }
+}
+
+fn state_of(dir: &Path) -> Option<DirState> {
+    // Without the flag, NFS answers from its cache.
+    let wanted = StatxFlags::INO | StatxFlags::CTIME;
+    let of = statx(CWD, dir, AtFlags::STATX_FORCE_SYNC, wanted).ok()?;
+    let changed = (of.stx_ctime.tv_sec, of.stx_ctime.tv_nsec);
+    Some(([of.stx_dev_major, of.stx_dev_minor], of.stx_ino, changed))
 }
 
 /// Whether nothing is at `path`. An error such as missing permission leaves that open.
@@ -306,7 +324,7 @@ fn restore_file(file: &File, path: &Path) -> io::Result<()> {
 }
 
 /// Up to `count_max` files of the folder that this watch copies back, those near the top first,
-/// and the directories that were read, unless one could not be.
+/// and the directories to watch, unless one could not be read or was not reached.
 fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let wal = folder.join("wal");
     let tops = [folder.to_owned(), folder.join("service"), wal.clone()];
@@ -327,9 +345,12 @@ fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
                 continue;
             };
             let (path, name) = (entry.path(), entry.file_name());
+            if dir == wal && name.as_encoded_bytes().starts_with(b"shard-") {
+                read.push(path);
+                continue;
+            }
             let extension = path.extension().and_then(|text| text.to_str());
             let is_skipped = extension.is_some_and(|text| SKIPPED_EXTENSIONS.contains(&text))
-                || (dir == wal && name.as_encoded_bytes().starts_with(b"shard-"))
                 // NFS renames a deleted file to `.nfsNNN` for as long as it is open.
                 || name.as_encoded_bytes().starts_with(b".")
                 || name == "lock"
@@ -343,6 +364,8 @@ fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
         }
     }
     files.truncate(count_max);
+    // With too many other files, the shards' directories have not been found.
+    has_failed |= wal.exists() && !read.contains(&wal);
     (files, if has_failed { Vec::new() } else { read })
 }
 
@@ -359,129 +382,4 @@ fn refusal_to_write(folder: &Path) -> Option<io::Error> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const KEPT: [&str; 5] = [
-        "incarnation",
-        "service/local",
-        "wal/shards",
-        "wal/former-000001/shard-000/cursors",
-        "adopted/01/wal/shard-000/cursors",
-    ];
-
-    fn write(folder: &Path, name: &str, text: &str) {
-        let path = folder.join(name);
-        fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
-        fs::write(path, text).expect("a file");
-    }
-
-    fn watched(path: &Path) -> Arc<WatchedFolder> {
-        let folder = WatchedFolder::new(Storage::lock(path).expect("it is free"), 4);
-        for name in KEPT
-            .into_iter()
-            .chain(["had-peers", "wal/shard-000/cursors"])
-        {
-            write(path, name, name);
-        }
-        folder.claim().expect("it is intact");
-        folder
-    }
-
-    #[test]
-    fn hidden_files_and_what_was_set_aside_are_not_kept_open() {
-        let dir = tempfile::tempdir().unwrap();
-        for name in [
-            ".nfs01",
-            "service/.nfs02",
-            "service/a.2.replaced",
-            "service/a",
-        ] {
-            write(dir.path(), name, "");
-        }
-        assert_eq!(list(dir.path(), 9).0, [dir.path().join("service/a")]);
-    }
-
-    #[test]
-    fn a_deleted_folder_gets_its_lock_and_files_back() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("data");
-        let folder = watched(&path);
-        // The process deletes one file by itself; another goes first when the folder is deleted.
-        fs::remove_file(path.join("had-peers")).unwrap();
-        folder.claim().unwrap();
-        fs::remove_file(path.join("incarnation")).unwrap();
-        folder.claim().unwrap();
-        assert_eq!(folder.deleted.load(Relaxed), 0);
-        fs::remove_dir_all(&path).unwrap();
-        folder.claim().unwrap();
-        for name in KEPT {
-            assert_eq!(fs::read_to_string(path.join(name)).unwrap(), name);
-        }
-        assert!(!path.join("had-peers").exists() && !path.join("wal/shard-000").exists());
-        assert!(Storage::lock(&path).is_err());
-        for part in ["wal", "service"] {
-            fs::remove_dir_all(path.join(part)).unwrap();
-            folder.claim().unwrap();
-            assert!(KEPT.iter().all(|name| path.join(name).exists()), "{part}");
-        }
-        assert_eq!(folder.deleted.load(Relaxed), 3);
-    }
-
-    #[test]
-    fn after_a_quiet_time_the_next_check_notices_a_new_file_and_a_deletion() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("data");
-        let (folder, mut seen) = (watched(&path), Seen::default());
-        let mut check_after = |change: &dyn Fn()| {
-            while seen.unchanged_checks <= THOROUGH_AFTER_CHANGE {
-                folder.check_if_changed(&mut seen);
-            }
-            // The times of files advance in ticks.
-            std::thread::sleep(Duration::from_millis(20));
-            change();
-            folder.check_if_changed(&mut seen);
-        };
-        let new = "adopted/01/wal/shard-000/new-file";
-        check_after(&|| write(&path, new, new));
-        assert!((folder.handles.lock().unwrap().files).contains_key(&path.join(new)));
-        for (before, name) in (0..).zip(["lock", "wal/shards", "service", ""]) {
-            let gone = path.join(name);
-            check_after(&|| {
-                (fs::remove_file(&gone).or_else(|_| fs::remove_dir_all(&gone))).unwrap()
-            });
-            assert_eq!(folder.deleted.load(Relaxed), before + 1, "{name}");
-            assert!(gone.exists() && path.join(new).exists(), "{name}");
-        }
-    }
-
-    #[test]
-    fn checks_stay_thorough_while_a_directory_cannot_be_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let (folder, mut seen) = (watched(dir.path()), Seen::default());
-        fs::remove_dir_all(dir.path().join("adopted")).unwrap();
-        std::os::unix::fs::symlink("adopted", dir.path().join("adopted")).unwrap();
-        (0..10).for_each(|_| folder.check_if_changed(&mut seen));
-        assert_eq!(seen.unchanged_checks, 0);
-    }
-
-    #[test]
-    fn a_folder_that_another_process_has_locked_is_left_alone() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("data");
-        let folder = watched(&path);
-        fs::rename(&path, dir.path().join("moved")).unwrap();
-        let other = Storage::lock(&path).unwrap();
-        write(&path, "wal/shards", "other");
-        assert_eq!(folder.claim().unwrap_err().kind(), ErrorKind::ResourceBusy);
-        assert!(!folder.is_usable.load(Relaxed) && !path.join("incarnation").exists());
-        // A child that another test is starting may hold a copy of the descriptor for a moment.
-        other.lock.unlock().unwrap();
-        folder.claim().unwrap();
-        let read = |name| fs::read_to_string(path.join(name)).unwrap();
-        assert_eq!(read("wal/shards"), "wal/shards");
-        assert_eq!(read("wal/shards.replaced"), "other");
-        assert_eq!(folder.replaced.load(Relaxed), 1);
-        assert!(folder.is_usable.load(Relaxed));
-    }
-}
+mod tests;

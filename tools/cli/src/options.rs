@@ -313,9 +313,10 @@ pub(crate) struct RunArguments {
     retention_ms: Option<u64>,
     /// When to sync the write-ahead log to disk: an interval such as 1s, `always` or `never`.
     ///
-    /// A power failure loses at most the data written since the last sync. `always` syncs after
-    /// every write, and `never` leaves it to the operating system. A crash of only the process does
-    /// not lose written data.
+    /// A power failure loses at most the data written since the last sync. While the receivers
+    /// have acknowledged all of that and none is being aggregated, the interval is ten times as
+    /// long. `always` syncs after every write, and `never` leaves it to the operating system. A
+    /// crash of only the process does not lose written data.
     #[arg(long = "wal.sync", value_name = "POLICY", default_value = "1s")]
     sync: SyncPolicy,
     /// Address to listen on for the API, web pages and /metrics. May be repeated.

@@ -18,6 +18,7 @@ pub struct SlotWrite {
     generation: u64,
     doublings: u32,
     changes: u64,
+    advances: u64,
 }
 
 /// The decoded content of a cursor file.
@@ -71,6 +72,7 @@ impl CursorSet {
             generation,
             doublings: self.doublings,
             changes: self.changes,
+            advances: self.advances,
         })
     }
 
@@ -79,7 +81,15 @@ impl CursorSet {
     pub fn saved(&mut self, slot: &SlotWrite) {
         self.generation = slot.generation;
         self.saved_doublings = slot.doublings;
-        self.saved_changes = slot.changes;
+        (self.saved_changes, self.saved_advances) = (slot.changes, slot.advances);
+        self.written(slot);
+    }
+
+    /// Records that `slot` is written but not synced. The next `encode` uses the same slot again,
+    /// so that a power cut leaves the other one valid.
+    #[doc(hidden)]
+    pub fn written(&mut self, slot: &SlotWrite) {
+        self.written_changes = slot.changes;
     }
 }
 

@@ -14,6 +14,14 @@ impl ShardLog {
         self.kept_from = from.map(|from| self.place_of(from));
     }
 
+    /// The position before which neither an endpoint nor that reader needs a record. `None` until
+    /// the endpoints are configured.
+    #[doc(hidden)]
+    pub fn needed_from(&self) -> Option<Position> {
+        let low_water = self.cursors.low_water(self.end())?;
+        Some(self.kept_from.map_or(low_water, |kept| kept.min(low_water)))
+    }
+
     /// Keeps in memory what that reader has not read, because it may not be in a file yet.
     #[doc(hidden)]
     pub fn keep_unread_from(&mut self, from: Option<Position>) {

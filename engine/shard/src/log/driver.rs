@@ -79,6 +79,8 @@ struct Shared<D: Disk> {
     cap_alarms: RefCell<CapAlarms>,
     /// The cursor file, opened by the first save.
     cursor_file: RefCell<Option<Rc<D::File>>>,
+    /// The position before which the synced cursors have everything acknowledged.
+    synced_low_water: Cell<Option<Position>>,
     /// After a failure, the time of the next attempt and the current backoff.
     retry: Cell<Option<(Instant, Duration)>>,
     thin: ThinningTask,
@@ -140,13 +142,14 @@ impl<D: Disk> Driver<D> {
             housekeeping_due: Cell::new(false),
             cap_alarms: RefCell::new(CapAlarms::default()),
             cursor_file: RefCell::new(None),
+            synced_low_water: Cell::new(None),
             retry: Cell::new(None),
             thin: ThinningTask::default(),
             watch: Watch::default(),
         }))
     }
 
-    /// From now on, checks every second that the log's files are still there.
+    /// From now on, notices within seconds if the log's files are gone.
     pub(crate) fn watch(&self, folder: Arc<dyn Folder>) {
         self.0.watch.folder.replace(Some(folder));
         self.0.log.borrow_mut().set_watched();
@@ -155,7 +158,13 @@ impl<D: Disk> Driver<D> {
     /// Wakes the tasks whose work is due at `now`, and returns when more work will be due. Call it
     /// again after appending records.
     pub fn poll(&self, now: Instant) -> Option<Instant> {
-        self.0.poll(now)
+        self.0.poll(now, Duration::ZERO)
+    }
+
+    /// Like `poll`, for a thread that has nothing else to wake up for during `idle`. Work that
+    /// would soon wake it is done now.
+    pub(crate) fn poll_before(&self, now: Instant, idle: Duration) -> Option<Instant> {
+        self.0.poll(now, idle)
     }
 
     /// Whether disk work is due or running. If so, the shard must yield to its executor so that the
@@ -197,7 +206,7 @@ impl<D: Disk> Shared<D> {
         self.dir().join(format!("{segment:020}.wal"))
     }
 
-    fn poll(&self, now: Instant) -> Option<Instant> {
+    fn poll(&self, now: Instant, idle: Duration) -> Option<Instant> {
         let unsynced = self.is_unsynced();
         let view = {
             let log = self.log.borrow();
@@ -205,10 +214,14 @@ impl<D: Disk> Shared<D> {
                 pending_bytes: log.pending_bytes(),
                 suspended: log.suspended(),
                 adopted: log.adopted(),
-                cursors_moved: log.cursors().dirty(),
+                cursors_moved: self.cursor_save(&log).is_some(),
                 unsynced,
+                has_finished_segment: !self.closing.borrow().is_empty(),
+                written_end: log.written_end(),
                 end: log.end(),
                 low_water: log.cursors().low_water(log.end()),
+                needed_from: log.needed_from(),
+                idle,
             }
         };
         let due = self.pace.borrow_mut().due(now, view);
@@ -239,7 +252,7 @@ impl<D: Disk> Shared<D> {
             let end = self.log.borrow().written_end();
             let is_new = end.segment != before.segment || (before.offset == 0 && end.offset > 0);
             let is_due = self.housekeeping_due.take();
-            if is_new || is_due {
+            if is_new || (is_due && self.needs_watching()) {
                 self.watch_files().await;
             }
             if is_due {

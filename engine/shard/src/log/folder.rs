@@ -14,6 +14,9 @@ pub trait Folder: Debug + Send + Sync {
     /// # Errors
     /// It cannot be made. The kind is `ResourceBusy` if another process has the lock.
     fn claim(&self) -> io::Result<()>;
+    /// A number that changes within a second of a change of the folder or of a shard's directory,
+    /// and now and then without one.
+    fn changes(&self) -> u64;
     /// How many files each shard may keep open in order to copy them back.
     fn open_files_max(&self) -> usize;
     /// Counts that files of a shard's log were gone.

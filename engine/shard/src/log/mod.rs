@@ -20,7 +20,8 @@ use std::time::Duration;
 /// process crash loses nothing that was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncPolicy {
-    /// At this interval. The default is one second.
+    /// At this interval, or ten times as seldom while no written record is needed any more. The
+    /// default is one second.
     Every(Duration),
     /// After every write.
     Always,

@@ -1,8 +1,8 @@
 //! Decides when the log's next write, sync and housekeeping round (deleting segments, saving
 //! cursors) are due.
 //!
-//! Each write wakes the thread several times. Writes are therefore rare while all endpoints keep
-//! up: a record that the receivers have acknowledged need not survive a crash.
+//! Each write or sync wakes the thread several times. Both are therefore rare while all endpoints
+//! keep up: a record that the receivers have acknowledged need not survive a crash.
 
 use super::SyncPolicy;
 use ringscrape_wal::scrape::Position;
@@ -19,8 +19,13 @@ const WRITE_BYTES: u64 = 1 << 20;
 /// How often lag is checked. An endpoint lags if it has not yet acknowledged everything that was in
 /// the log at the previous check.
 const LAG: Duration = Duration::from_millis(500);
+/// How many sync intervals may pass while no written record is needed any more. Such records only
+/// tell the next run which series each target had.
+const ACKNOWLEDGED_SYNC_INTERVALS: u32 = 10;
 /// How often cursors are saved and segments deleted.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+/// How much earlier that is done if the thread is awake, and would sleep past it.
+const HOUSEKEEPING_LEAD_MAX: Duration = Duration::from_millis(250);
 
 /// The facts about a log that decide when its next write, sync and housekeeping are due.
 #[derive(Debug, Clone, Copy)]
@@ -34,9 +39,16 @@ pub(super) struct LogState {
     pub(super) cursors_moved: bool,
     /// There are bytes in files that were not synced.
     pub(super) unsynced: bool,
+    /// Some of them are in a finished segment, which stays open until it is synced.
+    pub(super) has_finished_segment: bool,
+    pub(super) written_end: Position,
     pub(super) end: Position,
     /// The position before which every endpoint has acknowledged all of its records.
     pub(super) low_water: Option<Position>,
+    /// `low_water`, or an earlier position from which aggregation would have to read again.
+    pub(super) needed_from: Option<Position>,
+    /// How long the thread has nothing else to wake up for.
+    pub(super) idle: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,9 +72,8 @@ pub(super) struct Pace {
     /// The time of the last lag check, and the log's end at that time.
     mark: (Instant, Position),
     lagging: bool,
-    /// Whether the running write is to be synced as soon as it ends. That keeps syncs in step with
-    /// writes if both have the same interval.
-    syncs_next_write: bool,
+    /// Since when written records have been needed and unsynced, and their end.
+    at_risk: Option<(Instant, Position)>,
 }
 
 impl Pace {
@@ -75,7 +86,7 @@ impl Pace {
             saved_at: now,
             mark: (now, Position::default()),
             lagging: true,
-            syncs_next_write: false,
+            at_risk: None,
         }
     }
 
@@ -96,15 +107,14 @@ impl Pace {
         };
         let keep_at = since + HOUSEKEEPING_INTERVAL;
         let sync_at = match self.policy {
-            SyncPolicy::Every(_) if self.syncs_next_write => view.unsynced.then_some(now),
-            SyncPolicy::Every(interval) => view.unsynced.then(|| self.synced_at + interval),
+            SyncPolicy::Every(interval) => self.sync_at(now, view, interval),
             SyncPolicy::Always | SyncPolicy::Never => None,
         };
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         let due = DueWork {
             write: is_due(write_at),
             sync: is_due(sync_at),
-            housekeep: view.adopted && keep_at <= now,
+            housekeep: view.adopted && keep_at <= now + view.idle.min(HOUSEKEEPING_LEAD_MAX),
             // Do not wake up merely to delete expired segments.
             next: [write_at, sync_at, view.cursors_moved.then_some(keep_at)]
                 .into_iter()
@@ -113,16 +123,12 @@ impl Pace {
                 .min(),
         };
         if due.sync {
-            self.synced_at = now;
-            self.syncs_next_write = false;
+            (self.synced_at, self.at_risk) = (now, None);
         }
         // Housekeeping begins with a write. Counting it keeps the two in step.
         let keeps_writing = due.housekeep && view.pending_bytes > 0 && !view.suspended;
         if due.write || keeps_writing {
             self.wrote_at = now;
-        }
-        if keeps_writing && !view.unsynced && !self.lagging {
-            self.syncs_next_write = self.policy == SyncPolicy::Every(HOUSEKEEPING_INTERVAL);
         }
         if due.housekeep {
             self.kept_at = now;
@@ -131,6 +137,27 @@ impl Pace {
             }
         }
         due
+    }
+
+    /// When the written bytes must be synced, or `None` if there are none. Within `interval` of its
+    /// write, each record is synced or no longer needed.
+    fn sync_at(&mut self, now: Instant, view: LogState, interval: Duration) -> Option<Instant> {
+        let is_safe = |end: Position| !view.unsynced || view.needed_from >= Some(end);
+        // Records that were written after those at risk are timed only once these are safe. So each
+        // of the two gets half of the interval.
+        let patience = interval / 2;
+        let earlier = self.at_risk.take_if(|(_, end)| is_safe(*end));
+        if !is_safe(view.written_end) {
+            let since = earlier.map_or(now, |(since, _)| now.min(since + patience));
+            self.at_risk.get_or_insert((since, view.written_end));
+        }
+        let earliest = self.synced_at + interval;
+        let latest = self.synced_at + interval * ACKNOWLEDGED_SYNC_INTERVALS;
+        view.unsynced.then(|| match self.at_risk {
+            _ if view.has_finished_segment => earliest,
+            Some((since, _)) => (since + patience).clamp(earliest, latest),
+            None => latest,
+        })
     }
 
     /// When the pending bytes must be written, or `None` if there are none.
@@ -152,6 +179,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
     fn position(offset: u32) -> Position {
         Position { segment: 1, offset }
@@ -164,8 +192,12 @@ mod tests {
             adopted: true,
             cursors_moved: false,
             unsynced: false,
+            has_finished_segment: false,
+            written_end: position(1_000),
             end: position(1_000),
             low_water: Some(position(1_000)),
+            needed_from: Some(position(1_000)),
+            idle: Duration::ZERO,
         }
     }
 
@@ -203,21 +235,76 @@ mod tests {
         assert_eq!(writes(lags, 2_000), [250, 1_000, 1_250, 1_500, 1_750]);
     }
 
+    /// Times of the writes and syncs, in ms after the start, of a log whose positions are times.
+    /// `acknowledged` gives the position that the endpoints have reached at a time.
+    fn writes_and_syncs(interval_ms: u64, acknowledged: impl Fn(u32) -> u32) -> [Vec<u32>; 2] {
+        let start = Instant::now();
+        let mut pace = Pace::new(SyncPolicy::Every(ms(interval_ms)), start);
+        let (mut writes, mut syncs) = (Vec::new(), Vec::new());
+        for at in (0..25_000).step_by(10) {
+            let view = LogState {
+                unsynced: writes.last().is_some() && writes.last() >= syncs.last(),
+                written_end: position(writes.last().copied().unwrap_or(0)),
+                end: position(at),
+                low_water: Some(position(acknowledged(at))),
+                needed_from: Some(position(acknowledged(at))),
+                ..view()
+            };
+            let due = pace.due(start + ms(at.into()), view);
+            writes.extend((due.write || due.housekeep).then_some(at));
+            syncs.extend(due.sync.then_some(at));
+        }
+        [writes, syncs]
+    }
+
     #[test]
-    fn syncs_fall_into_step_with_writes_if_their_intervals_are_equal() {
-        let syncs = |interval_ms| {
-            let start = Instant::now();
-            let mut pace = Pace::new(SyncPolicy::Every(ms(interval_ms)), start);
-            pace.synced_at += ms(600);
-            let mut unsynced = false;
-            Vec::from_iter((0..5_000).step_by(10).filter(|at| {
-                let due = pace.due(start + ms(*at), LogState { unsynced, ..view() });
-                unsynced = (unsynced && !due.sync) || due.write || due.housekeep;
-                due.sync
-            }))
+    fn syncs_are_rare_while_endpoints_follow_and_regular_once_one_stops() {
+        let [_, syncs] = writes_and_syncs(1_000, |at| at.saturating_sub(300));
+        assert_eq!(syncs, [10_000, 20_000]);
+        let [_, syncs] = writes_and_syncs(1_000, |at| at.saturating_sub(300).min(21_100));
+        assert_eq!(syncs, [10_000, 20_000, 22_510, 23_510, 24_510]);
+    }
+
+    proptest! {
+        #[test]
+        fn a_write_is_synced_or_acknowledged_within_the_interval(
+            interval_ms in prop::sample::select(vec![20_u32, 100, 1_000, 3_000]),
+            lags in prop::collection::vec(0..2_500_u32, 1..20),
+        ) {
+            // Each lag lasts for 700 ms, and acknowledgements are not taken back.
+            let lagged = |at: u32| at.saturating_sub(lags[at as usize / 700 % lags.len()]);
+            let ends_before = |at: u32| (699..at).step_by(700);
+            let acknowledged = |at: u32| ends_before(at).map(lagged).fold(lagged(at), u32::max);
+            let [writes, syncs] = writes_and_syncs(interval_ms.into(), acknowledged);
+            for write in writes.into_iter().filter(|at| *at < 20_000) {
+                // The write shows in the next step.
+                let by = write + 10 + interval_ms;
+                let is_synced = syncs.iter().any(|sync| (write + 1..=by).contains(sync));
+                prop_assert!(is_synced || acknowledged(by) >= write, "{write}");
+            }
+            prop_assert!(syncs.windows(2).all(|pair| pair[1] - pair[0] >= interval_ms));
+        }
+    }
+
+    #[test]
+    fn a_finished_segment_is_synced_although_it_is_acknowledged() {
+        let start = Instant::now();
+        let finished = LogState {
+            unsynced: true,
+            has_finished_segment: true,
+            ..view()
         };
-        assert_eq!(syncs(1_000), [1_600, 2_010, 3_010, 4_010]);
-        assert_eq!(syncs(2_000), [2_600, 4_600]);
+        let mut pace = Pace::new(SyncPolicy::default(), start);
+        assert!(pace.due(start + ms(1_000), finished).sync);
+    }
+
+    #[test]
+    fn a_write_joins_the_last_scrapes_before_its_time() {
+        let between_scrapes = |at: u64| LogState {
+            idle: ms(if at.is_multiple_of(300) { 300 } else { 0 }),
+            ..view()
+        };
+        assert_eq!(writes(between_scrapes, 3_000), [250, 900, 1_800, 2_700]);
     }
 
     #[test]
@@ -245,6 +332,7 @@ mod tests {
         assert_eq!(pace.due(start, idle).next, None);
         let unsynced = LogState {
             unsynced: true,
+            needed_from: Some(position(0)),
             ..idle
         };
         assert_eq!(pace.due(start, unsynced).next, Some(start + ms(1_000)));

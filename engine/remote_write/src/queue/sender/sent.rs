@@ -4,8 +4,8 @@ use crate::queue::batch::RecordSlice;
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
 
-/// The cursor is saved at most once a second, so after a crash more may have been sent than it
-/// records. The rest of the cursor's log segment, and this many bytes of the next segment, are
+/// The saved cursor may be a second old, or ten after a power cut, so more may have been sent than
+/// it records. The rest of the cursor's log segment, and this many bytes of the next segment, are
 /// therefore treated as possibly sent.
 const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
 

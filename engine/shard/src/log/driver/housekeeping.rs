@@ -7,7 +7,7 @@ use ringscrape_remote_write::queue::routed::is_unsent;
 use ringscrape_wal::caps::{Cap, CapAlarm};
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::format::CURSOR_FILE;
-use ringscrape_wal::log::Cut;
+use ringscrape_wal::log::{Cut, ShardLog};
 use ringscrape_wal::recovery;
 use ringscrape_wal::segments::{Deletion, DeletionCause};
 use ringscrape_wal::share::samples_for;
@@ -22,6 +22,13 @@ const FAILURES_PER_LINE: u64 = 60;
 /// The maximum number of segments whose samples are counted per endpoint in one round of
 /// housekeeping.
 const COUNTS_PER_TURN_MAX: usize = 16;
+
+/// How far a save of the cursors must go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CursorSave {
+    Write,
+    WriteAndSync,
+}
 
 impl<D: Disk> Shared<D> {
     /// Runs one round of deleting segments and saving cursors.
@@ -142,13 +149,30 @@ impl<D: Disk> Shared<D> {
         );
     }
 
+    /// What the cursors need, or `None` if the file is up to date. A power cut takes back their
+    /// unsynced progress, which does no harm while it is through records that are unsynced too.
+    pub(super) fn cursor_save(&self, log: &ShardLog) -> Option<CursorSave> {
+        let cursors = log.cursors();
+        let may_stay_unsynced = matches!(self.options.sync, SyncPolicy::Every(_))
+            && !self.stop.get()
+            && !log.suspended()
+            && cursors.has_only_advanced()
+            && self.synced_low_water.get() >= Some(log.synced_end());
+        match may_stay_unsynced {
+            true => cursors.is_unwritten().then_some(CursorSave::Write),
+            false => cursors.dirty().then_some(CursorSave::WriteAndSync),
+        }
+    }
+
     pub(super) async fn save_cursors(&self) {
-        let slot = {
+        let (save, low_water, slot) = {
             let mut log = self.log.borrow_mut();
-            if !log.adopted() || !log.cursors().dirty() || self.watch.is_lost() {
+            let may_save = log.adopted() && !self.watch.is_lost();
+            let Some(save) = self.cursor_save(&log).filter(|_| may_save) else {
                 return;
-            }
-            log.cursors_mut().encode()
+            };
+            let low_water = log.cursors().low_water(log.end());
+            (save, low_water, log.cursors_mut().encode())
         };
         let Some(slot) = slot else {
             let failures = self.log.borrow_mut().cursors_mut().save_failed();
@@ -171,6 +195,8 @@ impl<D: Disk> Shared<D> {
                     let file = Rc::new(self.disk.open_or_create(&path).await?);
                     if self.options.sync != SyncPolicy::Never {
                         self.disk.sync_dir(self.dir()).await?;
+                        // A killed run may have left the slot unsynced that this one falls back on.
+                        self.disk.sync(&file).await?;
                     }
                     self.cursor_file.replace(Some(file.clone()));
                     file
@@ -179,13 +205,19 @@ impl<D: Disk> Shared<D> {
             self.disk
                 .write_all(&file, slot.offset, slot.bytes.clone())
                 .await?;
-            if self.options.sync != SyncPolicy::Never {
+            if save == CursorSave::WriteAndSync && self.options.sync != SyncPolicy::Never {
                 self.disk.sync(&file).await?;
             }
             Ok::<(), Failed>(())
         };
         match saved.await {
-            Ok(()) => self.log.borrow_mut().cursors_mut().saved(&slot),
+            Ok(()) if save == CursorSave::Write => {
+                self.log.borrow_mut().cursors_mut().written(&slot);
+            }
+            Ok(()) => {
+                self.log.borrow_mut().cursors_mut().saved(&slot);
+                self.synced_low_water.set(low_water);
+            }
             Err(failed) => {
                 self.cursor_file.replace(None);
                 self.log.borrow_mut().cursors_mut().save_failed();

@@ -28,6 +28,8 @@ pub(super) struct Watch {
     /// `None` if the directory is not watched.
     pub(super) folder: RefCell<Option<Arc<dyn Folder>>>,
     handles: RefCell<Handles>,
+    /// `Folder::changes` before the last check.
+    changes: Cell<u64>,
     /// Since when files have been missing. Meanwhile the directory may be another process's, so
     /// nothing is written to it.
     lost_since: Cell<Option<Instant>>,
@@ -185,11 +187,22 @@ fn is_copy(segment: &File, path: &Path) -> bool {
 }
 
 impl<D: Disk> Shared<D> {
+    /// Whether the files must be checked before a round of housekeeping. They need not be if no
+    /// change was noticed, and the round can neither open nor delete a file.
+    pub(super) fn needs_watching(&self) -> bool {
+        let changes = self.watch.folder.borrow().as_ref().map(|all| all.changes());
+        changes != Some(self.watch.changes.get())
+            || self.watch.is_lost()
+            || self.cursor_file.borrow().is_none()
+            || self.log.borrow().segments().iter().any(|info| !info.open)
+    }
+
     /// Checks the log's files, and writes anew those that are gone.
     pub(super) async fn watch_files(&self) {
         let Some(folder) = self.watch.folder.borrow().clone() else {
             return;
         };
+        self.watch.changes.set(folder.changes());
         if !self.watch.is_lost() {
             if self.with_handles(&folder, Handles::check).await {
                 return;
@@ -305,6 +318,9 @@ mod tests {
     impl Folder for Claimable {
         fn claim(&self) -> io::Result<()> {
             self.0.then_some(()).ok_or(ErrorKind::StorageFull.into())
+        }
+        fn changes(&self) -> u64 {
+            0
         }
         fn open_files_max(&self) -> usize {
             2

@@ -8,3 +8,4 @@ mod files;
 mod image;
 mod power;
 mod run;
+mod syncs;

@@ -1,0 +1,80 @@
+//! Tests that syncs are rare while the endpoints keep up, and what a crash then costs.
+
+use super::disk::TestDisk;
+use super::run::{Model, Run, drain};
+use crate::log::SyncPolicy;
+use ringscrape_wal::log::LogOptions;
+use std::time::Duration;
+
+const TURNS_PER_SECOND: u32 = 10;
+
+/// Appends a record in each turn. The endpoint takes them if it `is_up`.
+fn scrape(run: &mut Run, model: &mut Model, seconds: u32, is_up: bool) {
+    for _ in 0..seconds * TURNS_PER_SECOND {
+        run.append(model, 1);
+        run.receive(model, if is_up { 10 } else { 0 }, is_up);
+        run.turn(Duration::from_secs(1) / TURNS_PER_SECOND, 30);
+    }
+}
+
+fn acknowledged_for(seconds: u32, seed: u64) -> (TestDisk, Model, Run) {
+    let (disk, mut model) = (TestDisk::new(seed), Model::new());
+    let mut run = Run::recovered(&disk, SyncPolicy::default(), LogOptions::default());
+    scrape(&mut run, &mut model, seconds, true);
+    (disk, model, run)
+}
+
+#[test]
+fn acknowledged_records_are_written_each_second_and_synced_every_ten() {
+    let (disk, mut model, mut run) = acknowledged_for(12, 1);
+    let (syncs, operations) = (run.stats().syncs, disk.operations());
+    scrape(&mut run, &mut model, 30, true);
+    assert_eq!(run.stats().syncs - syncs, 3);
+    // Writes of records and cursors, and syncs of both.
+    assert_eq!(disk.operations() - operations, 2 * 30 + 2 * 3);
+}
+
+#[test]
+fn nothing_is_sent_again_after_a_kill_although_the_cursors_are_unsynced() {
+    let (disk, mut model, run) = acknowledged_for(18, 2);
+    assert!(run.log.borrow().cursors().dirty());
+    run.crash(&mut model);
+    drain(&disk.after_kill(), &mut model, SyncPolicy::default());
+    assert_eq!(model.again, 0);
+}
+
+#[test]
+fn a_power_cut_early_in_an_outage_loses_only_the_last_two_seconds() {
+    for (seed, up_seconds) in (0..).zip(11..22) {
+        let (disk, mut model, mut run) = acknowledged_for(up_seconds, seed);
+        scrape(&mut run, &mut model, 1, false);
+        let required = model.appended;
+        scrape(&mut run, &mut model, 2, false);
+        run.crash(&mut model);
+        drain(&disk.after_power_cut(), &mut model, SyncPolicy::default());
+        assert!((0..required).all(|number| model.received.contains(&number)));
+        assert_eq!(model.again, 0);
+    }
+}
+
+#[test]
+fn acknowledged_records_that_aggregation_needs_are_synced_within_two_seconds() {
+    let (_, mut model, mut run) = acknowledged_for(11, 3);
+    let open_interval = run.log.borrow().end();
+    run.log.borrow_mut().keep_from(Some(open_interval));
+    for _ in 0..10 {
+        let end = run.log.borrow().end();
+        scrape(&mut run, &mut model, 2, true);
+        assert!(run.log.borrow().synced_end() >= end);
+    }
+}
+
+#[test]
+fn a_power_cut_sends_at_most_ten_seconds_again() {
+    for (seed, up_seconds) in (0..).zip(21..42) {
+        let (disk, mut model, run) = acknowledged_for(up_seconds, seed);
+        run.crash(&mut model);
+        drain(&disk.after_power_cut(), &mut model, SyncPolicy::default());
+        assert!(model.again <= 10 * TURNS_PER_SECOND, "{}", model.again);
+    }
+}
