@@ -204,6 +204,42 @@ fn a_failure_is_retried_for_ever_with_growing_pauses() {
 }
 
 #[test]
+fn an_accepted_retry_shortens_the_pauses_of_the_others_unless_they_were_limited() {
+    let mut bench = Bench::new(small());
+    for key in 0..3 {
+        bench.scrape(&source(key, 10));
+    }
+    let mut requests = bench.poll();
+    // The first request goes on to a pause of 960 ms, and the second is limited for as long.
+    for pause_ms in [30, 60, 120, 240, 480] {
+        for (request, code) in requests.iter().zip([503, 429, 503]) {
+            bench.answer(request, &status(code, ""));
+        }
+        requests = bench.after_ms(pause_ms);
+    }
+    let [failed, limited, retried] = requests.try_into().unwrap();
+    bench.answer(&failed, &status(503, ""));
+    bench.answer(&limited, &status(429, ""));
+    let failed_ms = bench.now_ms;
+
+    // A request that never failed says nothing of those that did.
+    bench.send(&source(3, 10), &status(204, ""));
+    assert!(bench.after_ms(10).is_empty());
+    assert_eq!(bench.polled.wake_at_ms, Some(failed_ms + 960));
+
+    bench.answer(&retried, &status(204, ""));
+    assert!(bench.after_ms(19).is_empty(), "within `min_backoff`");
+    let [again] = bench.after_ms(1).try_into().unwrap();
+    assert_eq!(again.body, failed.body);
+
+    // The pause still grows, in case the fault is in the request.
+    bench.answer(&again, &status(503, ""));
+    assert!(bench.after_ms(929).is_empty());
+    assert_eq!(bench.after_ms(1)[0].body, limited.body);
+    assert_eq!(bench.polled.wake_at_ms, Some(failed_ms + 30 + 1_920));
+}
+
+#[test]
 fn retry_after_and_configuration_faults_hold_everything_back() {
     let mut bench = Bench::new(small());
     bench.send(&source(0, 10), &retry_after(503, "", Some(20_000)));

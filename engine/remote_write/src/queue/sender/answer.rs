@@ -98,7 +98,7 @@ impl Sender {
         self.stats.latency.record(elapsed_us);
         self.lane.reports.note_answer(result, now);
         let batch = self.lane.window.get_mut(sequence);
-        batch.state = State::Due(now.monotonic_ms);
+        (batch.state, batch.earliest_retry_ms) = (State::Due(now.monotonic_ms), None);
         match self.negotiation.answered(batch.payloads[0].form, result) {
             Verdict::Content => {}
             Verdict::TryOtherForm => {
@@ -123,6 +123,9 @@ impl Sender {
         };
         match action {
             Action::Done => {
+                if self.lane.window.get(sequence).attempt > 0 {
+                    self.shorten_backoffs();
+                }
                 self.acknowledged(sequence, result, now);
                 self.lane.reports.note_accepted();
             }
@@ -149,6 +152,8 @@ impl Sender {
                     pause_ms = pause_ms.min(max_ms);
                 }
                 batch.state = State::Due(now.monotonic_ms + pause_ms);
+                batch.earliest_retry_ms = (!is_limited && retry_after_ms.is_none())
+                    .then_some(now.monotonic_ms + self.endpoint.queue.backoff_min_ms);
                 if retry_after_ms.is_some() {
                     self.lane.pause(now.monotonic_ms + pause_ms);
                 }
@@ -168,6 +173,19 @@ impl Sender {
             Action::Refused => self.refused(sequence, DropCause::Refused, result, now),
             Action::RateLimited => {
                 self.give_up(sequence, DropCause::RateLimited, result, now);
+            }
+        }
+    }
+
+    /// Cuts to `min_backoff` the pauses of batches that failed in an outage which is over. Each
+    /// would otherwise hold back its targets and the cursor for up to `max_backoff`.
+    fn shorten_backoffs(&mut self) {
+        for sequence in self.lane.window.active().to_vec() {
+            let batch = self.lane.window.get_mut(sequence);
+            if let State::Due(due_ms) = &mut batch.state
+                && let Some(earliest_ms) = batch.earliest_retry_ms
+            {
+                *due_ms = earliest_ms.min(*due_ms);
             }
         }
     }

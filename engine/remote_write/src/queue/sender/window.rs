@@ -71,6 +71,8 @@ pub(super) struct Batch {
     /// The number of failed attempts to send the first payload.
     pub(super) attempt: u32,
     pub(super) backoff: Backoff,
+    /// When the current pause may end if the receiver recovers. `None` if it must be waited out.
+    pub(super) earliest_retry_ms: Option<u64>,
     pub(super) kind: Kind,
     /// Set while the first payload is a single log record that is resent to test whether the
     /// receiver stored an earlier attempt at the whole request. Holds the number of test records
@@ -104,6 +106,7 @@ impl Batch {
             state: State::Due(now_ms),
             attempt: 0,
             backoff,
+            earliest_retry_ms: None,
             kind,
             test_records_refused: None,
             is_searched: false,
