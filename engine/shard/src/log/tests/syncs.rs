@@ -1,8 +1,11 @@
 //! Tests that syncs are rare while the endpoints keep up, and what a crash then costs.
 
 use super::disk::TestDisk;
-use super::run::{Model, Run, drain};
+use super::image::Faults;
+use super::run::{Model, Run, dir, drain};
 use crate::log::SyncPolicy;
+use ringscrape_wal::cursor;
+use ringscrape_wal::format::CURSOR_FILE;
 use ringscrape_wal::log::LogOptions;
 use std::time::Duration;
 
@@ -77,4 +80,37 @@ fn a_power_cut_sends_at_most_ten_seconds_again() {
         drain(&disk.after_power_cut(), &mut model, SyncPolicy::default());
         assert!(model.again <= 10 * TURNS_PER_SECOND, "{}", model.again);
     }
+}
+
+#[test]
+fn a_power_cut_just_after_a_kill_leaves_the_cursors_that_were_synced() {
+    for operation in 1..=20 {
+        let (disk, mut model, run) = acknowledged_for(14, operation);
+        assert!(run.log.borrow().cursors().dirty());
+        let disk = disk.after_kill();
+        let mut run = Run::recovered(&disk, SyncPolicy::default(), LogOptions::default());
+        disk.cut_at(disk.operations() + operation);
+        scrape(&mut run, &mut model, 2, true);
+        // Each image has another part of the unsynced writes.
+        for _ in 0..300 {
+            let file = disk.after_power_cut().get(&dir().join(CURSOR_FILE));
+            let cursors = cursor::decode(&file.unwrap()).cursors;
+            assert!(cursors.get("e").is_some(), "at operation {operation}");
+        }
+    }
+}
+
+#[test]
+fn cursors_are_synced_while_the_log_cannot_be_written() {
+    let (disk, mut model, mut run) = acknowledged_for(12, 4);
+    disk.set_faults(Faults {
+        space_bytes: Some(0),
+        ..Faults::default()
+    });
+    scrape(&mut run, &mut model, 20, true);
+    assert!(run.log.borrow().suspended());
+    run.until("the cursors are synced", |run| {
+        let log = run.log.borrow();
+        log.suspended() && !log.cursors().dirty()
+    });
 }
