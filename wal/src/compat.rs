@@ -1,7 +1,7 @@
 //! Keeps items that have changed since the last release available under their old names and with
 //! their old fields.
 
-use crate::block_labels::BlockLabels;
+use crate::block_labels::{BlockLabels, StoredLabels};
 use crate::definition::Block;
 
 #[deprecated = "renamed to `OptionalColumns`"]
@@ -19,9 +19,11 @@ impl std::ops::Deref for Block {
 
 impl Clone for Block {
     fn clone(&self) -> Self {
+        let mut labels = StoredLabels::from(BlockLabels::clone(&self.labels.get()));
+        (labels.shared_families).clone_from(&self.labels.shared_families);
         Self {
             id: self.id,
-            labels: BlockLabels::clone(&self.labels.get()).into(),
+            labels,
             families: self.families.clone(),
         }
     }

@@ -58,7 +58,7 @@ pub struct Block {
     /// The labels of the block's series.
     pub labels: StoredLabels,
     /// Metadata of the metric families declared in the part of the scrape response that this block
-    /// was parsed from.
+    /// was parsed from. The engine's blocks may share theirs instead, so it reads `all_families`.
     pub families: Box<[Family]>,
 }
 
@@ -71,21 +71,27 @@ impl Block {
             families,
         })
     }
+
+    /// The block's metric families, whether they are its own or shared.
+    #[doc(hidden)]
+    pub fn all_families(&self) -> impl Iterator<Item = &Family> + Clone {
+        let shared = self.labels.shared_families.iter().map(|family| &**family);
+        self.families.iter().chain(shared)
+    }
+
+    /// Replaces each of `families` with the equal one that `share` returns.
+    #[doc(hidden)]
+    pub fn share_families(&mut self, share: impl FnMut(Family) -> Arc<Family>) {
+        assert!(
+            self.labels.shared_families.is_empty(),
+            "BUG: a block's families are shared twice"
+        );
+        let own = std::mem::take(&mut self.families).into_iter();
+        self.labels.shared_families = own.map(share).collect();
+    }
 }
 
-/// HELP, TYPE and UNIT of one metric family, as exposed.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Family {
-    /// The metric family name as in the `# HELP`, `# TYPE` or `# UNIT` line, before relabelling.
-    pub name: Box<str>,
-    /// HELP text, unescaped; empty if none was given.
-    pub help: Box<str>,
-    /// Unit; empty if none was given.
-    pub unit: Box<str>,
-    /// The type from the TYPE line.
-    pub kind: FamilyKind,
-}
-
+pub use crate::family::Family;
 pub use ringscrape_base::series::FamilyKind;
 
 /// A range of consecutive series in one `Block`.

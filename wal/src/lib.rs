@@ -9,6 +9,7 @@ pub mod segment;
 
 mod block_labels;
 pub mod definition;
+mod family;
 pub mod scrape;
 
 pub mod caps;

@@ -48,7 +48,7 @@ fn list_by_metric(targets: &[TargetMetadata], parameters: &Parameters) -> Result
     let blocks = targets.iter().flat_map(|target| &target.blocks);
     let families = blocks
         .filter(|block| seen.insert(block.id))
-        .flat_map(|block| &block.families);
+        .flat_map(|block| block.all_families());
     let mut by_name = BTreeMap::<&str, Vec<&Family>>::new();
     for family in families.filter(|family| metric.is_none_or(|name| *name == *family.name)) {
         let variants = by_name.entry(&family.name).or_default();
@@ -73,7 +73,7 @@ fn list_by_target(targets: &[TargetMetadata], parameters: &Parameters) -> Result
         .filter(|one| selector.matches(&one.target.labels))
     {
         let mut seen = HashSet::new();
-        let families = one.blocks.iter().flat_map(|block| &block.families);
+        let families = one.blocks.iter().flat_map(|block| block.all_families());
         let families = families.filter(|family| {
             metric.is_none_or(|name| *name == *family.name) && seen.insert(&family.name)
         });

@@ -1,7 +1,7 @@
 //! Metric types, and the names of the series that every scrape adds.
 
 /// The `# TYPE` of a metric family, numbered like `MetricMetadata.type` in remote write 1.0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[repr(u8)]
 #[allow(missing_docs)]
 pub enum FamilyKind {

@@ -65,7 +65,7 @@ impl Scrapes {
         standstill_ms: u64,
     ) -> Self {
         let now = now();
-        let tables = Tables::with_pool(log.borrow().pool().clone());
+        let tables = Tables::with_pool(log.borrow().pool().clone()).sharing_families();
         Self {
             targets: Targets::default(),
             tables,

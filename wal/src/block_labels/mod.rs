@@ -10,6 +10,7 @@ mod table;
 pub use plain::{BlockEntry, BlockLabels, Hole};
 pub use table::LabelTable;
 
+use crate::family::Family;
 use compressed::Compressed;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -36,6 +37,8 @@ pub struct StoredLabels {
     compressed: OnceLock<Compact>,
     plain: Mutex<Plain>,
     pinned: OnceLock<Arc<BlockLabels>>,
+    /// Part of the `Block`, which cannot have another field because callers build it.
+    pub(crate) shared_families: Box<[Arc<Family>]>,
 }
 
 /// Whether read speed or size matters more when labels are compressed.
@@ -100,13 +103,14 @@ impl From<BlockLabels> for StoredLabels {
             compressed: OnceLock::new(),
             plain: Mutex::new(Plain::Kept(Arc::new(labels))),
             pinned: OnceLock::new(),
+            shared_families: Box::default(),
         }
     }
 }
 
 impl PartialEq for StoredLabels {
     fn eq(&self, other: &Self) -> bool {
-        self.get() == other.get()
+        self.get() == other.get() && self.shared_families == other.shared_families
     }
 }
 

@@ -209,7 +209,7 @@ pub(crate) fn archive_block(block: &Block, out: &mut Vec<u8>) -> bool {
         holes_len: Vec::with_capacity(count),
         hole_offset: Vec::with_capacity(labels.holes.len()),
         hole_label: Vec::with_capacity(labels.holes.len()),
-        families: Vec::with_capacity(block.families.len()),
+        families: Vec::with_capacity(block.all_families().count()),
     };
     for index in 0..count {
         let (bytes, holes) = labels.entry(index as u32);
@@ -223,7 +223,7 @@ pub(crate) fn archive_block(block: &Block, out: &mut Vec<u8>) -> bool {
             disk.hole_label.push(hole.target_label);
         }
     }
-    for family in &block.families {
+    for family in block.all_families() {
         disk.families.push(FamilyDisk {
             name: family.name.to_string(),
             help: family.help.to_string(),

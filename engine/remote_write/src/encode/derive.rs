@@ -132,7 +132,7 @@ impl Deriver {
         if let Some(references) = self.references.get(&key) {
             return Some(references);
         }
-        let family = |name: &str| known.and_then(|known| known.family(&block.families, name));
+        let family = |name: &str| known.and_then(|known| known.family_in(block, name));
         match References::new(derived.as_deref().unwrap_or(block), family) {
             Ok(references) => {
                 let references = Arc::new(references);

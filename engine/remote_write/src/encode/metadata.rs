@@ -8,7 +8,7 @@
 use crate::encode::put_metadata;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_base::series::AUTOMATIC_NAMES;
-use ringscrape_wal::definition::{Family, FamilyKind, Id, Layout};
+use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, Layout};
 use std::sync::OnceLock;
 
 /// The maximum families per request, like Prometheus' `metadata_config.max_samples_per_send`.
@@ -42,7 +42,7 @@ impl Metadata {
             if !self.blocks_seen.insert(run.block.id) {
                 continue;
             }
-            for family in &run.block.families {
+            for family in run.block.all_families() {
                 self.insert(family);
             }
         }
@@ -70,8 +70,21 @@ impl Metadata {
     /// of series, and then all recently seen families. The second search is needed because a large
     /// family spans several blocks, and only the first has its metadata.
     pub fn family<'a>(&'a self, own: &'a [Family], metric: &str) -> Option<&'a Family> {
+        self.family_among(own.iter(), metric)
+    }
+
+    /// Like `family`, for a metric of `block`.
+    pub(crate) fn family_in<'a>(&'a self, block: &'a Block, metric: &str) -> Option<&'a Family> {
+        self.family_among(block.all_families(), metric)
+    }
+
+    fn family_among<'a>(
+        &'a self,
+        own: impl Iterator<Item = &'a Family> + Clone,
+        metric: &str,
+    ) -> Option<&'a Family> {
         let named = |name: &str| {
-            let found = own.iter().find(|family| *family.name == *name);
+            let found = own.clone().find(|family| *family.name == *name);
             found.or_else(|| self.families.get(name).map(|(family, _)| family))
         };
         if let Some(family) = named(metric).or_else(|| automatic(metric)) {

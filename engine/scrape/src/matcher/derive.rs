@@ -7,6 +7,7 @@
 
 use super::block_cache::BlockCache;
 use super::derived_block::{DerivedBlock, Pattern, Reject};
+use super::families::{self, SharedFamilies};
 use super::lines::Lines;
 use super::run::BlockPair;
 use super::series_hash::sum_labels;
@@ -16,7 +17,7 @@ use super::text_block::TextBlock;
 use super::usage::Usage;
 use ahash::RandomState;
 use ringscrape_base::series::AUTOMATIC_NAMES;
-use ringscrape_exposition::{self as exposition, Comment, Dialect, Exposed};
+use ringscrape_exposition::{self as exposition, Dialect, Exposed};
 use ringscrape_model::job_options::{self, JobOptions, SeriesOptions};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
@@ -92,10 +93,16 @@ pub(crate) struct Derivation {
     /// An empty list of series, for a log record that holds nothing but staleness markers.
     pub(crate) empty_layout: Arc<wal::Layout>,
     pub(super) blocks: BlockCache,
+    families: Option<Rc<SharedFamilies>>,
 }
 
 impl Derivation {
-    pub(super) fn new(rules: SeriesRules, shape: Shape, blocks: BlockCache) -> Self {
+    pub(super) fn new(
+        rules: SeriesRules,
+        shape: Shape,
+        blocks: BlockCache,
+        families: Option<Rc<SharedFamilies>>,
+    ) -> Self {
         let mut builder = BlockBuilder::default();
         let extra = &AUTOMATIC_NAMES[5..if rules.extra_scrape_metrics { 8 } else { 5 }];
         let of_limit = &AUTOMATIC_NAMES[8..if rules.has_series_limit { 11 } else { 8 }];
@@ -131,6 +138,7 @@ impl Derivation {
             rules,
             shape,
             blocks,
+            families,
         }
     }
 
@@ -178,10 +186,13 @@ impl Derivation {
         }
         before.push(builder.entries.len() as u32);
         let all_kept = builder.entries.len() == block.hashes.len();
-        let wal = wal::Block {
-            families: families(block.dialect, lines),
+        let mut wal = wal::Block {
+            families: families::declared(block.dialect, lines),
             ..builder.finish()
         };
+        if let Some(shared) = &self.families {
+            shared.share(&mut wal);
+        }
         let series = wal.labels.get();
         let ids = (0..wal.labels.count())
             .map(|index| sum_labels(hasher, &series.bytes[series.entry(index).0]));
@@ -393,34 +404,4 @@ fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), Reject> {
         ))),
         None => Ok(()),
     }
-}
-
-/// HELP, TYPE and UNIT of the families that a block's text declares.
-fn families(dialect: Dialect, lines: &Lines) -> Box<[wal::Family]> {
-    let mut families: Vec<wal::Family> = Vec::new();
-    let mut family = |name: &str, set: &mut dyn FnMut(&mut wal::Family)| {
-        let found = families.iter().rposition(|family| *family.name == *name);
-        let index = found.unwrap_or_else(|| {
-            families.push(wal::Family {
-                name: name.into(),
-                ..Default::default()
-            });
-            families.len() - 1
-        });
-        set(&mut families[index]);
-    };
-    for index in 0..lines.ends.len() as u32 {
-        let (start, _) = lines.series[index as usize];
-        if !lines.text[lines.start(index)..start as usize].contains(&b'#') {
-            continue;
-        }
-        for comment in exposition::comments(dialect, lines.prefix(index)) {
-            match comment {
-                Comment::Help(name, help) => family(&name, &mut |f| f.help = (*help).into()),
-                Comment::Type(name, kind) => family(&name, &mut |f| f.kind = kind),
-                Comment::Unit(name, unit) => family(&name, &mut |f| f.unit = (*unit).into()),
-            }
-        }
-    }
-    families.into()
 }

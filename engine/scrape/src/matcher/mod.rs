@@ -18,7 +18,7 @@
 //! **Memory.** Similar bodies use the same blocks (`sharing`). Blocks that few targets share are
 //! compacted (`usage`, `sweep`): hashes replace their text (`hashed`) and their labels are
 //! compressed. The series of a large body are first sorted by the object that they describe, such
-//! as a pod (`regroup`).
+//! as a pod (`regroup`). Help texts are kept once (`families`).
 //!
 //! **Change.** New lines form a new block, and the others stay where they are. Once a body's runs
 //! are very short, its record lists the series block by block. Its lines are copied to new blocks
@@ -30,6 +30,7 @@ mod block_cache;
 mod collide;
 mod derive;
 mod derived_block;
+mod families;
 mod filter;
 mod guess;
 mod hashed;

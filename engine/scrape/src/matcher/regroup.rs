@@ -10,6 +10,7 @@
 //! Otherwise the block of each family would hold all of those names.
 
 use super::derived_block::DerivedBlock;
+use super::families::SharedFamilies;
 use super::template::{BlockBuilder, Label, constant_labels};
 use super::text_block::TextBlock;
 use ahash::AHashMap;
@@ -67,7 +68,12 @@ impl Regrouping {
 
     /// Moves the series of `derived`, the relabelled form of `texts`, into new blocks grouped by
     /// object (such as a pod), if that saves enough.
-    pub(super) fn apply(self, texts: &[&Rc<TextBlock>], derived: &mut [DerivedBlock]) {
+    pub(super) fn apply(
+        self,
+        texts: &[&Rc<TextBlock>],
+        derived: &mut [DerivedBlock],
+        families: Option<&SharedFamilies>,
+    ) {
         let sources: Vec<_> = derived
             .iter()
             .map(|own| own.blocks[0].labels.get())
@@ -102,6 +108,9 @@ impl Regrouping {
 
         for ((text, own), places) in texts.iter().zip(&*derived).zip(&places) {
             copy_families(text, own, places, &mut blocks);
+        }
+        if let Some(families) = families {
+            blocks.iter_mut().for_each(|block| families.share(block));
         }
         let blocks: Vec<_> = blocks.into_iter().map(Arc::new).collect();
         for (own, places) in derived.iter_mut().zip(places) {
@@ -159,7 +168,7 @@ fn copy_families(
     places: &[(usize, u16)],
     blocks: &mut [Block],
 ) {
-    let (families, lines) = (&derived.blocks[0].families, text.lines());
+    let (families, lines) = (derived.blocks[0].all_families(), text.lines());
     let mut done = Vec::new();
     for entry in (0..text.len()).filter(|entry| lines.series_in_prefix(*entry).0 > 0) {
         let next_kept = places.get(derived.kept_before(entry) as usize);
@@ -168,7 +177,7 @@ fn copy_families(
         {
             done.push(block);
             let mut all = std::mem::take(&mut blocks[block].families).into_vec();
-            all.extend_from_slice(families);
+            all.extend(families.clone().cloned());
             blocks[block].families = all.into();
         }
     }

@@ -2,12 +2,14 @@
 //! blocks, compacts unshared ones and reports usage.
 
 use super::RC_BYTES;
+use super::families::family_bytes;
 use super::tables::{LARGE_SERIES_MIN, RECENT_MAX, Tables};
 use super::usage::Verdict;
 use super::{Layout, Scratch, TextRun};
 use ringscrape_wal::definition::{Block, Family, Id, Prefer, StoredLabels};
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// After each scrape, at least this many lines are compacted, if that many are waiting for
 /// compaction.
@@ -63,6 +65,7 @@ impl Tables {
             !blocks.is_empty()
         });
         self.syntaxes.sweep();
+        self.families.iter().for_each(|families| families.sweep());
         StoredLabels::clear_cache();
         self.texts_to_drop.clear();
         self.labels_to_compress.clear();
@@ -264,6 +267,7 @@ impl Tables {
                 }
             });
         }
+        memory.derived_bytes += self.families.as_ref().map_or(0, |all| all.memory_bytes());
         for derivation in self.derivations.values() {
             memory.derived_bytes += derivation.blocks.memory_bytes();
         }
@@ -294,7 +298,8 @@ fn lines_where(layout: &Layout, is: impl Fn(&TextRun) -> bool) -> u32 {
 }
 
 fn block_bytes(block: &Block) -> usize {
-    let family = |own: &Family| size_of::<Family>() + own.name.len() + own.help.len();
-    let families: usize = block.families.iter().map(family).sum();
+    let own: usize = block.families.iter().map(family_bytes).sum();
+    let shared = block.all_families().count() - block.families.len();
+    let families = own + shared * size_of::<Arc<Family>>();
     RC_BYTES + size_of::<Block>() + block.labels.memory_bytes() + families
 }

@@ -4,6 +4,7 @@
 use super::block_cache::{BlockCache, BlockStore};
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
+use super::families::SharedFamilies;
 use super::hashed::Syntaxes;
 use super::layout::Layout;
 use super::regroup::Regrouping;
@@ -43,6 +44,8 @@ pub struct Tables {
     pub(super) layouts: HashMap<u64, Vec<Rc<Layout>>, RandomState>,
     pub(super) index: BlockIndex,
     pub(super) syntaxes: Syntaxes,
+    /// `None` if each block has its own in `Block::families`.
+    pub(super) families: Option<Rc<SharedFamilies>>,
     pub(super) scratch: Vec<Scratch>,
     pool: Rc<ScrapePool>,
     pub(super) recent: Recent,
@@ -95,6 +98,16 @@ impl Tables {
         Self {
             pool,
             ..Self::default()
+        }
+    }
+
+    /// Lets blocks share their metric families, which only `Block::all_families` then lists.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharing_families(self) -> Self {
+        Self {
+            families: Some(Rc::default()),
+            ..self
         }
     }
 
@@ -155,7 +168,8 @@ impl Tables {
                 let tests_labels = common != *shape;
                 let store = self.stores.entry((rules.clone(), common)).or_default();
                 let blocks = BlockCache::new(store.clone(), tests_labels);
-                Rc::new(Derivation::new(rules.clone(), shape.clone(), blocks))
+                let (rules, shape) = (rules.clone(), shape.clone());
+                Rc::new(Derivation::new(rules, shape, blocks, self.families.clone()))
             });
         made.clone()
     }
@@ -255,7 +269,7 @@ impl Tables {
         });
         let (keys, texts, mut derived): (Vec<_>, Vec<_>, Vec<_>) = new.collect();
         if self.regrouping.takes(&texts) {
-            self.regrouping.apply(&texts, &mut derived);
+            (self.regrouping).apply(&texts, &mut derived, self.families.as_deref());
         }
         for ((key, text), derived) in keys.into_iter().zip(texts).zip(derived) {
             cache.add(key, text, derived);

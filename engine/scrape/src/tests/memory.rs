@@ -55,6 +55,18 @@ fn a_large_target_is_regrouped_and_compacted_and_says_what_the_model_says() {
 }
 
 #[test]
+fn regrouped_blocks_share_their_metadata() {
+    let mut h = Harness::new(ScrapeRules::default());
+    h.tables = Tables::new().sharing_families();
+    h.scrape(&pods(0..1_000));
+    let runs = &h.last.as_ref().unwrap().layout.runs;
+    assert!(runs.iter().all(|run| run.block.families.is_empty()));
+    let families = runs.iter().flat_map(|run| run.block.all_families());
+    let copies: BTreeSet<_> = families.map(std::ptr::from_ref).collect();
+    assert_eq!(copies.len() as u64, FAMILIES);
+}
+
+#[test]
 fn text_is_dropped_although_every_scrape_has_another_layout() {
     let mut h = Harness::new(ScrapeRules::default());
     for round in 0..5 {

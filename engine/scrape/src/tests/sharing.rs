@@ -52,6 +52,34 @@ fn hosts_that_each_lack_another_line_keep_only_their_own() {
     assert!((kept as usize) < exposed * 2 / 3, "{kept} of {exposed}");
 }
 
+#[test]
+fn the_metadata_of_lines_that_differ_between_hosts_is_kept_once_and_freed_with_them() {
+    let mut h = Harness::new(ScrapeRules::default());
+    h.tables = Tables::new().sharing_families();
+    let help = "Long. ".repeat(1_000);
+    let mut states = Vec::new();
+    for key in 0..20 {
+        states.push(std::mem::replace(&mut h.state, host(key)));
+        h.scrape(&format!(
+            "# HELP nic {help}{}\n# TYPE nic gauge\nnic{{mac=\"{key}\"}} 1\n",
+            key % 2
+        ));
+        let block = &h.last.as_ref().unwrap().layout.runs[0].block;
+        let [family] = Vec::from_iter(block.all_families())[..] else {
+            panic!("{block:?}");
+        };
+        assert_eq!(*family.help, format!("{help}{}", key % 2));
+        assert_eq!((**block).clone(), **block);
+    }
+    let bytes = h.tables.memory_use().derived_bytes;
+    assert!((2 * help.len()..5 * help.len()).contains(&bytes), "{bytes}");
+
+    (h.state, h.last) = (host(0), None);
+    drop(states);
+    h.tables.sweep();
+    assert_eq!(h.tables.memory_use().derived_bytes, 0);
+}
+
 /// How many series are stored for four new hosts that each lack another hundredth of `count`.
 fn kept_of_four(h: &mut Harness, count: u64) -> u32 {
     let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());

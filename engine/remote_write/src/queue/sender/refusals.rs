@@ -244,7 +244,7 @@ impl TargetRefusals {
         // Build the symbol references for remote write 2.0 if they are missing, as when the block
         // was filtered while 1.0 was in use.
         if own.references.is_some() && rest.references.is_none() {
-            let family = |name: &str| known.and_then(|known| known.family(&block.families, name));
+            let family = |name: &str| known.and_then(|known| known.family_in(block, name));
             rest.references = References::new(&rest.block, family).ok().map(Arc::new);
         }
         Template {

@@ -1,0 +1,77 @@
+//! Reads the metadata of the metric families in a block, and keeps equal ones once for a shard.
+//!
+//! A family's comments belong to its first line. Where that has a label of the host's own, such as
+//! a device, each host would otherwise have a copy of the help text.
+
+use super::RC_BYTES;
+use super::lines::Lines;
+use ahash::AHashSet;
+use ringscrape_exposition::{self as exposition, Comment, Dialect};
+use ringscrape_wal::definition::{Block, Family};
+use std::cell::RefCell;
+use std::sync::Arc;
+
+/// The families of one shard's blocks.
+#[derive(Debug, Default)]
+pub(super) struct SharedFamilies(RefCell<AHashSet<Arc<Family>>>);
+
+impl SharedFamilies {
+    /// Gives `block` the shared copies of its families.
+    pub(super) fn share(&self, block: &mut Block) {
+        let mut all = self.0.borrow_mut();
+        block.share_families(|family| {
+            all.get(&family).cloned().unwrap_or_else(|| {
+                let family = Arc::new(family);
+                all.insert(family.clone());
+                family
+            })
+        });
+    }
+
+    /// Drops the families that no block has.
+    pub(super) fn sweep(&self) {
+        let mut all = self.0.borrow_mut();
+        all.retain(|family| Arc::strong_count(family) > 1);
+        let room = 2 * all.len();
+        all.shrink_to(room);
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let all = self.0.borrow();
+        all.iter().map(|one| RC_BYTES + family_bytes(one)).sum()
+    }
+}
+
+pub(super) fn family_bytes(family: &Family) -> usize {
+    size_of::<Family>() + family.name.len() + family.help.len() + family.unit.len()
+}
+
+/// HELP, TYPE and UNIT of the families that a block's text declares.
+pub(super) fn declared(dialect: Dialect, lines: &Lines) -> Box<[Family]> {
+    let mut families: Vec<Family> = Vec::new();
+    let mut family = |name: &str, set: &mut dyn FnMut(&mut Family)| {
+        let found = families.iter().rposition(|family| *family.name == *name);
+        let index = found.unwrap_or_else(|| {
+            families.push(Family {
+                name: name.into(),
+                ..Default::default()
+            });
+            families.len() - 1
+        });
+        set(&mut families[index]);
+    };
+    for index in 0..lines.ends.len() as u32 {
+        let (start, _) = lines.series[index as usize];
+        if !lines.text[lines.start(index)..start as usize].contains(&b'#') {
+            continue;
+        }
+        for comment in exposition::comments(dialect, lines.prefix(index)) {
+            match comment {
+                Comment::Help(name, help) => family(&name, &mut |f| f.help = (*help).into()),
+                Comment::Type(name, kind) => family(&name, &mut |f| f.kind = kind),
+                Comment::Unit(name, unit) => family(&name, &mut |f| f.unit = (*unit).into()),
+            }
+        }
+    }
+    families.into()
+}
