@@ -8,10 +8,9 @@ use super::cut::Cut;
 use crate::compress::request::{Compressor, Form, Message, uncompress};
 use crate::compress::v2::rewrite::as_first_version;
 use crate::encode::merged::unmerge;
-use ahash::{AHashMap, AHashSet};
+use ahash::AHashSet;
 use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
-use std::ops::Range;
 
 /// A record slice: those samples of one log record (a scrape) that are in one request body. They
 /// reach the receiver together or not at all.
@@ -54,6 +53,24 @@ pub(crate) enum Repeat {
     Older,
 }
 
+/// What an `ArrivalTest` asks about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Was the request stored that the series comes from?
+    Request,
+    /// Does the receiver have a newer record of the series' target?
+    Record,
+}
+
+/// Marks a single series that is sent ahead of the next payload, to learn whether the receiver has
+/// that already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ArrivalTest {
+    pub(crate) scope: Scope,
+    /// If this is the second test, the target of the first, which was refused.
+    pub(crate) refused: Option<u64>,
+}
+
 /// The compressed body of one request. A batch has several once it is split.
 #[derive(Debug, Clone)]
 pub(crate) struct Payload {
@@ -70,6 +87,9 @@ pub(crate) struct Payload {
     /// Whether an attempt to send the payload ended without a clear response, so the receiver may
     /// already have the samples.
     pub(crate) may_have_arrived: bool,
+    pub(crate) test: Option<ArrivalTest>,
+    /// Whether the receiver has accepted a test from the payload's only record.
+    pub(crate) has_passed_test: bool,
     /// Whether series that the receiver is known to reject have already been split off.
     pub(crate) is_filtered: bool,
     /// Whether the samples have been in a refused request before.
@@ -86,6 +106,8 @@ impl Payload {
             is_merged: false,
             slices,
             may_have_arrived: false,
+            test: None,
+            has_passed_test: false,
             is_filtered: false,
             repeat: Repeat::No,
         }
@@ -159,6 +181,7 @@ impl Payload {
                 let body = compressor.compress_message(raw, self.form);
                 Self {
                     may_have_arrived: self.may_have_arrived,
+                    has_passed_test: self.has_passed_test,
                     is_filtered: self.is_filtered,
                     repeat: self.repeat,
                     ..Self::new(body, self.form, slices)
@@ -179,31 +202,6 @@ impl Payload {
     /// Whether the payload has several records of one target.
     pub(crate) fn has_a_target_twice(&self) -> bool {
         self.targets().len() < self.slices.len()
-    }
-
-    /// Finds the `nth` target that has several records in this payload, and returns the series
-    /// indices of its first record.
-    pub(crate) fn first_of_several(&self, nth: usize) -> Option<Range<u32>> {
-        let mut records: AHashMap<u64, u32> = AHashMap::new();
-        for slice in &self.slices {
-            *records.entry(slice.target).or_default() += 1;
-        }
-        let (mut start, mut found) = (0, 0);
-        for slice in &self.slices {
-            let series = start..start + slice.series;
-            start = series.end;
-            // Remove the target from the map, so that the loop considers only its first record.
-            if records
-                .remove(&slice.target)
-                .is_some_and(|records| records > 1)
-            {
-                if found == nth {
-                    return Some(series);
-                }
-                found += 1;
-            }
-        }
-        None
     }
 
     /// The target key of each series, in payload order.

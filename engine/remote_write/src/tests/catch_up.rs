@@ -193,7 +193,8 @@ fn samples(stored: &Stored) -> usize {
     stored.values().map(Vec::len).sum()
 }
 
-fn simulate(seed: u64) -> Result<(), TestCaseError> {
+/// With `has_overtaken`, the receiver has a far newer sample of one series from somewhere else.
+fn simulate(seed: u64, has_overtaken: bool) -> Result<(), TestCaseError> {
     let mut rng = Rng(seed);
     let lens = Vec::from_iter((0..1 + rng.below(5)).map(|_| 2 + rng.below(14) as usize));
     let percent = [0, 5, 40][rng.below(3) as usize];
@@ -205,6 +206,11 @@ fn simulate(seed: u64) -> Result<(), TestCaseError> {
     if world.rng.chance(30) {
         world.receiver.poisoned.insert(series_of(0, 1));
     }
+    let overtaken = has_overtaken.then(|| series_of(0, world.rng.below(4) as usize));
+    let newer = overtaken
+        .clone()
+        .map(|series| (series, vec![(i64::MAX, 0)]));
+    world.receiver.stored.extend(newer);
     world.scrape_all(30, percent);
     let mut has_crashed = false;
     for _ in 0..40 {
@@ -224,8 +230,9 @@ fn simulate(seed: u64) -> Result<(), TestCaseError> {
     }
     world.queue.let_go(1);
     world.finish();
-    for series in &world.receiver.poisoned {
+    for series in world.receiver.poisoned.iter().chain(&overtaken) {
         world.logged.remove(series);
+        world.receiver.stored.remove(series);
     }
     prop_assert_eq!(&world.receiver.stored, &world.logged);
     prop_assert!(world.reader.take_damage().is_empty() && world.reader.take_error().is_none());
@@ -242,7 +249,12 @@ proptest! {
 
     #[test]
     fn a_backlog_of_changing_series_arrives_whole_and_in_order(seed: u64) {
-        simulate(seed)?;
+        simulate(seed, false)?;
+    }
+
+    #[test]
+    fn a_series_that_is_out_of_order_takes_no_others_along(seed: u64) {
+        simulate(seed, true)?;
     }
 }
 

@@ -2,6 +2,7 @@
 //! responses.
 
 mod anything;
+mod arrival;
 mod backlog;
 mod bench;
 mod catch_up;

@@ -1,11 +1,7 @@
 //! Handles the response to a request by acknowledging, retrying, splitting or dropping its batch.
 //!
-//! `retry::decide` says what a response means, and `search` finds the series that were refused.
-//!
-//! If a request was stored but its response was lost, the retry is refused as out of order.
-//! Prometheus stores a request completely or not at all, so resending a few of its records shows
-//! whether the first attempt was stored. After a restart it is unknown how records were grouped
-//! into requests before, so records that may have been sent then are checked one by one.
+//! `retry::decide` says what a response means, `search` finds the series that were refused, and
+//! `arrival` those that were refused for coming twice.
 
 use super::Sender;
 use super::negotiation::Verdict;
@@ -13,18 +9,13 @@ use super::reports::{SHOWN_BYTES_MAX, answer_text};
 use super::window::{Kind, RequestId, State};
 use crate::encode::wire::labels_text;
 use crate::queue::Now;
-use crate::queue::batch::{Payload, RecordSlice};
+use crate::queue::batch::Payload;
 use crate::queue::receivers::{Stored, known_error};
-use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
-use crate::queue::retry::{decide, is_about_age, is_out_of_order};
+use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult, decide};
 use crate::queue::stats::DropCause;
 
 /// The longest pause before retrying after a failure to connect to the receiver.
 const UNREACHED_PAUSE_MS: u64 = 2_000;
-/// To test whether a request with a lost response was stored, single log records from it, each of a
-/// different target, are resent. The request counts as stored once this many of them are refused as
-/// out of order.
-const TEST_RECORDS: u32 = 2;
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
@@ -213,9 +204,7 @@ impl Sender {
             }
         );
         let newest = self.lane.window.get(sequence).timestamp_ms_newest;
-        let batch = self.lane.window.get_mut(sequence);
-        let is_test_record = batch.test_records_refused.take().is_some();
-        let is_probe = batch.kind == Kind::Probe;
+        let is_probe = self.lane.window.get(sequence).kind == Kind::Probe;
         let payload = self.take_payload(sequence);
         self.taken(&payload, is_probe, now);
         if is_accepted {
@@ -223,13 +212,8 @@ impl Sender {
         } else {
             self.lane.trials.note_partly_stored(&payload, result, now);
         }
-        if let Some(rest) = self.lane.window.get_mut(sequence).payloads.front_mut()
-            && is_test_record
-            && is_accepted
-        {
-            // This record was resent alone to test whether an earlier attempt at its request had
-            // been stored. The receiver accepted it, so that attempt had not been stored.
-            rest.may_have_arrived = false;
+        if let Some(test) = payload.test.filter(|_| is_accepted) {
+            self.test_accepted(sequence, test);
         }
         let outcome = Outcome::of(result, &payload);
         self.stats.samples_sent += u64::from(outcome.written);
@@ -253,30 +237,6 @@ impl Sender {
                 .note_unwritten(outcome.refused, payload.series, result, now);
         }
         self.end_payload(sequence);
-    }
-
-    /// Whether the receiver refused samples only because it already has them from an earlier
-    /// attempt.
-    fn has_arrived_before(&self, payload: &Payload, result: &SendResult) -> bool {
-        let SendResult::Status { reason, .. } = result else {
-            return false;
-        };
-        let before = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
-        is_out_of_order(reason)
-            && (payload.may_have_arrived || payload.slices.iter().any(before))
-            && self.unsent_and_too_old(payload, result) < payload.series
-    }
-
-    /// If the receiver complains of age, the number of samples not known to have been sent before.
-    /// A backlog that waited through a restart is too old without ever having arrived.
-    fn unsent_and_too_old(&self, payload: &Payload, result: &SendResult) -> u32 {
-        let is_old = matches!(result, SendResult::Status { reason, .. } if is_about_age(reason));
-        let slices = payload.slices.iter();
-        let unsent = slices.filter(|slice| !self.lane.sent.was_sent(slice.position));
-        match is_old && !payload.may_have_arrived {
-            true => unsent.map(|slice| slice.series).sum(),
-            false => 0,
-        }
     }
 
     pub(super) fn take_payload(&mut self, sequence: u64) -> Payload {
@@ -346,82 +306,5 @@ impl Sender {
         let payload = self.take_payload(sequence);
         let parts = payload.halve(&mut self.compressor);
         self.put_parts(sequence, parts);
-    }
-
-    fn out_of_order(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.lane.window.get(sequence);
-        let (payload, asked) = (&batch.payloads[0], batch.test_records_refused);
-        let is_from_earlier_run = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
-        if let Some(refused) = asked {
-            let payload = self.take_payload(sequence);
-            self.stats.samples_resent += u64::from(payload.series);
-            self.check_arrival(sequence, refused + 1, result, now);
-        } else if !payload.slices.iter().any(is_from_earlier_run) {
-            match payload.may_have_arrived {
-                true => self.check_arrival(sequence, 0, result, now),
-                false => self.refused(sequence, DropCause::OutOfOrder, result, now),
-            }
-        } else if !payload.slices.iter().all(is_from_earlier_run) {
-            // Split off the records that may have been sent before the last restart.
-            let mut earlier = payload.slices.clone();
-            earlier.retain(is_from_earlier_run);
-            let payload = self.take_payload(sequence);
-            let is_from_earlier_run =
-                |slice: &RecordSlice| earlier.iter().any(|one| one.position == slice.position);
-            let parts = payload.split_slices(&mut self.compressor, is_from_earlier_run);
-            self.put_parts(sequence, parts);
-        } else if payload.slices.len() > 1 {
-            // How these records were grouped into requests before the restart is unknown, so halve
-            // the payload until each can be checked alone.
-            let payload = self.take_payload(sequence);
-            let parts = payload.halve_between_slices(&mut self.compressor);
-            self.put_parts(sequence, parts);
-        } else if self.unsent_and_too_old(payload, result) > 0 {
-            self.give_up(sequence, DropCause::OutOfOrder, result, now);
-        } else {
-            let payload = self.take_payload(sequence);
-            self.stats.samples_resent += u64::from(payload.series);
-            self.end_payload(sequence);
-        }
-    }
-
-    /// Tests whether the receiver stored an earlier attempt to send the batch's first payload.
-    /// Picks a target that has several records in the payload and resends its oldest record alone:
-    /// the receiver refuses that record only if it has stored the newer ones. `refused` counts the
-    /// test records refused so far.
-    fn check_arrival(&mut self, sequence: u64, refused: u32, result: &SendResult, now: Now) {
-        let batch = self.lane.window.get_mut(sequence);
-        batch.test_records_refused = None;
-        let next = batch.payloads[0].first_of_several(refused as usize);
-        if let Some(series) = next.filter(|_| refused < TEST_RECORDS) {
-            let payload = self.take_payload(sequence);
-            let parts = payload.split(&mut self.compressor, |index, _| series.contains(&index));
-            self.put_parts(sequence, parts);
-            self.lane.window.get_mut(sequence).test_records_refused = Some(refused);
-        } else if refused > 0 {
-            let payload = self.take_payload(sequence);
-            self.stats.samples_resent += u64::from(payload.series);
-            self.end_payload(sequence);
-        } else {
-            self.skip_stored_records(sequence, result, now);
-        }
-    }
-
-    /// Handles a payload that was refused as out of order and has one record per target. A record
-    /// counts as already stored if a later payload, split from the same original request, has a
-    /// newer record of its target. The other records are really out of order.
-    fn skip_stored_records(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.lane.window.get_mut(sequence);
-        let later = batch.latest_sent_behind();
-        let is_older = |slice: &RecordSlice| later.get(&slice.target) > Some(&slice.position);
-        if !batch.payloads[0].slices.iter().any(is_older) {
-            batch.payloads[0].may_have_arrived = false;
-            return self.refused(sequence, DropCause::OutOfOrder, result, now);
-        }
-        let payload = self.take_payload(sequence);
-        let [older, rest] = payload.split_slices(&mut self.compressor, is_older);
-        self.stats.samples_resent += older.map_or(0, |payload| u64::from(payload.series));
-        self.put_parts(sequence, [rest, None]);
-        self.end_payload(sequence);
     }
 }

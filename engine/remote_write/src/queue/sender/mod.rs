@@ -1,10 +1,12 @@
 //! Takes closed batches, and sends each until the receiver has stored or refused all of it.
 //!
-//! `send` makes the requests and `answer` acts on the responses. After a refusal, `search` finds
-//! the series at fault, `probe` tries them again later, and `trial` finds out whether searching is
-//! needed at all. The other modules hold state for these.
+//! `send` makes the requests and `answer` acts on the responses. After a refusal, `arrival` tests
+//! whether the samples were stored before, `search` finds the series at fault, `probe` tries them
+//! again later, and `trial` finds out whether searching is needed at all. The other modules hold
+//! state for these.
 
 mod answer;
+mod arrival;
 mod budget;
 mod lane;
 mod metadata_requests;

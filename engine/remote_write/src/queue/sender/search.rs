@@ -345,7 +345,7 @@ impl Sender {
 }
 
 /// The most halvings, by target and then by series, that lead to one series of the payload.
-fn splits_to_single(payload: &Payload) -> u32 {
+pub(super) fn splits_to_single(payload: &Payload) -> u32 {
     let halvings = |count: usize| count.next_power_of_two().ilog2();
     halvings(payload.targets().len()) + halvings(payload.series as usize)
 }
@@ -359,7 +359,7 @@ fn repeat_after_sending(payload: &Payload) -> Repeat {
 }
 
 /// Calls `take` with the target and the 1.0-encoded labels of each series.
-fn each_labels(payload: &Payload, mut take: impl FnMut(u64, &[u8])) {
+pub(super) fn each_labels(payload: &Payload, mut take: impl FnMut(u64, &[u8])) {
     let raw = payload.raw();
     let mut cut = Cut::new(&raw, payload.form.message);
     let mut targets = payload.target_of_each().into_iter();

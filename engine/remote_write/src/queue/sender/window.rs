@@ -74,10 +74,6 @@ pub(super) struct Batch {
     /// When the current pause may end if the receiver recovers. `None` if it must be waited out.
     pub(super) earliest_retry_ms: Option<u64>,
     pub(super) kind: Kind,
-    /// Set while the first payload is a single log record that is resent to test whether the
-    /// receiver stored an earlier attempt at the whole request. Holds the number of test records
-    /// already refused.
-    pub(super) test_records_refused: Option<u32>,
     /// Whether the search for refused series has narrowed to one target and is bisecting its
     /// series.
     pub(super) is_searched: bool,
@@ -108,7 +104,6 @@ impl Batch {
             backoff,
             earliest_retry_ms: None,
             kind,
-            test_records_refused: None,
             is_searched: false,
             accepted_again: AHashSet::new(),
             limited_since_ms: None,
@@ -132,7 +127,6 @@ impl Batch {
     pub(super) fn begin_payload(&mut self) {
         self.attempt = 0;
         self.backoff.reset();
-        self.test_records_refused = None;
     }
 
     /// For each target, the log position of its newest record that the receiver may already have

@@ -1,0 +1,132 @@
+//! Checks that samples which are refused for coming twice are told from those that are refused for
+//! good, with a receiver that takes a request whole or not at all.
+
+use super::bench::{Bench, Source, queue_options, source, status};
+use super::decode::{TimeSeries, decode_body};
+use super::model::{block, endpoint, map};
+use super::simulation::Receiver;
+use crate::{SendResult, ShardQueue};
+
+const SCRAPES: usize = 12;
+
+/// A target whose third series is `up`, if it has one.
+fn target(key: u64, has_up: bool) -> Source {
+    let names = ["m0", "m1", if has_up { "up" } else { "m2" }, "m3"];
+    let series = names.map(|name| map(&[("__name__", name)]));
+    Source {
+        block: block(&["target".to_owned()], &series, &[]),
+        ..source(key, 0)
+    }
+}
+
+/// Why the queue does not know whether the receiver has its backlog.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Doubt {
+    LostResponse,
+    Restart,
+}
+
+struct Case {
+    bench: Bench,
+    receiver: Receiver,
+}
+
+impl Case {
+    /// Logs a backlog that fits in one request, and makes its fate unknown.
+    fn new(targets: u64, has_up: bool, doubt: Doubt, has_arrived: bool) -> Self {
+        let mut bench = Bench::with_search(endpoint(), 1_000.0);
+        let start = bench.log.end();
+        let targets = Vec::from_iter((0..targets).map(|key| target(key, has_up)));
+        for _ in 0..SCRAPES {
+            bench.now_ms += 10_000;
+            targets.iter().for_each(|target| bench.scrape(target));
+        }
+        bench.now_ms += 60_000;
+        bench.queue.flush();
+        let request = bench.one();
+        let mut receiver = Receiver {
+            series_max: usize::MAX,
+            ..Receiver::default()
+        };
+        if has_arrived {
+            receiver.take(request.form, &decode_body(&request.body).series);
+        }
+        match doubt {
+            Doubt::LostResponse => bench.answer(&request, &SendResult::TimedOut),
+            Doubt::Restart => {
+                let options = queue_options(endpoint(), (start, start), bench.log.end());
+                bench.queue = ShardQueue::new(options, bench.now());
+            }
+        }
+        Self { bench, receiver }
+    }
+
+    /// Sends everything. Requests in which `refusal` finds fault with a series are refused with
+    /// that text. Returns the number of requests, and of samples at the receiver.
+    fn run(&mut self, refusal: impl Fn(&TimeSeries) -> Option<&'static str>) -> (usize, usize) {
+        let mut requests = 0;
+        while !self.bench.is_done() {
+            for request in self.bench.after_ms(100) {
+                requests += 1;
+                let series = decode_body(&request.body).series;
+                let (code, text) = match series.iter().find_map(&refusal) {
+                    Some(text) => (400, text),
+                    None => self.receiver.take(request.form, &series),
+                };
+                self.bench.answer(&request, &status(code, text));
+            }
+        }
+        (requests, self.receiver.stored.values().map(Vec::len).sum())
+    }
+}
+
+fn cases() -> impl Iterator<Item = (u64, bool, Doubt)> {
+    let doubts = [Doubt::LostResponse, Doubt::Restart];
+    let kinds = [(1, true), (1, false), (3, true), (3, false)].into_iter();
+    kinds.flat_map(move |(targets, has_up)| doubts.map(|doubt| (targets, has_up, doubt)))
+}
+
+#[test]
+fn what_had_arrived_counts_as_resent_after_few_requests() {
+    for case @ (targets, has_up, doubt) in cases() {
+        let mut one = Case::new(targets, has_up, doubt, true);
+        let (requests, stored) = one.run(|_| None);
+        let (stats, records) = (one.bench.queue.stats(), SCRAPES * targets as usize);
+        assert_eq!(stored, 4 * records);
+        assert_eq!(stats.samples_sent + stats.samples_resent, stored as u64);
+        assert_eq!(stats.samples_failed(), 0, "{case:?}");
+        let requests_max = match doubt {
+            Doubt::LostResponse => 4,
+            Doubt::Restart => records * if has_up { 3 } else { 4 },
+        };
+        assert!(requests <= requests_max, "{case:?}: {requests}");
+    }
+}
+
+#[test]
+fn a_series_that_is_always_refused_takes_no_others_along() {
+    for case @ (targets, has_up, doubt) in cases() {
+        for text in ["out of order sample", "out of bounds"] {
+            for name in ["m0", "m1", "m3"] {
+                let mut one = Case::new(targets, has_up, doubt, false);
+                let is_bad = |series: &TimeSeries| {
+                    (&*series.labels[0].1, &*series.labels[1].1) == (name, "t0")
+                };
+                let (_, stored) = one.run(|series| is_bad(series).then_some(text));
+                let valid = SCRAPES * (4 * targets as usize - 1);
+                assert_eq!(stored, valid, "{case:?} {text} {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_scrape_that_is_too_old_takes_no_newer_ones_along() {
+    for case @ (targets, has_up, doubt) in cases() {
+        let mut one = Case::new(targets, has_up, doubt, false);
+        let oldest_ms = one.bench.log.entries[0].scrape.timestamp_ms;
+        let (_, stored) =
+            one.run(|series| (series.samples[0].1 == oldest_ms).then_some("out of bounds"));
+        assert_eq!(stored, (SCRAPES - 1) * 4 * targets as usize, "{case:?}");
+    }
+}
