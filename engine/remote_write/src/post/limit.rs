@@ -46,7 +46,8 @@ impl Limit {
         })
     }
 
-    /// Waits until a request of `shard`, in whose queue `backlog_samples` wait, may be sent.
+    /// Waits for the turn of a request of `shard`, in whose queue `backlog_samples` wait. It may be
+    /// sent after `end_of_pause`.
     pub(super) async fn permit(self: &Arc<Self>, shard: usize, backlog_samples: u64) -> Permit {
         let (waiter, granted) = oneshot::channel();
         {
@@ -57,11 +58,15 @@ impl Limit {
             state.waiting.push_back(waiter);
         }
         self.grant();
-        let permit = (granted.await).expect("BUG: a waiting request was forgotten");
+        (granted.await).expect("BUG: a waiting request was forgotten")
+    }
+
+    /// Waits until no `Retry-After` is in force.
+    pub(super) async fn end_of_pause(&self) {
         loop {
             let paused_until_us = self.state().pace.paused_until_us();
             match paused_until_us.saturating_sub(self.now_us()) {
-                0 => return permit,
+                0 => return,
                 paused_us => tokio::time::sleep(Duration::from_micros(paused_us)).await,
             }
         }

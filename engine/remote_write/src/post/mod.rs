@@ -226,7 +226,7 @@ impl Poster {
         requests: mpsc::Receiver<ShardRequest>,
         shards: Vec<mpsc::UnboundedSender<PosterReply>>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(self.share(shards).for_shard(requests).run())
+        Box::pin(self.share(shards).for_shard(requests).post_all(false))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::queue::RequestId;
 use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult, decide};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 /// What the shards share for one endpoint: its settings, credentials and limit.
@@ -55,18 +55,25 @@ impl SharedPoster {
 }
 
 impl ShardPoster {
-    /// Posts until all senders of the channel are dropped and every request has completed.
-    pub async fn run(mut self) {
+    /// Posts until all senders of the channel are dropped and every request has completed. The
+    /// endpoint has new settings then, so requests that wait for a `Retry-After` are given back.
+    pub async fn run(self) {
+        self.post_all(true).await;
+    }
+
+    pub(super) async fn post_all(mut self, gives_back: bool) {
         let mut running = JoinSet::new();
+        let (replace, is_replaced) = watch::channel(false);
         while let Some(next) = self.requests.recv().await {
             while running.try_join_next().is_some() {}
-            running.spawn(post(self.shared.clone(), next));
+            running.spawn(post(self.shared.clone(), next, is_replaced.clone()));
         }
+        replace.send_replace(gives_back);
         while running.join_next().await.is_some() {}
     }
 }
 
-async fn post(shared: Arc<Shared>, next: ShardRequest) {
+async fn post(shared: Arc<Shared>, next: ShardRequest, mut is_replaced: watch::Receiver<bool>) {
     let request = next.request;
     let mut reply = Reply {
         to: shared.shards.get(next.shard),
@@ -79,6 +86,15 @@ async fn post(shared: Arc<Shared>, next: ShardRequest) {
         true => None,
         false => Some(shared.limit.permit(next.shard, next.backlog_samples).await),
     };
+    tokio::select! {
+        biased;
+        () = shared.limit.end_of_pause() => {}
+        _ = is_replaced.wait_for(|is_replaced| *is_replaced) => {
+            let reason = "the endpoint's settings changed during a pause".to_owned();
+            reply.ended = Some((SendResult::Unreached(reason), 0));
+            return;
+        }
+    }
     let started = Instant::now();
     let result = shared.route.clone().post(request).await;
     let load = load(&result);

@@ -49,6 +49,10 @@ async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -
             .status(429)
             .header("Retry-After", "1")
             .body(Body::empty()),
+        b'p' => response
+            .status(429)
+            .header("Retry-After", "600")
+            .body(Body::empty()),
         b'a' => response
             .status(429)
             .header("Retry-After", "600")
@@ -369,6 +373,37 @@ fn retry_after_holds_for_the_whole_endpoint() {
         poster.requests.send(other).await.unwrap();
         poster.ended(1).await;
         assert!(told.elapsed() >= Duration::from_millis(950));
+    });
+}
+
+#[test]
+fn a_shard_gets_its_paused_request_back_when_the_endpoint_is_replaced() {
+    on_tokio(async {
+        let server = Arc::new(Server::default());
+        let router = axum::Router::new().fallback(answer);
+        let mut one = endpoint();
+        one.url = format!("http://{}/", serve(router.with_state(server.clone())).await);
+        let ((replies, answers), (requests, received)) =
+            (mpsc::unbounded_channel(), mpsc::channel(1));
+        let shared = Poster::new(&one, "1").unwrap().share(vec![replies]);
+        let mut poster = Running {
+            requests,
+            answers: vec![answers],
+            run: tokio::spawn(shared.for_shard(received).run()),
+        };
+        assert_eq!(
+            poster.result("pause").await,
+            retry_after(429, "", Some(600_000))
+        );
+        poster.requests.send(request(2, "ok", 0)).await.unwrap();
+        poster.requests = mpsc::channel(1).0;
+        let ended = tokio::time::timeout(Duration::from_secs(120), poster.ended(0));
+        let ended = ended.await.unwrap();
+        assert!(
+            matches!(ended, (RequestId(2), SendResult::Unreached(_))),
+            "{ended:?}"
+        );
+        assert_eq!(server.seen.lock().unwrap().len(), 1);
     });
 }
 
