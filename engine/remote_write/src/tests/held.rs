@@ -1,8 +1,8 @@
 //! Checks that only the samples of handed-over targets wait for their previous owner.
 
-use super::bench::{Bench, Rng, Source, queue_options, small, source, status};
+use super::bench::{Bench, Rng, START_MS, Source, queue_options, small, source, status};
 use super::decode::decode_body;
-use crate::ShardQueue;
+use crate::{DropCause, ShardQueue};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -24,6 +24,24 @@ fn arrivals(bench: &mut Bench) -> Vec<(String, i64)> {
 fn times(arrived: &[(String, i64)], target: &str) -> Vec<i64> {
     let own = arrived.iter().filter(|(other, _)| other == target);
     own.map(|(_, time)| *time).collect()
+}
+
+#[test]
+fn the_deletion_of_a_released_record_sends_no_other_twice() {
+    let mut bench = Bench::new(small());
+    bench.queue.hold(7, &[1], bench.log.end());
+    bench.scrape(&source(1, 1));
+    for _ in 0..3 {
+        bench.now_ms += 1_000;
+        bench.scrape(&source(2, 1));
+    }
+    assert_eq!(times(&arrivals(&mut bench), "t2").len(), 3);
+    bench.queue.let_go(7);
+    assert!(bench.poll_with(0).is_empty());
+    let until = bench.log.entries.remove(0).end;
+    bench.queue.lose(until, DropCause::DiskUsage, 0);
+    assert_eq!(arrivals(&mut bench), [("t1".to_owned(), START_MS as i64)]);
+    assert!(bench.is_done());
 }
 
 #[test]

@@ -24,8 +24,8 @@ pub(crate) struct OpenBatch {
     is_left_over: bool,
     /// Whether the batch continues a log record whose first samples are in an earlier batch.
     has_rest: bool,
-    /// Whether its records cannot be read again: they were read ahead, so that later ones may
-    /// already have been sent, or they are one tenant's.
+    /// Whether its records cannot be read again: they were read ahead or held back, so that later
+    /// ones may already have been sent, or they are one tenant's.
     is_out_of_log_order: bool,
     /// At most how many uncompressed bytes the merging of records has saved; 0 if none are merged.
     merged_bytes: usize,

@@ -199,6 +199,7 @@ impl Reader {
                 continue;
             }
             let (read, samples) = to.add(&entry, read.samples_taken_of(entry.position));
+            to.batcher.mark_out_of_log_order();
             self.held.move_second_pass(read);
             if read.position() >= entry.end {
                 self.held.note_taken(&entry);
