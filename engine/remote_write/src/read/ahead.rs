@@ -163,7 +163,13 @@ impl ReadAhead {
             let group = &mut self.groups[latest - self.left];
             let is_next =
                 (group.records.back()).is_some_and(|last| follows(&last.outline, outline));
-            group.is_closed |= !(can_merge && is_next && has_room(group));
+            let is_near = (group.records.front()).is_some_and(|first| {
+                outline
+                    .timestamp_ms
+                    .saturating_sub(first.outline.timestamp_ms)
+                    <= SPAN_MS_MAX
+            });
+            group.is_closed |= !(can_merge && is_next && is_near && has_room(group));
             !group.is_closed
         });
         let number = latest.unwrap_or_else(|| self.begin_group(target, outline.position));

@@ -90,23 +90,25 @@ fn a_backlog_has_the_labels_once_for_as_many_scrapes_as_fit() {
 
 #[test]
 fn no_target_gets_more_than_five_minutes_ahead() {
-    let mut bench = Bench::new(with_samples(100));
-    let mut scrapes = [0, 1].map(|key| source(key, 3).scrape(0, || 1.0));
-    for _ in 0..200 {
-        bench.now_ms += 60_000;
-        for scrape in &mut scrapes {
-            scrape.timestamp_ms = bench.now_ms as i64;
-            bench.log.append(scrape.clone());
+    for gap_ms in [0, 10_000, 2 * 3_600_000] {
+        let mut bench = Bench::new(with_samples(100));
+        let mut scrapes = [0, 1].map(|key| source(key, 3).scrape(0, || 1.0));
+        for round in 0..200 {
+            bench.now_ms += 60_000 + if round % 50 == 3 { gap_ms } else { 0 };
+            for scrape in &mut scrapes {
+                scrape.timestamp_ms = bench.now_ms as i64;
+                bench.log.append(scrape.clone());
+            }
         }
-    }
-    let mut newest = 0;
-    for request in accept_all(&mut bench) {
-        for series in decode_as_sent(&request.body).series {
-            assert!(series.samples[0].1 >= newest - 300_000);
-            newest = newest.max(series.samples[series.samples.len() - 1].1);
+        let mut newest = 0;
+        for request in accept_all(&mut bench) {
+            for series in decode_as_sent(&request.body).series {
+                assert!(series.samples[0].1 >= newest - 300_000, "{gap_ms}");
+                newest = newest.max(series.samples[series.samples.len() - 1].1);
+            }
         }
+        assert_eq!(bench.sent_and_failed(), (1_200, 0));
     }
-    assert_eq!(bench.sent_and_failed(), (1_200, 0));
 }
 
 #[test]
