@@ -331,8 +331,8 @@ impl<S: Output> Writer<S> {
         room: usize,
     ) -> Option<()> {
         let (target, first, position) = (encoder.target, part.first, part.positions.start);
-        let (text_len, labels) = (known.lens.0 as usize, known.lens.1 as usize);
-        if text_len + labels * target.bytes.len() + ids.len() * SERIES_BYTES_MAX >= room {
+        let labels_bytes_max = known.text_bytes as usize + known.holes as usize * target.len_max();
+        if labels_bytes_max + ids.len() * SERIES_BYTES_MAX >= room {
             return None;
         }
         let mut at = 0;

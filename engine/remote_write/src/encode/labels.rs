@@ -38,6 +38,13 @@ impl TargetLabels {
         }
     }
 
+    /// The encoded length of the longest label.
+    pub(crate) fn len_max(&self) -> usize {
+        let starts = [0].iter().chain(&self.ends);
+        let lens = self.ends.iter().zip(starts).map(|(end, start)| end - start);
+        lens.max().unwrap_or(0) as usize
+    }
+
     /// The name and value of label `index`.
     pub(crate) fn get(&self, index: u16) -> Option<(&str, &str)> {
         get_label(&self.bytes[self.range(index)], &mut 0).ok()

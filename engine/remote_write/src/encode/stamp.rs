@@ -14,6 +14,8 @@ pub(crate) struct Stamp {
 impl Stamp {
     /// Where the value is.
     pub(crate) const VALUE: std::ops::Range<usize> = 3..11;
+    /// Where the timestamp begins.
+    pub(crate) const TIMESTAMP_AT: usize = 12;
 
     pub(crate) fn new(timestamp_ms: i64) -> Self {
         let len = 12 + varint_len(timestamp_ms as u64);

@@ -5,8 +5,9 @@ use super::model::{LabelMap, block, layout, map, scrape, target, whole};
 use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
 use crate::compress::template::Template;
 use crate::encode::{Options, TargetLabels};
-use ringscrape_wal::definition::Prefer;
+use ringscrape_wal::definition::{Prefer, Run};
 use ringscrape_wal::scrape::{Scrape, SideTimestamp};
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 fn random(seed: u64) -> u64 {
@@ -128,6 +129,66 @@ fn a_compressed_block_is_packed_when_it_comes_again_and_its_pack_goes_with_it() 
     drop((scrape, block));
     batch.requests[1].sweep();
     assert!(batch.requests[1].memory_bytes() + 20_000 < memory[2]);
+}
+
+#[test]
+fn the_packs_of_runs_that_no_longer_come_are_dropped() {
+    let series = (0..2_000).map(|n| map(&[("__name__", "a"), ("uid", &random(n).to_string())]));
+    let block = block(&["job".to_owned()], &Vec::from_iter(series), &[]);
+    assert!(block.labels.compress(Prefer::Size) > 0);
+    let mut batch = Batch::default();
+    let memory = Vec::from_iter((0..120).map(|round| {
+        // Every other scrape lacks one more series.
+        let from = round / 2;
+        let run = Run {
+            from,
+            ..whole(&block)
+        };
+        batch.add_whole(&scrape(1, &[("job", "a")], &layout(&[run])));
+        batch.finish();
+        batch.requests[1].sweep();
+        batch.requests[1].memory_bytes()
+    }));
+    assert!(memory[119] <= memory[39], "{memory:?}");
+}
+
+#[test]
+fn two_endpoints_do_not_keep_each_other_s_blocks_alive() {
+    let one = host(0, "eu");
+    let block = Arc::downgrade(&one.layout.runs[0].block);
+    let mut batches = [Batch::default(), Batch::default()];
+    for batch in &mut batches {
+        send(batch, &vec![one.clone(); 5]);
+    }
+    drop(one);
+    (batches.iter_mut()).for_each(|batch| batch.requests.iter_mut().for_each(OpenRequest::sweep));
+    assert_eq!(block.strong_count(), 0);
+}
+
+#[test]
+fn large_blocks_of_targets_with_many_labels_come_from_the_dictionary() {
+    let names = Vec::from_iter((10..30).map(|n| format!("label_{n}")));
+    let series = (0..1_000).map(|n| map(&[("__name__", "a"), ("uid", &random(n).to_string())]));
+    let layout = layout(&[whole(&block(&names, &Vec::from_iter(series), &[]))]);
+    let bodies = [0, 8 << 20].map(|bytes_max| {
+        let mut request = OpenRequest::new(Form::v1(Compression::Snappy));
+        Vec::from_iter((0..8).map(|key| {
+            let value = format!("{:020}", random(key));
+            let labels = Vec::from_iter(names.iter().map(|name| (&**name, &*value)));
+            let scrape = scrape(key, &labels, &layout);
+            let options = Options {
+                bytes_max,
+                ..Options::default()
+            };
+            let target = TargetLabels::new(&scrape.target);
+            request.encode(&scrape, &target, 0..1_000, options, |_| Template::default());
+            request.finish(&mut Compressor::new())
+        }))
+    });
+    assert!(
+        bodies[0] == bodies[1],
+        "a limit far above the size changed the way"
+    );
 }
 
 /// The scrape of a host, for a target with these labels.

@@ -21,8 +21,10 @@ const TEXT_BYTES_MAX: usize = 3 << 20;
 /// What is known of a block of which some series have numbers.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::compress) struct Known {
-    /// The bytes of the block's own labels, and the number of target labels among them.
-    pub(in crate::compress) lens: (u32, u32),
+    /// The bytes of the block's own labels.
+    pub(in crate::compress) text_bytes: u32,
+    /// The number of target labels among them.
+    pub(in crate::compress) holes: u32,
     /// Whether at least half of the series have a number.
     pub(in crate::compress) is_mostly_known: bool,
 }
@@ -142,13 +144,13 @@ impl Index {
         let unknown = ids.iter().filter(|id| **id == UNKNOWN).count();
         let (is_final, is_mostly_known) = (unknown == 0, 2 * unknown <= ids.len());
         let has_any = ids.iter().any(|id| ![UNKNOWN, DROPPED].contains(id));
-        let lens = (labels.bytes.len() as u32, labels.holes.len() as u32);
         let known = KnownBlock {
             block: Arc::downgrade(block),
             ids: (is_final || has_any).then_some((
                 ids,
                 Known {
-                    lens,
+                    text_bytes: labels.bytes.len() as u32,
+                    holes: labels.holes.len() as u32,
                     is_mostly_known,
                 },
             )),

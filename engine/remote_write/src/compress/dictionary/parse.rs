@@ -59,7 +59,7 @@ pub(super) struct NewParse {
     pub(super) literals: Vec<u8>,
     pub(super) sample_source: SeriesId,
     pub(super) end: Place,
-    pub(super) like: SeriesId,
+    pub(super) length_source: SeriesId,
 }
 
 const STEP_LEN: usize = 11;
@@ -90,7 +90,12 @@ impl NewParse {
     /// Appends the bytes that `Parse` reads.
     fn put(&self, out: &mut Vec<u8>) {
         let literal_len = self.literals.len() as u16;
-        let words = [self.sample_source, self.like, literal_len, self.end.text];
+        let words = [
+            self.sample_source,
+            self.length_source,
+            literal_len,
+            self.end.text,
+        ];
         out.extend(NONE.to_le_bytes());
         out.extend(words.map(u16::to_le_bytes).as_flattened());
         out.extend([self.end.list, self.steps.len() as u8]);
@@ -125,7 +130,7 @@ impl<'a> Parse<'a> {
 
     /// The series whose start its first match copies, or `UNKNOWN`.
     #[inline(always)]
-    pub(super) fn like(self) -> SeriesId {
+    pub(super) fn length_source(self) -> SeriesId {
         word(self.head, 6)
     }
 
@@ -298,7 +303,7 @@ mod tests {
             literals: (0..seed as u8 % 70).collect(),
             sample_source: seed ^ 8,
             end: Place { text, list },
-            like: seed ^ 9,
+            length_source: seed ^ 9,
         }
     }
 
@@ -310,7 +315,7 @@ mod tests {
             literals: literals[..parse.literal_len().into()].to_vec(),
             sample_source: parse.sample_source(),
             end: parse.end(),
-            like: parse.like(),
+            length_source: parse.length_source(),
         }
     }
 

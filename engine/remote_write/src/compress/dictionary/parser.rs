@@ -220,7 +220,7 @@ impl<'a> Parser<'a> {
     /// Adds the cost of the series' length to the bits of its first edge.
     fn with_length(&self, bits: u32, edge: Edge, is_same_offset: bool) -> u32 {
         let end = |series: u32| self.of.positions[self.symbols_of(series).end].place;
-        match (self.like(edge), edge) {
+        match (self.length_source(edge), edge) {
             (None, _) => bits + LENGTH_BITS,
             // With the same offset, the match continues the previous series' last.
             (Some(source), Edge::Near(_)) if end(source) == end(self.series) => {
@@ -231,7 +231,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The series whose start is copied if the series begins with this edge.
-    fn like(&self, edge: Edge) -> Option<u32> {
+    fn length_source(&self, edge: Edge) -> Option<u32> {
         let at = match edge {
             Edge::Literals => return None,
             Edge::Near(back) => self.own.start - back as usize,
@@ -276,13 +276,15 @@ impl<'a> Parser<'a> {
         let before = |end: &usize| Some(nodes[*end].from as usize).filter(|from| *from > 0);
         let mut ends = Vec::with_capacity(nodes.len());
         ends.extend(std::iter::successors(Some(nodes.len() - 1), before));
-        let like = ends.last().and_then(|end| self.like(nodes[*end].edge));
+        let length_source = ends
+            .last()
+            .and_then(|end| self.length_source(nodes[*end].edge));
         let mut parse = NewParse {
             steps: Vec::with_capacity(ends.len()),
             literals: Vec::with_capacity(own.len()),
             sample_source: nodes[nodes.len() - 1].continued.map_or(UNKNOWN, id),
             end: of.positions[own.end].place,
-            like: like.map_or(UNKNOWN, id),
+            length_source: length_source.map_or(UNKNOWN, id),
         };
         let mut literal_len = 0;
         for end in ends.into_iter().rev() {

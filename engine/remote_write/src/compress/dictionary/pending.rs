@@ -53,15 +53,15 @@ impl Cursor {
             || self.literals as usize + SERIES_SYMBOLS_MAX + SERIES_LITERALS_MAX >= LITERALS
     }
 
-    /// Passes literals that `put_ahead` has written.
+    /// Moves past literals that `put_ahead` has written.
     #[inline(always)]
-    pub(super) fn pass(&mut self, literal_len: u16) {
+    pub(super) fn commit_literals(&mut self, literal_len: u16) {
         self.literals += u32::from(literal_len);
     }
 
-    /// Passes the rest of the `literal_len` literals that `put_ahead` has written at `before`.
+    /// Moves past the rest of the `literal_len` literals that `put_ahead` has written at `before`.
     #[inline(always)]
-    pub(super) fn pass_since(&mut self, before: Self, literal_len: u16) {
+    pub(super) fn commit_rest(&mut self, before: Self, literal_len: u16) {
         self.literals = before.literals + u32::from(literal_len);
     }
 }

@@ -72,8 +72,9 @@ impl Replay {
     /// Starts a scrape at this offset of the body.
     pub(super) fn start_scrape(&mut self, offset: usize, timestamp_ms: i64) {
         let before = std::mem::replace(&mut self.stamp, Stamp::new(timestamp_ms));
-        let is_apart = self.lists.end > usize::from(u16::MAX) || before.len() != self.stamp.len();
-        let first = if is_apart { 0 } else { self.lists.end };
+        let starts_anew =
+            self.lists.end > usize::from(u16::MAX) || before.len() != self.stamp.len();
+        let first = if starts_anew { 0 } else { self.lists.end };
         self.lists = first..first + 1;
         self.list_lens.resize(first + LISTS_MAX, 0);
         self.list_lens[first] = 0;

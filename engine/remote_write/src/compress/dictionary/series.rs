@@ -122,9 +122,9 @@ impl SeriesWriter<'_> {
         pending.set_end(cursor, at);
         let len = u32::from(parse.end().text) + u32::from(list_len) + self.sample_len;
         let is_long = u32::from(len >= 0x80);
-        // Only the place of `ITSELF` is ever set. So `UNKNOWN` has length 0, unlike any series.
+        // `UNKNOWN` shares its slot with `ITSELF`, whose length stays 0. So all bytes then differ.
         debug_assert_eq!(written[usize::from(UNKNOWN)].len, 0);
-        let different = len ^ u32::from(written[usize::from(parse.like())].len);
+        let different = len ^ u32::from(written[usize::from(parse.length_source())].len);
         let literal_len = u32::from(different != 0) + (u32::from(different >= 0x80) & is_long);
         let varint = len + (len & !0x7f) + (is_long << 7);
         pending.literal_word(&mut cursor, varint.into(), literal_len);
@@ -144,10 +144,10 @@ impl SeriesWriter<'_> {
                 source.start + u32::from(step.source_text) + u32::from(self.list_lens[list]);
             let end =
                 start + u32::from(step.text) + u32::from(self.own_lens[usize::from(step.list)]);
-            cursor.pass(step.literal_len);
+            cursor.commit_literals(step.literal_len);
             pending.copy(&mut cursor, end, end - source_end);
         }
-        cursor.pass_since(before, parse.literal_len());
+        cursor.commit_rest(before, parse.literal_len());
         let own = Written {
             value: 0,
             start,

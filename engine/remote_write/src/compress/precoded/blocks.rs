@@ -9,14 +9,12 @@ use super::match_finder::{MatchFinder, UNIQUE};
 use crate::compress::sink::Buffer;
 use crate::compress::zstd::{BLOCK_LEN_MAX, Part, Precoded, Sequence, ZstdStream};
 use crate::encode::TargetLabels;
+use crate::encode::labels::segments;
 use crate::encode::stamp::Stamp;
 use crate::encode::wire::{TAG_FIELD_1, put_varint};
 use ringscrape_wal::definition::{Block, Hole};
 use std::ops::Range;
 
-/// Offsets in a `Stamp` (an encoded sample): the value's range, and the start of the timestamp.
-const VALUE: Range<usize> = 3..11;
-const TIMESTAMP_AT: usize = 12;
 /// Placeholder symbols for the bytes of the target's labels start at this value.
 const LABEL: u32 = 1 << 8;
 /// Placeholder symbols for the bytes of the timestamp start at this value.
@@ -74,22 +72,16 @@ impl Symbols {
         let mut head = vec![TAG_FIELD_1];
         put_varint(&mut head, (own.len() + labels_len + stamp.len()) as u64);
         self.text(&head);
-        let mut at = own.start;
-        for hole in holes {
-            // Clamp the offset at which the target label is inserted, because in a damaged log
-            // these offsets may be out of order.
-            let offset = (hole.offset as usize).clamp(at, own.end);
-            self.text(&bytes[at..offset]);
-            self.symbols
-                .extend(label(hole).map(|from| LABEL + from as u32));
-            at = offset;
+        for (text, label) in segments(own, holes) {
+            self.text(&bytes[text]);
+            let label = label.map_or(0..0, |label| target.range(label));
+            self.symbols.extend(label.map(|from| LABEL + from as u32));
         }
-        self.text(&bytes[at..own.end]);
         let unique = UNIQUE + 8 * self.samples;
         for (at, byte) in stamp.bytes().iter().enumerate() {
             self.symbols.push(match at {
-                TIMESTAMP_AT.. => TIMESTAMP + (at - TIMESTAMP_AT) as u32,
-                _ if VALUE.contains(&at) => unique + (at - VALUE.start) as u32,
+                Stamp::TIMESTAMP_AT.. => TIMESTAMP + (at - Stamp::TIMESTAMP_AT) as u32,
+                _ if Stamp::VALUE.contains(&at) => unique + (at - Stamp::VALUE.start) as u32,
                 _ => u32::from(*byte),
             });
         }
@@ -171,7 +163,7 @@ impl SeriesBlocks {
         let parts: Vec<&[Sequence]> = sequences.iter().map(|block| &block[..]).collect();
         let precoded = Precoded::of_any_place(&parts);
         let is_smaller = |(index, block): (usize, &SeriesBlock)| {
-            let literals = block.literals.len() + VALUE.len() * block.gaps.len();
+            let literals = block.literals.len() + Stamp::VALUE.len() * block.gaps.len();
             literals + precoded.len(index) + HEAD_LEN < block.len
         };
         blocks.iter().enumerate().all(is_smaller).then(|| Self {
@@ -217,12 +209,12 @@ impl SeriesBlocks {
         for (gap, value) in ready.gaps.iter().zip(values) {
             if *gap != DROPPED {
                 literals.put_part(&ready.literals[at..], usize::from(*gap));
-                literals.put_word(value.to_bits(), VALUE.len());
+                literals.put_word(value.to_bits(), Stamp::VALUE.len());
                 at += usize::from(*gap);
             }
         }
         literals.put(&ready.literals[at..]);
-        let timestamp = &stamp.bytes()[TIMESTAMP_AT..];
+        let timestamp = &stamp.bytes()[Stamp::TIMESTAMP_AT..];
         for (at, symbol) in &ready.own {
             let byte = match symbol.checked_sub(TIMESTAMP) {
                 Some(from) => timestamp[from as usize],
@@ -248,7 +240,7 @@ impl SeriesBlock {
         let mut gap = 0;
         for (symbol, at) in symbols.iter().zip(0..) {
             if let Some(unique) = symbol.checked_sub(UNIQUE) {
-                if unique % VALUE.len() as u32 == 0 {
+                if unique % Stamp::VALUE.len() as u32 == 0 {
                     values.push(std::mem::take(&mut gap));
                 }
                 continue;

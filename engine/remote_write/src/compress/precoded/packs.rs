@@ -11,6 +11,9 @@ use std::sync::{Arc, Weak};
 
 const SERIES_MIN: usize = 256;
 const BYTES_MAX: usize = 512 << 20;
+/// A pack is dropped after this many sweeps without a use. Where series come and go, a block
+/// outlives many of its runs.
+const IDLE_SWEEPS_MAX: u8 = 30;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Key {
@@ -27,6 +30,7 @@ struct Entry {
     block: Weak<Block>,
     /// `None` until the run comes again, and then `Some(None)` if it cannot be packed.
     pack: Option<Option<Pack>>,
+    idle_sweeps: u8,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +60,7 @@ impl Packs {
     ) -> Option<&Pack> {
         // Sweep before the table grows, so that its size does not depend on regular sweeps.
         if self.entries.len() == self.entries.capacity() {
-            self.sweep();
+            self.drop_unused();
             let more = self.entries.len();
             self.entries.reserve(more);
         }
@@ -66,6 +70,7 @@ impl Packs {
             lengths: self.entries.hasher().hash_one(&target.ends),
         };
         let entry = self.entries.entry(key).and_modify(|entry| {
+            entry.idle_sweeps = 0;
             if entry.pack.is_none() && self.bytes < BYTES_MAX {
                 let pack = Pack::of_series(block, series, target, stamp);
                 self.bytes += pack.as_ref().map_or(0, Pack::cost);
@@ -75,14 +80,21 @@ impl Packs {
         let entry = entry.or_insert_with(|| Entry {
             block: Arc::downgrade(block),
             pack: None,
+            idle_sweeps: 0,
         });
         entry.pack.as_ref()?.as_ref()
     }
 
-    /// Drops the packs of blocks that no longer exist.
+    /// Drops the packs of blocks that no longer exist, and of runs that no longer come.
     pub(in crate::compress) fn sweep(&mut self) {
-        self.entries
-            .retain(|_, entry| entry.block.strong_count() > 0);
+        (self.entries.values_mut()).for_each(|entry| entry.idle_sweeps += 1);
+        self.drop_unused();
+    }
+
+    fn drop_unused(&mut self) {
+        self.entries.retain(|_, entry| {
+            entry.block.strong_count() > 0 && entry.idle_sweeps < IDLE_SWEEPS_MAX
+        });
         let room = 2 * self.entries.len();
         self.entries.shrink_to(room);
         let packs = self

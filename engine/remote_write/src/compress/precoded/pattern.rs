@@ -17,14 +17,10 @@ use std::ops::Range;
 const COPY_LEN_MIN: usize = 4;
 /// The most bytes in which two targets' labels may differ. They are literals in every series.
 const LABEL_BYTES_MAX: usize = 6;
-/// Offsets in a `Stamp` (an encoded sample): start of the value, its end, start of the timestamp.
-const VALUE_AT: usize = 3;
-const VALUE_END: usize = 11;
-const TIMESTAMP_AT: usize = 12;
 /// The possible numbers of leading bytes of the encoded timestamp that are written as literals,
 /// because they differ between two scrapes. Separate zstd sequences (a `Pattern`) are encoded for
-/// each number.
-const TIMESTAMP_LENS: [usize; 4] = [0, 2, 3, 10];
+/// each number. With more, the rest of the timestamp would be too short for a match.
+const TIMESTAMP_LENS: [usize; 2] = [0, 2];
 /// The byte offsets in a sample value from which it may be written as a literal. The zstd sequences
 /// must be re-encoded whenever such an offset changes, so allowing only a few makes them stabilise
 /// soon.
@@ -143,18 +139,21 @@ impl Found {
             if patch.label == RECORD_END {
                 let stamp_at = at - own.stamp.len();
                 let mut equal = own.differences.equal[number].trailing_ones() as usize / 8;
-                if stamp_at + VALUE_AT + equal < found.end + COPY_LEN_MIN {
+                if stamp_at + Stamp::VALUE.start + equal < found.end + COPY_LEN_MIN {
                     // The previous literal ends too close for a match in between, so start this one
                     // at the beginning of the encoded sample.
-                    found.put(stamp_at, 0..VALUE_AT);
+                    found.put(stamp_at, 0..Stamp::VALUE.start);
                     equal = 0;
                 }
                 let value = values_at + WORD_LEN * number;
-                found.put(stamp_at + VALUE_AT + equal, value + equal..value + WORD_LEN);
+                found.put(
+                    stamp_at + Stamp::VALUE.start + equal,
+                    value + equal..value + WORD_LEN,
+                );
                 if timestamp_len > 0 {
                     found.put(
-                        stamp_at + VALUE_END,
-                        VALUE_END..TIMESTAMP_AT + timestamp_len,
+                        stamp_at + Stamp::VALUE.end,
+                        Stamp::VALUE.end..Stamp::TIMESTAMP_AT + timestamp_len,
                     );
                 }
             } else if let Some(place) = own.differences.labels.get(usize::from(patch.label)) {
@@ -277,7 +276,7 @@ impl Pattern {
 
     /// Writes a scrape as a match against the one that starts `distance` bytes earlier.
     fn write(&self, sink: &mut ZstdStream, distance: usize, source: &[u8], literals: &mut Buffer) {
-        let has_head = sink.is_at(distance);
+        let has_head = sink.can_repeat_offset(distance);
         if !has_head {
             // Write the match before the scrape's first literal as a separate zstd block. That
             // block is certain to be compressed rather than stored raw, so `distance` becomes
@@ -286,7 +285,7 @@ impl Pattern {
             sink.copy(self.head_len, distance);
             sink.end_block();
             assert!(
-                sink.is_at(distance),
+                sink.can_repeat_offset(distance),
                 "BUG: a block of one match was stored raw"
             );
         }
@@ -375,10 +374,12 @@ impl Patterns {
         patches: &PatchOffsets,
     ) -> bool {
         let (old, new) = (before.bytes(), own.stamp.bytes());
-        let differ = (TIMESTAMP_AT..new.len()).rfind(|at| old[*at] != new[*at]);
-        let differ_len = differ.map_or(0, |last| last + 1 - TIMESTAMP_AT);
-        let index = TIMESTAMP_LENS.partition_point(|len| *len < differ_len);
-        let timestamp_len = TIMESTAMP_LENS[index].min(new.len() - TIMESTAMP_AT);
+        let differ = (Stamp::TIMESTAMP_AT..new.len()).rfind(|at| old[*at] != new[*at]);
+        let differ_len = differ.map_or(0, |last| last + 1 - Stamp::TIMESTAMP_AT);
+        let Some(index) = TIMESTAMP_LENS.iter().position(|len| *len >= differ_len) else {
+            return false;
+        };
+        let timestamp_len = TIMESTAMP_LENS[index].min(new.len() - Stamp::TIMESTAMP_AT);
         let slot = &mut self.patterns[index];
         if slot.is_none() {
             *slot = Found::new(patches, own, timestamp_len, len).and_then(Pattern::new);

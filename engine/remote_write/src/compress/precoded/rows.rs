@@ -18,7 +18,8 @@ use ringscrape_wal::definition::{Block, Id, Layout};
 use ringscrape_wal::scrape::Scrape;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::ptr;
+use std::sync::{Arc, Weak};
 
 /// How many kinds of scrape are remembered. Scrapes of one kind have the same series and the same
 /// target label lengths.
@@ -30,7 +31,7 @@ const LAYOUTS_MAX: usize = 16;
 /// against.
 #[derive(Debug)]
 struct Row {
-    layout: Arc<Layout>,
+    layout: Weak<Layout>,
     /// The relabelled block of series for each range of series that makes up the scrape, in order.
     blocks: Vec<Arc<Block>>,
     target: TargetLabels,
@@ -54,7 +55,7 @@ impl Row {
         stamp: &Stamp,
     ) -> bool {
         let same = |(a, b): (&Arc<Block>, &Arc<Block>)| Arc::ptr_eq(a, b);
-        Arc::ptr_eq(&self.layout, &scrape.layout)
+        ptr::eq(self.layout.as_ptr(), &*scrape.layout)
             && self.target.ends == target.ends
             && self.stamp.len() == stamp.len()
             && self.values.len() == scrape.values.len()
@@ -85,7 +86,10 @@ pub(in crate::compress) struct Rows {
 impl Rows {
     /// Notes a scrape's layout, and returns whether it comes often enough for a row to be of use.
     pub(in crate::compress) fn is_frequent(&mut self, layout: &Layout) -> bool {
-        let has_row = self.rows.iter().any(|row| row.layout.id == layout.id);
+        let has_row = self
+            .rows
+            .iter()
+            .any(|row| ptr::eq(row.layout.as_ptr(), layout));
         if has_row || self.layouts.contains(&layout.id) {
             return true;
         }
@@ -103,13 +107,9 @@ impl Rows {
         }
     }
 
-    /// Forgets the scrapes whose layouts nothing else refers to, so that their blocks can go.
+    /// Forgets the scrapes whose layouts are gone, so that their blocks can go.
     pub(in crate::compress) fn sweep(&mut self) {
-        let layouts = Vec::from_iter(self.rows.iter().map(|row| row.layout.id));
-        self.rows.retain(|row| {
-            let here = layouts.iter().filter(|id| **id == row.layout.id).count();
-            Arc::strong_count(&row.layout) > here
-        });
+        self.rows.retain(|row| row.layout.strong_count() > 0);
     }
 
     /// Remembers a complete, float-only scrape that was written at `bytes`, to match against later.
@@ -130,7 +130,7 @@ impl Rows {
             return;
         }
         let row = Row {
-            layout: scrape.layout.clone(),
+            layout: Arc::downgrade(&scrape.layout),
             blocks: blocks.to_vec(),
             target: target.clone(),
             stamp,
@@ -174,7 +174,7 @@ impl Rows {
         if row.differences.add_values(&row.values, values) | has_new_labels {
             row.patterns.clear();
         }
-        let (layout, differences) = (&row.layout, &row.differences);
+        let (layout, differences) = (&scrape.layout, &row.differences);
         let differs = |label| differences.differs(label);
         row.patches
             .find(layout, &row.blocks, &row.target, stamp.len(), differs);

@@ -142,8 +142,8 @@ impl FrameCoder {
 
     /// Whether `distance` is the most recent match offset, so that a block encoded in advance can
     /// use it as a repeat offset.
-    pub(super) fn is_at(&self, distance: usize) -> bool {
-        self.at > 0 && self.sequences.is_at(distance)
+    pub(super) fn can_repeat_offset(&self, distance: usize) -> bool {
+        self.at > 0 && self.sequences.can_repeat_offset(distance)
     }
 
     /// Ends the frame, whose uncompressed size is `len`, and returns it.

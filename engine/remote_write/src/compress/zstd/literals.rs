@@ -27,7 +27,7 @@ const SEEN_UNIT: u32 = 8;
 const SEEN_PARTS: u32 = 8;
 /// A new Huffman table must save this many bytes to be worth building. For a small block of mixed
 /// literals, down to a quarter will do.
-const MAKING_BYTES: u64 = 256;
+const REBUILD_GAIN_BYTES: u64 = 256;
 /// Space for a section header, a Huffman tree description, a jump table and the bit writer's slack.
 pub(super) const HEAD_LEN_MAX: usize = 256;
 
@@ -156,12 +156,12 @@ impl Current {
     /// would not pay off.
     fn enough(&self, counts: &Counts, step: usize, kind: Kind) -> u64 {
         let own = cost::entropy(counts) * step as u64 + self.description();
-        let making = (MAKING_BYTES * 8) << cost::SHIFT;
-        let making = match kind {
-            Kind::Mixed => (own / 6).clamp(making / 4, making),
-            Kind::Values => making,
+        let rebuild_gain = (REBUILD_GAIN_BYTES * 8) << cost::SHIFT;
+        let rebuild_gain = match kind {
+            Kind::Mixed => (own / 6).clamp(rebuild_gain / 4, rebuild_gain),
+            Kind::Values => rebuild_gain,
         };
-        own + (own / 20).max(making)
+        own + (own / 20).max(rebuild_gain)
     }
 
     fn description(&self) -> u64 {

@@ -49,7 +49,7 @@ impl SequencesCoder {
     }
 
     /// Whether `distance` is the most recent match offset.
-    pub(super) fn is_at(&self, distance: usize) -> bool {
+    pub(super) fn can_repeat_offset(&self, distance: usize) -> bool {
         self.latest.first() as usize == distance
     }
 

@@ -38,8 +38,9 @@ pub(crate) struct Part<'a> {
 impl ZstdStream {
     /// Whether the stream is between blocks and `distance` is the most recent match offset, so that
     /// a block encoded in advance can use it as a repeat offset.
-    pub(crate) fn is_at(&self, distance: usize) -> bool {
-        self.literal_len + self.match_len + self.block_len == 0 && self.frame.is_at(distance)
+    pub(crate) fn can_repeat_offset(&self, distance: usize) -> bool {
+        self.literal_len + self.match_len + self.block_len == 0
+            && self.frame.can_repeat_offset(distance)
     }
 
     /// Writes a block whose sequences were encoded in advance. The caller must have ended the
@@ -274,7 +275,7 @@ mod tests {
             stream.end_block();
             stream.copy(len, distance);
             stream.end_block();
-            assert!(stream.is_at(distance), "{len}");
+            assert!(stream.can_repeat_offset(distance), "{len}");
             plain.extend_from_within(plain.len() - distance..plain.len() - distance + len);
         }
         assert!(zstd::bulk::decompress(&stream.finish(), plain.len()).unwrap() == plain);
