@@ -148,6 +148,11 @@ impl Deriver {
         }
     }
 
+    /// Drops all `references`, because the metadata in them may be outdated.
+    pub(crate) fn forget_references(&mut self) {
+        self.references.clear();
+    }
+
     /// Counts the samples in `range` of a scrape that write relabelling keeps.
     pub fn kept(&mut self, scrape: &Scrape, target: &KnownTarget, range: Range<u32>) -> u32 {
         if self.is_identity() {

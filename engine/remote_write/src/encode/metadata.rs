@@ -6,9 +6,10 @@
 //! these intervals is forgotten. If two targets disagree about a family, the last one seen wins.
 
 use crate::encode::put_metadata;
-use ahash::{AHashMap, AHashSet};
+use ahash::{AHashMap, AHashSet, RandomState};
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, Layout};
+use std::mem::take;
 use std::sync::OnceLock;
 
 /// The maximum families per request, like Prometheus' `metadata_config.max_samples_per_send`.
@@ -30,6 +31,12 @@ pub struct Metadata {
     blocks_seen: AHashSet<Id>,
     round: u64,
     refused: u64,
+    /// The XOR of the hashes of all families that were replaced in this round, and of their
+    /// replacements. Targets that disagree and take turns leave it 0.
+    changes: u64,
+    /// Whether a round has ended with another version of a family than it began with.
+    has_changed: bool,
+    hasher: RandomState,
 }
 
 impl Metadata {
@@ -55,6 +62,7 @@ impl Metadata {
             *seen = round;
             if known != family && with_it - text_bytes(known) <= TEXT_BYTES_MAX {
                 self.text_bytes = with_it - text_bytes(known);
+                self.changes ^= self.hasher.hash_one(&*known) ^ self.hasher.hash_one(family);
                 *known = family.clone();
             }
         } else if self.families.len() < FAMILIES_MAX && with_it <= TEXT_BYTES_MAX {
@@ -120,8 +128,14 @@ impl Metadata {
         let families = self.families.values();
         self.text_bytes = families.map(|(family, _)| text_bytes(family)).sum();
         self.round += 1;
+        self.has_changed |= take(&mut self.changes) != 0;
         self.layouts_seen.clear();
         self.blocks_seen.clear();
+    }
+
+    /// Whether a family's type, help or unit has changed since the last call, by whole rounds.
+    pub(crate) fn take_change(&mut self) -> bool {
+        take(&mut self.has_changed)
     }
 
     /// Encodes all families as uncompressed requests. Returns each with its number of families.

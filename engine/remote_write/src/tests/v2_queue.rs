@@ -2,9 +2,11 @@
 
 use super::bench::{Bench, name, small, source, status, written};
 use super::decode::{TimeSeries, decode_body};
+use super::model::{block, layout, map, scrape, whole};
 use crate::compress::request::Form;
 use crate::{Compression, DropCause, Message, Notice, Request, SendResult};
 use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
+use ringscrape_wal::definition::Family;
 
 fn version_2() -> Endpoint {
     Endpoint {
@@ -17,6 +19,39 @@ fn version_2() -> Endpoint {
 
 fn series(request: &Request) -> Vec<TimeSeries> {
     decode_body(&request.body).series
+}
+
+#[test]
+fn a_changed_help_reaches_the_series_of_its_family_in_other_blocks() {
+    let mut bench = Bench::new(version_2());
+    let series = |n: &str| [map(&[("__name__", "a"), ("n", n)])];
+    let rest = block(&[], &series("2"), &[]);
+    for help in ["old", "new"] {
+        let family = Family {
+            name: "a".into(),
+            help: help.into(),
+            ..Family::default()
+        };
+        let layout = layout(&[whole(&block(&[], &series("1"), &[family])), whole(&rest)]);
+        let mut helps = Vec::new();
+        for _ in 0..3 {
+            let mut scrape = scrape(1, &[], &layout);
+            scrape.timestamp_ms = bench.now_ms as i64;
+            bench.log.append(scrape);
+            assert!(bench.poll().is_empty());
+            for request in bench.after_ms(60_000) {
+                helps = Vec::from_iter(
+                    decode_body(&request.body)
+                        .metadata
+                        .into_iter()
+                        .map(|it| it.help),
+                );
+                bench.answer(&request, &written(204, "", 2));
+            }
+            bench.queue.sweep_derived();
+        }
+        assert_eq!(helps, [help, help]);
+    }
 }
 
 #[test]

@@ -5,9 +5,11 @@
 
 use super::RC_BYTES;
 use super::lines::Lines;
-use ahash::AHashSet;
+use super::run::TextRun;
+use super::text_block::Fresh;
+use ahash::{AHashMap, AHashSet};
 use ringscrape_exposition::{self as exposition, Comment, Dialect};
-use ringscrape_wal::definition::{Block, Family};
+use ringscrape_wal::definition::{Block, Family, next_id};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -48,6 +50,37 @@ pub(super) fn family_bytes(family: &Family) -> usize {
 
 /// HELP, TYPE and UNIT of the families that a block's text declares.
 pub(super) fn declared(dialect: Dialect, lines: &Lines) -> Box<[Family]> {
+    let has_comments = |index: &u32| {
+        let (start, _) = lines.series[*index as usize];
+        lines.text[lines.start(*index)..start as usize].contains(&b'#')
+    };
+    let commented = (0..lines.ends.len() as u32).filter(has_comments);
+    declared_by(dialect, commented.map(|index| lines.prefix(index))).into()
+}
+
+/// Whether a block of `runs` has other metadata for a family than the new lines among them give it.
+/// A block keeps the families of lines that the body no longer has.
+///
+/// Blocks that were sorted by object are left out: they share their families with others, so
+/// copying their lines would not help.
+pub(super) fn are_outdated(dialect: Dialect, runs: &[TextRun], fresh: &Fresh) -> bool {
+    let commented = (0..fresh.len()).filter(|line| fresh.comments(*line).contains(&b'#'));
+    let of_line = |line| declared_by(dialect, [fresh.prefix(line)].into_iter());
+    let new = Vec::from_iter(commented.flat_map(of_line));
+    if new.is_empty() {
+        return false;
+    }
+    let new = AHashMap::from_iter(new.iter().map(|family| (&*family.name, family)));
+    let pass = Some(next_id());
+    runs.iter()
+        .filter(|run| run.block.taken.replace(pass) != pass && run.derived.places.is_empty())
+        .flat_map(|run| &run.derived.blocks)
+        .flat_map(|block| block.all_families())
+        .any(|old| new.get(&*old.name).is_some_and(|new| *new != old))
+}
+
+/// The families in the comments of lines, each given by its text before the value.
+fn declared_by<'a>(dialect: Dialect, prefixes: impl Iterator<Item = &'a [u8]>) -> Vec<Family> {
     let mut families: Vec<Family> = Vec::new();
     let mut family = |name: &str, set: &mut dyn FnMut(&mut Family)| {
         let found = families.iter().rposition(|family| *family.name == *name);
@@ -60,12 +93,8 @@ pub(super) fn declared(dialect: Dialect, lines: &Lines) -> Box<[Family]> {
         });
         set(&mut families[index]);
     };
-    for index in 0..lines.ends.len() as u32 {
-        let (start, _) = lines.series[index as usize];
-        if !lines.text[lines.start(index)..start as usize].contains(&b'#') {
-            continue;
-        }
-        for comment in exposition::comments(dialect, lines.prefix(index)) {
+    for prefix in prefixes {
+        for comment in exposition::comments(dialect, prefix) {
             match comment {
                 Comment::Help(name, help) => family(&name, &mut |f| f.help = (*help).into()),
                 Comment::Type(name, kind) => family(&name, &mut |f| f.kind = kind),
@@ -73,5 +102,5 @@ pub(super) fn declared(dialect: Dialect, lines: &Lines) -> Box<[Family]> {
             }
         }
     }
-    families.into()
+    families
 }

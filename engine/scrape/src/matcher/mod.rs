@@ -22,7 +22,7 @@
 //!
 //! **Change.** New lines form a new block, and the others stay where they are. Once a body's runs
 //! are very short, its record lists the series block by block. Its lines are copied to new blocks
-//! only if the old ones have become tiny or mostly unused (`run`).
+//! only if the old ones have become tiny or mostly unused (`run`), or their metadata is outdated.
 //!
 //! Failures are handled in `body_reader`. See also `staleness`, `limits` and `timestamps`.
 

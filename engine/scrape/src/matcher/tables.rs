@@ -4,7 +4,7 @@
 use super::block_cache::{BlockCache, BlockStore};
 use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
-use super::families::SharedFamilies;
+use super::families::{SharedFamilies, are_outdated};
 use super::hashed::Syntaxes;
 use super::layout::Layout;
 use super::regroup::Regrouping;
@@ -186,7 +186,11 @@ impl Tables {
     ) -> Vec<TextRun> {
         let store = derivation.blocks.store_id();
         let blocks = self.place_fresh((store, dialect), old, fresh, Reuse::Lines);
-        self.join(derivation, old, segments, &blocks)
+        let runs = self.join(derivation, old, segments, &blocks);
+        match old.is_some() && are_outdated(dialect, &runs, fresh) {
+            true => self.rebuilt(derivation, dialect, &runs),
+            false => runs,
+        }
     }
 
     /// Joins the known lines of `segments` with the new ones, which are in `blocks`.

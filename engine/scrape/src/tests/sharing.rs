@@ -80,6 +80,36 @@ fn the_metadata_of_lines_that_differ_between_hosts_is_kept_once_and_freed_with_t
     assert_eq!(h.tables.memory_use().derived_bytes, 0);
 }
 
+#[test]
+fn changed_metadata_replaces_the_old() {
+    let others = String::from_iter((0..10).map(|n| format!("b{{n=\"{n}\"}} 1\n")));
+    let body = |comments| format!("{others}{comments}a{{x=\"1\"}} 1\na{{x=\"2\"}} 1\n");
+    let families = |h: &Harness| {
+        let runs = h.last.iter().flat_map(|last| &last.layout.runs);
+        let mut all = Vec::from_iter(runs.flat_map(|run| run.block.all_families()).cloned());
+        all.dedup();
+        all
+    };
+    let old = "# HELP a Old.\n# TYPE a gauge\n";
+    for new in [
+        "# HELP a New.\n# TYPE a gauge\n",
+        "# HELP a Old.\n# TYPE a counter\n",
+        "# TYPE a gauge\n",
+    ] {
+        for is_away_between in [false, true] {
+            let [mut matched, mut parsed] = [(); 2].map(|()| Harness::new(ScrapeRules::default()));
+            matched.scrape(&body(old));
+            if is_away_between {
+                matched.scrape(&others);
+            }
+            assert!(matched.scrape(&body(new)).stale.is_empty());
+            parsed.scrape(&body(new));
+            assert_eq!(families(&matched), families(&parsed));
+            assert_eq!(families(&matched).len(), 1);
+        }
+    }
+}
+
 /// How many series are stored for four new hosts that each lack another hundredth of `count`.
 fn kept_of_four(h: &mut Harness, count: u64) -> u32 {
     let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());

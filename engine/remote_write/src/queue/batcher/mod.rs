@@ -331,8 +331,11 @@ impl Batcher {
         true
     }
 
-    /// Frees the cache entries of blocks and targets that no longer exist.
+    /// Frees the cache entries of blocks and targets that no longer exist, and outdated ones.
     pub(super) fn sweep(&mut self) {
+        if self.metadata.take_change() {
+            self.deriver.forget_references();
+        }
         self.deriver.sweep();
         self.open.request_mut().sweep();
     }
