@@ -170,25 +170,22 @@ fn large_blocks_of_targets_with_many_labels_come_from_the_dictionary() {
     let names = Vec::from_iter((10..30).map(|n| format!("label_{n}")));
     let series = (0..1_000).map(|n| map(&[("__name__", "a"), ("uid", &random(n).to_string())]));
     let layout = layout(&[whole(&block(&names, &Vec::from_iter(series), &[]))]);
-    let bodies = [0, 8 << 20].map(|bytes_max| {
-        let mut request = OpenRequest::new(Form::v1(Compression::Snappy));
-        Vec::from_iter((0..8).map(|key| {
-            let value = format!("{:020}", random(key));
-            let labels = Vec::from_iter(names.iter().map(|name| (&**name, &*value)));
-            let scrape = scrape(key, &labels, &layout);
-            let options = Options {
-                bytes_max,
-                ..Options::default()
-            };
-            let target = TargetLabels::new(&scrape.target);
-            request.encode(&scrape, &target, 0..1_000, options, |_| Template::default());
-            request.finish(&mut Compressor::new())
-        }))
-    });
-    assert!(
-        bodies[0] == bodies[1],
-        "a limit far above the size changed the way"
-    );
+    let mut request = OpenRequest::new(Form::v1(Compression::Snappy));
+    let options = Options {
+        bytes_max: 8 << 20,
+        ..Options::default()
+    };
+    for key in 1..9 {
+        let value = format!("{:020}", random(key));
+        let labels = Vec::from_iter(names.iter().map(|name| (&**name, &*value)));
+        let scrape = scrape(key, &labels, &layout);
+        let target = TargetLabels::new(&scrape.target);
+        request.encode(&scrape, &target, 0..1_000, options, |_| Template::default());
+        let body = request.finish(&mut Compressor::new());
+        let raw = uncompress(&body, Compression::Snappy);
+        let library = Compressor::new().compress(&raw, Compression::Snappy);
+        assert!(body != library, "request {key} went to the library");
+    }
 }
 
 /// The scrape of a host, for a target with these labels.
