@@ -1,15 +1,17 @@
 //! Scrapes targets that misbehave, and checks that each is down with a reason and harms no other.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
+use std::time::Duration;
 
 use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Fault, Page};
-use ringscrape_tests::recorder::{Recorder, Sample};
+use ringscrape_tests::recorder::{Answer, Recorder, Sample};
 use ringscrape_tests::wait;
 use serde_json::Value;
 
-use crate::{LIMIT, ringscrape, start_between, subject};
+use crate::{LIMIT, one_job, ringscrape, start_between, subject};
 
 /// The limit on the engine's resident memory while it scrapes hostile targets.
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
@@ -246,4 +248,32 @@ fn a_target_that_recovers_is_up_again_with_no_error() {
     IS_UP.store(true, Ordering::SeqCst);
     let up = wait::until("it is up", LIMIT, state, || target().and_then(health("up")));
     assert_eq!(up["lastError"], "");
+}
+
+#[test]
+fn a_response_that_came_in_time_counts_after_a_pause_of_the_process() {
+    let Some(engine) = ringscrape() else { return };
+    let (is_asked, gate) = (Arc::new(AtomicBool::new(false)), Arc::new(RwLock::new(())));
+    let (shared, closed) = ((is_asked.clone(), gate.clone()), gate.write().unwrap());
+    let exporter = Exporter::start(move |scrape| {
+        shared.0.store(true, Ordering::Relaxed);
+        let _open = shared.1.read();
+        Page::text(format!("x {}\n", scrape.number))
+    });
+    let recorder = Recorder::scripted(|_| Answer::status(204));
+    let config = one_job(&recorder.url("w"), exporter.address())
+        .replace("1s, scrape_timeout: 900ms", "5s, scrape_timeout: 5s");
+    let mut running = Running::start_temp(engine, &config, &[]).ready();
+    wait::until("the target is scraped", LIMIT, String::new, || {
+        is_asked.load(Ordering::Relaxed).then_some(())
+    });
+    running.process.signal(libc::SIGSTOP);
+    drop(closed);
+    std::thread::sleep(Duration::from_secs(6));
+    running.process.signal(libc::SIGCONT);
+    let first = wait::until("a sample arrives", LIMIT, String::new, || {
+        let value = |sample: &Sample| (sample.name() == "x").then(|| sample.value());
+        recorder.with("w", |samples| samples.iter().find_map(value))
+    });
+    assert_eq!(first, 1.0);
 }

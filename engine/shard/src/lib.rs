@@ -34,6 +34,7 @@ mod handovers;
 mod lifecycle;
 pub mod schedule;
 mod targets;
+mod timeouts;
 
 // Scraping.
 pub mod access;
@@ -318,6 +319,7 @@ impl Shard {
                 .fetcher
                 .poll(now, &mut self.scrapes)
                 .map_err(|error| format!("waiting for sockets failed: {error}"))?;
+            self.scrapes.time_out(&mut self.fetcher, more);
             if self.fetcher.in_flight() < in_flight {
                 self.tick_ms = TICK_MS;
             }

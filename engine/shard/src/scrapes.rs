@@ -25,6 +25,7 @@ use ringscrape_scrape::{BodyReader, Failure, Outcome, Report, ScrapeError, end_o
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Scrape;
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::rc::Rc;
 use tokio::sync::mpsc;
@@ -52,6 +53,8 @@ pub(super) struct Scrapes {
     /// the targets. 0 turns the check off.
     standstill_ms: u64,
     due: Vec<Due>,
+    /// The targets whose fetch is past its timeout, and when that was noticed. See `timeouts`.
+    pub(super) overdue: VecDeque<(usize, u64)>,
     /// Whether the next group of scrapes begins with its largest.
     is_descending: bool,
     pub(super) now: Now,
@@ -85,19 +88,20 @@ impl Scrapes {
             is_paused: false,
             standstill_ms,
             due: Vec::new(),
+            overdue: VecDeque::new(),
             is_descending: false,
             now,
         }
     }
 
-    /// Handles the expired timers: starts scrapes, times them out and drops finished targets.
+    /// Handles the expired timers: starts scrapes, notes overdue ones and drops finished targets.
     pub(super) fn advance(&mut self, fetcher: &mut Fetcher, now: Now) {
         self.now = now;
         self.poll_lookups(fetcher);
         let mut due = std::mem::take(&mut self.due);
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
         // Targets of one program have about as many series. Next to each other they find their
-        // lines in the CPU's cache, and compress better. Timeouts and leaving targets go first.
+        // lines in the CPU's cache, and compress better. Leaving targets go first.
         // The direction alternates, because a request spans the end of one group and the next.
         let direction = if self.is_descending { -1 } else { 1 };
         self.is_descending ^= due.len() > 1;
@@ -125,11 +129,7 @@ impl Scrapes {
                     waits_for: Some(phase),
                     ..
                 }) => self.finish(index, Err(FetchError::Timeout(phase))),
-                Some(_) => {
-                    fetcher.timeout(due.id, self);
-                    // Record the timeout even if the fetcher has no request for this scrape.
-                    self.finish(index, Err(FetchError::Timeout(Phase::Wait)));
-                }
+                Some(_) => (self.overdue).push_back((index, now.monotonic_ns / 1_000_000)),
                 None => match entry.lifecycle {
                     Lifecycle::Assigned | Lifecycle::Ending { .. } => self.begin(fetcher, index),
                     Lifecycle::Leaving { .. } => self.leave(index),

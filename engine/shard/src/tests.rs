@@ -68,6 +68,7 @@ impl Shard {
             monotonic_ns: self.start.monotonic_ns + ahead_ns as u64 + 2_000_000,
         };
         self.scrapes.advance(&mut self.fetcher, now);
+        self.scrapes.time_out(&mut self.fetcher, false);
         while self.scrapes.hand_over_some() {}
     }
 
