@@ -472,12 +472,14 @@ impl<D: Driver> Fetcher<D> {
     }
 }
 
-/// Whether the error suggests that the server had closed the connection.
+/// Whether the error suggests that the server had closed the connection, or no longer answered its
+/// keep-alive probes.
 fn is_lost(error: &FetchError) -> bool {
     match error {
-        FetchError::Connection { errno, .. } => {
-            matches!(*errno, libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED)
-        }
+        FetchError::Connection { errno, .. } => matches!(
+            *errno,
+            libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED | libc::ETIMEDOUT
+        ),
         FetchError::Response { error, .. } => *error == ResponseError::NoResponse,
         _ => false,
     }

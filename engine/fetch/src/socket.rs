@@ -3,10 +3,15 @@
 use super::driver::OpenError;
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recv, recvmsg, setsockopt, sockopt};
-use socket2::{SockAddr, Socket, Type};
+use socket2::{SockAddr, Socket, TcpKeepalive, Type};
 use std::io::{self, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::time::Duration;
+
+/// An idle connection is probed after this long. A NAT or firewall would forget it within a few
+/// minutes, and the next scrape would time out. Usual scrape intervals are shorter.
+const KEEP_ALIVE: Duration = Duration::from_secs(75);
 
 /// A buffer for one timestamp control message, aligned for `cmsghdr`.
 #[repr(align(8))]
@@ -18,6 +23,7 @@ pub(super) fn open(address: &SockAddr, flags: libc::c_int) -> io::Result<Socket>
     let socket = Socket::new(address.domain(), kind, None)?;
     if !address.is_unix() {
         socket.set_tcp_nodelay(true)?;
+        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
     }
     setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
     Ok(socket)
@@ -65,4 +71,18 @@ pub(super) fn errno(error: &io::Error) -> i32 {
 
 pub(super) fn socket_error(error: io::Error) -> OpenError {
     OpenError::Socket(errno(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::sys::socket::getsockopt;
+    use std::net::SocketAddr;
+
+    #[test]
+    fn an_idle_connection_is_probed_within_two_minutes() {
+        let socket = open(&SocketAddr::from(([127, 0, 0, 1], 9)).into(), 0).unwrap();
+        assert!(socket.keepalive().unwrap());
+        assert!((61..120).contains(&getsockopt(&socket, sockopt::TcpKeepIdle).unwrap()));
+    }
 }
