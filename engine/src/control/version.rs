@@ -214,7 +214,8 @@ impl Version {
             .into(),
         });
         self.reported = counts;
-        let changes_all = self.forced != forced;
+        // Another count in the message is not worth sending all assignments again.
+        let changes_all = self.forced.is_some() != forced.is_some();
         self.changes_all |= changes_all;
         self.forced = forced;
         (!changes_all).then_some(changes.keys)

@@ -246,6 +246,15 @@ fn a_rule_that_brings_a_job_below_its_target_limit_ends_the_failures() {
 }
 
 #[test]
+fn a_job_above_its_target_limit_sends_only_the_targets_that_change() {
+    let (mut jobs, job) = (Jobs::new(2), configured("j", None));
+    jobs.apply(&[with_settings(&job, "target_limit: 2")], 0, 0);
+    jobs.update(found("j", 3), 1);
+    let (added, _) = sent(jobs.update(found("j", 4), 2));
+    assert_eq!(added, [("j".to_owned(), true)]);
+}
+
+#[test]
 fn yielded_targets_do_not_count_towards_the_target_limit() {
     const MONITOR: &str = "podMonitor/n/m/0";
     let job = with_settings(&configured("j", None), "target_limit: 2");
