@@ -67,6 +67,8 @@ pub(crate) enum Scope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ArrivalTest {
     pub(crate) scope: Scope,
+    /// Whether the series is the scrape's own `up`.
+    pub(crate) is_up: bool,
     /// If this is the second test, the target of the first, which was refused.
     pub(crate) refused: Option<u64>,
 }

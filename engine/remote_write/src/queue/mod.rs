@@ -169,7 +169,7 @@ impl ShardQueue {
         let due_ms = [
             sender.end_poll(now, out),
             // A batch whose deadline has passed needs no timer: it is waiting for a response or for
-            // the end of a pause, and both wake the shard.
+            // the end of a pause, and is polled again after either.
             (batcher.deadline_ms(now)).filter(|at_ms| *at_ms > now.monotonic_ms),
             (filled == Filled::Pending).then_some(now.monotonic_ms + PENDING_MS),
         ];

@@ -9,12 +9,15 @@ use crate::{SendResult, ShardQueue};
 
 const SCRAPES: usize = 12;
 
-/// A target whose third series is `up`, if it has one.
+/// A target with four series. If it `has_up`, the third is its own, and the first a federated one.
 fn target(key: u64, has_up: bool) -> Source {
-    let names = ["m0", "m1", if has_up { "up" } else { "m2" }, "m3"];
-    let series = names.map(|name| map(&[("__name__", name)]));
+    let series = (0..4).map(|index| match (has_up, index) {
+        (true, 0 | 2) => map(&[("__name__", "up"), ("n", &index.to_string())]),
+        (true, 3) => map(&[("__name__", "scrape_duration_seconds"), ("n", "3")]),
+        _ => map(&[("__name__", "m"), ("n", &index.to_string())]),
+    });
     Source {
-        block: block(&["target".to_owned()], &series, &[]),
+        block: block(&["target".to_owned()], &Vec::from_iter(series), &[]),
         ..source(key, 0)
     }
 }
@@ -107,14 +110,14 @@ fn what_had_arrived_counts_as_resent_after_few_requests() {
 fn a_series_that_is_always_refused_takes_no_others_along() {
     for case @ (targets, has_up, doubt) in cases() {
         for text in ["out of order sample", "out of bounds"] {
-            for name in ["m0", "m1", "m3"] {
+            for (index, bad_targets) in [("0", 1), ("1", 1), ("3", 1), ("0", targets)] {
                 let mut one = Case::new(targets, has_up, doubt, false);
                 let is_bad = |series: &TimeSeries| {
-                    (&*series.labels[0].1, &*series.labels[1].1) == (name, "t0")
+                    series.labels[1].1 == index && series.labels[2].1 < format!("t{bad_targets}")
                 };
                 let (_, stored) = one.run(|series| is_bad(series).then_some(text));
-                let valid = SCRAPES * (4 * targets as usize - 1);
-                assert_eq!(stored, valid, "{case:?} {text} {name}");
+                let valid = SCRAPES * (4 * targets - bad_targets) as usize;
+                assert_eq!(stored, valid, "{case:?} {text} {index} {bad_targets}");
             }
         }
     }

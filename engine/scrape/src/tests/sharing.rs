@@ -106,6 +106,13 @@ fn changed_metadata_replaces_the_old() {
             parsed.scrape(&body(new));
             assert_eq!(families(&matched), families(&parsed));
             assert_eq!(families(&matched).len(), 1);
+            // Another host has the old version, and finds the blocks of the new one.
+            let _first = std::mem::replace(&mut matched.state, host(2));
+            matched.scrape(&body(old));
+            assert_eq!(
+                Vec::from_iter(families(&matched).iter().map(|it| &*it.help)),
+                ["Old."]
+            );
         }
     }
 }

@@ -19,8 +19,9 @@ use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The encoded label `__name__="up"`.
+/// The encoded names of the first two series that a scrape adds.
 const NAME_UP: &[u8] = b"\x0a\x08__name__\x12\x02up";
+const NAME_AFTER_UP: &[u8] = b"\x0a\x08__name__\x12\x17scrape_duration_seconds";
 
 /// A series that could be sent as a test.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +31,7 @@ struct Candidate {
     target: u64,
     /// The hash of its labels.
     hash: u64,
+    /// Whether it is the scrape's own `up`.
     is_up: bool,
 }
 
@@ -45,9 +47,9 @@ impl Sender {
         if payload.may_have_arrived
             && !is_too_old(result)
             && !payload.slices.iter().any(is_from_earlier_run)
-            && let Some(index) = best_of(&superseded_series(payload))
+            && let Some(series) = first_choice(&superseded_series(payload))
         {
-            return self.send_test(sequence, index, Scope::Request, None);
+            return self.send_test(sequence, series, Scope::Request, None);
         }
         let later = batch.latest_sent_behind();
         let may_be_stored = |slice: &&RecordSlice| {
@@ -82,9 +84,11 @@ impl Sender {
     /// Handles the refusal of samples of one record, which the receiver may have already.
     fn record_refused(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let payload = &self.lane.window.get(sequence).payloads[0];
-        if payload.series > 1 && !payload.has_passed_test {
-            let index = best_of(&all_series(payload)).unwrap_or(0);
-            self.send_test(sequence, index, Scope::Record, None);
+        if payload.series > 1
+            && !payload.has_passed_test
+            && let Some(series) = first_choice(&all_series(payload))
+        {
+            self.send_test(sequence, series, Scope::Record, None);
         } else if payload.series > 1 && self.lane.budget.can_spare(splits_to_single(payload)) {
             // Part of a newer record may have arrived, in which case this search finds nothing. So
             // it leaves credit for others.
@@ -94,14 +98,19 @@ impl Sender {
         }
     }
 
-    /// Puts series `index` of the first payload in front of the others, as a test.
-    fn send_test(&mut self, sequence: u64, index: u32, scope: Scope, refused: Option<u64>) {
+    /// Puts a series of the first payload in front of the others, as a test.
+    fn send_test(&mut self, sequence: u64, series: Candidate, scope: Scope, refused: Option<u64>) {
+        let Candidate { index, is_up, .. } = series;
         let payload = self.take_payload(sequence);
-        let [mut series, rest] = payload.split(&mut self.compressor, |at, _| at == index);
-        if let Some(series) = &mut series {
-            series.test = Some(ArrivalTest { scope, refused });
+        let [mut test, rest] = payload.split(&mut self.compressor, |at, _| at == index);
+        if let Some(test) = &mut test {
+            test.test = Some(ArrivalTest {
+                scope,
+                is_up,
+                refused,
+            });
         }
-        self.put_parts(sequence, [series, rest]);
+        self.put_parts(sequence, [test, rest]);
     }
 
     /// Notes that the receiver has accepted a test, whose other series are now the first payload.
@@ -119,8 +128,8 @@ impl Sender {
     fn test_refused(&mut self, sequence: u64, test: ArrivalTest, result: &SendResult, now: Now) {
         let payloads = &self.lane.window.get(sequence).payloads;
         let (target, has_rest) = (payloads[0].slices[0].target, payloads.len() > 1);
-        let labels = payloads[0].first_labels();
-        let is_believed = test.refused.is_some() || is_up(&labels);
+        let tested = xxh3_64(&payloads[0].first_labels());
+        let is_believed = test.is_up || test.refused.is_some();
         self.drop_resent(sequence, result, now);
         if !has_rest {
             return;
@@ -128,9 +137,10 @@ impl Sender {
         let rest = &self.lane.window.get(sequence).payloads[0];
         match (test.scope, test.refused) {
             (Scope::Record, _) if is_believed => self.drop_resent(sequence, result, now),
-            (Scope::Record, _) if rest.series == 1 => {}
             (Scope::Record, _) => {
-                self.send_test(sequence, rest.series - 1, Scope::Record, Some(target));
+                if let [_, .., last] = all_series(rest)[..] {
+                    self.send_test(sequence, last, Scope::Record, Some(target));
+                }
             }
             _ if is_too_old(result) => self.refused(sequence, DropCause::OutOfOrder, result, now),
             (_, Some(first)) if first != target => self.drop_resent(sequence, result, now),
@@ -139,10 +149,10 @@ impl Sender {
                 let is_own = |series: &Candidate| series.target == target;
                 let (own, others): (Vec<_>, Vec<_>) =
                     superseded_series(rest).into_iter().partition(is_own);
-                let tested = xxh3_64(&labels);
                 let own = (own.iter()).rfind(|series| !is_believed && series.hash != tested);
-                match best_of(&others).or(own.map(|series| series.index)) {
-                    Some(index) => self.send_test(sequence, index, Scope::Request, Some(target)),
+                // Targets of one program begin with the same series, so the last is taken.
+                match up_among(&others).or(others.last().or(own).copied()) {
+                    Some(series) => self.send_test(sequence, series, Scope::Request, Some(target)),
                     None if is_believed => self.drop_older_records(sequence, target),
                     None => self.halve_records(sequence),
                 }
@@ -203,25 +213,34 @@ fn is_too_old(result: &SendResult) -> bool {
     matches!(result, SendResult::Status { reason, .. } if is_about_age(reason))
 }
 
-fn is_up(labels: &[u8]) -> bool {
-    labels.windows(NAME_UP.len()).any(|bytes| bytes == NAME_UP)
+fn has_label(labels: &[u8], label: &[u8]) -> bool {
+    labels.windows(label.len()).any(|bytes| bytes == label)
 }
 
-/// The index of the best series for a test. `up` has the scrape's time and belongs to one target
-/// whatever that exposes, so it is the least likely to be out of order itself.
-fn best_of(candidates: &[Candidate]) -> Option<u32> {
-    let up = candidates.iter().find(|series| series.is_up);
-    up.or(candidates.first()).map(|series| series.index)
+/// A scrape's own `up` has the scrape's time and belongs to one target whatever that exposes, so it
+/// is the least likely series to be out of order itself.
+fn up_among(candidates: &[Candidate]) -> Option<Candidate> {
+    candidates.iter().find(|series| series.is_up).copied()
+}
+
+/// The series for a first test.
+fn first_choice(candidates: &[Candidate]) -> Option<Candidate> {
+    up_among(candidates).or(candidates.first().copied())
 }
 
 fn all_series(payload: &Payload) -> Vec<Candidate> {
-    let mut all = Vec::new();
+    let (mut all, mut follows_up) = (Vec::<Candidate>::new(), false);
     each_labels(payload, |target, labels| {
+        // This tells a scrape's own `up` from a federated one.
+        if let Some(last) = all.last_mut() {
+            last.is_up = follows_up && has_label(labels, NAME_AFTER_UP);
+        }
+        follows_up = has_label(labels, NAME_UP);
         all.push(Candidate {
             index: all.len() as u32,
             target,
             hash: xxh3_64(labels),
-            is_up: is_up(labels),
+            is_up: false,
         });
     });
     all
@@ -231,24 +250,18 @@ fn all_series(payload: &Payload) -> Vec<Candidate> {
 /// that has stored the payload refuses each of them.
 fn superseded_series(payload: &Payload) -> Vec<Candidate> {
     let of_slice = |slice: &RecordSlice| std::iter::repeat_n(slice.position, slice.series as usize);
-    let mut records = (0..).zip(payload.slices.iter().flat_map(of_slice));
-    // The index and record of a series' first sample, until a later record has it too.
-    let mut firsts: AHashMap<(u64, u64), Option<(u32, Position)>> = AHashMap::new();
-    let mut found = Vec::new();
-    each_labels(payload, |target, labels| {
-        let Some((index, record)) = records.next() else {
-            return;
-        };
-        let hash = xxh3_64(labels);
-        let first = (firsts.entry((target, hash))).or_insert(Some((index, record)));
-        if let Some((index, _)) = first.take_if(|(_, first)| *first < record) {
-            found.push(Candidate {
-                index,
-                target,
-                hash,
-                is_up: is_up(labels),
-            });
-        }
-    });
-    found
+    let records = payload.slices.iter().flat_map(of_slice);
+    // A series' first sample and its record, until a later record has the series too.
+    let mut firsts: AHashMap<(u64, u64), Option<(Candidate, Position)>> = AHashMap::new();
+    let superseded = |(series, record): (Candidate, Position)| {
+        let first = firsts.entry((series.target, series.hash));
+        let first = first.or_insert(Some((series, record)));
+        Some(first.take_if(|(_, first)| *first < record)?.0)
+    };
+    Vec::from_iter(
+        all_series(payload)
+            .into_iter()
+            .zip(records)
+            .filter_map(superseded),
+    )
 }
