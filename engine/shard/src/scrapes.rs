@@ -19,7 +19,7 @@ use crate::recent::{BodyStart, ErrorBodies};
 use crate::schedule::{Due, Wheel};
 use crate::status::Health;
 use ringscrape_exposition::Dialect;
-use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now, Phase};
+use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now};
 use ringscrape_scrape::matcher::Tables;
 use ringscrape_scrape::{BodyReader, Failure, Outcome, Report, ScrapeError, end_of_run};
 use ringscrape_wal::log::ShardLog;
