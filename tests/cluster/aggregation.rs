@@ -212,8 +212,17 @@ fn targets_move_to_and_from_a_node_of_the_last_release() {
         node::wait_shared(&nodes[..=index], TARGETS);
         go_on(&exporter, 4);
     }
-    let used = nodes[1].metric("ringscrape_handover_targets_total", &["result=\"used\""]);
-    assert_eq!(used, nodes[1].targets() as f64);
+    // Rebalancing may be moving a target just now, whose handover counts at its first scrape.
+    let counts = || {
+        let handovers = |result| nodes[1].metric("ringscrape_handover_targets_total", &[result]);
+        let kept = handovers("result=\"used\"") - handovers("result=\"sent\"");
+        (kept, nodes[1].targets() as f64)
+    };
+    let state = || format!("{:?}", counts());
+    wait::until("each target came with a handover", LIMIT, state, || {
+        let (kept, targets) = counts();
+        (kept == targets).then_some(())
+    });
     nodes[1].stop();
     node::wait_shared(&nodes[..1], TARGETS);
     go_on(&exporter, 6);
