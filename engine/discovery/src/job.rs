@@ -36,6 +36,39 @@ pub struct JobUpdate {
     pub complete: bool,
 }
 
+/// Whether two versions of a job's settings have the same static targets and discovery entries.
+pub fn has_same_sources(a: &ScrapeConfig, b: &ScrapeConfig) -> bool {
+    std::ptr::eq(a, b)
+        || (a.file_sd_configs == b.file_sd_configs
+            && a.http_sd_configs == b.http_sd_configs
+            && a.sd_configs == b.sd_configs
+            && a.static_configs == b.static_configs)
+}
+
+/// The channel to which the jobs send their updates.
+#[derive(Debug, Clone)]
+pub(crate) enum Updates {
+    Plain(mpsc::Sender<JobUpdate>),
+    WithSettings(mpsc::Sender<(JobUpdate, Arc<ScrapeConfig>)>),
+}
+
+impl Updates {
+    fn is_full(&self) -> bool {
+        match self {
+            Self::Plain(sender) => sender.capacity() == 0,
+            Self::WithSettings(sender) => sender.capacity() == 0,
+        }
+    }
+
+    /// Returns whether the receiver still exists.
+    async fn send(&self, update: JobUpdate, config: Arc<ScrapeConfig>) -> bool {
+        match self {
+            Self::Plain(sender) => sender.send(update).await.is_ok(),
+            Self::WithSettings(sender) => sender.send((update, config)).await.is_ok(),
+        }
+    }
+}
+
 /// A job for which discovery is running.
 #[derive(Debug)]
 pub(crate) struct Job {
@@ -46,8 +79,9 @@ pub(crate) struct Job {
 }
 
 /// The static target groups and discovery sources whose targets are merged into a job's updates.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct Inputs {
+    config: Arc<ScrapeConfig>,
     /// Incremented whenever the job's sources or static groups change.
     generation: u64,
     hold: Duration,
@@ -59,14 +93,20 @@ impl Job {
     pub(crate) fn start(
         config: &Arc<ScrapeConfig>,
         cells: Vec<Arc<SourceCell>>,
-        updates: mpsc::Sender<JobUpdate>,
+        updates: Updates,
         counters: Arc<Counters>,
     ) -> Self {
         let subscriber = Arc::new(Subscriber {
             job_name: config.job_name.clone(),
             ..Subscriber::default()
         });
-        let (inputs, receiver) = watch::channel(Inputs::default());
+        let (inputs, receiver) = watch::channel(Inputs {
+            config: config.clone(),
+            generation: 0,
+            hold: HOLD,
+            statics: Vec::new(),
+            cells: Vec::new(),
+        });
         let collector = Collector {
             job: subscriber.clone(),
             inputs: receiver,
@@ -90,14 +130,9 @@ impl Job {
         for cell in &cells {
             cell.subscribe(&self.subscriber);
         }
-        let (former, statics) = (self.inputs.borrow().clone(), static_groups(config));
-        let has_same_cells = former
-            .cells
-            .iter()
-            .map(Arc::as_ptr)
-            .eq(cells.iter().map(Arc::as_ptr));
-        if former.generation > 0 && has_same_cells && former.statics == statics {
-            return;
+        let former = self.inputs.borrow().clone();
+        if former.generation > 0 && has_same_sources(&former.config, config) {
+            return (self.inputs).send_modify(|inputs| inputs.config = config.clone());
         }
         for cell in &former.cells {
             if !cells.iter().any(|kept| Arc::ptr_eq(kept, cell)) {
@@ -110,9 +145,10 @@ impl Job {
             HOLD_REGISTERED
         };
         self.inputs.send_replace(Inputs {
+            config: config.clone(),
             generation: former.generation + 1,
             hold,
-            statics,
+            statics: static_groups(config),
             cells,
         });
         self.subscriber.wake.notify_one();
@@ -150,14 +186,15 @@ fn static_groups(config: &ScrapeConfig) -> Vec<Arc<TargetGroup>> {
 struct Collector {
     job: Arc<Subscriber>,
     inputs: watch::Receiver<Inputs>,
-    updates: mpsc::Sender<JobUpdate>,
+    updates: Updates,
     counters: Arc<Counters>,
 }
 
 impl Collector {
-    /// Sends an update whenever the job's groups change. Ends when the receiver is dropped.
+    /// Sends an update whenever the job's groups or sources change. Ends when the receiver is
+    /// dropped.
     async fn run(mut self) {
-        let mut sent = None::<JobUpdate>;
+        let mut sent = None::<(u64, JobUpdate)>;
         let mut generation = 1;
         // The sources that the job had before a reload. An update is only held back for sources
         // that are not among them.
@@ -192,21 +229,21 @@ impl Collector {
             }
             hold_until = None;
             former = inputs.cells;
-            if sent.as_ref() == Some(&update) {
+            if (sent.as_ref()).is_some_and(|(of, sent)| *of == generation && *sent == update) {
                 continue;
             }
             self.job
                 .targets
                 .store(count_targets(&update.groups) as u64, Relaxed);
             self.job.updated_ms.store(clock::now_ms() as u64, Relaxed);
-            if self.updates.capacity() == 0 {
+            if self.updates.is_full() {
                 self.counters.delayed.fetch_add(1, Relaxed);
             }
-            if self.updates.send(update.clone()).await.is_err() {
+            if !self.updates.send(update.clone(), inputs.config).await {
                 return;
             }
             self.counters.updates.fetch_add(1, Relaxed);
-            sent = Some(update);
+            sent = Some((generation, update));
             tokio::time::sleep(UPDATE_PAUSE).await;
         }
     }

@@ -32,6 +32,8 @@ mod watch;
 
 pub use cell::{SourceStatus, State};
 pub use job::JobUpdate;
+#[doc(hidden)]
+pub use job::has_same_sources;
 pub use kind::{reference, register};
 pub use manager::Discovery;
 pub use metrics::Counters;

@@ -2,7 +2,7 @@
 //! distinct `*_sd_configs` entry.
 
 use crate::cell::SourceCell;
-use crate::job::{Job, JobUpdate};
+use crate::job::{Job, JobUpdate, Updates};
 use crate::metrics::Counters;
 use crate::source::{Environment, Source};
 use crate::status::Status;
@@ -87,7 +87,7 @@ pub struct Discovery {
     jobs: BTreeMap<String, Job>,
     /// The running sources. The task is `None` only while a change is being applied.
     sources: HashMap<Entry, (Arc<SourceCell>, Option<AbortOnDrop>)>,
-    updates: mpsc::Sender<JobUpdate>,
+    updates: Updates,
     counters: Arc<Counters>,
     files: file::FileContext,
     environment: Environment,
@@ -101,6 +101,17 @@ impl Discovery {
     /// source has answered. Later ones are limited to four a second. If the channel is full, a job
     /// waits, and merges later changes into its next update.
     pub fn new(updates: mpsc::Sender<JobUpdate>) -> Self {
+        Self::sending_to(Updates::Plain(updates))
+    }
+
+    /// Like [`Discovery::new`], but each update comes with the settings whose sources found its
+    /// groups. After a reload those can be earlier settings.
+    #[doc(hidden)]
+    pub fn with_settings(updates: mpsc::Sender<(JobUpdate, Arc<ScrapeConfig>)>) -> Self {
+        Self::sending_to(Updates::WithSettings(updates))
+    }
+
+    fn sending_to(updates: Updates) -> Self {
         let counters = Arc::<Counters>::default();
         Self {
             jobs: BTreeMap::new(),

@@ -314,3 +314,22 @@ async fn services_are_asked_and_bad_answers_keep_the_targets() {
     *answer.lock().unwrap() = response("200 OK", "application/json; charset=utf-8", "[]");
     updates.until(&[]).await;
 }
+
+#[tokio::test]
+async fn other_sources_are_reported_even_if_they_find_the_same() {
+    let job = |more: &str| {
+        let text = format!("{{job_name: a, static_configs: [{{targets: ['h:1']}}], {more}}}");
+        config(&format!("scrape_configs: [{text}]")).scrape_configs
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().display();
+    let (sender, mut updates) = mpsc::channel(1);
+    let mut discovery = Discovery::with_settings(sender);
+    let with_file = format!("file_sd_configs: [{{files: ['{path}/*.json']}}]");
+    for jobs in [job(""), job(&with_file)] {
+        discovery.apply(&jobs);
+        let update = tokio::time::timeout(Duration::from_secs(60), updates.recv()).await;
+        let (update, settings) = update.unwrap().unwrap();
+        assert_eq!((shown(&update), &settings), (vec!["h:1"], &jobs[0]));
+    }
+}

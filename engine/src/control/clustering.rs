@@ -30,11 +30,12 @@ mod tests;
 mod unclaimed;
 mod upgrade;
 
+use super::discovered::Update;
 use super::jobs::{Change, Jobs};
 use super::shards::{ForCluster, Shards};
 use crate::api::{Query, Readiness};
 use crate::config::Endpoint;
-use crate::discovery::{Discovery, JobUpdate};
+use crate::discovery::Discovery;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
 use adopted::Adopted;
@@ -372,14 +373,14 @@ impl Clustering {
 
     /// Returns a discovery update that may be applied now. An update that removes most of a job's
     /// targets is held back until the peers confirm it.
-    pub(super) fn admit(&mut self, update: JobUpdate, jobs: &Jobs) -> Option<JobUpdate> {
+    pub(super) fn admit(&mut self, update: Update, jobs: &Jobs) -> Option<Update> {
         let has_cluster = !self.timeline.view_at(clock::now_ms()).members().is_empty();
         let job = jobs.found_for(&update).filter(|_| has_cluster);
         self.fitness.admit(update, job.map(|job| job.discovered))
     }
 
     /// The discovery updates that the peers have confirmed since the last call.
-    pub(super) fn take_confirmed(&mut self) -> Vec<JobUpdate> {
+    pub(super) fn take_confirmed(&mut self) -> Vec<Update> {
         self.fitness.take_confirmed()
     }
 

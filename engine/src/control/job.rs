@@ -4,6 +4,7 @@
 mod assigning;
 mod sent;
 
+use super::discovered::{Origin, Update};
 use super::loopback::LoopbackWarning;
 use super::version::{Basis, Version};
 use crate::config::ScrapeConfig;
@@ -38,13 +39,16 @@ pub(super) struct Job {
     pub(super) name: String,
     pub(super) id: JobId,
     pub(super) groups: Vec<Arc<TargetGroup>>,
+    origin: Origin,
     /// Whether every discovery source of the job has answered at least once.
     is_complete: bool,
     /// Whether the shards have also been sent this node's part of those answers.
     pub(super) has_answered: bool,
     /// Versions of the job's settings, oldest first and never empty. The last is the configured
-    /// one; older ones stay in use until the cluster switches over.
+    /// one, unless that is `awaited`; older ones stay in use until the cluster switches over.
     pub(super) versions: Vec<Version>,
+    /// Settings with other sources and other rules, which wait for the answer of those sources.
+    awaited: Option<Version>,
     pub(super) is_removed: bool,
     pub(super) sent: Sent,
     unchecked: Unchecked,
@@ -87,9 +91,11 @@ impl Job {
             id: JobId::new(&name),
             name,
             groups: Vec::new(),
+            origin: Origin::default(),
             is_complete: false,
             has_answered: false,
             versions: vec![version],
+            awaited: None,
             is_removed: false,
             sent: Sent::default(),
             unchecked: Unchecked::default(),
@@ -103,8 +109,27 @@ impl Job {
         }
     }
 
+    pub(super) fn awaited(&self) -> Option<&Version> {
+        self.awaited.as_ref()
+    }
+
+    /// Makes the next settings apply at once to the present groups, whatever their sources.
+    pub(super) fn forget_origin(&mut self) {
+        self.origin = Origin::default();
+    }
+
+    /// Applies the awaited settings to the present groups.
+    pub(super) fn stop_waiting(&mut self, now_ms: i64) {
+        self.forget_origin();
+        if let Some(mut awaited) = self.awaited.take() {
+            awaited.since_ms = now_ms;
+            self.make_newest(awaited, None);
+            self.build(Relabelled::default());
+        }
+    }
+
     pub(super) fn is_configured_as(&self, wanted: &Configured) -> bool {
-        let newest = self.versions.last();
+        let newest = self.awaited().or(self.versions.last());
         !self.is_removed
             && newest.is_some_and(|newest| Arc::ptr_eq(&newest.config, &wanted.config))
             && Arc::ptr_eq(&self.route, &wanted.route)
@@ -148,6 +173,7 @@ impl Job {
     }
 
     pub(super) fn set_removed(&mut self, is_removed: bool) {
+        self.awaited.take_if(|_| is_removed);
         if std::mem::replace(&mut self.is_removed, is_removed) != is_removed {
             self.check_all();
         }
@@ -178,21 +204,40 @@ impl Job {
         let is_known = self.versions.iter().any(|one| one.found.holds_for(config));
         let newest = self.versions.last()?;
         let found = newest.found.clone();
-        (!is_known && !self.groups.is_empty()).then(|| Basis::new(found, config.clone(), identity))
+        let is_needed = !is_known && !self.groups.is_empty() && !self.must_await(config);
+        is_needed.then(|| Basis::new(found, config.clone(), identity))
     }
 
-    /// Makes `fresh` the newest version of the job's settings. It starts from the `upcoming`
-    /// targets if they were relabelled for it, and else from those of an earlier version.
+    /// Whether `config` has rules that were not written for the present groups.
+    pub(super) fn must_await(&self, config: &ScrapeConfig) -> bool {
+        let in_force = self.versions.last().filter(|_| !self.is_removed);
+        let is_foreign = |one: &Version| !self.origin.suits(config, &one.config);
+        !self.groups.is_empty() && in_force.is_some_and(is_foreign)
+    }
+
+    /// Makes `fresh` the newest version of the job's settings, now or when its sources answer. It
+    /// starts from the `upcoming` targets if they were relabelled for it, and else from those of an
+    /// earlier version.
     pub(super) fn take(&mut self, mut fresh: Version, upcoming: Option<TargetSet>) {
         let upcoming = upcoming.filter(|found| found.holds_for(&fresh.config));
-        let same = |version: &Version| version.hash == fresh.hash;
-        let Some(index) = self.versions.iter().position(same) else {
+        let must_await = self.must_await(&fresh.config);
+        if must_await || self.versions.iter().all(|one| one.hash != fresh.hash) {
             let mut known = self.versions.iter().rev().map(|version| &version.found);
             let newest = known.clone().next();
-            let known = known
-                .find(|found| found.holds_for(&fresh.config))
-                .or(newest);
-            fresh.replace_found(upcoming.or_else(|| known.cloned()).unwrap_or_default());
+            let known = known.find(|found| found.holds_for(&fresh.config));
+            let found = upcoming.as_ref().or(known).or(newest);
+            fresh.replace_found(found.cloned().unwrap_or_default());
+        }
+        self.awaited = None;
+        match must_await {
+            true => self.awaited = Some(fresh),
+            false => self.make_newest(fresh, upcoming),
+        }
+    }
+
+    fn make_newest(&mut self, fresh: Version, upcoming: Option<TargetSet>) {
+        let same = |version: &Version| version.hash == fresh.hash;
+        let Some(index) = self.versions.iter().position(same) else {
             self.versions.push(fresh);
             return self.check_all();
         };
@@ -210,36 +255,67 @@ impl Job {
         self.versions.push(known);
     }
 
+    /// The newest version once `update` is applied.
+    pub(super) fn version_for(&self, update: &Update) -> Option<&Version> {
+        let is_answered = |one: &&Version| update.origin.has_sources_of(&one.config);
+        self.awaited().filter(is_answered).or(self.versions.last())
+    }
+
+    /// The versions that relabel an update. The others keep their targets.
+    fn versions_for(&self, update: &Update) -> impl Iterator<Item = &Version> {
+        let newest = self.version_for(update);
+        let suits = move |one: &&Version| {
+            newest.is_some_and(|newest| update.origin.suits(&one.config, &newest.config))
+        };
+        self.versions.iter().chain(self.awaited()).filter(suits)
+    }
+
+    /// What relabels an update, for each version that does so, with its hash.
+    pub(super) fn bases_for(&self, update: &Update) -> Vec<(u64, Basis)> {
+        let versions = self.versions_for(update);
+        versions.map(|one| (one.hash, one.basis())).collect()
+    }
+
     /// Whether the job's settings and targets are still those that `relabelled` started from.
-    pub(super) fn accepts(&self, relabelled: &Relabelled) -> bool {
-        self.versions.iter().all(|version| {
+    pub(super) fn accepts(&self, update: &Update, relabelled: &Relabelled) -> bool {
+        self.versions_for(update).all(|version| {
             let mut all = relabelled.versions.iter();
             all.any(|(hash, prepared)| *hash == version.hash && version.accepts(prepared))
         })
     }
 
-    /// Replaces the job's groups with those of a discovery update.
-    pub(super) fn discover(
-        &mut self,
-        groups: Vec<Arc<TargetGroup>>,
-        is_complete: bool,
-        relabelled: Relabelled,
-    ) {
-        self.groups = groups;
-        self.is_complete |= is_complete;
-        self.build(relabelled);
+    /// Replaces the job's groups with those of a discovery update. Returns whether that has put
+    /// the awaited settings in force.
+    pub(super) fn discover(&mut self, update: Update, relabelled: Relabelled, now_ms: i64) -> bool {
+        let origin = update.origin;
+        let answered = (self.awaited).take_if(|one| origin.has_sources_of(&one.config));
+        let is_answer = answered.is_some();
+        if let Some(mut answered) = answered {
+            answered.since_ms = now_ms;
+            self.make_newest(answered, None);
+        }
+        // Otherwise a reload has given up the update's sources, and another update follows.
+        if (self.versions.last()).is_some_and(|one| origin.is_related_to(&one.config)) {
+            (self.groups, self.origin) = (update.groups, origin);
+            self.is_complete |= update.is_complete;
+            self.build(relabelled);
+        }
+        is_answer
     }
 
-    /// Builds the targets for every version of the job's settings. Relabels here what `relabelled`
-    /// lacks.
+    /// Builds the targets for every version of the job's settings that suits the groups. Relabels
+    /// here what `relabelled` lacks.
     pub(super) fn build(&mut self, mut relabelled: Relabelled) {
         let started = Instant::now();
         let newest = self.versions.len() - 1;
+        let intended = self.versions[newest].config.clone();
         for (index, version) in self.versions.iter_mut().enumerate() {
             let mut all = relabelled.versions.iter();
             let own = all.position(|(hash, one)| *hash == version.hash && version.accepts(one));
             let prepared = own.map(|own| relabelled.versions.swap_remove(own).1);
-            match version.build(&self.groups, prepared, index == newest && !self.is_removed) {
+            let suits = self.origin.suits(&version.config, &intended);
+            let groups = suits.then_some(&self.groups[..]);
+            match version.build(groups, prepared, index == newest && !self.is_removed) {
                 Some(keys) => self.unchecked.add(keys),
                 None => self.unchecked.add_all(),
             }
@@ -261,7 +337,7 @@ impl Job {
             has_changed = true;
             self.unchecked.add(changed);
             // This relabels nothing, but compares the new number of targets with `target_limit`.
-            match version.build(&self.groups, None, index == newest && !self.is_removed) {
+            match version.build(None, None, index == newest && !self.is_removed) {
                 Some(keys) => self.unchecked.add(keys),
                 None => self.unchecked.add_all(),
             }

@@ -1,16 +1,17 @@
 //! The set of all jobs: turns discovered groups and the cluster's target ownership into the targets
 //! that each shard must add and remove.
 
+mod awaiting;
 mod lookup;
 mod reassigning;
 mod views;
 mod yielding;
 
+use super::discovered::Update;
 pub(super) use super::job::{Change, Configured};
 use super::job::{Job, Relabelled};
 use super::version::{Basis, Version};
 use crate::config::ScrapeConfig;
-use crate::discovery::JobUpdate;
 pub(super) use lookup::discovered;
 use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
@@ -53,6 +54,7 @@ pub(super) struct Jobs {
     unfinished: VecDeque<String>,
     /// By job name, the targets that were relabelled in advance for the reload being applied.
     pub(super) upcoming: HashMap<String, TargetSet>,
+    waits: awaiting::Waits,
 }
 
 impl Jobs {
@@ -71,6 +73,7 @@ impl Jobs {
             identity: Identity::Labels,
             unfinished: VecDeque::new(),
             upcoming: HashMap::new(),
+            waits: awaiting::Waits::default(),
         }
     }
 
@@ -126,6 +129,11 @@ impl Jobs {
                     if job.is_configured_as(wanted) {
                         continue;
                     }
+                    let is_rerouted = !Arc::ptr_eq(&job.route, &wanted.route);
+                    if job.stored_in != wanted.stored_in || is_rerouted && job.stored_in.is_some() {
+                        // The old settings must not go on for another tenant.
+                        job.forget_origin();
+                    }
                     let version = Version::new(wanted.config.clone(), self.identity, now_ms);
                     job.take(version, self.upcoming.remove(&job.name));
                     *index
@@ -160,6 +168,7 @@ impl Jobs {
         }
         for index in &touched {
             self.jobs[*index].build(Relabelled::default());
+            self.note_wait(*index);
         }
         for config in &configs {
             touched.extend(self.limit(config));
@@ -179,7 +188,8 @@ impl Jobs {
             return Vec::new();
         }
         for job in self.jobs.iter_mut().filter(|job| !job.is_removed) {
-            if let Some(config) = job.versions.last().map(|newest| newest.config.clone()) {
+            let versions = job.versions.last().into_iter().chain(job.awaited());
+            for config in Vec::from_iter(versions.map(|one| one.config.clone())) {
                 job.take(Version::new(config, identity, now_ms), None);
                 job.build(Relabelled::default());
             }
@@ -200,21 +210,28 @@ impl Jobs {
     }
 
     /// Applies one update of discovery.
-    pub(super) fn update(&mut self, update: JobUpdate, now_ms: i64) -> Vec<Change> {
-        let touched = self.find_targets(update, Relabelled::default());
+    pub(super) fn update(&mut self, update: Update, now_ms: i64) -> Vec<Change> {
+        let touched = self.find_targets(update, Relabelled::default(), now_ms);
         let changes = self.reconcile(&touched, now_ms);
         self.finish(changes)
     }
 
     /// Builds a job's targets from an update, and returns the jobs to `reconcile`.
-    pub(super) fn find_targets(&mut self, update: JobUpdate, relabelled: Relabelled) -> Vec<usize> {
+    pub(super) fn find_targets(
+        &mut self,
+        update: Update,
+        relabelled: Relabelled,
+        now_ms: i64,
+    ) -> Vec<usize> {
         // The update may be for a job that a reload has just removed.
         let Some(&index) = self.index.get(&update.job_name) else {
             return Vec::new();
         };
-        let job = &mut self.jobs[index];
-        job.discover(update.groups, update.complete, relabelled);
-        let config = job.stored_in.clone();
+        if self.jobs[index].discover(update, relabelled, now_ms) {
+            self.note_versions(&[index]);
+            self.note_wait(index);
+        }
+        let config = self.jobs[index].stored_in.clone();
         let mut touched = vec![index];
         if let Some(config) = config {
             touched.extend(self.limit(&config).into_iter().filter(|one| *one != index));

@@ -10,6 +10,7 @@ mod cluster_figures;
 mod clustering;
 mod costs;
 mod desired;
+mod discovered;
 mod endpoints;
 mod figures;
 mod forms;
@@ -42,7 +43,7 @@ mod version;
 mod web_figures;
 
 use crate::api::{self, ApiOptions, Query};
-use crate::config::Config;
+use crate::config::{Config, ScrapeConfig};
 use crate::discovery::{Discovery, JobUpdate};
 use crate::options::{MoreOptions, RunError, RunOptions};
 use crate::server::{self, Sites};
@@ -51,6 +52,7 @@ use crate::task;
 use clock_steps::ClockSteps;
 use clustering::{ClusterEvent, Clustering, Flush};
 pub(crate) use clustering::{Gossip, has_saved_waits};
+use discovered::{Origin, Update};
 use endpoints::Endpoints;
 use figures::ControlFigures;
 use jobs::Jobs;
@@ -106,7 +108,7 @@ pub(crate) struct Control {
     /// The stored configurations; `None` if all jobs are in the file.
     service: Option<Service>,
     discovery: Discovery,
-    updates: mpsc::Receiver<JobUpdate>,
+    updates: mpsc::Receiver<(JobUpdate, Arc<ScrapeConfig>)>,
     relabelling: Relabelling,
     clustering: Option<Clustering>,
 
@@ -138,9 +140,11 @@ pub(crate) struct Control {
 enum Event {
     Shards(ShardEvent),
     Cluster(ClusterEvent),
-    Discovered(JobUpdate),
+    Discovered((JobUpdate, Arc<ScrapeConfig>)),
     /// Targets have been relabelled, or relabelling may start.
     Relabel,
+    /// A job's new settings have waited too long for its discovery.
+    Overdue,
     /// The shards have room for more of a large change.
     Resume,
     Stored(StoreUpdate),
@@ -190,7 +194,7 @@ impl Control {
             config,
             reloader: Reloader::start((options.clone(), more.clone()), sites.clone()),
             service,
-            discovery: Discovery::new(discovered),
+            discovery: Discovery::with_settings(discovered),
             updates,
             relabelling: Relabelling::new(clustering.is_some()),
             clustering,
@@ -260,6 +264,7 @@ impl Control {
                 event = Clustering::next(&mut self.clustering), if is_next => Event::Cluster(event),
                 Some(update) = self.updates.recv() => Event::Discovered(update),
                 () = self.relabelling.turn() => Event::Relabel,
+                () = self.jobs.wait_overdue() => Event::Overdue,
                 () = have_room, if self.jobs.is_unfinished() => Event::Resume,
                 stored = Service::next(&mut self.service) => Event::Stored(stored),
                 () = monitors.changed() => Event::Monitors,
@@ -328,7 +333,8 @@ impl Control {
 
     /// Queues a discovery update, unless it removes so many targets that the peers have to confirm
     /// it first.
-    fn admit(&mut self, update: JobUpdate) {
+    fn admit(&mut self, (update, config): (JobUpdate, Arc<ScrapeConfig>)) {
+        let update = Update::new(update, Origin::new(config));
         let admitted = match &mut self.clustering {
             Some(clustering) => clustering.admit(update, &self.jobs),
             None => Some(update),
@@ -376,6 +382,7 @@ impl Control {
                 return Ok(Continue(Changed::Relabelling));
             }
             Event::Relabel => return Ok(Continue(Changed::Relabelling)),
+            Event::Overdue => return Ok(Continue(Changed::Overdue)),
             Event::Resume => return Ok(Continue(Changed::Unfinished)),
             Event::Stored(stored) => {
                 let names = self.service.as_mut().map(|service| service.take(&stored));

@@ -7,13 +7,13 @@
 use super::Control;
 use super::clustering::Clustering;
 use super::desired::Desired;
+use super::discovered::Update;
 use super::job::Relabelled;
 use super::jobs::Change;
 use super::reloading::Loaded;
 use super::service::{ReloadedService, Service};
 use super::shards::{QUEUED_MAX, Shards};
 use crate::config::{Config, remote_write};
-use crate::discovery::JobUpdate;
 use crate::remote_write::post::PostError;
 use crate::service::apply::CatalogEntry;
 use ringscrape_runtime::clock;
@@ -34,6 +34,8 @@ pub(super) enum Changed {
     Nothing,
     /// Discovery updates or reloads wait to be relabelled or applied.
     Relabelling,
+    /// Settings that waited for discovery are due.
+    Overdue,
     /// Nothing more, but a large change has been sent to the shards only in part.
     Unfinished,
     /// The stored configurations with these names.
@@ -59,6 +61,12 @@ impl Control {
                     self.jobs.upcoming.clear();
                 }
                 self.relabelling.start_updates(&mut self.jobs);
+            }
+            Changed::Overdue => {
+                let now_ms = clock::now_ms();
+                let touched = self.jobs.end_waits(tokio::time::Instant::now(), now_ms);
+                let changes = self.jobs.reconcile(&touched, now_ms);
+                self.assign(changes).await;
             }
             Changed::Unfinished => {
                 let changes = Vec::from_iter(self.jobs.resume());
@@ -100,10 +108,10 @@ impl Control {
         self.clustering.iter_mut().for_each(Clustering::set_applied);
     }
 
-    async fn apply_targets(&mut self, updates: Vec<(JobUpdate, Relabelled)>) {
-        let mut touched = Vec::new();
+    async fn apply_targets(&mut self, updates: Vec<(Update, Relabelled)>) {
+        let (mut touched, now_ms) = (Vec::new(), clock::now_ms());
         for (update, relabelled) in updates {
-            touched.extend(self.jobs.find_targets(update, relabelled));
+            touched.extend(self.jobs.find_targets(update, relabelled, now_ms));
         }
         touched.sort_unstable();
         touched.dedup();
@@ -190,7 +198,8 @@ impl Control {
             &self.shards.orders(),
             now_ms,
         )?;
-        (self.aggregation).apply(&self.config.remote_write, &desired.scrape_configs, now_ms);
+        let in_force = self.jobs.without_awaited(&desired.scrape_configs);
+        (self.aggregation).apply(&self.config.remote_write, &in_force, now_ms);
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
             clustering.set_endpoints(self.endpoints.in_force());
         }
@@ -209,6 +218,10 @@ impl Control {
     }
 
     pub(super) async fn assign(&mut self, changes: Vec<Change>) {
+        // Aggregation must expect series under other labels before the shards scrape them.
+        if let Some(in_force) = self.jobs.take_settings_after_wait() {
+            (self.aggregation).apply(&self.config.remote_write, &in_force, clock::now_ms());
+        }
         if changes.is_empty() {
             return;
         }

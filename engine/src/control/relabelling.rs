@@ -3,12 +3,12 @@
 //! Relabelling a million targets takes seconds. Meanwhile the former targets stay in force, and the
 //! control loop goes on with its other events.
 
+use super::discovered::Update;
 use super::job::Relabelled;
 use super::jobs::{Jobs, discovered};
 use super::reloading::Loaded;
 use super::target_room::{self, TargetRoom};
 use super::version::Basis;
-use crate::discovery::JobUpdate;
 use ringscrape_target::TargetSet;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -25,13 +25,13 @@ const UPDATE_TARGETS_MIN: usize = 10;
 #[derive(Default)]
 pub(super) struct Relabelling {
     /// The latest update of each job that has not been started, and the order of these jobs.
-    waiting: HashMap<String, JobUpdate>,
+    waiting: HashMap<String, Update>,
     order: VecDeque<String>,
     /// The jobs that have an update in a task or in `updated`. A newer one does not replace it: a
     /// job that changes faster than it is relabelled would never get its targets.
     running: HashSet<String>,
     tasks: JoinSet<Done>,
-    updated: Vec<(JobUpdate, Relabelled)>,
+    updated: Vec<(Update, Relabelled)>,
     /// Pending reloads, in the order in which they were read, and the state of the first.
     reloads: VecDeque<Loaded>,
     reload: ReloadState,
@@ -56,12 +56,12 @@ struct Upcoming {
 }
 
 enum Done {
-    Updates(Vec<(JobUpdate, Relabelled)>),
+    Updates(Vec<(Update, Relabelled)>),
     Reload(Vec<Upcoming>),
 }
 
 /// An update, with the hash and the basis of each version of its job's settings.
-type Work = (JobUpdate, Vec<(u64, Basis)>);
+type Work = (Update, Vec<(u64, Basis)>);
 
 impl Relabelling {
     pub(super) fn new(is_clustered: bool) -> Self {
@@ -71,7 +71,7 @@ impl Relabelling {
         }
     }
 
-    pub(super) fn add_update(&mut self, update: JobUpdate) {
+    pub(super) fn add_update(&mut self, update: Update) {
         self.room.outdate(&update.job_name);
         let name = update.job_name.clone();
         if self.waiting.insert(name.clone(), update).is_none() {
@@ -108,12 +108,12 @@ impl Relabelling {
 
     /// Takes the updates that are ready to be applied. One whose job has got other settings
     /// meanwhile is relabelled again.
-    pub(super) fn take_updates(&mut self, jobs: &mut Jobs) -> Vec<(JobUpdate, Relabelled)> {
+    pub(super) fn take_updates(&mut self, jobs: &mut Jobs) -> Vec<(Update, Relabelled)> {
         let mut ready = Vec::new();
         for (update, relabelled) in std::mem::take(&mut self.updated) {
             self.running.remove(&update.job_name);
             self.room.release(&update.job_name);
-            if (jobs.named(&update.job_name)).is_none_or(|job| job.accepts(&relabelled)) {
+            if (jobs.named(&update.job_name)).is_none_or(|job| job.accepts(&update, &relabelled)) {
                 ready.push((update, relabelled));
             } else if !self.waiting.contains_key(&update.job_name) {
                 self.add_update(update);
@@ -165,8 +165,8 @@ impl Relabelling {
             self.room.release(name);
             return None;
         };
-        let versions = job.versions.iter().map(|one| (one.hash, one.basis()));
-        Some((update, versions.collect()))
+        let versions = job.bases_for(&update);
+        Some((update, versions))
     }
 
     fn start(&mut self, work: Vec<Work>) {
@@ -233,7 +233,7 @@ mod tests {
             relabelling.turn().await;
             for (update, relabelled) in relabelling.take_updates(jobs) {
                 applied.push((update.job_name.clone(), discovered(&update.groups)));
-                let touched = jobs.find_targets(update, relabelled);
+                let touched = jobs.find_targets(update, relabelled, 0);
                 jobs.reconcile(&touched, 0);
             }
             relabelling.start_updates(jobs);

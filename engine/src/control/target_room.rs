@@ -2,8 +2,9 @@
 //!
 //! The job keeps the targets that it has, and its update is tried again from time to time.
 
+use super::discovered::Update;
 use super::jobs::Jobs;
-use crate::discovery::{JobUpdate, TargetGroup};
+use crate::discovery::TargetGroup;
 use ringscrape_shard::budget::{self, REMEDY};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub(super) struct TargetRoom {
 
 struct Refused {
     /// `None` while it is being tried again.
-    update: Option<JobUpdate>,
+    update: Option<Update>,
     /// How many more targets it has than the job, before relabelling.
     added: usize,
 }
@@ -48,10 +49,10 @@ impl TargetRoom {
     /// Returns the update if its new targets fit into `room_bytes`, and otherwise keeps it.
     pub(super) fn admit(
         &mut self,
-        update: JobUpdate,
+        update: Update,
         jobs: &mut Jobs,
         room_bytes: &dyn Fn(&Jobs) -> u64,
-    ) -> Option<JobUpdate> {
+    ) -> Option<Update> {
         let (added, need_bytes) = self.need(&update, jobs).unwrap_or_default();
         let job = update.job_name.clone();
         let was_refused = self.refused.remove(&job).is_some();
@@ -94,7 +95,7 @@ impl TargetRoom {
     }
 
     /// Takes the updates that are held back, if it is time to try them again.
-    pub(super) fn take_due(&mut self, now: Instant) -> Vec<JobUpdate> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Update> {
         if self.retry_at.take_if(|at| *at <= now).is_none() {
             return Vec::new();
         }
@@ -103,13 +104,13 @@ impl TargetRoom {
     }
 
     /// How many targets an update adds before relabelling, and the memory that they need.
-    fn need(&self, update: &JobUpdate, jobs: &mut Jobs) -> Option<(usize, u64)> {
+    fn need(&self, update: &Update, jobs: &mut Jobs) -> Option<(usize, u64)> {
         let job = jobs.named(&update.job_name).filter(|job| !job.is_removed)?;
         let added = count(&update.groups).checked_sub(count(&job.groups))?;
         if added == 0 {
             return None;
         }
-        let config = &job.versions.last()?.config;
+        let config = &job.version_for(update)?.config;
         let sample = ringscrape_target::sample(&update.groups, added.min(SAMPLED_MAX));
         let is_scraped_here = !(self.is_clustered && config.is_clustered);
         let fixed_bytes = KNOWN_BYTES + if is_scraped_here { SCRAPED_BYTES } else { 0 };

@@ -6,6 +6,7 @@
 
 use super::batching::merged;
 use super::desired::Desired;
+use super::discovered::{Origin, Update};
 use super::jobs::{Change, Jobs};
 use super::routes::Routes;
 use crate::api::cluster::moves::MoveLog;
@@ -76,6 +77,7 @@ impl ConfigTrial {
                 })],
                 complete: true,
             };
+            let update = Update::new(update, Origin::default());
             trial.jobs.update(update, trial.now_ms);
         }
         trial.reshard(nodes);

@@ -173,22 +173,23 @@ impl Version {
         self.found.accepts(prepared) && prepared.holds_for(&self.config)
     }
 
-    /// Builds the targets from the groups, unless `prepared` has them. Returns the keys of those
-    /// that have changed, or `None` if that concerns all. Changes and problems are logged only if
-    /// `is_newest`.
+    /// Builds the targets from the groups, unless `prepared` has them; without either they stay.
+    /// Returns the keys of those that have changed, or `None` if that concerns all. Changes and
+    /// problems are logged only if `is_newest`.
     pub(super) fn build(
         &mut self,
-        groups: &[Arc<TargetGroup>],
+        groups: Option<&[Arc<TargetGroup>]>,
         prepared: Option<Prepared>,
         is_newest: bool,
     ) -> Option<Vec<u64>> {
         // Leaving the set as it is keeps an update valid that is being prepared.
-        let is_current = || {
-            self.found
+        let is_new = |groups: &&[_]| {
+            !self
+                .found
                 .is_built_from(&self.config, self.identity, groups)
         };
         let prepared =
-            prepared.or_else(|| (!is_current()).then(|| self.basis().prepare_at_once(groups)));
+            prepared.or_else(|| Some(self.basis().prepare_at_once(groups.filter(is_new)?)));
         let changes = prepared.map_or_else(IndexChanges::default, |prepared| {
             let (obsolete, count) = (self.found.made_obsolete_by(&prepared), self.found.len());
             let changes = self.found.commit(prepared);

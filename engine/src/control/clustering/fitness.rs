@@ -6,9 +6,10 @@ mod round;
 use super::gossip::GossipPeers;
 use super::relay::Links;
 use super::runs::Runs;
+use crate::control::discovered::Update;
 use crate::control::jobs::{Jobs, discovered};
 use crate::control::shards::{Shards, collect};
-use crate::discovery::{Discovery, JobUpdate, State};
+use crate::discovery::{Discovery, State};
 use crate::task;
 use futures_util::future::{join, join_all};
 use ringscrape_cluster::fitness::{Checks, Fault, JobReport, ReceiverReport, Report, Symptom};
@@ -33,7 +34,7 @@ pub(super) struct Fitness {
     peers: Arc<GossipPeers>,
     links: Links,
     runs: Runs,
-    checks: Checks<JobUpdate>,
+    checks: Checks<Update>,
     pub(super) rounds: mpsc::Receiver<Round>,
     finished: mpsc::Sender<Round>,
     /// The shards' health counters, summed.
@@ -83,7 +84,7 @@ impl Fitness {
     }
 
     /// See [`Checks::admit`].
-    pub(super) fn admit(&mut self, update: JobUpdate, before: Option<usize>) -> Option<JobUpdate> {
+    pub(super) fn admit(&mut self, update: Update, before: Option<usize>) -> Option<Update> {
         let (id, counts) = (
             JobId::new(&update.job_name),
             (before, discovered(&update.groups)),
@@ -92,7 +93,7 @@ impl Fitness {
     }
 
     /// See [`Checks::take_confirmed`].
-    pub(super) fn take_confirmed(&mut self) -> Vec<JobUpdate> {
+    pub(super) fn take_confirmed(&mut self) -> Vec<Update> {
         self.checks.take_confirmed()
     }
 

@@ -3,8 +3,8 @@
 
 use super::Jobs;
 use crate::config::ScrapeConfig;
+use crate::control::discovered::Update;
 use crate::control::job::Job;
-use crate::discovery::JobUpdate;
 use crate::labels::Labels;
 use crate::target::TargetGroup;
 use ahash::AHashMap;
@@ -40,7 +40,8 @@ fn found(job: &Job) -> Option<Found> {
     let newest = job.shared_version().and(job.versions.last())?;
     Some(Found {
         id: job.id,
-        hash: newest.hash,
+        // Peers with the former settings must not contradict what the new sources find.
+        hash: job.awaited().unwrap_or(newest).hash,
         has_answered: job.has_answered,
         discovered: discovered(&job.groups),
         digest: newest.found.digest(),
@@ -64,7 +65,7 @@ impl Jobs {
 
     /// What discovery has found so far for the job that `update` concerns, if it is a clustered
     /// job.
-    pub(in crate::control) fn found_for(&self, update: &JobUpdate) -> Option<Found> {
+    pub(in crate::control) fn found_for(&self, update: &Update) -> Option<Found> {
         found(self.by_name(&update.job_name)?)
     }
 

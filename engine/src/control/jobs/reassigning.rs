@@ -113,7 +113,7 @@ mod tests {
         let mut jobs = Jobs::new(1);
         jobs.apply(&[configured("j", None)], 0, 0);
         jobs.update(found("j", CHECKED_PER_TURN_MAX + 100), 0);
-        let touched = jobs.find_targets(found("j", 10), Default::default());
+        let touched = jobs.find_targets(found("j", 10), Default::default(), 0);
         jobs.reconcile(&touched, 1);
         assert!(jobs.is_unfinished());
         jobs.set_timeline(None, 2);

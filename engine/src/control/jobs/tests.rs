@@ -26,9 +26,9 @@ pub(in super::super) fn configured(job: &str, of: Option<&str>) -> Configured {
     }
 }
 
-pub(in super::super) fn found(job: &str, targets: usize) -> JobUpdate {
+pub(in super::super) fn found(job: &str, targets: usize) -> Update {
     let address = |n| Labels::from_pairs([("__address__", format!("h{n}:1"))]);
-    JobUpdate {
+    Update {
         job_name: job.into(),
         groups: vec![Arc::new(TargetGroup {
             source: "0".into(),
@@ -36,7 +36,8 @@ pub(in super::super) fn found(job: &str, targets: usize) -> JobUpdate {
             labels: Labels::default(),
             objects: None,
         })],
-        complete: true,
+        is_complete: true,
+        origin: Default::default(),
     }
 }
 
@@ -131,7 +132,7 @@ fn too_many_targets_fail_all_jobs_of_their_configuration_and_only_those() {
 fn begin_large_list(job: &Configured) -> (Jobs, usize) {
     let (mut jobs, count) = (Jobs::new(2), CHECKED_PER_TURN_MAX + 5);
     jobs.apply(std::slice::from_ref(job), 0, 0);
-    let touched = jobs.find_targets(found("j", count), Relabelled::default());
+    let touched = jobs.find_targets(found("j", count), Relabelled::default(), 0);
     assert_eq!(sent(jobs.reconcile(&touched, 7)).0.len(), count - 5);
     (jobs, count)
 }
