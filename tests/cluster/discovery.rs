@@ -1,5 +1,4 @@
-//! Adds a node with slow service discovery to a cluster, and checks that no scrape is missed or
-//! doubled.
+//! Checks that slow service discovery, at a join or a reload, causes no missed or doubled scrape.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -48,5 +47,34 @@ fn a_node_whose_discovery_takes_20_s_joins_when_it_knows_its_targets() {
     assert!(joined >= SLOW, "it cannot have known its targets");
     testbed.fleet.wait_rounds(2);
     testbed.assert_exactly_once("a node whose discovery took 20 s joined");
+    testbed.assert_received("at the end");
+}
+
+#[test]
+fn other_sources_with_other_rules_are_rolled_out_without_a_gap() {
+    let testbed = Testbed::new(SIZE, &Place::Loopback);
+    let file = testbed.path().join("targets.json");
+    let server = Server::start(&[IpAddr::V4(Ipv4Addr::LOCALHOST)], 0, move |_, stream| {
+        std::thread::sleep(Duration::from_secs(1));
+        let json = std::fs::read(&file)?;
+        answer(stream, 200, &[("Content-Type", "application/json")], &json)
+    });
+    // Each rule drops all targets of the other source.
+    let config = |path: &str| {
+        let discovery = format!(
+            "    http_sd_configs: [url: 'http://{}/{path}']\n",
+            server.address()
+        );
+        let rule = format!("{{source_labels: [__meta_url], regex: '.*/{path}', action: keep}}");
+        testbed.config_with(&discovery, &format!("    relabel_configs: [{rule}]\n"))
+    };
+    let mut nodes = node::on_loopback(testbed.path(), &["a", "b", "c"], &config("old"), &[]);
+    testbed.start(&mut nodes, 3);
+    for node in &nodes {
+        node.reload(&config("new"));
+        testbed.fleet.wait_rounds(1);
+    }
+    testbed.wait_shared(&nodes, 2);
+    testbed.assert_exactly_once("other sources and rules were rolled out");
     testbed.assert_received("at the end");
 }
