@@ -87,6 +87,24 @@ impl Client {
         self
     }
 
+    /// Makes later requests open new connections, and so look the host's name up again. Requests
+    /// under way keep theirs.
+    #[doc(hidden)]
+    pub fn forget_connections(&self) {
+        self.transport.forget_connections();
+    }
+
+    /// Makes the next request fetch a new token or new keys. If that fails, the old ones stay.
+    #[doc(hidden)]
+    pub fn renew_token(&self) {
+        if let Some(tokens) = &self.credentials.tokens {
+            tokens.renew();
+        }
+        if let Some(signer) = &self.signer {
+            signer.renew();
+        }
+    }
+
     /// Sends a request. A redirect that is not followed is returned as the response.
     ///
     /// # Errors

@@ -231,6 +231,13 @@ impl Transport {
         }
     }
 
+    pub(crate) fn forget_connections(&self) {
+        self.pools
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+    }
+
     pub(crate) async fn send(&self, mut request: Request) -> Result<Response, Failure> {
         let connector = self.connector.as_ref().map_err(String::clone)?;
         let is_https = match request.url.scheme() {

@@ -80,6 +80,10 @@ impl Signer {
         }
     }
 
+    pub(crate) fn renew(&self) {
+        self.keys.make_due();
+    }
+
     pub(crate) async fn sign(&self, request: &mut Request) -> Result<(), String> {
         let finding = Box::pin(keys::find(&self.machine, &self.settings));
         let (keys, region) = self.keys.current(&Secret::default(), finding).await?;

@@ -81,6 +81,10 @@ impl Tokens {
         Box::pin(self.current())
     }
 
+    pub(crate) fn renew(&self) {
+        self.renewal.make_due();
+    }
+
     async fn current(&self) -> Result<Secret, String> {
         let machine = &self.machine;
         // The configured secret, if any. A new token is fetched when it changes.

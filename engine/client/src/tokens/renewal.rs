@@ -68,6 +68,13 @@ impl<T: Clone> Renewal<T> {
         state.value.map(|(value, _)| value)
     }
 
+    /// Has the next caller renew a value that has not expired, because it may be revoked.
+    pub(crate) fn make_due(&self) {
+        if let Some(state) = self.0.value().as_mut().filter(|state| state.value.is_ok()) {
+            state.next_fetch = Instant::now();
+        }
+    }
+
     /// The result of the last fetch for `input`, unless the next one is due.
     fn unless_due(&self, input: &Secret) -> Option<Result<T, String>> {
         let known = self.0.value();
