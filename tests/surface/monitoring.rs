@@ -145,7 +145,7 @@ fn alerts_fire_on_faults_and_dashboards_have_data() {
         _ => Page::error(500),
     });
     let receiver = Recorder::judging(|request| match request.path() {
-        "/refusing" => Answer::status(400),
+        "/refusing" => Answer::status(400).with_body("out of bounds"),
         "/slow" => Answer {
             delay: Duration::from_secs(2),
             ..Answer::status(204)

@@ -3,6 +3,7 @@
 
 mod answers;
 mod away;
+mod changes;
 mod too_old;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -95,7 +95,10 @@ pub(crate) const QUEUE: Section = Section::new(
             "The most requests in flight at once, in the whole process. The actual number adapts \
              to the receiver's responses.",
         ),
-        key("max_samples_per_send", "count, 1 or more", "10000").doc("Samples in one request."),
+        key("max_samples_per_send", "count, 1 or more", "10000").doc(
+            "The most samples in one request. A request also stays below 4 MB uncompressed; a \
+             value above 10000 raises that in proportion, to at most 8 MB.",
+        ),
         key("batch_send_deadline", "duration", "5s")
             .doc("How long samples may wait before a partly filled request is sent."),
         key("min_backoff", "duration", "30ms")

@@ -1,9 +1,9 @@
-//! Writes the metrics of the endpoints with `tenant`, `rate_limit` or `fresh_first`.
+//! Writes the metrics of the endpoints with `tenant`, `rate_limit`, `fresh_first` or replicas.
 
 use crate::Exposition;
 use crate::table::{
-    RW_DROPPED, RW_FRESH_FIRST, RW_RATE_LIMIT, RW_RATE_LIMIT_REACHED, RW_TENANT_LAG, RW_TENANTS,
-    RW_TENANTS_LATE, RW_WINDOW_TOO_SMALL,
+    RW_DEDUPLICATED, RW_DROPPED, RW_FRESH_FIRST, RW_RATE_LIMIT, RW_RATE_LIMIT_REACHED,
+    RW_TENANT_LAG, RW_TENANTS, RW_TENANTS_LATE, RW_WINDOW_TOO_SMALL,
 };
 use ringscrape_shard::routing::{Figures, summarize};
 
@@ -11,6 +11,9 @@ use ringscrape_shard::routing::{Figures, summarize};
 pub fn write(out: &mut Exposition, shards: &[Vec<Figures>]) {
     for one in summarize(shards) {
         let (name, url) = (("remote_name", &*one.name), ("url", &*one.url));
+        if one.deduplicated > 0 {
+            out.sample(&RW_DEDUPLICATED, &[name, url], one.deduplicated as f64);
+        }
         if let Some(tenants) = &one.tenants {
             out.sample(&RW_TENANTS, &[name, url], tenants.count as f64);
             out.sample(&RW_TENANTS_LATE, &[name, url], tenants.late_count as f64);

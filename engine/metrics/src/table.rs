@@ -338,6 +338,9 @@ metrics! {
     RW_RATE_LIMIT_REACHED = Counter "ringscrape_remote_storage_rate_limit_reached_total" ["remote_name", "url"]
         "Requests after which a shard had to wait for rate_limit.";
     #[doc(hidden)]
+    RW_DEDUPLICATED = Counter "ringscrape_remote_storage_samples_deduplicated_total" ["remote_name", "url"]
+        "Sent samples that the receiver's HA tracker discarded, because it takes another replica. Absent while there are none.";
+    #[doc(hidden)]
     RW_FRESH_FIRST = Gauge "ringscrape_remote_storage_fresh_first" ["remote_name", "url"]
         "Number of shards that send new samples ahead of a backlog.";
     #[doc(hidden)]

@@ -128,7 +128,4 @@ pub mod pace {
     pub use crate::post::pace::*;
 }
 
-/// Divides an endpoint's limit on requests in flight among the shards, according to their backlogs.
-pub mod permits {
-    pub use crate::post::permits::*;
-}
+pub mod permits;

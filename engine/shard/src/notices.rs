@@ -4,7 +4,7 @@
 use crate::clock;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::Notice;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use tracing::{info, warn};
 
@@ -28,11 +28,13 @@ struct LoggedOfEndpoint {
     quiet_until_ms: BTreeMap<&'static str, u64>,
     /// An outage has been logged, but no recovery yet.
     is_down: bool,
+    /// The shards whose requests fail.
+    failing: BTreeSet<usize>,
 }
 
 impl Logged {
     /// Whether `notice` should be logged. If so, records it as logged.
-    fn admit(&mut self, identity: &str, notice: &Notice, now_ms: u64) -> bool {
+    fn admit(&mut self, identity: &str, shard: usize, notice: &Notice, now_ms: u64) -> bool {
         if !self.0.contains_key(identity) {
             // Drop old entries, so that the map does not grow as configurations are added and
             // deleted through the API.
@@ -43,12 +45,19 @@ impl Logged {
         let logged = self.0.entry(identity.to_owned()).or_default();
         let cause = match notice {
             Notice::Recovered => {
+                logged.failing.remove(&shard);
+                if !logged.failing.is_empty() {
+                    return false;
+                }
                 if logged.is_down {
                     logged.quiet_until_ms.insert(OUTAGE, now_ms + FLAPPING_MS);
                 }
                 return std::mem::take(&mut logged.is_down);
             }
-            Notice::Retrying { .. } => OUTAGE,
+            Notice::Retrying { .. } => {
+                logged.failing.insert(shard);
+                OUTAGE
+            }
             Notice::ConfigFault { .. } => "configuration",
             Notice::FellBack { .. } => "fallback",
             Notice::NotWritten { .. } => "partly written",
@@ -65,9 +74,9 @@ impl Logged {
 }
 
 /// Logs an event of an endpoint's queue, unless the same cause was logged recently.
-pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
+pub(super) fn report(endpoint: &Endpoint, shard: usize, notice: &Notice) {
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-    if !logged.admit(&endpoint.identity, notice, clock::monotonic_ms()) {
+    if !logged.admit(&endpoint.identity, shard, notice, clock::monotonic_ms()) {
         return;
     }
     drop(logged);
@@ -81,7 +90,7 @@ pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
             code,
             reason,
             "the receiver rejects our requests: check the URL, credentials and tenant of this \
-             remote_write; retrying every 30 s, and no samples are lost meanwhile"
+             remote_write; retrying, and no samples are lost meanwhile"
         ),
         Notice::Retrying { answer } => warn!(
             endpoint = name,
@@ -95,9 +104,8 @@ pub(super) fn report(endpoint: &Endpoint, notice: &Notice) {
             endpoint = name,
             url,
             answer,
-            "the receiver does not take remote write 2.0; using 1.0 for these and later samples \
-             until a restart or a change of settings; set protobuf_message to \
-             prometheus.WriteRequest, or enable 2.0 on the receiver"
+            "the receiver does not take remote write 2.0; using 1.0 for these and later samples; \
+             set protobuf_message to prometheus.WriteRequest, or enable 2.0 on the receiver"
         ),
         Notice::NotWritten {
             samples,
@@ -153,10 +161,16 @@ mod tests {
             ("a", &down, 670, true),
         ] {
             assert_eq!(
-                logged.admit(endpoint, notice, now_s * 1_000),
+                logged.admit(endpoint, 0, notice, now_s * 1_000),
                 is_logged,
                 "{now_s} s"
             );
         }
+        assert!(!logged.admit("a", 1, &down, 671_000));
+        assert!(
+            !logged.admit("a", 0, &up, 672_000),
+            "another shard is stuck"
+        );
+        assert!(logged.admit("a", 1, &up, 673_000));
     }
 }

@@ -24,13 +24,19 @@ impl Shard {
     }
 
     pub(crate) fn routing_figures(&self) -> Vec<routing::Figures> {
-        let is_routed = |one: &&Sender| *one.endpoint.routing() != Routing::default();
         let figures = |sender: &Sender| routing::Figures {
             endpoint: sender.endpoint.clone(),
             stats: sender.queue.routing_stats(sending::now()),
             limit_reached: sender.throttle.reached,
         };
-        (self.sending.senders().filter(is_routed).map(figures)).collect()
+        let has_any = |one: &routing::Figures| {
+            *one.endpoint.routing() != Routing::default() || one.stats.deduplicated > 0
+        };
+        self.sending
+            .senders()
+            .map(figures)
+            .filter(has_any)
+            .collect()
     }
 
     fn memory(&self) -> BTreeMap<&'static str, u64> {

@@ -85,6 +85,12 @@ impl Sender {
         }
     }
 
+    /// Whether the queue can go on with these settings, or a new one has to start at the cursor.
+    pub(super) fn can_change_to(&self, to: &Endpoint) -> bool {
+        EndpointQueue::can_change(&self.endpoint, to)
+            && !self.queue.is_stuck_with_old_labels(&self.endpoint, to)
+    }
+
     /// The endpoint's backlog in all logs.
     pub(super) fn left(&self, log: &ShardLog, old_logs: &OldShardLogs) -> Left {
         let endpoint = &self.endpoint.identity;

@@ -114,7 +114,7 @@ impl Sending {
                 have == identity || renamed.as_deref() == Some(have)
             });
             let mut known = known.map(|index| before.swap_remove(index));
-            known.take_if(|one| !EndpointQueue::can_change(&one.endpoint, &link.endpoint));
+            known.take_if(|one| !one.can_change_to(&link.endpoint));
             let mut sender = match known {
                 Some(mut sender) => {
                     if renamed.is_some() {
@@ -261,11 +261,10 @@ impl Sending {
             let polled = sender.read(log, old_logs, now, free, &mut self.polled);
             wake_at_ms = wake_at_ms.min(sender.throttle.spend(&self.polled, now.monotonic_ms));
             for request in self.polled.drain(..) {
-                let backlog_samples = sender.queue.backlog_samples();
                 sender.unsent.push(ShardRequest {
                     shard: self.shard,
                     request,
-                    backlog_samples,
+                    backlog_samples: 0,
                 });
             }
             sender.send_unsent();
@@ -284,7 +283,7 @@ impl Sending {
             let error = sender.reader.take_error();
             sender.note_read_error(error.as_ref(), old_logs, now);
             for notice in sender.queue.take_notices() {
-                report(&sender.endpoint, &notice);
+                report(&sender.endpoint, self.shard, &notice);
             }
             for event in sender.queue.take_events() {
                 routing::report(&sender.endpoint, self.shard, &event);

@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use tracing::error;
+use tracing::{error, warn};
 
 /// The capacity of the channel from a shard to the task that sends its requests to one endpoint.
 const REQUESTS_WAITING_MAX: usize = 16;
@@ -140,6 +140,22 @@ impl Endpoints {
         self.stored.retain(|identity, (_, until_ms)| {
             !of_file.contains(identity.as_str()) && until_ms.is_none_or(|until| until > now_ms)
         });
+    }
+}
+
+/// Warns a cluster's node that is configured like one of a pair of Prometheus servers.
+pub(super) fn warn_of_replica_label(endpoint: &Endpoint) {
+    if endpoint
+        .external_labels
+        .iter()
+        .any(|(name, _)| name == "__replica__")
+    {
+        warn!(
+            endpoint = endpoint.identity,
+            "`external_labels` has `__replica__`, but the nodes of a cluster are not replicas: if \
+             its value differs between them, an HA tracker discards the targets of all nodes but \
+             one; remove it, or use `clustering.replication_factor` with `replica_label`"
+        );
     }
 }
 

@@ -187,7 +187,10 @@ impl Control {
             drop(on_network);
             let clustering = Clustering::new(gossip, &options.storage_path, &shards, handle);
             let links = clustering.links();
-            endpoints.prepare_with(move |endpoint, poster| links.attach(endpoint, poster));
+            endpoints.prepare_with(move |endpoint, poster| {
+                endpoints::warn_of_replica_label(endpoint);
+                links.attach(endpoint, poster);
+            });
             clustering
         });
         Self {

@@ -40,7 +40,8 @@ const PROGRAM: &str = "ringscrape";
 const SAME_CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 /// Environment variables that make the randomised tests run more cases with `--deep`. Values that
 /// are already set are kept.
-const DEEP: [(&str, &str); 4] = [
+const DEEP: [(&str, &str); 5] = [
+    ("RINGSCRAPE_TEST_SENDER_SEEDS", "10000"),
     ("PROPTEST_CASES", "500"),
     ("RINGSCRAPE_TEST_KILLS", "200"),
     ("RINGSCRAPE_POWER_CASES", "600"),

@@ -1,4 +1,4 @@
-// Takes the state of tenants, spreading, rate limits and fresh_first, and shows it.
+// Takes the state of tenants, spreading, rate limits, fresh_first and replicas, and shows it.
 
 import { ask, badge, compact, count, counted, make, span, table } from "./dom.js";
 
@@ -7,7 +7,7 @@ const CAUSES = {
   too_many_tenants: "beyond max_tenants",
 };
 
-/** A section that is hidden unless an endpoint has one of these keys. */
+/** A section that is hidden unless an endpoint has one of these. */
 export function routing() {
   const endpoints = table("How samples are routed", [
     { head: "Endpoint", class: "break", show: (one) => one.name },
@@ -36,7 +36,7 @@ export function routing() {
   return node;
 }
 
-function facts({ spread, tenants, rateLimit, freshFirst }) {
+function facts({ spread, tenants, rateLimit, freshFirst, deduplicated }) {
   const dropped = Object.entries(tenants?.dropped ?? {}).filter(([, samples]) => samples > 0);
   return [
     spread && `one of ${counted(spread.urls, "URL")}; each series goes to ${spread.copies}`,
@@ -45,6 +45,7 @@ function facts({ spread, tenants, rateLimit, freshFirst }) {
       [badge(compact(samples), "bad"), ` samples dropped ${CAUSES[cause] ?? cause}`]),
     rateLimit && limit(rateLimit),
     freshFirst && order(freshFirst),
+    deduplicated && `${compact(deduplicated)} samples discarded by the HA tracker, which takes another replica`,
   ].filter(Boolean);
 }
 

@@ -16,6 +16,7 @@ use super::metadata::Metadata;
 use super::oversized::OversizedBlocks;
 use super::references::References;
 use super::relabel::{Shape, relabel, without_series};
+use super::replica::Replica;
 use super::spread::Spreader;
 use super::wire::Malformed;
 use super::{TargetLabels, clip};
@@ -27,7 +28,7 @@ use ringscrape_wal::definition::{Block, Id, Prefer, Target};
 use ringscrape_wal::scrape::Scrape;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// Approximate size limit of the cache of relabelled blocks. The least recently used are evicted.
 const DERIVED_BYTES_MAX: usize = 256 << 20;
@@ -37,7 +38,7 @@ const REFERENCES_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory used by one entry of `Deriver::versions`.
 const VERSION_BYTES: usize = 48;
 /// Approximate memory used by one target's encoded labels.
-const TARGET_BYTES: usize = 224;
+const TARGET_BYTES: usize = 264;
 /// Approximate limit on the number of targets whose encoded labels are cached.
 const TARGETS_MAX: usize = 1 << 17;
 
@@ -53,6 +54,8 @@ pub struct KnownTarget {
     names: Option<Arc<Shape>>,
     /// The target, if `Deriver::sweep` is to evict this entry once the target is dropped.
     source: Option<Weak<Target>>,
+    /// The replica of the target's scrapes, for as long as they begin with this block.
+    replica: Mutex<Option<(Id, Replica)>>,
 }
 
 /// Tells the relabelled versions of a block apart.
@@ -221,6 +224,25 @@ impl Deriver {
         self.shared_target(&scrape.target)
     }
 
+    /// The replica of a scrape of which some samples are sent.
+    pub(crate) fn replica(&mut self, scrape: &Scrape, target: &KnownTarget) -> Replica {
+        let mut known = target
+            .replica
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let first = scrape.layout.runs.first().map(|run| run.block.id);
+        // `Several` stays, for the staleness markers of a page that has failed.
+        let holds =
+            |(id, replica): &(Id, Replica)| Some(*id) == first || *replica == Replica::Several;
+        if let Some((_, replica)) = known.filter(holds) {
+            return replica;
+        }
+        let relabelled = &mut |block: &Arc<Block>| self.relabelled(block, target);
+        let replica = Replica::of_scrape(scrape, &target.labels, relabelled);
+        *known = first.zip(replica);
+        replica.unwrap_or(Replica::None)
+    }
+
     /// How many of the `unsent` samples in `range` of a scrape were dropped by the rules. The rest
     /// went to other URLs.
     pub(crate) fn by_rules(
@@ -265,6 +287,7 @@ impl Deriver {
             shape: shape.unwrap_or(0),
             names,
             source,
+            replica: Mutex::default(),
         });
         self.targets.insert(target.id, known.clone(), 1);
         known

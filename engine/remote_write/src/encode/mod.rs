@@ -16,6 +16,7 @@ pub(crate) mod metadata;
 pub(crate) mod oversized;
 pub(crate) mod references;
 mod relabel;
+pub(crate) mod replica;
 pub(crate) mod spread;
 pub(crate) mod stamp;
 pub(crate) mod wire;
@@ -382,7 +383,7 @@ impl Writer<'_> {
                 }
             }
             if self.options.exemplars {
-                for exemplar in own_exemplars {
+                for exemplar in sendable(own_exemplars) {
                     put_exemplar(&mut tail, exemplar);
                     self.counts.exemplars += 1;
                 }
@@ -425,6 +426,11 @@ fn put_series(
             out.splice(at..at + 2, varint);
         }
     }
+}
+
+/// The exemplars that have labels. For one without, Cortex discards the sample too.
+pub(crate) fn sendable(exemplars: &[Exemplar]) -> impl Iterator<Item = &Exemplar> {
+    exemplars.iter().filter(|one| !one.labels.is_empty())
 }
 
 pub(crate) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {

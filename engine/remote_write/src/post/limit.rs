@@ -1,10 +1,9 @@
 //! Enforces one endpoint's limit on requests in flight, and its `Retry-After`, for all shards.
 //!
-//! Requests beyond the limit wait in order. The thread on which a request ends hands its permit to
-//! the next one, so no thread has to be asked first.
+//! Any shard may use the whole limit, and requests beyond it wait in order. The thread on which a
+//! request ends hands its permit to the next one, so no thread has to be asked first.
 
 use super::PosterReply;
-use super::dealer::Dealer;
 use super::pace::{Ended, Load, Pace};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +19,7 @@ pub(super) struct Limit {
 #[derive(Debug)]
 struct State {
     pace: Pace,
-    dealer: Dealer,
+    shards: Vec<mpsc::UnboundedSender<PosterReply>>,
     in_flight: usize,
     waiting: VecDeque<oneshot::Sender<Permit>>,
 }
@@ -32,39 +31,48 @@ pub(super) struct Permit {
     outcome: Ended,
 }
 
+impl State {
+    fn tell_shards(&self) {
+        let bound = self.pace.bound();
+        for shard in &self.shards {
+            // Ignore the error: a shard that has stopped need not know.
+            let _ = shard.send(PosterReply::Allowance {
+                requests: bound,
+                bound,
+            });
+        }
+    }
+}
+
 impl Limit {
-    /// Creates the limit, and tells `shards` their shares of it from now on.
+    /// Creates the limit, and tells `shards` of it whenever it changes.
     pub(super) fn new(pace: Pace, shards: Vec<mpsc::UnboundedSender<PosterReply>>) -> Arc<Self> {
+        let state = State {
+            pace,
+            shards,
+            in_flight: 0,
+            waiting: VecDeque::new(),
+        };
+        state.tell_shards();
         Arc::new(Self {
             began: Instant::now(),
-            state: Mutex::new(State {
-                dealer: Dealer::new(pace.bound(), shards),
-                pace,
-                in_flight: 0,
-                waiting: VecDeque::new(),
-            }),
+            state: Mutex::new(state),
         })
     }
 
-    /// Waits for the turn of a request of `shard`, in whose queue `backlog_samples` wait. It may be
-    /// sent after `end_of_pause`.
-    pub(super) async fn permit(self: &Arc<Self>, shard: usize, backlog_samples: u64) -> Permit {
+    /// Waits for a request's turn. It may be sent after `end_of_pause`.
+    pub(super) async fn permit(self: &Arc<Self>) -> Permit {
         let (waiter, granted) = oneshot::channel();
-        {
-            let mut state = self.state();
-            let bound = state.pace.bound();
-            state.dealer.backlog(shard, backlog_samples);
-            state.dealer.update(bound, self.now_us());
-            state.waiting.push_back(waiter);
-        }
+        self.state().waiting.push_back(waiter);
         self.grant();
         (granted.await).expect("BUG: a waiting request was forgotten")
     }
 
-    /// Waits until no `Retry-After` is in force.
-    pub(super) async fn end_of_pause(&self) {
+    /// Waits until the time of `permit` has come, and no `Retry-After` is in force.
+    pub(super) async fn end_of_pause(&self, permit: Option<&Permit>) {
+        let start_us = permit.map_or(0, |permit| permit.outcome.started_us);
         loop {
-            let paused_until_us = self.state().pace.paused_until_us();
+            let paused_until_us = self.state().pace.paused_until_us().max(start_us);
             match paused_until_us.saturating_sub(self.now_us()) {
                 0 => return,
                 paused_us => tokio::time::sleep(Duration::from_micros(paused_us)).await,
@@ -83,7 +91,7 @@ impl Limit {
     fn next_grant(self: &Arc<Self>) -> Option<(oneshot::Sender<Permit>, Permit)> {
         let state = &mut *self.state();
         // During a pause, permits are given out for its end, and their holders wait for that.
-        let started_us = self.now_us().max(state.pace.paused_until_us());
+        let started_us = self.now_us().max(state.pace.next_start_us());
         if !state.pace.may_start(started_us, state.in_flight) {
             return None;
         }
@@ -125,8 +133,11 @@ impl Drop for Permit {
             let state = &mut *self.limit.state();
             self.outcome.ended_us = self.limit.now_us();
             state.in_flight -= 1;
+            let bound = state.pace.bound();
             state.pace.ended(self.outcome);
-            (state.dealer).update(state.pace.bound(), self.outcome.ended_us);
+            if state.pace.bound() != bound {
+                state.tell_shards();
+            }
         }
         self.limit.grant();
     }
@@ -148,8 +159,7 @@ mod tests {
     #[test]
     fn permits_pass_in_order_and_cancelled_requests_lose_none() {
         let limit = Limit::new(Pace::new(1, 1), Vec::new());
-        let [mut a, mut b, mut c, mut d, mut e] =
-            [0, 1, 2, 3, 4].map(|shard| Box::pin(limit.permit(shard, 0)));
+        let [mut a, mut b, mut c, mut d, mut e] = [(); 5].map(|()| Box::pin(limit.permit()));
         let first = poll(&mut a).expect("nothing is in flight");
         for waiting in [&mut b, &mut c, &mut d, &mut e] {
             assert!(poll(waiting).is_none());

@@ -5,21 +5,20 @@
 //! no bound, because each request has only one response.
 //!
 //! The shards share the credentials, and the `limit` on requests in flight, which `pace` adapts. A
-//! `Retry-After` pauses the requests of all shards.
+//! `Retry-After` pauses the requests of all shards, unless others have passed lately.
 //!
 //! The headers follow remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>,
 //! and 2.0, <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>. With zstd, 1.0 uses the
 //! headers of VictoriaMetrics' remote write protocol, which differs only in its compression.
 //! `ringscrape_client` handles credentials, TLS, proxies and redirects.
 
-mod dealer;
 mod failed;
 mod limit;
 pub(crate) mod pace;
-pub(crate) mod permits;
+pub(crate) mod renewal;
 #[doc(hidden)]
 pub mod route;
-mod shared;
+pub(crate) mod shared;
 
 use crate::compress::request::{Compression, Form, Message};
 use crate::queue::Request;
@@ -30,12 +29,13 @@ use http::header::{
     CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
 };
 use pace::Pace;
+use renewal::Renewal;
 use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::Endpoint;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 use url::Url;
@@ -55,7 +55,7 @@ pub struct ShardRequest {
     pub shard: usize,
     /// The request to send.
     pub request: Request,
-    /// Samples that wait in the shard's queue. They decide its share of the concurrency limit.
+    /// Has no effect, because any shard may use the whole limit on requests in flight.
     pub backlog_samples: u64,
 }
 
@@ -73,8 +73,7 @@ pub enum PosterReply {
     },
     /// How many requests may be in flight from now on.
     Allowance {
-        /// The shard's share of the limit on requests in flight. A shard assumes 1 until it first
-        /// receives this message.
+        /// How many requests the shard may have under way. It assumes 1 until it is told.
         requests: u32,
         /// The limit on requests in flight for all shards together.
         bound: u32,
@@ -135,6 +134,8 @@ struct Call {
     logged_as: Option<String>,
     /// Set with `tenant`. Each body then begins with the value, see `envelope`.
     tenant_header: Option<HeaderName>,
+    began: Instant,
+    renewal: Mutex<Renewal>,
 }
 
 impl Poster {
@@ -190,6 +191,8 @@ impl Poster {
         Ok(Self {
             call: Arc::new(Call {
                 client,
+                began: Instant::now(),
+                renewal: Mutex::default(),
                 url,
                 headers,
                 tenant_header: tenant_header.transpose()?,
@@ -198,7 +201,8 @@ impl Poster {
                     .failed_request_logging
                     .then(|| endpoint.display_url()),
             }),
-            pace: Pace::new(requests_min, queue.requests_in_flight_max),
+            pace: Pace::new(requests_min, queue.requests_in_flight_max)
+                .with_timeout(endpoint.remote_timeout_ms),
             reporter: None,
             route: None,
         })
@@ -241,13 +245,26 @@ impl Call {
             headers.insert(name, value);
             request.body = body;
         }
+        let started_ms = self.began.elapsed().as_millis() as u64;
         let result = self.exchange(&request, headers).await;
-        if let Some(url) = &self.logged_as
-            && failed::is_failure(&result)
-        {
-            failed::log(url, &request, &result);
+        if failed::is_failure(&result) {
+            self.renew(request.attempt, &result, started_ms);
+            if let Some(url) = &self.logged_as {
+                failed::log(url, &request, &result);
+            }
         }
         result
+    }
+
+    fn renew(&self, attempt: u32, result: &SendResult, started_ms: u64) {
+        let now_ms = self.began.elapsed().as_millis() as u64;
+        let mut renewal = self.renewal.lock().unwrap_or_else(PoisonError::into_inner);
+        if renewal.takes_new_connections(attempt, result, started_ms..now_ms) {
+            self.client.forget_connections();
+        }
+        if renewal.takes_new_token(attempt, result, now_ms) {
+            self.client.renew_token();
+        }
     }
 
     async fn exchange(&self, to_send: &Request, mut headers: HeaderMap) -> SendResult {

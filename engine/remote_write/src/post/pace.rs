@@ -1,23 +1,27 @@
 //! Congestion control: adapts the limit on requests in flight to the receiver's responses.
 //!
-//! The limit (`bound`) follows additive increase and multiplicative decrease. It is adjusted once
-//! per round, and a round is `bound` responses. A fast round that reached the limit raises it by
-//! one. A slow round lowers it by a quarter. A failure (429, 5xx, no response) halves it, but only
-//! once for all requests then in flight. The concurrency that caused a 429 is avoided for 30 s and
-//! then probed with one request at a time.
+//! The limit (`bound`) is adjusted once per round, and a round is `bound` responses. While requests
+//! wait for it, it grows: up to twofold if responses are as fast as usual. It is halved if nearly
+//! all responses of a round are slow, as they are behind a standing queue and not by chance. If
+//! that does not make them faster, the receiver has become slower by itself, and the step is
+//! undone.
 //!
-//! "Fast" is relative to the lowest latency seen for requests of similar size (bucketed by powers
-//! of two). That baseline is measured again while the limit is at its minimum, so a receiver that
-//! has become slower is not throttled for ever.
+//! Several failures in a row also halve it. A single 429 lowers it a little, and a concurrency that
+//! gets a 429 again and again is tried ever more seldom, with one request at a time. Where a 429
+//! costs a `Retry-After`, requests are also spaced, so that they do not use up a burst together.
 //!
-//! Sources: Chiu and Jain, "Analysis of the Increase and Decrease Algorithms for Congestion
-//! Avoidance"; RFC 6817, LEDBAT.
+//! Sources: Nichols and Jacobson, "Controlling Queue Delay"; RFC 6817, LEDBAT.
 
-/// The latency above the lowest one seen that never counts as slow. Allowing this much queueing
-/// keeps the receiver busy until the shards next wake up and send more requests.
+/// The latency above the usual one that never counts as slow. Allowing this much queueing keeps the
+/// receiver busy until the shards next wake up and send more requests.
 pub(crate) const DELAY_US: u64 = 100_000;
-/// How long to stay below the concurrency that caused a 429, in microseconds.
+/// How long to stay below a concurrency that caused a 429: at first, and at most.
+const CEILING_US_MIN: u64 = 500_000;
 pub(crate) const CEILING_US: u64 = 30_000_000;
+/// The longest time between the starts of two requests that wait.
+const GAP_US_MAX: u64 = 500_000;
+/// This many failures in a row are an outage or an overload, and no longer chance.
+const FAILURES: u32 = 3;
 /// The number of request size buckets, one per power of two.
 const SIZES: usize = 32;
 
@@ -45,7 +49,7 @@ pub struct Ended {
     pub bytes: u64,
     /// The load that the response indicates.
     pub load: Load,
-    /// The response's `Retry-After` delay, during which no request is sent.
+    /// The response's `Retry-After` delay. It holds for all requests if none has passed lately.
     pub retry_after_us: Option<u64>,
 }
 
@@ -55,32 +59,51 @@ pub struct Pace {
     min: u32,
     max: u32,
     bound: u32,
-    /// Failures of requests sent before this time do not halve the limit on requests in flight
-    /// again.
-    halved_at_us: u64,
-    /// The number of requests in flight that caused a 429, and the time until which the limit stays
-    /// below that number.
-    ceiling: Option<(u32, u64)>,
+    timeout_us: u64,
+    /// Requests that were sent before this time say nothing about the present limit.
+    lowered_at_us: u64,
+    /// The failures since the last success.
+    failures: u32,
+    success_us: Option<u64>,
+    /// If the last round was slow: the limit before it was halved, and the round's mean share.
+    halved: Option<(u32, f64)>,
+    ceiling: Option<Ceiling>,
     /// The start time of the request in flight, if any, that tests whether the receiver again
     /// accepts the concurrency that caused a 429.
     probe_us: Option<u64>,
     paused_until_us: u64,
-    /// The lowest latency seen, indexed by log2 of the request size; 0 if not yet measured.
-    least_us: [u64; SIZES],
+    /// The least time between two starts, and the latest start.
+    gap_us: u64,
+    started_us: u64,
+    /// The successes since the latest 429 with `Retry-After`.
+    successes: u64,
+    /// The mean latency without a queue, indexed by log2 of the request size; 0 if not yet
+    /// measured.
+    usual_us: [u64; SIZES],
     round: Round,
+}
+
+/// A number of requests in flight that has caused a 429.
+#[derive(Debug, Clone, Copy)]
+struct Ceiling {
+    requests: u32,
+    /// The limit stays below it from `since_us` on, for `avoided_us`.
+    since_us: u64,
+    avoided_us: u64,
 }
 
 /// Statistics of the responses since the limit was last evaluated.
 #[derive(Debug, Clone, Copy, Default)]
 struct Round {
-    answers: u32,
     /// The sum of `latency / threshold` over the accepted requests, where the threshold is the
     /// highest latency that does not count as slow.
     shares: f64,
     taken: u32,
     /// Whether the number of requests in flight reached its limit.
     reached: bool,
-    failed: bool,
+    /// How many of the accepted requests were slow.
+    slow: u32,
+    slowest_us: u64,
 }
 
 impl Pace {
@@ -92,13 +115,26 @@ impl Pace {
             min,
             max,
             bound: min,
-            halved_at_us: 0,
+            timeout_us: u64::MAX,
+            lowered_at_us: 0,
+            failures: 0,
+            success_us: None,
+            halved: None,
             ceiling: None,
             probe_us: None,
             paused_until_us: 0,
-            least_us: [0; SIZES],
+            gap_us: 0,
+            started_us: 0,
+            successes: 0,
+            usual_us: [0; SIZES],
             round: Round::default(),
         }
+    }
+
+    /// Makes the limit grow only slowly when responses take a good part of this time.
+    pub(crate) fn with_timeout(mut self, timeout_ms: u64) -> Self {
+        self.timeout_us = timeout_ms.saturating_mul(1_000);
+        self
     }
 
     /// The current limit on requests in flight.
@@ -111,6 +147,11 @@ impl Pace {
         self.paused_until_us
     }
 
+    /// The time before which the next request should not start.
+    pub(crate) fn next_start_us(&self) -> u64 {
+        self.paused_until_us.max(self.started_us + self.gap_us)
+    }
+
     /// Whether another request may be sent.
     pub fn may_start(&self, now_us: u64, on_their_way: usize) -> bool {
         let is_tried = on_their_way > 0 && self.probe_us.is_some();
@@ -121,6 +162,7 @@ impl Pace {
 
     /// Records the start of a request. `on_their_way` counts the requests in flight, including it.
     pub fn started(&mut self, now_us: u64, on_their_way: usize) {
+        self.started_us = now_us;
         self.round.reached |= on_their_way >= self.bound as usize;
         if self.is_at_ceiling(on_their_way) {
             self.probe_us = Some(now_us);
@@ -128,80 +170,129 @@ impl Pace {
     }
 
     fn is_at_ceiling(&self, on_their_way: usize) -> bool {
-        let is_reached = |(ceiling, _)| on_their_way >= ceiling as usize;
+        let is_reached = |ceiling: Ceiling| on_their_way >= ceiling.requests as usize;
         self.ceiling.is_some_and(is_reached)
     }
 
     /// Records a completed request and adjusts the limit.
     pub fn ended(&mut self, ended: Ended) {
-        if let Some(delay_us) = ended.retry_after_us {
+        // While other requests pass, a pause concerns only this one, as in Prometheus.
+        if let Some(delay_us) = ended.retry_after_us
+            && self
+                .success_us
+                .is_none_or(|at_us| at_us.saturating_add(delay_us) <= ended.ended_us)
+        {
             let until_us = ended.ended_us.saturating_add(delay_us);
             self.paused_until_us = self.paused_until_us.max(until_us);
         }
+        if let (Load::Limited, Some(delay_us), 1..) =
+            (ended.load, ended.retry_after_us, self.successes)
+        {
+            // The gaps take less time than the pause that they are to prevent.
+            let gap_us = delay_us / 2 / std::mem::take(&mut self.successes);
+            self.gap_us = self.gap_us.max(gap_us).min(GAP_US_MAX);
+        }
         let is_probe = self.probe_us == Some(ended.started_us);
         self.probe_us = self.probe_us.filter(|_| !is_probe);
-        if let Some((ceiling, _)) = &mut self.ceiling
-            && is_probe
-            && ended.load == Load::Fine
-        {
-            *ceiling += 1;
-        }
-        self.round.answers += 1;
+        let is_current = ended.started_us >= self.lowered_at_us;
         match ended.load {
             Load::Unknown => {}
-            Load::Fine => self.taken(ended),
-            Load::Limited | Load::Failing => {
-                self.round.failed = true;
-                if ended.started_us >= self.halved_at_us {
-                    self.halve(ended);
-                    return;
+            Load::Fine => {
+                (self.failures, self.success_us) = (0, Some(ended.ended_us));
+                (self.successes, self.gap_us) = (self.successes + 1, self.gap_us * 31 / 32);
+                self.ceiling.take_if(|_| is_probe && is_current);
+                if is_current {
+                    self.taken(ended);
                 }
             }
-        }
-        if self.round.answers >= self.bound {
-            self.judge(ended.ended_us);
+            Load::Limited | Load::Failing => {
+                if is_current {
+                    self.failures = self.failures.saturating_add(1);
+                    self.failed(ended);
+                }
+            }
         }
     }
 
     fn taken(&mut self, ended: Ended) {
         let took_us = ended.ended_us.saturating_sub(ended.started_us).max(1);
-        let size = ended.bytes.max(1).ilog2() as usize;
-        let least_us = &mut self.least_us[size.min(SIZES - 1)];
-        if *least_us == 0 || took_us < *least_us {
-            *least_us = took_us;
-        } else if self.bound == self.min {
-            *least_us += (took_us - *least_us) / 4;
+        let size = (ended.bytes.max(1).ilog2() as usize).min(SIZES - 1);
+        if self.usual_us[size] == 0 {
+            // This request may have waited in a queue, so the other sizes set an upper limit.
+            let known = self.usual_us.iter().enumerate().filter(|(_, us)| **us > 0);
+            let scaled =
+                known.map(|(other, us)| us.saturating_mul(2 << size.saturating_sub(other)));
+            self.usual_us[size] = scaled.fold(took_us, u64::min);
         }
-        let fine_us = *least_us + DELAY_US.max(*least_us);
-        self.round.shares += took_us as f64 / fine_us as f64;
-        self.round.taken += 1;
+        let usual_us = &mut self.usual_us[size];
+        if self.bound == self.min || took_us < *usual_us / 16 {
+            *usual_us = *usual_us - *usual_us / 4 + took_us / 4;
+        }
+        let fine_us = usual_us.saturating_add(DELAY_US.max(*usual_us));
+        let round = &mut self.round;
+        round.shares += took_us as f64 / fine_us as f64;
+        round.taken += 1;
+        round.slow += u32::from(took_us > fine_us);
+        round.slowest_us = round.slowest_us.max(took_us);
+        // One or two slow responses may be chance, unless they come close to the timeout.
+        let is_open = self.bound > self.min
+            && round.slow == round.taken
+            && round.taken < 4
+            && took_us < self.timeout_us / 3;
+        if round.taken >= self.bound && !is_open {
+            self.judge(ended.ended_us);
+        }
     }
 
-    fn halve(&mut self, ended: Ended) {
-        if ended.load == Load::Limited {
-            let tried = self.ceiling.map_or(self.bound, |(ceiling, _)| ceiling);
-            self.ceiling = Some((tried.min(self.bound), ended.ended_us + CEILING_US));
+    fn failed(&mut self, ended: Ended) {
+        let took_us = ended.ended_us.saturating_sub(ended.started_us);
+        if self.failures >= FAILURES || took_us >= self.timeout_us {
+            if self.bound / 2 <= self.min {
+                (self.ceiling, self.usual_us) = (None, [0; SIZES]);
+            }
+            self.lower(self.bound / 2, ended.ended_us);
+        } else if ended.load == Load::Limited && self.bound > self.min {
+            // With a far receiver the tries are rare anyway, and each request in flight counts.
+            let again = self
+                .ceiling
+                .filter(|it| it.requests == self.bound && took_us < DELAY_US);
+            let avoided_us = again.map_or(CEILING_US_MIN, |ceiling| 4 * ceiling.avoided_us);
+            self.ceiling = Some(Ceiling {
+                requests: self.bound,
+                since_us: ended.ended_us,
+                avoided_us: avoided_us.min(CEILING_US),
+            });
+            self.lower(self.bound - self.bound.div_ceil(8), ended.ended_us);
         }
-        self.bound = (self.bound / 2).max(self.min);
-        self.halved_at_us = ended.ended_us;
-        self.round = Round {
-            failed: true,
-            ..Round::default()
-        };
+    }
+
+    fn lower(&mut self, bound: u32, now_us: u64) {
+        (self.bound, self.lowered_at_us) = (bound.max(self.min), now_us);
+        (self.round, self.halved) = (Round::default(), None);
     }
 
     fn judge(&mut self, now_us: u64) {
         let round = std::mem::take(&mut self.round);
-        if round.failed || round.taken == 0 {
-            return;
-        }
-        if round.shares > f64::from(round.taken) {
-            self.bound = (self.bound - self.bound.div_ceil(4)).max(self.min);
-            return;
-        }
-        let below = |(ceiling, until_us)| self.bound + 1 < ceiling || now_us >= until_us;
-        if round.reached && self.ceiling.is_none_or(below) {
-            self.bound = (self.bound + 1).min(self.max);
+        let share = round.shares / f64::from(round.taken);
+        if let Some((bound, share_before)) = self.halved.take()
+            && share > 0.8 * share_before
+        {
+            (self.bound, self.usual_us) = (bound, [0; SIZES]);
+        } else if 4 * round.slow > 3 * round.taken && self.bound > self.min {
+            let bound = self.bound;
+            self.lower(bound / 2, now_us);
+            self.halved = Some((bound, share));
+        } else if round.reached {
+            let room = (self.timeout_us / 3) as f64 / round.slowest_us as f64;
+            let grown = f64::from(self.bound) * share.recip().clamp(1.25, 2.0).min(room);
+            let next = self.bound.saturating_add(1);
+            self.bound = self.max.min(match self.ceiling {
+                None => next.max(grown.round() as u32),
+                Some(ceiling) => {
+                    let is_avoided = now_us < ceiling.since_us + ceiling.avoided_us;
+                    next.min(ceiling.requests - u32::from(is_avoided))
+                }
+            });
         }
     }
 }

@@ -7,9 +7,12 @@ use super::{FormReporter, Poster, PosterReply, ShardRequest};
 use crate::queue::RequestId;
 use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult, decide};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+
+/// How long a request may still wait for its turn once the endpoint has new settings.
+const REPLACED_WAIT: Duration = Duration::from_secs(1);
 
 /// What the shards share for one endpoint: its settings, credentials and limit.
 #[derive(Debug, Clone)]
@@ -56,7 +59,7 @@ impl SharedPoster {
 
 impl ShardPoster {
     /// Posts until all senders of the channel are dropped and every request has completed. The
-    /// endpoint has new settings then, so requests that wait for a `Retry-After` are given back.
+    /// endpoint has new settings then, so requests that keep waiting are given back.
     pub async fn run(self) {
         self.post_all(true).await;
     }
@@ -82,19 +85,27 @@ async fn post(shared: Arc<Shared>, next: ShardRequest, mut is_replaced: watch::R
     };
     let bytes = request.body.len() as u64;
     let known_form = Some(request.form).filter(|_| request.is_form_known);
-    let permit = match shared.has_tenants {
-        true => None,
-        false => Some(shared.limit.permit(next.shard, next.backlog_samples).await),
+    let turn = async {
+        let permit = match shared.has_tenants {
+            true => None,
+            false => Some(shared.limit.permit().await),
+        };
+        shared.limit.end_of_pause(permit.as_ref()).await;
+        permit
     };
-    tokio::select! {
+    let replaced = async {
+        let _ = is_replaced.wait_for(|is_replaced| *is_replaced).await;
+        tokio::time::sleep(REPLACED_WAIT).await;
+    };
+    let permit = tokio::select! {
         biased;
-        () = shared.limit.end_of_pause() => {}
-        _ = is_replaced.wait_for(|is_replaced| *is_replaced) => {
-            let reason = "the endpoint's settings changed during a pause".to_owned();
+        permit = turn => permit,
+        () = replaced => {
+            let reason = "the endpoint's settings changed while the request waited".to_owned();
             reply.ended = Some((SendResult::Unreached(reason), 0));
             return;
         }
-    }
+    };
     let started = Instant::now();
     let result = shared.route.clone().post(request).await;
     let load = load(&result);
@@ -136,7 +147,7 @@ impl Drop for Reply<'_> {
 }
 
 /// Classifies a response by what it indicates about the receiver's load.
-fn load(result: &SendResult) -> Load {
+pub(crate) fn load(result: &SendResult) -> Load {
     match result {
         SendResult::Status { code, .. } => match code {
             200..=299 => Load::Fine,
@@ -151,7 +162,7 @@ fn load(result: &SendResult) -> Load {
 }
 
 /// The pause that the receiver requests with `Retry-After`, capped at `RETRY_AFTER_MS_MAX`.
-fn asked_pause_us(load: Load, result: &SendResult) -> Option<u64> {
+pub(crate) fn asked_pause_us(load: Load, result: &SendResult) -> Option<u64> {
     match (load, result) {
         (
             Load::Limited | Load::Failing,

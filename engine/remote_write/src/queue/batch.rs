@@ -4,13 +4,19 @@
 //! A batch keeps only compressed payloads, so pending data takes a tenth or less of its encoded
 //! size. Splitting a payload decompresses and parses it.
 
+use super::Now;
 use super::cut::Cut;
+use super::evidence::History;
+use super::retry::SendResult;
 use crate::compress::request::{Compressor, Form, Message, uncompress};
-use crate::compress::v2::rewrite::as_first_version;
+use crate::compress::v2::rewrite::{as_first_version, as_second_version};
 use crate::encode::merged::unmerge;
 use ahash::AHashSet;
 use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
+
+/// No receiver refuses younger samples for their age.
+const OLD_MS: i64 = 10 * 60_000;
 
 /// A record slice: those samples of one log record (a scrape) that are in one request body. They
 /// reach the receiver together or not at all.
@@ -78,6 +84,10 @@ pub(crate) struct ArrivalTest {
 pub(crate) struct Payload {
     pub(crate) body: Bytes,
     pub(crate) form: Form,
+    /// The uncompressed size of the body.
+    pub(crate) raw_len: usize,
+    /// The time of the oldest record in the batch that the payload comes from, Unix ms.
+    pub(crate) timestamp_ms: i64,
     pub(crate) series: u32,
     /// The parts of log records that the payload contains, those of each target in log order. Their
     /// series counts add up to `series`.
@@ -96,6 +106,10 @@ pub(crate) struct Payload {
     pub(crate) is_filtered: bool,
     /// Whether the samples have been in a refused request before.
     pub(crate) repeat: Repeat,
+    pub(crate) history: History,
+    /// Whether it is sent in the plain form, because it has failed.
+    pub(crate) is_plain: bool,
+    pub(crate) has_tried_other_form: bool,
 }
 
 impl Payload {
@@ -112,6 +126,11 @@ impl Payload {
             has_passed_test: false,
             is_filtered: false,
             repeat: Repeat::No,
+            raw_len: 0,
+            timestamp_ms: 0,
+            history: History::default(),
+            is_plain: false,
+            has_tried_other_form: false,
         }
     }
 
@@ -124,20 +143,49 @@ impl Payload {
         }
     }
 
-    /// Converts the payload to the protocol version and compression in `form`, except that a 1.0
-    /// message is never upgraded to 2.0.
+    /// Converts the payload to the protocol version and compression in `form`.
     pub(crate) fn transform(&mut self, form: Form, compressor: &mut Compressor) {
-        if self.form == form || self.form == Form::v1(form.compression) {
+        if self.form == form {
             return;
         }
-        let mut raw = self.raw();
-        let message = self.form.message;
-        (self.form.compression, self.is_merged) = (form.compression, false);
-        if message != form.message && message == Message::V2 {
-            raw = as_first_version(&raw);
-            self.form.message = Message::V1;
+        let raw = match (self.form.message, form.message) {
+            (Message::V2, Message::V1) => as_first_version(&self.raw()),
+            (Message::V1, Message::V2) => as_second_version(&self.raw()),
+            _ => self.raw(),
+        };
+        (self.form, self.raw_len, self.is_merged) = (form, raw.len(), false);
+        self.body = compressor.compress_message(&raw, form);
+    }
+
+    /// Whether a receiver could refuse some of the samples for their age.
+    pub(crate) fn is_old(&self, now: Now) -> bool {
+        now.unix_ms.saturating_sub(self.timestamp_ms) >= OLD_MS
+    }
+
+    /// What the samples are to a receiver that has stored them.
+    pub(crate) fn repeat_after_sending(&self) -> Repeat {
+        match self.has_a_target_twice() {
+            true => Repeat::Older,
+            false => self.repeat.max(Repeat::Same),
         }
-        self.body = compressor.compress_message(&raw, self.form);
+    }
+
+    /// Notes a refusal, after which the receiver may have the valid samples.
+    pub(crate) fn note_refused(&mut self, result: &SendResult) {
+        // `Written` headers that count no sample prove that nothing was stored.
+        if self.series > 1 && result.written().is_none() {
+            self.repeat = self.repeat_after_sending();
+        }
+    }
+
+    /// Calls `take` with the target and the 1.0-encoded labels of each series.
+    pub(crate) fn each_labels(&self, mut take: impl FnMut(u64, &[u8])) {
+        let raw = self.raw();
+        let mut cut = Cut::new(&raw, self.form.message);
+        let mut targets = self.target_of_each().into_iter();
+        while let (Some(labels), Some(target)) = (cut.next(), targets.next()) {
+            take(target, labels);
+        }
     }
 
     /// The label fields of the first series, in the remote write 1.0 encoding.
@@ -186,6 +234,10 @@ impl Payload {
                     has_passed_test: self.has_passed_test,
                     is_filtered: self.is_filtered,
                     repeat: self.repeat,
+                    raw_len: raw.len(),
+                    timestamp_ms: self.timestamp_ms,
+                    history: self.history.clone(),
+                    is_plain: self.is_plain,
                     ..Self::new(body, self.form, slices)
                 }
             })
@@ -199,6 +251,13 @@ impl Payload {
         let mut seen = AHashSet::with_capacity(self.slices.len());
         let keys = self.slices.iter().map(|slice| slice.target);
         keys.filter(|key| seen.insert(*key)).collect()
+    }
+
+    /// The position of each target's first record.
+    pub(crate) fn first_records(&self) -> AHashSet<Position> {
+        let mut seen = AHashSet::new();
+        let firsts = self.slices.iter().filter(|one| seen.insert(one.target));
+        firsts.map(|one| one.position).collect()
     }
 
     /// Whether the payload has several records of one target.

@@ -5,7 +5,7 @@
 //! queue first sends in order and measures how fast that goes. It *splits* into two `ShardQueue`s
 //! only if the whole backlog will then still arrive in time.
 
-use super::routing_reports::{Event, Order};
+use super::routing_reports::{Event, Order, RoutingStats};
 use super::stats::{DropCause, LastAnswer, QueueStats};
 use super::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId, ShardQueue};
 use crate::compress::request::Form;
@@ -16,7 +16,6 @@ use ringscrape_wal::cursor::Part;
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeMap;
-use std::mem::swap;
 use std::sync::Arc;
 
 /// The names of the cursor's parts.
@@ -180,12 +179,27 @@ impl FreshFirst {
         old
     }
 
+    pub(super) fn is_stalled(&self) -> bool {
+        self.fresh.is_stalled()
+            || self
+                .backlog
+                .as_ref()
+                .is_some_and(|it| it.queue.is_stalled())
+    }
+
+    pub(super) fn routing_stats(&self) -> RoutingStats {
+        RoutingStats {
+            order: Some(self.order()),
+            ..self.fresh.routing_stats()
+        }
+    }
+
     /// Runs `work` on the backlog's queue, if there is one, with the counters.
     fn on_backlog<T>(&mut self, work: impl FnOnce(&mut ShardQueue) -> T) -> Option<T> {
         let queue = &mut self.backlog.as_mut()?.queue;
-        swap(queue.sender.counters(), self.fresh.sender.counters());
+        queue.sender.swap_counters(&mut self.fresh.sender);
         let result = work(queue);
-        swap(queue.sender.counters(), self.fresh.sender.counters());
+        queue.sender.swap_counters(&mut self.fresh.sender);
         Some(result)
     }
 

@@ -11,19 +11,19 @@
 //! log --> reader --records--> batcher --batches--> sender --requests--> receiver
 //! ```
 //!
-//! A batch is full at `samples_per_send_max` samples or 8 MiB uncompressed. Otherwise it closes
+//! A batch is full at `samples_per_send_max` samples or near 4 MB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
 //! of a scrape; with 64 KiB that a full batch has left over, after 500 ms. It closes at once if no
 //! scrape is due before then. It keeps filling until another request is allowed and none of its
 //! targets is in flight.
 //!
-//! A record with more than `samples_per_send_max` samples is cut into slices at fixed positions. A
-//! restart gives the same slices, so each has arrived either whole or not at all.
+//! A record that is too large for one batch is cut into slices, which may be in flight together.
 
 pub(crate) mod batch;
 mod batcher;
 pub(crate) mod cut;
 pub(crate) mod envelope;
+mod evidence;
 mod fresh_first;
 mod notice;
 pub(crate) mod progress;
@@ -31,6 +31,7 @@ mod rate;
 mod read_point;
 mod reader;
 pub(crate) mod receivers;
+mod replicas;
 pub(crate) mod retry;
 #[doc(hidden)]
 pub mod routed;
@@ -50,6 +51,7 @@ use reader::{Downstream, Filled, PENDING_MS, Reader};
 use retry::SendResult;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
+use routing_reports::RoutingStats;
 use sender::{Outbox, Sender};
 use stats::{DropCause, LastAnswer, QueueStats};
 use std::sync::Arc;
@@ -91,9 +93,9 @@ pub struct Request {
     pub body: Bytes,
     /// The protocol version and compression of the body.
     pub form: Form,
-    /// The number of earlier attempts with this body. Sent as `Retry-Attempt` unless it is 0.
+    /// The number of earlier attempts with these samples. Sent as `Retry-Attempt` unless it is 0.
     pub attempt: u32,
-    /// The number of samples in the request; 0 for a metadata request.
+    /// The number of samples in the request; 0 for a metadata request or an empty one.
     pub samples: u32,
     /// Whether the receiver is known to accept this protocol version and compression.
     pub is_form_known: bool,
@@ -326,6 +328,17 @@ impl ShardQueue {
         stats
     }
 
+    fn is_stalled(&self) -> bool {
+        self.sender.lane().is_stalled()
+    }
+
+    fn routing_stats(&self) -> RoutingStats {
+        RoutingStats {
+            deduplicated: self.sender.deduplicated(),
+            ..RoutingStats::default()
+        }
+    }
+
     /// Some of the series that are left out because the receiver refuses them.
     pub fn refused_series(&self) -> Vec<RefusedSeries> {
         self.sender.lane().refused_series(REFUSED_SHOWN_MAX)
@@ -342,8 +355,8 @@ impl ShardQueue {
         self.sender.lane().answers()
     }
 
-    /// Whether any batch is isolating or retrying series that the receiver refuses, or a trial is
-    /// testing what it stores. Each response then leads to the next request.
+    /// Whether a response leads to the next request, as while refused series are isolated or a
+    /// batch is sent in parts.
     pub fn is_searching(&self) -> bool {
         self.sender.lane().is_searching()
     }

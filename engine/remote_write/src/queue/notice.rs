@@ -5,7 +5,7 @@ use crate::queue::stats::DropCause;
 /// An event to log for the operator. Notices are limited to a few per minute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
-    /// The URL or the credentials are wrong; the request is retried every 30 s.
+    /// The URL or the credentials are wrong; the request is retried.
     ConfigFault {
         /// The HTTP status code.
         code: u16,

@@ -17,7 +17,8 @@ pub(crate) enum Stored {
 /// How a response is recognised.
 #[derive(Debug, Clone, Copy)]
 enum Sign {
-    Status(u16),
+    /// This status, with a text that contains one of these.
+    Status(u16, &'static [&'static str]),
     /// A 4xx whose text begins with one of these.
     Begins(&'static [&'static str]),
     /// A 4xx whose text contains one of these.
@@ -57,7 +58,20 @@ const fn stores_the_rest(sign: Sign, cause: DropCause, number: Number) -> KnownE
 static KNOWN: [KnownError; 8] = [
     // Thanos. Source: pkg/receive/writer_errors.go.
     stores_the_rest(
-        Sign::Status(409),
+        Sign::Status(
+            409,
+            &[
+                " samples: ",
+                " series: ",
+                " exemplars: ",
+                "conflict",
+                "AlreadyExists",
+                "out of order",
+                "out of bounds",
+                "too old",
+                "duplicate sample",
+            ],
+        ),
         DropCause::Refused,
         Number::Some(" samples: "),
     ),
@@ -110,7 +124,18 @@ static KNOWN: [KnownError; 8] = [
     stores_the_rest(
         Sign::Begins(&[
             "label name too long: \"",
+            "label name too long for metric",
             "label value too long for metric",
+            "labels size bytes exceeded for metric",
+            "duplicate label name: \"",
+            "labels not sorted: \"",
+            "exemplar missing labels, ",
+            "exemplar missing timestamp, ",
+            "exemplar combined labelset exceeds ",
+            "native histogram bucket count exceeded for metric",
+            "native histogram sample size bytes exceeded for metric",
+            "invalid native histogram schema ",
+            "invalid native histogram, validation err: ",
             "sample invalid label: ",
             "sample invalid metric name: ",
             "sample missing metric name",
@@ -137,13 +162,21 @@ static KNOWN: [KnownError; 8] = [
 
 /// Looks up a response by its status code and text.
 pub(crate) fn known_error(code: u16, text: &str) -> Option<&'static KnownError> {
+    let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     let matches = |row: &&KnownError| match row.sign {
-        Sign::Status(status) => code == status,
+        Sign::Status(status, parts) => code == status && has_any(parts),
         // Cortex also names the tenant in a 429 that refuses the whole request.
         Sign::Begins(starts) => code != 429 && starts.iter().any(|start| text.starts_with(start)),
-        Sign::Contains(parts) => parts.iter().any(|part| text.contains(part)),
+        Sign::Contains(parts) => has_any(parts),
     };
     KNOWN.iter().find(matches).filter(|_| code / 100 == 4)
+}
+
+/// Whether an HA tracker has discarded the request, because it has elected another replica.
+///
+/// Source: Cortex pkg/ha/ha_tracker.go, `ReplicasNotMatchError`. Older versions write "mach".
+pub(crate) fn is_deduplicated(code: u16, text: &str) -> bool {
+    code == 202 && text.contains("replicas did not ma")
 }
 
 impl KnownError {

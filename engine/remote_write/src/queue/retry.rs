@@ -4,7 +4,7 @@
 //! the receiver may accept later is not dropped, and a rejected request is bisected to find the
 //! offending samples.
 
-use crate::queue::receivers::{Stored, known_error};
+use crate::queue::receivers::{Stored, is_deduplicated, known_error};
 use std::time::UNIX_EPOCH;
 
 pub use ringscrape_base::backoff::Backoff;
@@ -29,6 +29,51 @@ pub enum SendResult {
     Failed(String),
     /// Connecting failed, so nothing was sent. The message contains no credentials.
     Unreached(String),
+}
+
+impl SendResult {
+    pub(crate) fn status(&self) -> Option<u16> {
+        match self {
+            Self::Status { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// The start of the response body, which is empty if there was no response.
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Self::Status { reason, .. } => reason,
+            _ => "",
+        }
+    }
+
+    pub(crate) fn retry_after_ms(&self) -> Option<u64> {
+        match self {
+            Self::Status { retry_after_ms, .. } => *retry_after_ms,
+            _ => None,
+        }
+    }
+
+    pub(crate) fn written(&self) -> Option<Written> {
+        match self {
+            Self::Status { written, .. } => *written,
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_deduplicated(&self) -> bool {
+        self.status()
+            .is_some_and(|code| is_deduplicated(code, self.text()))
+    }
+
+    /// Whether the request has failed in a way that leaves open if it was stored.
+    pub(crate) fn is_unclear(&self) -> bool {
+        match self {
+            Self::Status { code, .. } => matches!(code, 408 | 425 | 500..),
+            Self::TimedOut | Self::Failed(_) => true,
+            Self::Unreached(_) => false,
+        }
+    }
 }
 
 /// The counts from the `X-Prometheus-Remote-Write-*-Written` response headers. A missing header
@@ -197,7 +242,23 @@ mod tests {
             (403, "", Action::ConfigFault),
             (404, "", Action::ConfigFault),
             (408, "", RETRY),
-            (409, "", Action::PartlyStored),
+            (409, "conflict", Action::PartlyStored),
+            (409, "<h1>409 Conflict</h1>", Action::Refused),
+            (
+                400,
+                "label name too long for metric (actual: 9",
+                Action::PartlyStored,
+            ),
+            (
+                400,
+                "labels size bytes exceeded for metric",
+                Action::PartlyStored,
+            ),
+            (
+                400,
+                "exemplar missing labels, timestamp: 1",
+                Action::PartlyStored,
+            ),
             (409, "out of order", Action::PartlyStored),
             (413, "", Action::TooLarge),
             (415, "", Action::ConfigFault),

@@ -89,7 +89,19 @@ impl EndpointQueue {
         kind(from) == kind(to)
     }
 
+    /// Whether a request is stuck with labels that the new settings would not give it. They may be
+    /// the cause, so a new queue has to encode its samples again.
+    pub fn is_stuck_with_old_labels(&self, from: &Endpoint, to: &Endpoint) -> bool {
+        (from.external_labels != to.external_labels
+            || from
+                .write_relabel_configs
+                .configs()
+                .ne(to.write_relabel_configs.configs()))
+            && self.is_stalled()
+    }
+
     forward! {
+        fn is_stalled(self: &Self) -> bool;
         fn know_form(self: &mut Self, form: Form);
         fn trust_cursor(self: &mut Self);
         fn set_live(self: &mut Self, is_live: bool);
@@ -132,14 +144,6 @@ impl EndpointQueue {
         match &self.0 {
             Kind::Tenants(_) => TENANT_REQUESTS_PER_POLL,
             _ => allowance.saturating_sub(self.stats().requests_in_flight),
-        }
-    }
-
-    /// The samples by which the shard's allowance is decided.
-    pub fn backlog_samples(&self) -> u64 {
-        match &self.0 {
-            Kind::Tenants(_) => 0,
-            _ => self.stats().samples_pending,
         }
     }
 
@@ -238,15 +242,12 @@ impl EndpointQueue {
         }
     }
 
-    /// The counters and gauges of tenants and of `fresh_first`.
+    /// The counters and gauges of tenants, replicas and `fresh_first`.
     pub fn routing_stats(&self, now: Now) -> RoutingStats {
         match &self.0 {
-            Kind::Plain(_) => RoutingStats::default(),
+            Kind::Plain(queue) => queue.routing_stats(),
             Kind::Tenants(queue) => queue.routing_stats(now),
-            Kind::FreshFirst(queue) => RoutingStats {
-                order: Some(queue.order()),
-                ..RoutingStats::default()
-            },
+            Kind::FreshFirst(queue) => queue.routing_stats(),
         }
     }
 }

@@ -96,4 +96,6 @@ pub struct RoutingStats {
     pub unroutable: [u64; Unroutable::ALL.len()],
     /// Set with `fresh_first`.
     pub order: Option<Order>,
+    /// The samples that an HA tracker has acknowledged and discarded.
+    pub deduplicated: u64,
 }

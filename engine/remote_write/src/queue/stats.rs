@@ -171,7 +171,7 @@ pub struct QueueStats {
     pub batches_pending: u32,
     /// Gauge: scrape time of the oldest record that was read and not acknowledged, Unix ms.
     pub timestamp_ms_oldest_pending: Option<i64>,
-    /// Gauge: the maximum number of samples per request, which 413 responses lower.
+    /// Gauge: the maximum number of samples per request, which failures lower.
     pub samples_per_send: u32,
     /// Gauge: the protocol version and compression in use.
     pub form: Form,

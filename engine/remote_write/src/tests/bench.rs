@@ -25,6 +25,11 @@ impl Rng {
         (z ^ (z >> 31)) % bound
     }
 
+    /// About normally distributed.
+    pub(super) fn normal(&mut self) -> f64 {
+        (0..12).map(|_| self.below(1_001)).sum::<u64>() as f64 / 1e3 - 6.0
+    }
+
     pub(super) fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -219,6 +224,22 @@ impl Bench {
         self.queue.stats().samples_dropped[cause as usize]
     }
 
+    /// Answers requests with `receiver` for this long. Returns their number.
+    pub(super) fn run_for(
+        &mut self,
+        time_ms: u64,
+        mut receiver: impl FnMut(&Request) -> SendResult,
+    ) -> usize {
+        let mut count = 0;
+        for _ in 0..time_ms / 100 {
+            for request in self.after_ms(100) {
+                count += 1;
+                self.answer(&request, &receiver(&request));
+            }
+        }
+        count
+    }
+
     /// Answers requests with `receiver` until the queue is drained. Returns the number of requests.
     pub(super) fn run(&mut self, receiver: impl Fn(&[TimeSeries]) -> SendResult) -> usize {
         let mut count = 0;
@@ -232,7 +253,7 @@ impl Bench {
                 return count;
             }
         }
-        panic!("not drained: {:?}", self.queue);
+        panic!("not drained: {:?}", self.queue.stats());
     }
 }
 

@@ -339,3 +339,9 @@ fn outlined_records_wait_for_a_file_that_is_away() {
     world.finish();
     assert_eq!(world.receiver.stored, world.logged);
 }
+
+/// With this seed, a crash follows a witness.
+#[test]
+fn a_witness_does_not_make_older_records_seem_stored() {
+    simulate(6_414_964_133_392_228_411, false).expect("everything arrives");
+}

@@ -24,7 +24,7 @@ pub(crate) fn map(pairs: &[(&str, &str)]) -> LabelMap {
         .collect()
 }
 
-pub(super) fn endpoint() -> Endpoint {
+pub(crate) fn endpoint() -> Endpoint {
     Endpoint {
         failed_request_logging: false,
         http_client: Default::default(),
@@ -181,7 +181,7 @@ impl Plain {
             }
             let own = sides.exemplars.iter().filter(|side| side.index == index);
             one.exemplars = own
-                .filter(|_| exemplars)
+                .filter(|side| exemplars && !side.labels.is_empty())
                 .map(|side| super::decode::Exemplar {
                     labels: side
                         .labels

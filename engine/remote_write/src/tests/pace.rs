@@ -1,5 +1,6 @@
 //! Tests the concurrency limit against a simulated receiver with workers, rate limits and outages.
 
+use super::bench::Rng;
 use crate::post::pace::{CEILING_US, DELAY_US, Ended, Load, Pace};
 use proptest::prelude::*;
 use std::cmp::Reverse;
@@ -224,13 +225,16 @@ fn a_receiver_that_became_slower_is_used_in_full_again() {
 }
 
 #[test]
-fn retry_after_stops_everything_for_that_long() {
+fn retry_after_stops_everything_for_that_long_unless_others_pass() {
     let mut model = Model::new(Pace::new(1, 50), 50, 20_000, 3);
     model.limit = 6;
     model.retry_after_us = Some(5 * SECOND_US);
+    assert!(model.run(60 * SECOND_US).limited >= 1);
+    assert_eq!(model.pace.paused_until_us(), 0);
+    model.limit = 0;
+    model.run(6 * SECOND_US);
     let seen = model.run(60 * SECOND_US);
-    assert!(seen.limited >= 1);
-    assert_eq!(seen.sent_in_pause, 0);
+    assert_eq!((seen.limited, seen.sent_in_pause), (12, 0));
     let failed = |retry_after_us| Ended {
         retry_after_us,
         ..ended(0, 1_000, Load::Failing)
@@ -254,8 +258,33 @@ fn requests_of_one_moment_halve_the_bound_once() {
         pace.ended(ended(5, ended_us, Load::Failing));
     }
     assert_eq!(pace.bound(), 20);
-    pace.ended(ended(11, 40, Load::Failing));
+    pace.ended(ended(13, 40, Load::Failing));
     assert_eq!(pace.bound(), 10);
+}
+
+#[test]
+fn uneven_latency_and_single_failures_do_not_lower_the_limit() {
+    for seed in 0..50 {
+        let (mut rng, mut pace) = (Rng(seed), Pace::new(1, 50));
+        let (mut flights, mut now_us, mut sent) = (BinaryHeap::new(), 0, 0);
+        while now_us < 60 * SECOND_US {
+            while pace.may_start(now_us, flights.len()) {
+                let took_us = 200_000.0 * (0.7 * rng.normal()).exp();
+                flights.push(Reverse((now_us + took_us as u64, now_us)));
+                pace.started(now_us, flights.len());
+            }
+            let Reverse((ended_us, started_us)) = flights.pop().unwrap();
+            let load = if rng.chance(5) {
+                Load::Failing
+            } else {
+                Load::Fine
+            };
+            pace.ended(ended(started_us, ended_us, load));
+            (now_us, sent) = (ended_us, sent + 1);
+        }
+        // The mean latency is a quarter of a second.
+        assert!(sent > 40 * 4 * 60, "{sent} with seed {seed}");
+    }
 }
 
 #[test]

@@ -138,7 +138,11 @@ fn run(case: &Case, seed: u64) -> (u64, QueueStats) {
         if round >= case.rounds && bench.is_done() {
             break;
         }
-        assert!(round < case.rounds + 20, "{case:?} is behind");
+        assert!(
+            round < case.rounds + 20,
+            "{case:?} is behind: {:?}",
+            bench.queue.stats()
+        );
         if round < case.rounds && since_ms.is_multiple_of(gap_ms) {
             bench.scrape(&sources[(since_ms / gap_ms % TARGETS) as usize]);
         }

@@ -420,26 +420,17 @@ fn retry_after_at_a_limit_on_series_holds_nothing_up() {
 }
 
 #[test]
-fn permits_follow_the_backlog() {
+fn any_shard_may_use_the_whole_limit() {
     on_tokio(async {
-        let mut endpoint = endpoint();
-        endpoint.queue.requests_in_flight_min = 10;
-        endpoint.queue.requests_in_flight_max = 10;
-        let (_, mut poster) = setup(endpoint, 2).await;
-        let PosterReply::Allowance { requests, bound } = poster.answers[0].recv().await.unwrap()
-        else {
-            panic!("no allowance")
-        };
-        assert_eq!((requests, bound), (5, 10));
-        let mut next = request(1, "ok", 0);
-        next.backlog_samples = 1_000_000;
-        poster.requests.send(next).await.unwrap();
-        loop {
-            if let PosterReply::Allowance { requests, .. } = poster.answers[0].recv().await.unwrap()
-            {
-                assert_eq!(requests, 9);
-                break;
-            }
+        let (_, mut poster) = setup(endpoint(), 8).await;
+        poster.result("ok").await;
+        for limit in [1, 2] {
+            let PosterReply::Allowance { requests, bound } =
+                poster.answers[7].recv().await.unwrap()
+            else {
+                panic!("no allowance")
+            };
+            assert_eq!((requests, bound), (limit, limit));
         }
     });
 }

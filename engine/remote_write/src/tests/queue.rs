@@ -253,6 +253,8 @@ fn retry_after_and_configuration_faults_hold_everything_back() {
     };
     assert_eq!(bench.queue.take_notices(), [retrying]);
 
+    // A fault of the configuration gets its long pause once it has lasted.
+    bench.now_ms += 300_000;
     bench.answer(&requests[0], &status(401, "who\nare you"));
     assert!(bench.after_ms(29_999).is_empty());
     let notice = Notice::ConfigFault {
@@ -377,9 +379,11 @@ fn one_poll_does_a_bounded_amount_of_work() {
 fn new_settings_end_the_pause_of_a_configuration_fault() {
     let mut bench = Bench::new(small());
     bench.send(&source(1, 10), &status(403, ""));
+    let again = bench.after_ms(300_000).remove(0);
+    bench.answer(&again, &status(403, ""));
     assert!(bench.after_ms(1_000).is_empty());
     bench.queue.reconfigure(Arc::new(small()), bench.now());
-    assert_eq!(bench.one().attempt, 1);
+    assert_eq!(bench.one().attempt, 2);
 }
 
 #[test]

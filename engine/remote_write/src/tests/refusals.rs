@@ -3,7 +3,7 @@
 
 use super::bench::{Bench, Source, name, small, source, status};
 use super::decode::{TimeSeries, decode_body};
-use super::model::endpoint;
+use super::model::{block, endpoint, map};
 use crate::{DropCause, Notice, SendResult};
 use std::sync::Arc;
 
@@ -31,11 +31,25 @@ fn a_413_makes_requests_smaller_until_a_single_series_is_too_large() {
     assert_eq!((stats.samples_sent, stats.samples_failed()), (10, 0));
     assert!(stats.samples_per_send <= 5, "{}", stats.samples_per_send);
 
-    bench.scrape(&source(2, 4));
+    let labels =
+        ["x".repeat(5_000), "a".into(), "b".into()].map(|name| map(&[("__name__", &name)]));
+    bench.scrape(&Source {
+        block: block(&["target".to_owned()], &labels, &[]),
+        ..source(2, 0)
+    });
     bench.queue.flush();
-    bench.run(|_| status(413, ""));
-    assert_eq!(bench.dropped(DropCause::TooLarge), 4);
-    assert_eq!(bench.queue.stats().samples_per_send, 1);
+    bench.run(|all| {
+        status(
+            if all.iter().any(|one| name(one).len() > 1) {
+                413
+            } else {
+                204
+            },
+            "",
+        )
+    });
+    assert_eq!(bench.dropped(DropCause::TooLarge), 1);
+    assert_eq!(bench.sent_and_failed(), (12, 1));
 }
 
 #[test]
@@ -51,15 +65,9 @@ fn requests_fit_after_one_was_too_large_and_grow_again() {
     assert!((4..8).contains(&second), "{second}");
     // Simulate a transient fault: the receiver refuses every request, even one with a single
     // series.
-    let mut refusals = 40;
     bench.scrape(&source(3, 1_000));
-    for _ in 0..400 {
-        for request in bench.after_ms(50) {
-            let answer = if refusals > 0 { 413 } else { 200 };
-            refusals -= i32::from(refusals > 0);
-            bench.answer(&request, &status(answer, ""));
-        }
-    }
+    bench.run_for(8_000, |_| status(413, ""));
+    bench.run_for(12_000, |_| status(200, ""));
     assert!(bench.queue.is_drained());
     assert_eq!(bench.queue.stats().samples_sent, 3_000);
     bench.scrape(&source(4, 1_000));
@@ -75,7 +83,8 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     bench.queue.flush();
     bench.scrape(&big);
     let first = bench.run(receiver);
-    assert!(first <= 21, "{first}");
+    // Ten halvings, and a witness between two refusals of the series.
+    assert!(first <= 21 + 2, "{first}");
     assert_eq!(bench.queue.stats().samples_sent, 999);
     assert_eq!(bench.dropped(DropCause::Refused), 1);
     let notices = bench.queue.take_notices();
@@ -154,9 +163,9 @@ fn what_the_budget_of_halving_leaves_is_dropped_and_counted() {
     let mut bench = Bench::new(endpoint());
     bench.scrape(&source(1, 10_000));
     bench.queue.flush();
-    let count = bench.run(|_| status(400, "no"));
+    let count = bench.run(|_| status(400, "out of order sample"));
     let (single, whole) = (
-        bench.dropped(DropCause::Refused),
+        bench.dropped(DropCause::OutOfOrder),
         bench.dropped(DropCause::BudgetSpent),
     );
     assert_eq!(single + whole, 10_000);
@@ -171,12 +180,12 @@ fn the_search_is_limited_in_requests_a_second() {
     bench.scrape(&source(1, 10_000));
     bench.queue.flush();
     let request = bench.one();
-    bench.answer(&request, &status(400, "no"));
+    bench.answer(&request, &status(400, "out of order sample"));
     let mut count = 0;
     for _ in 0..20 {
         for request in bench.after_ms(100) {
             count += 1;
-            bench.answer(&request, &status(400, "no"));
+            bench.answer(&request, &status(400, "out of order sample"));
         }
     }
     // The rate limit on requests that search for refused series allows a burst of 5, and then 5 per

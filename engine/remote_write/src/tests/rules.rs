@@ -3,7 +3,7 @@
 //! Source: <https://prometheus.io/docs/specs/prw/remote_write_spec/> and
 //! <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>.
 
-use super::bench::{Bench, small, source, status, written};
+use super::bench::{Bench, name, small, source, status, written};
 use super::decode::decode_body;
 use crate::{DropCause, SendResult};
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
@@ -30,12 +30,39 @@ fn repeated(endpoint: Endpoint, answer: &SendResult) -> usize {
     repeated
 }
 
-/// "Remote Write Senders MUST NOT retry write requests on HTTP 4xx responses other than 429."
+/// Refuses one series in each of three targets. Returns the samples in bodies that were resent.
+fn repeated_samples(endpoint: Endpoint, refusal: &SendResult) -> u32 {
+    let mut bench = Bench::new(endpoint);
+    let (mut seen, mut repeated) = (HashSet::new(), 0);
+    for key in 0..3 {
+        bench.scrape(&source(key, 10));
+        bench.run_for(20_000, |request| {
+            repeated += request.samples * u32::from(!seen.insert(request.body.clone()));
+            match decode_body(&request.body)
+                .series
+                .iter()
+                .any(|one| name(one) == "m6")
+            {
+                true => refusal.clone(),
+                false => written(204, "", request.samples.into()),
+            }
+        });
+    }
+    assert_eq!(bench.sent_and_failed(), (27, 3));
+    repeated
+}
+
+/// "Remote Write Senders MUST NOT retry write requests on HTTP 4xx responses other than 429." The
+/// documented deviation is one sample, which proves that the error is about samples.
 #[test]
-fn no_request_is_repeated_after_a_4xx() {
+fn no_request_is_repeated_after_a_4xx_that_is_about_its_samples() {
     for code in [400, 406, 409, 412, 418, 422, 451] {
-        assert_eq!(repeated(small(), &status(code, "no")), 0, "{code}");
-        assert_eq!(repeated(version_2(), &written(code, "", 0)), 0, "{code}");
+        assert_eq!(repeated_samples(small(), &status(code, "no")), 1, "{code}");
+        assert_eq!(
+            repeated_samples(version_2(), &written(code, "", 0)),
+            1,
+            "{code}"
+        );
     }
 }
 
@@ -132,6 +159,10 @@ fn in_2_0_the_headers_say_what_is_written() {
 #[test]
 fn texts_do_not_decide() {
     for reason in ["", "try again", "please retry later", "503"] {
-        assert_eq!(repeated(small(), &status(400, reason)), 0, "{reason}");
+        assert_eq!(
+            repeated_samples(small(), &status(400, reason)),
+            1,
+            "{reason}"
+        );
     }
 }

@@ -7,7 +7,7 @@ use super::model::{
 };
 use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
 use crate::compress::template::Template;
-use crate::compress::v2::rewrite::as_first_version;
+use crate::compress::v2::rewrite::{as_first_version, as_second_version};
 use crate::encode::derive::Deriver;
 use crate::encode::metadata::Metadata;
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
@@ -119,6 +119,8 @@ proptest! {
             let (first, second, raw) = both.finish(&mut compressor);
             prop_assert_eq!(text(&second.series), text(&first.series));
             prop_assert_eq!(text(&decode(&as_first_version(&raw)).series), text(&first.series));
+            let back = as_first_version(&as_second_version(&as_first_version(&raw)));
+            prop_assert_eq!(back, as_first_version(&raw));
         }
     }
 

@@ -109,10 +109,10 @@ fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
         let fell_back = Notice::FellBack {
             answer: text.to_owned(),
         };
-        assert_eq!(bench.queue.take_notices(), [fell_back], "said once");
         for request in &again {
             bench.answer(request, &status(204, ""));
         }
+        assert_eq!(bench.queue.take_notices(), [fell_back], "said once");
         let next = bench.one();
         assert_eq!(next.form.message, Message::V1);
         bench.answer(&next, &status(204, ""));

@@ -32,6 +32,8 @@ pub struct Summary {
     pub tenants: Option<TenantsSummary>,
     pub rate_limit: Option<RateSummary>,
     pub fresh_first: Option<OrderSummary>,
+    /// The samples that an HA tracker has acknowledged and discarded.
+    pub deduplicated: u64,
 }
 
 /// The entry of which the endpoint is one URL.
@@ -114,6 +116,7 @@ fn summary(parts: &[&Figures]) -> Summary {
             urls: spread.members.len(),
             copies: spread.copies,
         }),
+        deduplicated: parts.iter().map(|part| part.stats.deduplicated).sum(),
         tenants: routing.tenants.as_ref().map(|_| tenants(parts)),
         rate_limit: routing.rate_limit.map(|limit| RateSummary {
             samples_per_second: limit.samples_per_s,

@@ -166,7 +166,7 @@ impl Supply for Import {
                 Notice::Retrying { .. } => {}
                 Notice::Recovered => self.is_retrying = false,
                 Notice::ConfigFault { code, reason } => say!(
-                    "the receiver refuses our requests with {code}, trying again every 30 s: \
+                    "the receiver refuses our requests with {code}, trying again: \
                      {reason}"
                 ),
                 Notice::FellBack { answer } => {

@@ -20,7 +20,7 @@ const PURE: &[&str] = &[
     "engine/remote_write/src/compress/",
     "engine/remote_write/src/encode/",
     "engine/remote_write/src/post/pace.rs",
-    "engine/remote_write/src/post/permits.rs",
+    "engine/remote_write/src/post/renewal.rs",
     "engine/remote_write/src/queue/",
     "engine/remote_write/src/read/source.rs",
     "engine/scrape/src/",

@@ -1,4 +1,4 @@
-//! Reads a finished 2.0 request in order to split it or convert it to remote write 1.0.
+//! Splits a finished 2.0 request, and converts requests between 2.0 and 1.0.
 //!
 //! This is needed when a receiver refuses a request. Reading stops at
 //! malformed bytes.
@@ -10,8 +10,8 @@ use super::{
 };
 use crate::encode::histograms::has_custom_buckets;
 use crate::encode::wire::{
-    Malformed, TAG_FIELD_1, TAG_FIELD_3, TAG_HISTOGRAMS, TAG_SAMPLES, get_content, get_varint,
-    put_bytes, put_label, put_varint,
+    Malformed, TAG_FIELD_1, TAG_FIELD_3, TAG_HISTOGRAMS, TAG_SAMPLES, get_content, get_label,
+    get_varint, put_bytes, put_label, put_varint,
 };
 use std::ops::Range;
 
@@ -254,4 +254,36 @@ pub(crate) fn as_first_version(raw: &[u8]) -> Vec<u8> {
         put_bytes(&mut out, TAG_FIELD_1, &own);
     }
     out
+}
+
+/// Converts a 1.0 request with one sample in each series to 2.0.
+pub(crate) fn as_second_version(raw: &[u8]) -> Vec<u8> {
+    let (mut symbols, mut out) = (Symbols::new(), Vec::new());
+    for (_, series, _) in fields(raw) {
+        let (mut own, rest) = references(series, &mut symbols);
+        for (tag, content, whole) in fields(rest) {
+            match u8::try_from(tag) {
+                Ok(TAG_HISTOGRAMS) => put_bytes(&mut own, TAG_HISTOGRAM, content),
+                Ok(TAG_FIELD_3) => {
+                    let (labels, rest) = references(content, &mut symbols);
+                    put_bytes(&mut own, TAG_EXEMPLAR, &[&labels, rest].concat());
+                }
+                _ => own.extend_from_slice(whole),
+            }
+        }
+        put_bytes(&mut out, TAG_SERIES, &own);
+    }
+    [symbols.fields(), &out].concat()
+}
+
+/// Turns the labels with which a 1.0 message begins into a field of references. Also returns the
+/// rest of the message.
+fn references<'a>(message: &'a [u8], symbols: &mut Symbols) -> (Vec<u8>, &'a [u8]) {
+    let (mut numbers, mut field, mut at) = (Vec::new(), Vec::new(), 0);
+    while let Ok((name, value)) = get_label(message, &mut at) {
+        put_varint(&mut numbers, symbols.number(name).into());
+        put_varint(&mut numbers, symbols.number(value).into());
+    }
+    put_bytes(&mut field, TAG_REFERENCES, &numbers);
+    (field, message.get(at..).unwrap_or_default())
 }

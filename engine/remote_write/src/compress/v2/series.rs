@@ -10,7 +10,9 @@ use crate::compress::sink::Buffer;
 use crate::compress::template::Template;
 use crate::encode::stamp::Stamp;
 use crate::encode::wire::{TAG_SAMPLES, put_bytes, put_varint, varint_len};
-use crate::encode::{Counts, ENTRIES_PER_CHECK, Options, TargetLabels, clip, tail_from, take};
+use crate::encode::{
+    Counts, ENTRIES_PER_CHECK, Options, TargetLabels, clip, sendable, tail_from, take,
+};
 use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::ops::Range;
@@ -193,7 +195,7 @@ fn mixed(
             None => put_sample(&mut tail, value.to_bits(), timestamp_ms, start_ms),
         }
         if part.options.exemplars {
-            for exemplar in own_exemplars {
+            for exemplar in sendable(own_exemplars) {
                 put_exemplar(&mut tail, exemplar, block.symbols, &mut inner);
                 counts.exemplars += 1;
             }

@@ -4,10 +4,10 @@
 //! undoes the merging before it is split.
 
 use super::Batcher;
-use super::open_batch::Added;
+use super::open_batch::{Added, UNMERGED_BYTES_MAX};
 use crate::encode::positions;
 use crate::queue::Now;
-use crate::queue::sender::{BATCH_BYTES_MAX, Sender};
+use crate::queue::sender::Sender;
 use crate::queue::stats::DropCause;
 use crate::read::ahead::is_mergeable;
 use ringscrape_wal::definition::Block;
@@ -40,7 +40,9 @@ impl Batcher {
         let scrapes = Vec::from_iter(group.iter().map(|entry| &*entry.scrape));
         let samples: u32 = scrapes.iter().copied().map(positions).sum();
         let exemplars = self.endpoint.send_exemplars;
-        if samples > sender.size().samples()
+        // A group stays whole if the limit has fallen since, or its records would each wait for the
+        // one before, and all other targets for them.
+        if samples > self.endpoint.queue.samples_per_send_max
             || Some(scrape.timestamp_ms) < sender.timestamp_ms_min(now)
             || self.is_aside(key, sender)
             || sender.refusals_of(key).is_some()
@@ -51,10 +53,10 @@ impl Batcher {
         let target = self.deriver.target_of(scrape);
         if self.open.is_empty() {
             self.open.request_mut().set_form(sender.form());
-        } else if self.open.samples() + samples > sender.size().samples() {
+        } else if self.open.samples() + samples > sender.size().batch_samples() {
             let kept = |scrape| self.deriver.kept(scrape, &target, 0..positions(scrape));
             if self.open.samples() + scrapes.iter().copied().map(kept).sum::<u32>()
-                > sender.size().samples()
+                > sender.size().batch_samples()
             {
                 self.open.mark_full();
                 return Err(Unmerged::Full);
@@ -63,7 +65,7 @@ impl Batcher {
         let relabelled = &mut |block: &Arc<Block>| self.deriver.block(block, &target);
         let request = self.open.request_mut();
         let merged = request
-            .encode_merged(&scrapes, &target.labels, BATCH_BYTES_MAX, relabelled)
+            .encode_merged(&scrapes, &target.labels, UNMERGED_BYTES_MAX, relabelled)
             .ok_or(Unmerged::Unfit)?;
         self.open.note_merged(merged.saved_bytes);
         for (entry, series) in group.iter().zip(merged.samples) {
@@ -74,6 +76,7 @@ impl Batcher {
             if series > 0 {
                 self.open.add(Added {
                     target_key: key,
+                    replica: self.deriver.replica(scrape, &target),
                     position: entry.position,
                     end: entry.end,
                     samples: series,

@@ -11,7 +11,7 @@ pub(super) use timing::HURRY_MS;
 use super::Now;
 use super::batch::{RecordSlice, Span};
 use super::read_point::ReadPoint;
-use super::sender::{BATCH_BYTES_MAX, Outbox, Sender};
+use super::sender::{Outbox, Sender};
 use super::stats::DropCause;
 use crate::compress::request::OpenRequest;
 use crate::compress::template::Template;
@@ -25,6 +25,9 @@ use ringscrape_wal::tail::Entry;
 use std::ops::Range;
 use std::sync::Arc;
 use timing::Timing;
+
+/// From this age of its records on, a queue is behind.
+const BEHIND_MS: i64 = 10_000;
 
 /// The second of a queue's three parts.
 #[derive(Debug)]
@@ -99,11 +102,20 @@ impl Batcher {
         }
         let total = positions(scrape);
         let from = taken.min(total);
-        let slice_len = self.endpoint.queue.samples_per_send_max.max(1);
-        let to = total.min(from.saturating_add(slice_len));
-        let samples_max = sender.size().samples();
+        let samples_max = sender.size().batch_samples();
+        // A second record of a target cannot be in flight beside this batch, so it fills that up.
+        let room = samples_max.saturating_sub(self.open.samples());
+        let fills_up = total <= samples_max
+            && total > room
+            && room >= samples_max.div_ceil(4)
+            && self.open.targets().contains_key(&scrape.target.key);
+        let to = total.min(from.saturating_add(if fills_up { room } else { samples_max }));
         let fits = |samples: u32| samples <= samples_max;
         let was_empty = self.open.is_empty();
+        if self.would_hold_up(entry, sender, now) {
+            self.open.mark_full();
+            return (ReadPoint::within(position, from), 0);
+        }
         let target = self.deriver.target_of(scrape);
         if !was_empty && !fits(self.open.samples() + (to - from)) {
             // These samples may still fit once write relabelling has dropped some series.
@@ -116,12 +128,13 @@ impl Batcher {
         if was_empty {
             self.open.request_mut().set_form(sender.form());
         }
+        let room = (sender.size().batch_bytes()).saturating_sub(self.open.request().raw_len());
         let options = Options {
             exemplars: self.endpoint.send_exemplars,
             without_histograms: self.endpoint.protobuf_message == ProtobufMessage::Version1
                 && !self.endpoint.send_native_histograms,
             timestamp_ms_min: sender.timestamp_ms_min(now),
-            bytes_max: BATCH_BYTES_MAX,
+            bytes_max: room.max(1),
         };
         let key = scrape.target.key;
         let is_aside = self.is_aside(key, sender);
@@ -161,6 +174,7 @@ impl Batcher {
         if counts.samples > 0 {
             self.open.add(Added {
                 target_key: scrape.target.key,
+                replica: self.deriver.replica(scrape, &target),
                 position,
                 end,
                 samples: counts.samples,
@@ -192,6 +206,16 @@ impl Batcher {
             false => ReadPoint::within(position, counts.end),
         };
         (next, to - from)
+    }
+
+    /// Whether a record of a backlog would make the open batch wait, which could be sent without
+    /// it.
+    fn would_hold_up(&self, entry: &Entry, sender: &mut Sender, now: Now) -> bool {
+        let (first, last) = (entry.position, entry.position);
+        now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BEHIND_MS
+            && self.open.samples() >= sender.size().batch_samples().div_ceil(4)
+            && sender.blocks(entry.scrape.target.key, Span { first, last })
+            && !sender.blocks_any(self.open.targets())
     }
 
     /// Counts and reports those of the `relabelled` samples that no rule dropped, but that the
@@ -323,7 +347,7 @@ impl Batcher {
     /// Closes the open batch and sends it. Returns false if it has to wait.
     pub(super) fn close(&mut self, sender: &mut Sender, now: Now, out: &mut Outbox<'_>) -> bool {
         let adds_apart = !self.open.unfiltered().is_empty();
-        if out.is_full() || !sender.can_take(self.open.targets(), adds_apart) {
+        if out.is_full() || !sender.can_take(self.open.targets(), adds_apart, self.open.is_full()) {
             return false;
         }
         let (payload, closed) = self.open.close(sender.compressor());

@@ -1,10 +1,14 @@
 //! The batch that is being filled, and what is known of the records in it.
 
 use crate::compress::request::{Compressor, OpenRequest};
+use crate::encode::replica::Replica;
 use crate::queue::batch::{Payload, RecordSlice, Span};
-use crate::queue::sender::{BATCH_BYTES_MAX, Closed, SizeLimit};
+use crate::queue::sender::{Closed, SizeLimit};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
+
+/// The uncompressed size of a batch if its merged records are taken apart, as they are to split it.
+pub(super) const UNMERGED_BYTES_MAX: usize = 8 << 20;
 
 /// The batch that is currently being filled with samples.
 #[derive(Debug, Default)]
@@ -18,6 +22,8 @@ pub(crate) struct OpenBatch {
     /// Its targets that may have series which the receiver is known to refuse. These must be
     /// filtered out before sending.
     unfiltered: Vec<u64>,
+    /// The replicas of those targets that have any.
+    replicas: AHashMap<u64, Replica>,
     /// Whether the batch is full, so that no more samples may be added.
     full: bool,
     /// Whether the batch before it was full.
@@ -46,6 +52,7 @@ pub(crate) struct OpenBatch {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Added {
     pub(super) target_key: u64,
+    pub(super) replica: Replica,
     pub(super) position: Position,
     pub(super) end: Position,
     pub(super) samples: u32,
@@ -112,9 +119,9 @@ impl OpenBatch {
     /// Decides whether the batch is full, after samples have been added.
     pub(super) fn check_full(&mut self, size: &SizeLimit) {
         let raw_len = self.request.raw_len();
-        self.full = self.samples >= size.samples()
-            || (size.raw_bytes()).is_some_and(|bytes_max| raw_len >= bytes_max)
-            || raw_len + self.merged_bytes >= BATCH_BYTES_MAX;
+        self.full = self.samples >= size.batch_samples()
+            || raw_len >= size.batch_bytes()
+            || raw_len + self.merged_bytes >= UNMERGED_BYTES_MAX;
     }
 
     /// Notes that merging has made the request smaller by at most this many bytes.
@@ -170,6 +177,17 @@ impl OpenBatch {
             series: added.samples,
             target: added.target_key,
         });
+        if added.replica != Replica::None || !self.replicas.is_empty() {
+            let key = added.target_key;
+            let before = self.replicas.get(&key).copied().unwrap_or(Replica::None);
+            let has_changed = self.targets.contains_key(&key) && before != added.replica;
+            let replica = if has_changed {
+                Replica::Several
+            } else {
+                added.replica
+            };
+            self.replicas.insert(key, replica);
+        }
         let span = Span {
             first: added.position,
             last: added.position,
@@ -191,12 +209,14 @@ impl OpenBatch {
         self.is_out_of_log_order = false;
         let payload = Payload {
             is_merged: std::mem::take(&mut self.merged_bytes) > 0,
+            raw_len,
+            timestamp_ms: self.timestamp_ms_oldest,
             ..Payload::new(body, form, slices)
         };
         let closed = Closed {
             targets: self.targets.drain().collect(),
             unfiltered: std::mem::take(&mut self.unfiltered),
-            raw_len,
+            replicas: std::mem::take(&mut self.replicas),
             end: self.end,
             timestamps_ms: (self.timestamp_ms_oldest, self.timestamp_ms_newest),
         };

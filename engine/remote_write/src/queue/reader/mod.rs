@@ -232,7 +232,10 @@ impl Reader {
         to: &Downstream<'_, '_>,
     ) {
         self.read = ReadPoint::at(outline.end);
-        let (samples_max, exemplars) = (to.sender.size().samples(), to.batcher.sends_exemplars());
+        let (samples_max, exemplars) = (
+            to.sender.size().batch_samples(),
+            to.batcher.sends_exemplars(),
+        );
         self.ahead.push(outline, scrape, samples_max, exemplars);
     }
 
@@ -276,7 +279,7 @@ impl Reader {
         sender: &mut Sender,
     ) {
         self.held.lose(until);
-        let (samples_max, exemplars) = (sender.size().samples(), batcher.sends_exemplars());
+        let (samples_max, exemplars) = (sender.size().batch_samples(), batcher.sends_exemplars());
         for (position, samples) in self.ahead.lose(until, samples_max, exemplars) {
             // The log counts a loss only from the latest record that was put in a request, so
             // those that this one has overtaken are counted here.

@@ -1,21 +1,19 @@
 //! Handles the response to a request by acknowledging, retrying, splitting or dropping its batch.
 //!
-//! `retry::decide` says what a response means, `search` finds the series that were refused, and
-//! `arrival` those that were refused for coming twice.
+//! `retry::decide` says what a response means. `plain` repeats what has failed, `search` finds the
+//! series that were refused, and `arrival` those that were refused for coming twice.
 
 use super::Sender;
-use super::negotiation::Verdict;
+use super::ids::RequestId;
 use super::reports::{SHOWN_BYTES_MAX, answer_text};
-use super::window::{Kind, RequestId, State};
+use super::window::{Kind, Question, State};
+use crate::compress::request::Message;
 use crate::encode::wire::labels_text;
 use crate::queue::Now;
-use crate::queue::batch::Payload;
+use crate::queue::batch::{Payload, Repeat};
 use crate::queue::receivers::{Stored, known_error};
-use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult, decide};
+use crate::queue::retry::{Action, SendResult, Written, decide};
 use crate::queue::stats::DropCause;
-
-/// The longest pause before retrying after a failure to connect to the receiver.
-const UNREACHED_PAUSE_MS: u64 = 2_000;
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
@@ -28,17 +26,14 @@ struct Outcome {
 impl Outcome {
     fn of(result: &SendResult, payload: &Payload) -> Self {
         let samples = payload.series;
-        let (code, text, headers) = match result {
-            SendResult::Status {
-                code,
-                reason,
-                written,
-                ..
-            } => (*code, reason.as_str(), *written),
-            _ => (0, "", None),
-        };
-        let unwritten = headers.map_or(0, |written| samples - written.samples_up_to(samples));
+        let (code, text) = (result.status().unwrap_or(0), result.text());
         let known = known_error(code, text).filter(|known| known.stored == Stored::TheRest);
+        // With an error, Cortex's headers count nothing, whatever it has stored.
+        let is_true = |written: &Written| known.is_none() || written.samples_up_to(1) > 0;
+        let headers = result
+            .written()
+            .filter(|written| is_true(written) && !result.is_deduplicated());
+        let unwritten = headers.map_or(0, |written| samples - written.samples_up_to(samples));
         let (cause, (refused, is_exact)) = match known {
             // Mimir fills in the headers before it checks the samples, so they are an upper limit.
             Some(known) => (known.cause, known.refused(text)),
@@ -55,6 +50,21 @@ impl Outcome {
             cause,
         }
     }
+}
+
+/// Whether the receiver could read a request's form.
+enum Reading {
+    Read,
+    Unsupported,
+    Unknown,
+}
+
+/// Whether the receiver has looked at the samples, and stored them or said what is wrong with them.
+fn is_judgement(action: Action) -> bool {
+    matches!(
+        action,
+        Action::Done | Action::PartlyStored | Action::OutOfOrder
+    )
 }
 
 impl Sender {
@@ -86,99 +96,134 @@ impl Sender {
             return;
         };
         self.stats.requests[class] += 1;
-        self.stats.latency.record(elapsed_us);
-        self.lane.reports.note_answer(result, now);
         let batch = self.lane.window.get_mut(sequence);
         (batch.state, batch.earliest_retry_ms) = (State::Due(now.monotonic_ms), None);
-        match self.negotiation.answered(batch.payloads[0].form, result) {
-            Verdict::Content => {}
-            Verdict::TryOtherForm => {
-                batch.payloads[0].may_have_arrived |= class == 5;
-                return;
-            }
-            Verdict::FallBackToV1 => {
-                // A 2xx response without the `X-Prometheus-Remote-Write-*-Written` headers causes
-                // the fallback to 1.0, but the receiver may still have stored the samples.
-                batch.payloads[0].may_have_arrived |= class == 2;
-                self.lane.reports.note_fallback(result);
-                return;
-            }
+        self.lane.alone.take_if(|alone| *alone == sequence);
+        batch.elapsed_ms = elapsed_us / 1_000;
+        if class == 4 && batch.payloads[0].repeat == Repeat::No {
+            batch.accepted_again.clear();
         }
-        let action = match decide(result, self.endpoint.queue.retry_on_http_429) {
+        let asked_after = match batch.question.take() {
+            Some((Question::Empty, refusal)) => {
+                return self.on_empty_result((sequence, id.0), result, &refusal, now);
+            }
+            Some((Question::Newer(place), refusal)) => {
+                match self.on_newer_result((sequence, place), result, &refusal, now) {
+                    true => None,
+                    false => return,
+                }
+            }
+            question => question.map(|(_, failure)| failure),
+        };
+        self.stats.latency.record(elapsed_us);
+        let payload = &self.lane.window.get(sequence).payloads[0];
+        if class == 4 && !payload.history.is_refused() && self.repeat_of(payload) == Repeat::No {
+            self.lane.evidence.note_new_samples_refused(result);
+        }
+        let message = self.form().message;
+        let reading = self.negotiate(sequence, result, now);
+        if (message, self.form().message) == (Message::V2, Message::V1) {
+            self.lane
+                .reports
+                .note_fallback(asked_after.as_ref().unwrap_or(result));
+        }
+        match (reading, asked_after) {
+            (Reading::Read, _) => self.act(sequence, id, result, now),
+            // A 2.0 that only gets errors hides what the receiver says of the samples.
+            (_, Some(failure))
+                if failure.is_unclear()
+                    && (!self.negotiation.has_worked() || self.lane.is_stalled())
+                    && message == Message::V2
+                    && self.action(result) == Action::Refused =>
+            {
+                self.act(sequence, id, result, now)
+            }
+            (_, Some(failure)) => self.act(sequence, id, &failure, now),
+            (Reading::Unsupported, None) => {}
+            (Reading::Unknown, None) if self.try_other_form(sequence, result, now) => {}
+            (Reading::Unknown, None) => self.act(sequence, id, result, now),
+        }
+    }
+
+    /// What a response calls for.
+    pub(super) fn action(&self, result: &SendResult) -> Action {
+        match decide(result, self.endpoint.queue.retry_on_http_429) {
             Action::Refused | Action::OutOfOrder
                 if self.lane.trials.has_stored_the_rest(result) =>
             {
                 Action::PartlyStored
             }
             action => action,
-        };
-        match action {
-            Action::Done => {
-                if self.lane.window.get(sequence).attempt > 0 {
-                    self.shorten_backoffs();
-                }
-                self.acknowledged(sequence, result, now);
-                self.lane.reports.note_accepted();
-            }
-            Action::PartlyStored => {
-                self.stats.requests_partly_stored += 1;
-                self.acknowledged(sequence, result, now);
-            }
-            Action::Retry { retry_after_ms } => {
-                let is_limited = matches!(result, SendResult::Status { code: 429, .. });
-                if is_limited && self.is_limit_of_series(sequence, now) {
-                    return self.refused(sequence, DropCause::SeriesLimit, result, now);
-                }
-                let batch = self.lane.window.get_mut(sequence);
-                batch.attempt += 1;
-                batch.limited_since_ms = batch.limited_since_ms.filter(|_| is_limited);
-                // Only a 429 or a failed connection proves that nothing was stored.
-                batch.payloads[0].may_have_arrived |=
-                    !is_limited && !matches!(result, SendResult::Unreached(_));
-                let mut pause_ms = batch.backoff.pause_ms(retry_after_ms);
-                if matches!(result, SendResult::Unreached(_)) {
-                    // Connection attempts put no load on a receiver that is down, so retry often to
-                    // notice its return quickly.
-                    let max_ms = UNREACHED_PAUSE_MS.max(self.endpoint.queue.backoff_min_ms);
-                    pause_ms = pause_ms.min(max_ms);
-                }
-                batch.state = State::Due(now.monotonic_ms + pause_ms);
-                batch.earliest_retry_ms = (!is_limited && retry_after_ms.is_none())
-                    .then_some(now.monotonic_ms + self.endpoint.queue.backoff_min_ms);
-                if retry_after_ms.is_some() {
-                    self.lane.pause(now.monotonic_ms + pause_ms);
-                }
-                self.lane.reports.note_retry(result, now);
-            }
-            Action::ConfigFault => {
-                let due_ms = now.monotonic_ms + CONFIG_FAULT_PAUSE_MS;
-                let batch = self.lane.window.get_mut(sequence);
-                batch.attempt += 1;
-                batch.state = State::Due(due_ms);
-                self.lane.pause(due_ms);
-                self.stats.config_faults += 1;
-                self.lane.reports.note_config_fault(result);
-            }
-            Action::TooLarge => self.too_large(sequence, result, now),
-            Action::OutOfOrder => self.out_of_order(sequence, result, now),
-            Action::Refused => self.refused(sequence, DropCause::Refused, result, now),
-            Action::RateLimited => {
-                self.give_up(sequence, DropCause::RateLimited, result, now);
-            }
         }
     }
 
-    /// Cuts to `min_backoff` the pauses of batches that failed in an outage which is over. Each
-    /// would otherwise hold back its targets and the cursor for up to `max_backoff`.
-    fn shorten_backoffs(&mut self) {
-        for sequence in self.lane.window.active().to_vec() {
-            let batch = self.lane.window.get_mut(sequence);
-            if let State::Due(due_ms) = &mut batch.state
-                && let Some(earliest_ms) = batch.earliest_retry_ms
-            {
-                *due_ms = earliest_ms.min(*due_ms);
-            }
+    /// Learns from a response whether the receiver reads the form of the batch's latest attempt.
+    fn negotiate(&mut self, sequence: u64, result: &SendResult, now: Now) -> Reading {
+        let (action, now_ms) = (self.action(result), now.monotonic_ms);
+        let batch = self.lane.window.get_mut(sequence);
+        if self.negotiation.is_unsupported(batch.form, result, now_ms) {
+            batch.payloads[0].may_have_arrived |= action == Action::Done;
+            return Reading::Unsupported;
         }
+        batch.payloads[0].may_have_arrived |= result.is_unclear();
+        if is_judgement(action) || (action == Action::Refused && result.written().is_some()) {
+            self.negotiation
+                .was_read(batch.form, batch.failure.take(), now_ms);
+            return Reading::Read;
+        }
+        batch.failure = Some((batch.form, result.status()));
+        Reading::Unknown
+    }
+
+    /// Acts on a response that was not caused by the request's form, as far as is known.
+    fn act(&mut self, sequence: u64, id: RequestId, result: &SendResult, now: Now) {
+        self.lane.reports.note_answer(result, now);
+        let action = self.action(result);
+        if is_judgement(action) {
+            self.lane.evidence.note_samples_taken(id.0);
+
+            let batch = self.lane.window.get(sequence);
+            (self.lane.size).accepted(batch.payloads[0].series, batch.elapsed_ms, now.monotonic_ms);
+            if batch.attempt > 0 {
+                self.shorten_backoffs(now);
+            }
+            self.lane.note_progress(now);
+        }
+        match action {
+            Action::Done | Action::PartlyStored => {
+                self.stats.requests_partly_stored += u64::from(action == Action::PartlyStored);
+                self.acknowledged(sequence, result, now);
+                if !self.lane.is_retrying() {
+                    self.lane.reports.note_recovered();
+                }
+            }
+            Action::Retry { .. } => self.retry_aloud(sequence, result, now),
+            Action::ConfigFault | Action::RateLimited if self.try_plain_size(sequence, now) => {}
+            Action::ConfigFault => {
+                self.retry(sequence, result, now);
+                self.stats.config_faults += 1;
+                self.lane.reports.note_config_fault(result);
+            }
+            Action::RateLimited => self.give_up(sequence, DropCause::RateLimited, result, now),
+            Action::TooLarge => self.too_large(sequence, result, now),
+            Action::OutOfOrder => {
+                let batch = self.lane.window.get_mut(sequence);
+                batch.payloads[0].history.note_explained(id.0);
+                self.out_of_order(sequence, result, now);
+            }
+            Action::Refused
+                if !self.lane.evidence.is_proven(result) && self.try_plain_size(sequence, now) =>
+            {
+                self.lane.window.get_mut(sequence).payloads[0].note_refused(result);
+            }
+            Action::Refused => self.refused(sequence, DropCause::Refused, result, now),
+        }
+    }
+
+    /// Like `retry`, and tells the operator.
+    pub(super) fn retry_aloud(&mut self, sequence: u64, result: &SendResult, now: Now) {
+        self.retry(sequence, result, now);
+        self.lane.reports.note_retry(result, now);
     }
 
     /// Drops all remaining payloads of a batch and counts their samples under `cause`.
@@ -196,17 +241,14 @@ impl Sender {
     /// Handles a response which says that the receiver has stored the valid samples of the batch's
     /// first request body.
     fn acknowledged(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let is_accepted = matches!(
-            result,
-            SendResult::Status {
-                code: 200..=299,
-                ..
-            }
-        );
-        let newest = self.lane.window.get(sequence).timestamp_ms_newest;
-        let is_probe = self.lane.window.get(sequence).kind == Kind::Probe;
+        let is_accepted = matches!(result.status(), Some(200..=299));
+        let batch = self.lane.window.get(sequence);
+        let (newest, is_probe) = (batch.timestamp_ms_newest, batch.kind == Kind::Probe);
         let payload = self.take_payload(sequence);
-        self.taken(&payload, is_probe, now);
+        self.taken(&payload, is_probe);
+        if result.is_deduplicated() {
+            self.deduplicated += u64::from(payload.series);
+        }
         if is_accepted {
             self.accepted(sequence, &payload, now);
         } else {
@@ -294,17 +336,21 @@ impl Sender {
             .note_dropped(cause, samples, now, describe);
     }
 
+    /// Handles a 413. The payload is cut to the new limit when it is sent again.
     fn too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let payload = &self.lane.window.get(sequence).payloads[0];
-        let (series, bytes) = (payload.series, payload.body.len());
-        if self.lane.size.refused(series, bytes, now.monotonic_ms) {
-            self.stats.batch_halvings += 1;
+        let batch = self.lane.window.get_mut(sequence);
+        let samples = batch.payloads[0].series;
+        if samples == 1 {
+            return self.refused(sequence, DropCause::TooLarge, result, now);
         }
-        if series == 1 {
-            return self.single_is_too_large(sequence, result, now);
-        }
-        let payload = self.take_payload(sequence);
-        let parts = payload.halve(&mut self.compressor);
-        self.put_parts(sequence, parts);
+        batch.halvings += u32::from(samples <= self.lane.size.plain());
+        batch.payloads[0].is_plain |= batch.halvings > 1;
+        // Each step leaves a small request behind, so a 413 that every request gets takes few.
+        let parts = if batch.halvings > 2 { 8 } else { 2 };
+        let before = self.lane.size.samples();
+        self.lane
+            .size
+            .too_large((samples, parts), batch.elapsed_ms, now.monotonic_ms);
+        self.stats.batch_halvings += u64::from(self.lane.size.samples() < before);
     }
 }

@@ -10,7 +10,7 @@
 //! are tested one by one.
 
 use super::Sender;
-use super::search::{each_labels, splits_to_single};
+use super::search::splits_to_single;
 use crate::queue::Now;
 use crate::queue::batch::{ArrivalTest, Payload, RecordSlice, Scope};
 use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
@@ -230,7 +230,7 @@ fn first_choice(candidates: &[Candidate]) -> Option<Candidate> {
 
 fn all_series(payload: &Payload) -> Vec<Candidate> {
     let (mut all, mut follows_up) = (Vec::<Candidate>::new(), false);
-    each_labels(payload, |target, labels| {
+    payload.each_labels(|target, labels| {
         // This tells a scrape's own `up` from a federated one.
         if let Some(last) = all.last_mut() {
             last.is_up = follows_up && has_label(labels, NAME_AFTER_UP);

@@ -1,8 +1,7 @@
 //! Limits the requests that search for refused series, by rate and by credit.
 //!
 //! Each refused request uses up credit and each accepted one earns some; without credit, a refused
-//! request is dropped instead of bisected. A receiver that refuses everything therefore gets
-//! `CREDIT` requests, and after that only one for each batch.
+//! request of the plain size is dropped instead of bisected, as Prometheus drops it.
 
 /// The initial credit: the number of refused requests that the search for bad series may cause
 /// before any request succeeds.
@@ -16,8 +15,9 @@ const BURST_MIN: f64 = 5.0;
 /// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
 /// many compressed bytes.
 const BYTES_APART_MAX: usize = 32 << 20;
-/// During an outage, further samples for those batches wait in the log beyond this many bytes.
-const BYTES_APART_IN_OUTAGE_MAX: usize = 1 << 20;
+/// While their requests fail, they take samples from this many further batches, which lets other
+/// targets through. The rest waits in the log, because a batch sends one request at a time.
+const BATCHES_WHILE_WAITING: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct SearchBudget {
@@ -26,10 +26,10 @@ pub(super) struct SearchBudget {
     refilled_at_ms: u64,
     /// How many more requests may be refused.
     credit: u32,
-    /// When the receiver last accepted a request.
-    taken_at_ms: u64,
     /// The compressed size of the separate batches that isolate or retry refused series.
     bytes_apart: usize,
+    /// Set from a failure until a refusal is proven: how many batches have added samples to them.
+    waiting: Option<u32>,
     /// Whether the last request belonged to a search.
     was_apart: bool,
 }
@@ -41,8 +41,8 @@ impl SearchBudget {
             tokens: BURST_MIN,
             refilled_at_ms: now_ms,
             credit: CREDIT,
-            taken_at_ms: 0,
             bytes_apart: 0,
+            waiting: None,
             was_apart: false,
         }
     }
@@ -78,8 +78,7 @@ impl SearchBudget {
         self.was_apart = is_apart;
     }
 
-    pub(super) fn note_taken(&mut self, now_ms: u64) {
-        self.taken_at_ms = now_ms;
+    pub(super) fn note_taken(&mut self) {
         self.credit = (self.credit + CREDIT_PER_TAKEN).min(CREDIT_MAX);
     }
 
@@ -89,6 +88,19 @@ impl SearchBudget {
 
     pub(super) fn set_bytes_apart(&mut self, bytes: usize) {
         self.bytes_apart = bytes;
+        self.waiting.take_if(|_| bytes == 0);
+    }
+
+    pub(super) fn begin_waiting(&mut self) {
+        self.waiting.get_or_insert(0);
+    }
+
+    pub(super) fn end_waiting(&mut self) {
+        self.waiting = None;
+    }
+
+    pub(super) fn note_added_apart(&mut self) {
+        self.waiting = self.waiting.map(|count| count + 1);
     }
 
     /// Raises the credit to what it was at first.
@@ -97,29 +109,22 @@ impl SearchBudget {
     }
 
     pub(super) fn is_spent(&self) -> bool {
-        self.credit == 0 || self.is_full(false)
+        self.credit == 0 || self.is_full()
     }
 
-    /// Whether the separate batches may take no more samples.
-    pub(super) fn is_full(&self, is_receiver_down: bool) -> bool {
-        match is_receiver_down {
-            true => self.bytes_apart > BYTES_APART_IN_OUTAGE_MAX,
-            false => self.bytes_apart > BYTES_APART_MAX,
-        }
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes_apart > BYTES_APART_MAX
+    }
+
+    /// Whether the separate batches may take samples from another batch. `is_urgent` says that it
+    /// holds up other targets.
+    pub(super) fn has_room(&self, is_urgent: bool) -> bool {
+        let batches_max = if is_urgent { BATCHES_WHILE_WAITING } else { 1 };
+        !self.is_full() && self.waiting.is_none_or(|count| count < batches_max)
     }
 
     /// Whether this many refused requests of suspects leave enough credit for ordinary ones.
     pub(super) fn can_spare(&self, requests: u32) -> bool {
         self.credit > CREDIT_RESERVED + requests
-    }
-
-    /// Whether more than half of the initial credit is left.
-    pub(super) fn is_ample(&self) -> bool {
-        self.credit > CREDIT / 2
-    }
-
-    /// Whether the receiver has accepted a request after `since_ms`.
-    pub(super) fn has_taken_since(&self, since_ms: u64) -> bool {
-        self.taken_at_ms > since_ms
     }
 }

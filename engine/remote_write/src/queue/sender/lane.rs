@@ -2,12 +2,14 @@
 
 use super::budget::SearchBudget;
 use super::metadata_requests::MetadataRequests;
+use super::plain::Outage;
 use super::refusals::{Refusals, RefusedSeries};
 use super::reports::Reports;
 use super::sent::Sent;
 use super::size::SizeLimit;
 use super::trial::Trials;
-use super::window::{Batch, Window};
+use super::window::{Batch, State, Window};
+use crate::queue::evidence::Evidence;
 use crate::queue::stats::{LastAnswer, QueueStats};
 use crate::queue::{Notice, Now, QueueOptions};
 use ringscrape_model::settings::Endpoint;
@@ -25,6 +27,14 @@ pub(crate) struct Lane {
     pub(super) refusals: Refusals,
     pub(super) trials: Trials,
     pub(super) reports: Reports,
+    pub(super) evidence: Evidence,
+    pub(super) outage: Option<Outage>,
+    /// When the receiver last stored or judged a sample.
+    pub(super) progress_ms: Option<u64>,
+    /// The newest record that the receiver has refused alone as too old.
+    pub(super) too_old: Option<Position>,
+    /// The batch that alone may send, for one request.
+    pub(super) alone: Option<u64>,
     /// Monotonic.
     paused_until_ms: u64,
 }
@@ -33,17 +43,33 @@ impl Lane {
     pub(crate) fn new(options: &QueueOptions, now: Now) -> Self {
         let mut lane = Self {
             sent: Sent::new(options.highest_sent, options.run_start),
-            size: SizeLimit::new(options.endpoint.queue.samples_per_send_max),
+            size: SizeLimit::new(&options.endpoint),
             window: Window::default(),
             metadata_requests: MetadataRequests::default(),
             budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
             refusals: Refusals::default(),
             trials: Trials::default(),
             reports: Reports::default(),
+            evidence: Evidence::default(),
+            outage: None,
+            progress_ms: None,
+            too_old: None,
+            alone: None,
             paused_until_ms: 0,
         };
         lane.schedule_metadata(&options.endpoint, now);
         lane
+    }
+
+    /// Notes that the receiver has stored or judged samples, which ends an outage.
+    pub(super) fn note_progress(&mut self, now: Now) {
+        (self.outage, self.progress_ms) = (None, Some(now.monotonic_ms));
+        self.reports.note_progress();
+    }
+
+    /// Whether requests have failed for a while, and none has passed.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.outage.as_ref().is_some_and(Outage::is_stall)
     }
 
     /// Sends nothing before `until_ms`.
@@ -76,6 +102,7 @@ impl Lane {
 
     /// Continues in another log. No earlier process can have sent the records after `run_start`.
     pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
+        self.too_old = None;
         self.sent.go_on_in(highest_sent, run_start);
     }
 
@@ -118,9 +145,11 @@ impl Lane {
         self.batches().any(|batch| batch.attempt > 0)
     }
 
-    /// Whether a batch is apart or a trial is running.
+    /// Whether the next request waits for a response: in a search, a trial or a split batch.
     pub(crate) fn is_searching(&self) -> bool {
-        self.window.apart() > 0 || self.trials.is_running()
+        let has_next =
+            |batch: &Batch| batch.payloads.len() > 1 || matches!(batch.state, State::Due(_));
+        self.window.apart() > 0 || self.trials.is_running() || self.batches().any(has_next)
     }
 
     /// Adds the lane's batches and refused series to the gauges.

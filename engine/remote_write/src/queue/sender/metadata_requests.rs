@@ -1,6 +1,6 @@
 //! Schedules the requests in which remote write 1.0 sends metadata, one at a time.
 
-use super::window::RequestId;
+use super::ids::RequestId;
 use crate::compress::request::{Compression, Compressor, Message};
 use crate::encode::metadata::Metadata;
 use bytes::Bytes;

@@ -1,16 +1,19 @@
 //! Takes closed batches, and sends each until the receiver has stored or refused all of it.
 //!
-//! `send` makes the requests and `answer` acts on the responses. After a refusal, `arrival` tests
-//! whether the samples were stored before, `search` finds the series at fault, `probe` tries them
-//! again later, and `trial` finds out whether searching is needed at all. The other modules hold
-//! state for these.
+//! `send` makes the requests and `answer` acts on the responses, by two rules: a request that keeps
+//! failing becomes `plain`, and samples are dropped only on evidence, which `witness` gets. After a
+//! refusal, `arrival` tests whether the samples were stored before, `search` finds the series at
+//! fault, `probe` tries them again later, and `trial` finds out whether searching is needed at all.
+//! The other modules hold state for these.
 
 mod answer;
 mod arrival;
 mod budget;
+mod ids;
 mod lane;
 mod metadata_requests;
 mod negotiation;
+mod plain;
 mod probe;
 mod refusals;
 mod reports;
@@ -21,13 +24,14 @@ mod size;
 mod suspects;
 mod trial;
 mod window;
+mod witness;
 
+pub use ids::RequestId;
 pub(super) use lane::Lane;
 pub use refusals::RefusedSeries;
 pub(super) use send::Outbox;
-pub(super) use size::{BATCH_BYTES_MAX, SizeLimit};
+pub(super) use size::SizeLimit;
 pub(super) use window::Closed;
-pub use window::RequestId;
 
 use super::batch::Span;
 use super::retry::Backoff;
@@ -35,15 +39,14 @@ use super::stats::{DropCause, QueueStats};
 use super::{Now, QueueOptions};
 use crate::compress::request::{Compressor, Form};
 use ahash::AHashMap;
+use ids::RequestIds;
 use negotiation::ProtocolNegotiation;
+use plain::BATCHES_IN_OUTAGE_MAX;
 use refusals::TargetRefusals;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
-use window::{RequestIds, State};
-
-/// The maximum batches in memory during an outage. Everything else waits in the log.
-const BATCHES_IN_OUTAGE_MAX: usize = 4;
+use window::State;
 
 /// The last of a queue's three parts.
 #[derive(Debug)]
@@ -53,6 +56,8 @@ pub(super) struct Sender {
     ids: RequestIds,
     negotiation: ProtocolNegotiation,
     stats: QueueStats,
+    /// How many of the samples sent an HA tracker has discarded.
+    deduplicated: u64,
     lane: Lane,
     /// The target in which the latest response has revealed refused series. One response gives up
     /// at most one payload, so there is no second.
@@ -67,6 +72,7 @@ impl Sender {
             ids: RequestIds::default(),
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: QueueStats::default(),
+            deduplicated: 0,
             lane: Lane::new(options, now),
             newly_refused: None,
         }
@@ -75,9 +81,18 @@ impl Sender {
     /// Moves the counters of `old` here, and copies what it has learned of the receiver. The
     /// requests of the two get different ids.
     pub(super) fn succeed(&mut self, old: &mut Self) {
-        std::mem::swap(&mut self.stats, &mut old.stats);
+        self.swap_counters(old);
         (self.negotiation, self.lane.size) = (old.negotiation, old.lane.size);
         self.ids = old.ids.far_after();
+    }
+
+    pub(super) fn swap_counters(&mut self, other: &mut Self) {
+        std::mem::swap(&mut self.stats, &mut other.stats);
+        std::mem::swap(&mut self.deduplicated, &mut other.deduplicated);
+    }
+
+    pub(super) fn deduplicated(&self) -> u64 {
+        self.deduplicated
     }
 
     /// Applies new settings, forgets what was learned of the receiver, and makes all retries due.
@@ -90,13 +105,15 @@ impl Sender {
             batch.backoff = backoff;
             if let State::Due(due_ms) = &mut batch.state {
                 *due_ms = now.monotonic_ms;
+                batch.question = None;
             }
         }
         let lane = &mut self.lane;
         // With new labels or a new receiver, series that were refused may be accepted.
         lane.refusals.reset(|target| lane.window.has_probe(target));
         lane.trials.reset();
-        lane.size = SizeLimit::new(self.endpoint.queue.samples_per_send_max);
+        lane.size = SizeLimit::new(&self.endpoint);
+        lane.evidence.doubt();
         lane.end_pause();
         lane.reports.forget_fallback();
         lane.schedule_metadata(&self.endpoint, now);
@@ -146,21 +163,41 @@ impl Sender {
         if reports.is_retrying() {
             batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
         }
-        // A 429 may concern only the separate batches, and then the other targets must go on.
-        let (last, _) = reports.answers();
-        let is_down = reports.is_retrying() && last.is_some_and(|last| last.status != 429);
         window.active().len() - window.apart() < batches_max
-            && !(adds_apart && self.lane.budget.is_full(is_down))
+            && (!adds_apart || self.lane.budget.has_room(true))
     }
 
-    /// Whether the open batch, which has these `targets`, may be sent now.
-    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, adds_apart: bool) -> bool {
-        self.has_room(adds_apart) && !self.lane.window.conflicts(targets)
+    /// Whether the open batch, which has these `targets`, may be sent now. `has_unfiltered` says
+    /// that some of them have refused series.
+    pub(super) fn can_take(
+        &mut self,
+        targets: &AHashMap<u64, Span>,
+        has_unfiltered: bool,
+        is_full: bool,
+    ) -> bool {
+        let window = &mut self.lane.window;
+        let keys = targets.keys().take_while(|_| window.apart() > 0);
+        let aside = keys.filter(|key| window.is_aside(**key)).count();
+        // Without progress, other targets or newer samples are needed as witnesses.
+        let is_needed = || {
+            self.lane.outage.is_some()
+                && !self.lane.budget.is_full()
+                && (aside < targets.len()
+                    || targets.keys().any(|key| window.has_only_refused(*key)))
+        };
+        (aside == 0 || is_needed() || self.lane.budget.has_room(is_full || aside < targets.len()))
+            && !window.conflicts(targets)
+            && self.has_room(has_unfiltered && aside == 0)
     }
 
     /// Whether a batch with these records of a target would have to wait for an earlier one.
     pub(super) fn blocks(&self, target: u64, span: Span) -> bool {
         self.lane.window.blocks(target, span)
+    }
+
+    /// Whether a batch with these targets would have to wait for an earlier one.
+    pub(super) fn blocks_any(&mut self, targets: &AHashMap<u64, Span>) -> bool {
+        self.lane.window.conflicts(targets)
     }
 
     /// Whether the target's samples go to a batch of their own, which leaves out refused series.

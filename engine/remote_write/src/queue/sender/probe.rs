@@ -39,7 +39,10 @@ impl Sender {
         now: Now,
     ) -> u32 {
         let form = request.form();
-        let all = Payload::new(request.finish(&mut self.compressor), form, vec![slice]);
+        let all = Payload {
+            timestamp_ms,
+            ..Payload::new(request.finish(&mut self.compressor), form, vec![slice])
+        };
         let mut found = Vec::<u64>::new();
         let is_due = |_: u32, labels: &[u8]| {
             let hash = due.get(&xxh3_64(labels));

@@ -88,6 +88,10 @@ impl Refusals {
         self.tolerated = self.tolerated.max(repeat);
     }
 
+    pub(super) fn forget_tolerated(&mut self) {
+        self.tolerated = Repeat::No;
+    }
+
     pub(super) fn of(&mut self, target: u64) -> Option<&mut TargetRefusals> {
         if self.targets.is_empty() {
             return None;
@@ -98,6 +102,11 @@ impl Refusals {
     /// Whether no series is refused or suspected.
     pub(super) fn is_empty(&self) -> bool {
         self.targets.is_empty() && self.suspects.is_empty()
+    }
+
+    /// Whether any series of the target is refused or suspected.
+    pub(super) fn has_target(&self, target: u64) -> bool {
+        self.targets.contains_key(&target) || self.suspects.has_target(target)
     }
 
     /// Whether the target's series with this label hash is known to be refused.
@@ -170,6 +179,16 @@ impl Refusals {
                 (refusal.next_ms, refusal.pause_ms) = (0, 0);
             }
         }
+    }
+
+    /// Like `reset`, but the series stay suspects, so that they need not be searched for again.
+    pub(super) fn doubt(&mut self, has_probe: impl Fn(u64) -> bool, now_ms: u64) {
+        let mut suspects = std::mem::take(&mut self.suspects);
+        for (target, of) in self.targets.iter().filter(|(key, _)| !has_probe(**key)) {
+            (of.series.keys()).for_each(|series| suspects.add(*target, *series, now_ms));
+        }
+        self.reset(has_probe);
+        self.suspects = suspects;
     }
 
     pub(super) fn len(&self) -> usize {

@@ -22,6 +22,8 @@ pub(super) struct Reports {
     /// For each cause of dropping samples: the number not yet reported, and the earliest time for
     /// the next notice.
     dropped: [(u32, u64); DropCause::ALL.len()],
+    /// Whether a request had to be retried since the last progress.
+    is_retrying: bool,
     /// During an outage of the receiver, the earliest time for the next notice about retries.
     retrying_quiet_until_ms: Option<u64>,
     unwritten_quiet_until_ms: u64,
@@ -39,9 +41,8 @@ impl Reports {
         (self.last_answer.as_ref(), self.last_error.as_ref())
     }
 
-    /// Whether a request had to be retried since the receiver last accepted a whole one.
     pub(super) fn is_retrying(&self) -> bool {
-        self.retrying_quiet_until_ms.is_some()
+        self.is_retrying
     }
 
     /// Keeps the response for the status page.
@@ -72,14 +73,19 @@ impl Reports {
         self.last_answer = Some(answer);
     }
 
-    /// Notes that the receiver has accepted a whole request, which ends an outage.
-    pub(super) fn note_accepted(&mut self) {
+    pub(super) fn note_progress(&mut self) {
+        self.is_retrying = false;
+    }
+
+    /// Notes that the receiver has stored samples, and that no request is stuck.
+    pub(super) fn note_recovered(&mut self) {
         if self.retrying_quiet_until_ms.take().is_some() {
             self.notice(Notice::Recovered);
         }
     }
 
     pub(super) fn note_retry(&mut self, result: &SendResult, now: Now) {
+        self.is_retrying = true;
         let quiet_until_ms = self.retrying_quiet_until_ms.unwrap_or_default();
         if now.monotonic_ms >= quiet_until_ms {
             self.retrying_quiet_until_ms = Some(now.monotonic_ms + RETRYING_QUIET_MS);
@@ -89,6 +95,7 @@ impl Reports {
     }
 
     pub(super) fn note_config_fault(&mut self, result: &SendResult) {
+        self.is_retrying = true;
         if let SendResult::Status { code, reason, .. } = result {
             let (code, reason) = (*code, shown(reason));
             self.notice(Notice::ConfigFault { code, reason });

@@ -13,12 +13,10 @@
 
 use super::Sender;
 use super::reports::answer_text;
-use super::size::SMALL_BYTES;
-use super::window::{Kind, State};
+use super::window::Kind;
 use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat};
-use crate::queue::cut::Cut;
-use crate::queue::retry::{SendResult, is_out_of_order};
+use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
 use crate::queue::stats::DropCause;
 use ahash::AHashSet;
 use std::sync::Arc;
@@ -30,18 +28,6 @@ const PAYLOADS_BACKLOG: usize = 100;
 /// The search for a batch's refused series is abandoned if the batch has more request bodies than
 /// this, since every poll iterates over them all.
 const PAYLOADS_MAX: usize = 10_000;
-/// If a request keeps getting 429 for this long while other requests succeed, the cause is taken to
-/// be the tenant's limit on series, not a rate limit.
-const SERIES_LIMIT_MS: u64 = 30_000;
-/// How long a 429 must last to count as a series limit if no other request succeeds, which happens
-/// when every request contains new series.
-const SERIES_LIMIT_ALONE_MS: u64 = 90_000;
-/// How often a request with a single series is retried after a 429 before the series is dropped.
-/// Several tries are needed because a rate limit may refuse it by chance.
-const SERIES_LIMIT_ATTEMPTS: u32 = 3;
-/// How long a single small series is retried after a 413.
-const SINGLE_MS_MAX: u64 = 30_000;
-const SINGLE_PAUSE_MS: u64 = 250;
 
 impl Sender {
     /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
@@ -71,6 +57,7 @@ impl Sender {
             if self.lane.refusals.is_empty()
                 || batch.kind != Kind::Aside
                 || batch.attempt > 0
+                || batch.question.is_some()
                 || batch.payloads[0].is_filtered
             {
                 return true;
@@ -99,7 +86,7 @@ impl Sender {
             return true;
         };
         let mut held = AHashSet::new();
-        each_labels(&known, |target, labels| {
+        known.each_labels(|target, labels| {
             held.insert((target, xxh3_64(labels)));
         });
         let mut due = held.clone();
@@ -136,14 +123,13 @@ impl Sender {
     }
 
     /// Notes that the receiver accepted a payload.
-    pub(super) fn taken(&mut self, payload: &Payload, is_probe: bool, now: Now) {
-        self.lane.budget.note_taken(now.monotonic_ms);
-        self.lane.size.taken(now.monotonic_ms);
+    pub(super) fn taken(&mut self, payload: &Payload, is_probe: bool) {
+        self.lane.budget.note_taken();
         // If the payload contained previously refused series, they are now accepted. Such series
         // are retried in `Probe` batches, and also in the separate batch of a target with refused
         // series, where `is_filtered` marks the payloads.
         if (is_probe || payload.is_filtered) && !self.lane.refusals.is_empty() {
-            each_labels(payload, |target, labels| {
+            payload.each_labels(|target, labels| {
                 self.lane.refusals.accept(target, labels);
             });
         }
@@ -155,18 +141,25 @@ impl Sender {
             && let Some(last) = payload.slices.last()
         {
             let has_refusals = self.lane.window.get(sequence).is_searched
-                || self.lane.refusals.of(last.target).is_some()
-                || self.lane.refusals.suspects.has_target(last.target);
+                || self.lane.refusals.has_target(last.target);
             self.lane.trials.note_accepted(payload, has_refusals, now);
         }
-        if self.lane.refusals.tolerates(payload.repeat) {
+        // A refusal that was not about the samples has stored none, so they were no repeats.
+        if self
+            .lane
+            .evidence
+            .note_accepted(&payload.history, payload.series, now.monotonic_ms)
+        {
+            return self.lane.refusals.forget_tolerated();
+        }
+        if !payload.history.is_refused() || self.lane.refusals.tolerates(payload.repeat) {
             return;
         }
         self.lane.refusals.note_tolerated(Repeat::Same);
         if payload.repeat == Repeat::Older {
             // Had the receiver stored the rest, it would take only the latest sample of a series.
             let seen = &mut self.lane.window.get_mut(sequence).accepted_again;
-            each_labels(payload, |_, labels| {
+            payload.each_labels(|_, labels| {
                 if !seen.insert(xxh3_64(labels)) {
                     self.lane.refusals.note_tolerated(Repeat::Older);
                 }
@@ -180,7 +173,7 @@ impl Sender {
         if slices.any(|slice| self.lane.sent.may_be_resent(slice)) {
             Repeat::Older
         } else if payload.may_have_arrived {
-            repeat_after_sending(payload)
+            payload.repeat_after_sending()
         } else {
             payload.repeat
         }
@@ -190,7 +183,7 @@ impl Sender {
     fn has_only_suspects(&self, payload: &Payload) -> bool {
         let mut are_all = payload.is_filtered && !self.lane.refusals.suspects.is_empty();
         if are_all {
-            each_labels(payload, |target, labels| {
+            payload.each_labels(|target, labels| {
                 let (refusals, series) = (&self.lane.refusals, xxh3_64(labels));
                 are_all &= refusals.suspects.has(target, series) || refusals.has(target, series);
             });
@@ -207,26 +200,40 @@ impl Sender {
         now: Now,
     ) {
         let payload = &self.lane.window.get(sequence).payloads[0];
-        self.lane.trials.note_refused(payload, result);
         let are_suspects = self.has_only_suspects(payload);
         // A search that ends above single series proves nothing, so save up for a whole one.
-        if are_suspects && !self.lane.budget.can_spare(splits_to_single(payload)) {
-            return self.give_up_refused(sequence, cause, result, now);
+        let is_saving = are_suspects && !self.lane.budget.can_spare(splits_to_single(payload));
+        let is_last_step = payload.series == 1 || is_saving || self.search_is_spent(sequence);
+        let is_suspected = are_suspects || self.lane.window.get(sequence).kind == Kind::Probe;
+        let may_drop = match cause {
+            DropCause::OutOfOrder => Some(true),
+            _ => self.weigh_refusal(sequence, (is_last_step, is_suspected), result, now),
+        };
+        let Some(may_drop) = may_drop else { return };
+        let batch = self.lane.window.get(sequence);
+        let payload = &batch.payloads[0];
+        self.lane.trials.note_refused(payload, result);
+        match may_drop {
+            true => self.lane.budget.end_waiting(),
+            false => self.lane.budget.begin_waiting(),
         }
-        let is_spent = self.search_is_spent(sequence);
-        self.lane.budget.note_refused();
-        if payload.series == 1 || is_spent {
-            return self.give_up_refused(sequence, cause, result, now);
+        if !is_saving {
+            self.lane.budget.note_refused();
+        }
+        if may_drop && cause == DropCause::Refused {
+            (self.lane.size).accepted(payload.series, batch.elapsed_ms, now.monotonic_ms);
+        }
+        if may_drop && is_last_step {
+            self.lane.note_progress(now);
+            if !self.spare_some(sequence, result, now) {
+                self.give_up_refused(sequence, cause, result, now);
+            }
+            return;
         }
         let batch = self.lane.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
-        if payload.repeat == Repeat::No {
-            batch.accepted_again.clear();
-        }
-        // `Written` headers that count no sample prove that nothing was stored.
-        if matches!(result, SendResult::Status { written: None, .. }) {
-            payload.repeat = repeat_after_sending(payload);
-        }
+
+        payload.note_refused(result);
         let targets = payload.targets();
         let is_plain = batch.kind == Kind::Plain;
         let (first, second) = targets.split_at(targets.len().div_ceil(2));
@@ -245,6 +252,41 @@ impl Sender {
             return self.halve_first(aside, are_suspects);
         }
         self.halve_first(sequence, are_suspects);
+    }
+
+    /// Splits a payload that is about to be dropped, if it has more than Prometheus would lose:
+    /// more samples than a plain request, or newer records beside those that are too old.
+    fn spare_some(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
+        let (lane, compressor) = (&mut self.lane, &mut self.compressor);
+        let payload = &mut lane.window.get_mut(sequence).payloads[0];
+        let is_too_old = is_about_age(result.text()) || payload.is_old(now);
+        let plain = lane.size.plain();
+        let newest = payload.slices.iter().map(|slice| slice.position).max();
+        let is_split = match is_too_old && payload.slices.len() > 1 {
+            true => newest > lane.too_old,
+            false => payload.series > plain,
+        };
+        if !is_split {
+            lane.too_old = lane
+                .too_old
+                .max(newest.filter(|_| is_too_old && payload.series > 1));
+            return false;
+        }
+        payload.note_refused(result);
+        let parts = if is_too_old && payload.slices.len() > 1 {
+            // If the newest record that can go first is too old, so are all before it.
+            match payload.first_records().into_iter().max() {
+                next if next > lane.too_old => {
+                    payload.split_slices(compressor, |slice| Some(slice.position) == next)
+                }
+                _ => payload.split_slices(compressor, |slice| Some(slice.position) <= lane.too_old),
+            }
+        } else {
+            payload.split(compressor, |index, _| index < plain)
+        };
+        self.take_payload(sequence);
+        self.put_parts(sequence, parts);
+        true
     }
 
     fn halve_first(&mut self, sequence: u64, are_suspects: bool) {
@@ -269,23 +311,13 @@ impl Sender {
             .all(|slice| slice.target == payload.slices[0].target);
         // Do not remember a series as refused if its sample was out of order, since its next sample
         // may well be accepted.
-        let was_out_of_order = match result {
-            SendResult::Status { reason, .. } => is_out_of_order(reason),
-            _ => false,
-        };
-        if has_one_target && !was_out_of_order {
+        if has_one_target && !is_out_of_order(result.text()) {
             let answer: Arc<str> = answer_text(result).into();
-            let says_written = matches!(
-                result,
-                SendResult::Status {
-                    written: Some(_),
-                    ..
-                }
-            );
+            let says_written = result.written().is_some();
             let is_proven = payload.series == 1
                 && (says_written || self.lane.refusals.tolerates(self.repeat_of(payload)));
             let refusals = &mut self.lane.refusals;
-            each_labels(payload, |target, labels| {
+            payload.each_labels(|target, labels| {
                 let series = xxh3_64(labels);
                 match is_proven || refusals.has(target, series) {
                     true => refusals.refuse(target, labels, &answer, now.monotonic_ms),
@@ -301,69 +333,10 @@ impl Sender {
         };
         self.give_up(sequence, cause, result, now);
     }
-
-    /// Whether a 429 means the tenant's series limit rather than a rate limit.
-    pub(super) fn is_limit_of_series(&mut self, sequence: u64, now: Now) -> bool {
-        let batch = self.lane.window.get_mut(sequence);
-        let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
-        let lasts_ms = now.monotonic_ms.saturating_sub(since_ms);
-        let are_others_taken = self.lane.budget.has_taken_since(since_ms);
-        if batch.payloads[0].series == 1 {
-            let is_asked_enough = batch.attempt >= SERIES_LIMIT_ATTEMPTS;
-            return lasts_ms >= SERIES_LIMIT_MS && are_others_taken && is_asked_enough;
-        }
-        let needed_ms = match are_others_taken {
-            true => SERIES_LIMIT_MS,
-            false => SERIES_LIMIT_ALONE_MS,
-        };
-        lasts_ms >= needed_ms && self.lane.budget.is_ample()
-    }
-
-    /// Handles a 413 for a single series. If the body is small, the error is probably transient, so
-    /// the series is retried for a while, delaying only its target.
-    pub(super) fn single_is_too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.lane.window.get_mut(sequence);
-        let since_ms = *batch.limited_since_ms.get_or_insert(now.monotonic_ms);
-        let is_small = batch.payloads[0].body.len() <= SMALL_BYTES;
-        if !is_small || now.monotonic_ms >= since_ms + SINGLE_MS_MAX {
-            return self.give_up_refused(sequence, DropCause::TooLarge, result, now);
-        }
-        let (target, attempt) = (batch.payloads[0].slices[0].target, batch.attempt + 1);
-        let sequence = match batch.kind {
-            Kind::Plain => self.lane.window.set_aside(
-                sequence,
-                &[target],
-                &mut self.compressor,
-                now.monotonic_ms,
-            ),
-            Kind::Aside | Kind::Probe => sequence,
-        };
-        let batch = self.lane.window.get_mut(sequence);
-        batch.attempt = attempt;
-        batch.state = State::Due(now.monotonic_ms + SINGLE_PAUSE_MS);
-    }
 }
 
 /// The most halvings, by target and then by series, that lead to one series of the payload.
 pub(super) fn splits_to_single(payload: &Payload) -> u32 {
     let halvings = |count: usize| count.next_power_of_two().ilog2();
     halvings(payload.targets().len()) + halvings(payload.series as usize)
-}
-
-/// What the payload's samples are to a receiver that has stored them.
-fn repeat_after_sending(payload: &Payload) -> Repeat {
-    match payload.has_a_target_twice() {
-        true => Repeat::Older,
-        false => payload.repeat.max(Repeat::Same),
-    }
-}
-
-/// Calls `take` with the target and the 1.0-encoded labels of each series.
-pub(super) fn each_labels(payload: &Payload, mut take: impl FnMut(u64, &[u8])) {
-    let raw = payload.raw();
-    let mut cut = Cut::new(&raw, payload.form.message);
-    let mut targets = payload.target_of_each().into_iter();
-    while let (Some(labels), Some(target)) = (cut.next(), targets.next()) {
-        take(target, labels);
-    }
 }

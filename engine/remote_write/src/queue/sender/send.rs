@@ -1,13 +1,15 @@
 //! Creates the requests for batches and metadata that are due.
 
 use super::Sender;
-use super::window::{Closed, Kind, State};
+use super::window::{Closed, Kind, Question, State};
+use super::witness::QUIET_MS;
 use crate::compress::request::{Compression, Form, Message};
 use crate::compress::v2::rewrite::fit_first_version;
 use crate::encode::metadata::Metadata;
 use crate::queue::batch::Payload;
 use crate::queue::stats::DropCause;
-use crate::queue::{Now, Request};
+use crate::queue::{Now, Request, replicas};
+use ahash::AHashSet;
 use std::collections::VecDeque;
 
 /// Collects the requests of one poll.
@@ -79,14 +81,40 @@ impl Sender {
         now: Now,
         out: &mut Outbox<'_>,
     ) {
+        self.stats.bytes_raw += payload.raw_len as u64;
+        self.lane.sent.extend_to(closed.end);
+        let replicas = std::mem::take(&mut closed.replicas);
+        if replicas.is_empty() {
+            return self.add_batch([payload].into(), closed, now, out);
+        }
+        for payloads in replicas::separate(payload, &replicas, &mut self.compressor) {
+            let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
+            let targets = closed.targets.iter().filter(|(key, _)| keys.contains(key));
+            let own = Closed {
+                targets: targets.copied().collect(),
+                unfiltered: closed.unfiltered.clone(),
+                replicas: Default::default(),
+                ..closed
+            };
+            self.add_batch(payloads, own, now, out);
+        }
+    }
+
+    fn add_batch(
+        &mut self,
+        mut payloads: VecDeque<Payload>,
+        mut closed: Closed,
+        now: Now,
+        out: &mut Outbox<'_>,
+    ) {
         let (backoff, now_ms) = (self.backoff(), now.monotonic_ms);
         let (lane, compressor) = (&mut self.lane, &mut self.compressor);
-        self.stats.bytes_raw += closed.raw_len as u64;
-        lane.size.made(closed.raw_len, payload.body.len());
-        lane.sent.extend_to(closed.end);
-        let mut payloads = VecDeque::from([payload]);
         if lane.window.apart() > 0 {
+            let count = closed.targets.len();
             lane.window.pass_on(&mut closed, &mut payloads, compressor);
+            if closed.targets.len() < count || !closed.unfiltered.is_empty() {
+                lane.budget.note_added_apart();
+            }
             if payloads.is_empty() {
                 return;
             }
@@ -105,7 +133,10 @@ impl Sender {
                 return;
             }
         }
-        if self.drop_custom_buckets(sequence) {
+        if !out.is_full()
+            && self.drop_custom_buckets(sequence)
+            && !self.waits_for_quiet(sequence, now)
+        {
             self.start(sequence, out);
         }
     }
@@ -139,16 +170,16 @@ impl Sender {
             } else if self.is_too_old(sequence, now) {
                 self.drop_batch(sequence, DropCause::TooOld);
             } else if !out.is_full() && self.drop_custom_buckets(sequence) {
-                if are_apart {
-                    if !self.prepare_apart(sequence, now) {
-                        continue;
-                    }
-                    if let Some(later_ms) = self.search_wait(sequence, now) {
-                        later(later_ms);
-                        continue;
-                    }
+                if are_apart && !self.prepare_apart(sequence, now) {
+                    // It may wait for another batch, which must not wait for it.
+                    self.lane.alone.take_if(|alone| *alone == sequence);
+                } else if self.waits_for_quiet(sequence, now) {
+                    later(now.monotonic_ms + QUIET_MS);
+                } else if let Some(later_ms) = self.search_wait(sequence, now) {
+                    later(later_ms);
+                } else {
+                    self.start(sequence, out);
                 }
-                self.start(sequence, out);
             }
         }
         next_due_ms
@@ -161,40 +192,56 @@ impl Sender {
         if self.waits_for_trial(sequence) {
             return;
         }
-        let id = self.ids.take();
-        self.cut_to_size(sequence);
-        let batch = self.lane.window.get_mut(sequence);
-        let payload = batch
-            .payloads
-            .front_mut()
-            .expect("BUG: an unfinished batch has no payload");
-        // The payload may have been encoded before a fallback to another protocol version or
-        // compression.
-        let form = self.negotiation.form();
-        if form.compression == Compression::Snappy || form.message == Message::V1 {
-            payload.transform(form, &mut self.compressor);
+        let batch = self.lane.window.get(sequence);
+        let question = batch.question.as_ref().map(|(question, _)| *question);
+        if question.is_none() {
+            self.fit_payload(sequence);
         }
+        let (batch, compressor) = (self.lane.window.get_mut(sequence), &mut self.compressor);
+        let place = match question {
+            Some(Question::Newer(place)) => place,
+            _ => 0,
+        };
+        let payload = &batch.payloads[place];
+        let (body, form, samples) = match question {
+            None | Some(Question::Newer(_)) => (payload.body.clone(), payload.form, payload.series),
+            Some(Question::Empty) => (
+                compressor.compress(&[], payload.form.compression),
+                payload.form,
+                0,
+            ),
+            Some(Question::Form(form)) => {
+                // The payload itself keeps what only 2.0 can carry.
+                let mut copy = payload.clone();
+                copy.transform(form, compressor);
+                (copy.body, form, copy.series)
+            }
+        };
+        let id = self.ids.take();
         self.lane.budget.note_started(batch.kind != Kind::Plain);
-        self.stats.bytes_sent += payload.body.len() as u64;
+        self.stats.bytes_sent += body.len() as u64;
         if batch.attempt > 0 {
-            self.stats.samples_retried += u64::from(payload.series);
+            self.stats.samples_retried += u64::from(samples);
         }
         out.requests.push(Request {
             id,
-            body: payload.body.clone(),
-            form: payload.form,
-            attempt: batch.attempt,
-            samples: payload.series,
-            is_form_known: payload.form == form && self.negotiation.is_known(),
+            body,
+            form,
+            attempt: batch.attempt + batch.halvings,
+            samples,
+            is_form_known: form == self.negotiation.form() && self.negotiation.is_known(),
         });
-        batch.state = State::InFlight(id);
+        (batch.state, batch.form) = (State::InFlight(id), form);
+        batch.taken = self.lane.evidence.taken();
     }
 
     /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.
     /// Returns whether anything is left of the batch.
     pub(super) fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
-        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
-        while self.negotiation.form().message == Message::V1
+        let batch = self.lane.window.get_mut(sequence);
+        let payloads = &mut batch.payloads;
+        while batch.question.is_none()
+            && self.negotiation.form().message == Message::V1
             && let Some(payload) = payloads
                 .front()
                 .filter(|one| one.form.message == Message::V2)
@@ -219,15 +266,21 @@ impl Sender {
         !is_empty
     }
 
-    /// Splits the batch's first request body if it exceeds a size limit that a 413 response
-    /// revealed after the body was encoded.
-    fn cut_to_size(&mut self, sequence: u64) {
-        let batch = self.lane.window.get_mut(sequence);
-        let payload = &batch.payloads[0];
-        let fitting = self.lane.size.fitting(payload.series, payload.body.len());
-        if batch.attempt == 0 && fitting < payload.series {
+    /// Gives the batch's first payload the form and size that hold now. A failure or a reload may
+    /// have changed them since it was encoded.
+    fn fit_payload(&mut self, sequence: u64) {
+        loop {
+            let payloads = &mut self.lane.window.get_mut(sequence).payloads;
+            let payload = &mut payloads[0];
+            if payload.is_plain || payload.form != self.negotiation.form() {
+                payload.transform(self.negotiation.plain(), &mut self.compressor);
+            }
+            let fitting = self.lane.size.fitting(payload.series, payload.raw_len);
+            if fitting >= payload.series {
+                return;
+            }
             let parts = payload.split(&mut self.compressor, |index, _| index < fitting);
-            batch.payloads.pop_front();
+            payloads.pop_front();
             self.put_parts(sequence, parts);
         }
     }

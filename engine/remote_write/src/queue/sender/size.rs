@@ -1,146 +1,270 @@
-//! Adapts the request size limit, in samples and bytes, to 413 responses.
+//! Decides how many samples a request may have: fewer while requests fail, more when they pass.
 //!
-//! A proxy's size limit may be temporary or permanent. Each 413 halves our limit. After a pause,
-//! each accepted request doubles the limit again, and the pause grows whenever doubling leads to
-//! another 413.
+//! A failure seldom says whether size was its cause. So the first success restores the full size,
+//! and only a size that fails again is avoided, for a time that doubles with each further failure.
 
-/// Uncompressed bytes at which a batch is full.
-pub(crate) const BATCH_BYTES_MAX: usize = 8 << 20;
+use ringscrape_model::settings::Endpoint;
 
-/// The initial pause after a 413 before the limit may grow again.
-const PAUSE_MS_MIN: u64 = 1_000;
-/// The longest pause after a 413 before the request size limit may grow again. If the receiver's
-/// limit is permanent, there is one 413 after each pause.
-const PAUSE_MS_MAX: u64 = 10 * 60_000;
+/// The default of `max_samples_per_send`, here and in Prometheus.
+const SAMPLES_DEFAULT: u32 = 10_000;
+const SAMPLES_PROMETHEUS: u32 = 2_000;
+/// Only a 413 makes requests smaller than this.
+const SAMPLES_MIN: u32 = 25;
+/// The uncompressed size of a request. gRPC's default limit of 4 MiB applies inside many receivers,
+/// which add a little to what they get.
+const BYTES_MAX: usize = 4_000_000;
+/// How long a size that has failed is avoided.
+const AVOIDED_MS_MIN: u64 = 1_000;
+const AVOIDED_MS_MAX: u64 = 10 * 60_000;
+/// The same for a size that Prometheus would send, because staying below that costs throughput.
+const PLAIN_AVOIDED_MS_MAX: u64 = 10_000;
+/// A size is avoided for at least this many times the time that its failure has cost.
+const AVOIDED_PER_LOST: u64 = 20;
 
-/// No real receiver limits requests to fewer than this many compressed bytes, so a 413 for a
-/// smaller request is probably transient.
-pub(super) const SMALL_BYTES: usize = 4 << 10;
+/// A size that has failed, and has not been accepted since.
+#[derive(Debug, Clone, Copy)]
+struct Ceiling {
+    failed: u32,
+    /// The limit that holds until `until_ms`.
+    limit: u32,
+    until_ms: u64,
+    /// How long the size was last avoided; 0 while it may have failed by chance.
+    avoided_ms: u64,
+    /// The largest request that has been accepted since.
+    accepted: Option<u32>,
+}
+
+impl Ceiling {
+    fn avoid(&mut self, lost_ms: u64, ms_max: u64, now_ms: u64) {
+        let avoided_ms = (2 * self.avoided_ms).max(AVOIDED_PER_LOST * lost_ms);
+        self.avoided_ms = avoided_ms.clamp(AVOIDED_MS_MIN, ms_max);
+        self.until_ms = now_ms + self.avoided_ms;
+    }
+
+    /// Whether an accepted request shows that size was not the cause. Requests differ a little in
+    /// size, so a near miss will do for a failure that may have been chance.
+    fn is_disproved_by(&self, samples: u32) -> bool {
+        let is_near = self.avoided_ms == 0 && samples >= self.failed - self.failed / 4;
+        samples > self.limit && (is_near || samples >= self.failed)
+    }
+}
 
 /// The current size limit for requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SizeLimit {
-    /// The configured maximum number of samples per request.
     configured: u32,
+    timeout_ms: u64,
     samples: u32,
-    /// The limit on a request's compressed size in bytes, or `None` if no limit is known.
-    bytes: Option<usize>,
-    grows_at_ms: u64,
-    pause_ms: u64,
-    /// Whether the limit has grown since the last 413.
-    has_grown: bool,
-    /// The latest request's compression ratio, in compressed bytes per 1,000 uncompressed bytes.
-    ratio: usize,
+    /// One up to the plain size and one above, so that an outage does not erase a receiver's limit.
+    ceilings: [Option<Ceiling>; 2],
 }
 
 impl SizeLimit {
-    pub(super) fn new(configured: u32) -> Self {
-        let configured = configured.max(1);
+    pub(super) fn new(endpoint: &Endpoint) -> Self {
+        let configured = endpoint.queue.samples_per_send_max.max(1);
         Self {
             configured,
+            timeout_ms: endpoint.remote_timeout_ms,
             samples: configured,
-            bytes: None,
-            grows_at_ms: 0,
-            pause_ms: 0,
-            has_grown: false,
-            ratio: 1_000,
+            ceilings: [None; 2],
         }
     }
 
-    /// The current maximum number of samples per request.
-    pub(crate) fn samples(&self) -> u32 {
+    /// The most samples in a request.
+    pub(super) fn samples(&self) -> u32 {
         self.samples
     }
 
-    /// The uncompressed size limit, estimated from the latest compression ratio, if there is a
-    /// limit.
-    pub(crate) fn raw_bytes(&self) -> Option<usize> {
-        let bytes = self.bytes?;
-        Some(bytes.saturating_mul(1_000) / self.ratio)
+    /// The most samples in a plain request: with the default settings, as many as in Prometheus.
+    pub(super) fn plain(&self) -> u32 {
+        let share = self.configured / (SAMPLES_DEFAULT / SAMPLES_PROMETHEUS);
+        (share.clamp(SAMPLES_MIN, SAMPLES_PROMETHEUS)).min(self.configured)
     }
 
-    /// How many of a request's samples fit the limit, given its compressed size.
+    /// The samples at which a batch is full. A limit below the plain size seldom lasts, and
+    /// batches can be cut but not joined.
+    pub(crate) fn batch_samples(&self) -> u32 {
+        self.samples.max(self.plain())
+    }
+
+    /// The most uncompressed bytes in a request. Asking for more samples allows more bytes.
+    fn bytes(&self) -> usize {
+        let samples = self.configured.clamp(SAMPLES_DEFAULT, 2 * SAMPLES_DEFAULT);
+        BYTES_MAX / SAMPLES_DEFAULT as usize * samples as usize
+    }
+
+    /// The uncompressed bytes at which a batch is full. The encoder stops a little later.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.bytes() - self.bytes() / 16
+    }
+
+    /// About how many samples of a request fit the limits, given its uncompressed size.
     pub(super) fn fitting(&self, samples: u32, bytes: usize) -> u32 {
-        let Some(bytes_max) = self.bytes else {
-            return samples;
+        let by_bytes = match bytes > self.bytes() {
+            true => (samples as usize * self.batch_bytes() / bytes) as u32,
+            false => samples,
         };
-        // Tolerate a third more than the limit. The parts of a split request compress a little
-        // worse than the whole, and should not be split again for that.
-        let by_bytes = samples as usize * bytes_max / (bytes - bytes / 4).max(1);
-        let fitting = u32::try_from(by_bytes).unwrap_or(u32::MAX);
-        fitting.min(self.samples).clamp(1, samples.max(1))
+        by_bytes.clamp(1, self.samples)
     }
 
-    /// Updates the compression ratio.
-    pub(super) fn made(&mut self, raw_bytes: usize, bytes: usize) {
-        self.ratio = (bytes.saturating_mul(1_000) / raw_bytes.max(1)).clamp(1, 2_000);
+    /// Whether a request as large as this has been accepted since a larger one failed.
+    pub(super) fn has_passed(&self, samples: u32) -> bool {
+        self.ceilings[1].is_some_and(|ceiling| ceiling.accepted >= Some(samples))
     }
 
-    /// Records a 413 response to a request of this size, and returns whether the size limit shrank.
-    pub(super) fn refused(&mut self, samples: u32, bytes: usize, now_ms: u64) -> bool {
-        if std::mem::take(&mut self.has_grown) || self.pause_ms == 0 {
-            self.pause_ms = (self.pause_ms * 2).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
-        }
-        self.grows_at_ms = now_ms + self.pause_ms;
-        let half = bytes.div_ceil(2).max(SMALL_BYTES);
-        self.bytes = Some(self.bytes.map_or(half, |known| known.min(half)));
-        let before = self.samples;
-        self.samples = self.samples.min(samples.div_ceil(2)).max(1);
-        self.samples < before
-    }
-
-    /// Records an accepted request, and doubles the size limit if the pause after the last 413 has
-    /// passed.
-    pub(super) fn taken(&mut self, now_ms: u64) {
-        let Some(bytes) = self.bytes else {
-            return;
+    /// Notes a failure that has cost `lost_ms`. If the size has failed before while smaller
+    /// requests passed, goes back to those and returns true.
+    pub(super) fn failed_again(&mut self, samples: u32, lost_ms: u64, now_ms: u64) -> bool {
+        let is_large = samples > self.plain();
+        let Some(ceiling) = &mut self.ceilings[usize::from(is_large)] else {
+            return false;
         };
-        if now_ms < self.grows_at_ms {
-            return;
+        let Some(accepted) = ceiling.accepted.filter(|accepted| *accepted < samples) else {
+            return false;
+        };
+        if samples > self.samples || samples <= ceiling.limit {
+            return false;
         }
-        self.has_grown = true;
-        self.samples = self.samples.saturating_mul(2).min(self.configured);
-        self.bytes = Some(bytes.saturating_mul(2));
-        if self.samples == self.configured && bytes >= BATCH_BYTES_MAX {
-            self.bytes = None;
+        let avoided_ms_max = match is_large || lost_ms >= self.timeout_ms {
+            true => AVOIDED_MS_MAX,
+            false => PLAIN_AVOIDED_MS_MAX,
+        };
+        let least = if is_large { 0 } else { samples / 2 };
+        ceiling.avoid(lost_ms, avoided_ms_max, now_ms);
+        (ceiling.failed, ceiling.limit) = (
+            samples.max(ceiling.failed),
+            ceiling.limit.max(accepted).max(least),
+        );
+        self.samples = ceiling.limit;
+        true
+    }
+
+    /// Goes down to the plain size, because a request of this size keeps failing.
+    pub(super) fn make_plain(&mut self, samples: u32) {
+        self.lower(samples, self.plain());
+    }
+
+    /// Goes down to the plain size for a while, because a failure costs a pause of `lost_ms`.
+    pub(super) fn keep_plain(&mut self, samples: u32, lost_ms: u64, now_ms: u64) {
+        if let Some(ceiling) = self.lower(samples, self.plain()) {
+            ceiling.avoid(lost_ms, AVOIDED_MS_MAX, now_ms);
         }
+    }
+
+    /// Goes further down, because a plain request of this size keeps failing.
+    pub(super) fn divide(&mut self, samples: u32, parts: u32) {
+        let part = Some(samples.div_ceil(parts)).filter(|part| *part >= 2 * SAMPLES_MIN);
+        self.lower(samples, part.unwrap_or(SAMPLES_MIN));
+    }
+
+    /// Notes a 413 to a request of so many `samples`, which is to be cut into so many `parts`.
+    pub(super) fn too_large(&mut self, (samples, parts): (u32, u32), lost_ms: u64, now_ms: u64) {
+        let least = Some(self.plain()).filter(|plain| *plain < samples);
+        if !self.failed_again(samples, lost_ms, now_ms)
+            && let Some(ceiling) =
+                self.lower(samples, samples.div_ceil(parts).max(least.unwrap_or(1)))
+        {
+            ceiling.avoid(least.map_or(0, |_| lost_ms), AVOIDED_MS_MAX, now_ms);
+        }
+    }
+
+    /// Lowers the limit. Returns the new ceiling if that rules out the size that has `failed`.
+    fn lower(&mut self, failed: u32, limit: u32) -> Option<&mut Ceiling> {
+        let is_news = limit < failed && failed <= self.samples;
+        let is_large = failed > self.plain();
+        self.samples = self.samples.min(limit);
+        let ceiling = &mut self.ceilings[usize::from(is_large)];
+        // A receiver that has shown a limit gets no sudden full size again.
+        let avoided_ms = ceiling
+            .filter(|_| is_large)
+            .map_or(0, |known| known.avoided_ms);
+        is_news.then(|| {
+            let failed = ceiling
+                .filter(|_| avoided_ms > 0)
+                .map_or(failed, |known| known.failed.max(failed));
+            ceiling.insert(Ceiling {
+                failed,
+                limit,
+                until_ms: 0,
+                avoided_ms: avoided_ms / 2,
+                accepted: None,
+            })
+        })
+    }
+
+    /// Notes an accepted request, and raises the limit as far as is likely to pass.
+    pub(super) fn accepted(&mut self, samples: u32, elapsed_ms: u64, now_ms: u64) {
+        // On a thin link the time grows with the size, and a timeout wastes all that was sent.
+        let in_time = u64::from(samples).saturating_mul(self.timeout_ms / 4) / elapsed_ms.max(1);
+        // Up to the plain size it grows anyway, because the time may be the same for any size.
+        let least = samples
+            .saturating_add(samples.div_ceil(4))
+            .max(self.samples)
+            .min(self.plain());
+        let mut limit = in_time.clamp(least.into(), self.configured.into()) as u32;
+        if elapsed_ms < self.timeout_ms / 2 {
+            limit = limit.max(self.samples);
+        }
+        for place in &mut self.ceilings {
+            place.take_if(|ceiling| ceiling.is_disproved_by(samples));
+            let Some(ceiling) = place else { continue };
+            ceiling.accepted = ceiling.accepted.max(Some(samples));
+            if now_ms < ceiling.until_ms {
+                limit = limit.min(ceiling.limit);
+            } else if ceiling.avoided_ms > 0 {
+                let step = samples.max(ceiling.limit).saturating_mul(2);
+                limit = limit.min(step.max(self.samples));
+            }
+        }
+        self.samples = limit;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::model::endpoint;
 
     #[test]
     fn a_limit_of_a_second_is_soon_forgotten() {
-        let mut limit = SizeLimit::new(10_000);
+        let mut limit = SizeLimit::new(&endpoint());
         for _ in 0..40 {
-            limit.refused(limit.samples(), 50 * limit.samples() as usize, 0);
+            limit.too_large((limit.samples(), 2), 0, 0);
         }
-        assert_eq!((limit.samples(), limit.raw_bytes()), (1, Some(SMALL_BYTES)));
-        limit.taken(PAUSE_MS_MIN - 1);
+        limit.accepted(1, 1, AVOIDED_MS_MIN - 1);
         assert_eq!(limit.samples(), 1);
         for _ in 0..30 {
-            limit.taken(PAUSE_MS_MIN);
+            limit.accepted(limit.samples(), 1, AVOIDED_MS_MIN);
         }
-        assert_eq!((limit.samples(), limit.raw_bytes()), (10_000, None));
+        assert_eq!(limit.samples(), 10_000);
     }
 
     #[test]
     fn a_limit_that_stays_is_tried_seldom() {
-        let mut limit = SizeLimit::new(10_000);
+        let mut limit = SizeLimit::new(&endpoint());
         let (mut refused, mut sent) = (0, 0);
         for second in 0..24 * 3_600 {
-            let bytes = limit.samples() as usize * 20;
             sent += u64::from(limit.samples());
-            if bytes > 50_000 {
+            if limit.samples() > 2_500 {
                 refused += 1;
-                limit.refused(limit.samples(), bytes, second * 1_000);
+                limit.too_large((limit.samples(), 2), 0, second * 1_000);
             } else {
-                limit.taken(second * 1_000);
+                limit.accepted(limit.samples(), 1, second * 1_000);
             }
         }
         assert!(refused < 24 * 6 + 20, "{refused}");
         assert!(sent > 24 * 3_600 * 1_250, "{sent}");
+    }
+
+    #[test]
+    fn after_an_outage_requests_are_as_large_as_the_link_allows() {
+        for (elapsed_ms, samples) in [(50, 10_000), (2_500, 3_000), (20_000, 1_250)] {
+            let mut limit = SizeLimit::new(&endpoint());
+            limit.make_plain(10_000);
+            limit.divide(limit.samples(), 2);
+            assert_eq!(limit.samples(), 1_000);
+            limit.accepted(1_000, elapsed_ms, 0);
+            assert_eq!(limit.samples(), samples);
+        }
     }
 }

@@ -16,10 +16,11 @@
 //! expires unless a later trial with other series renews it.
 
 use super::Sender;
-use super::window::RequestId;
+use super::ids::RequestId;
 use crate::compress::request::{Form, Message};
 use crate::encode::wire::SeriesWalk;
 use crate::queue::batch::{Payload, Repeat};
+use crate::queue::evidence::ErrorKind;
 use crate::queue::receivers::known_error;
 use crate::queue::retry::{Action, SendResult, decide};
 use crate::queue::{Now, Request};
@@ -34,8 +35,6 @@ const NEXT_SAMPLE_MS_MAX: u64 = 10 * 60_000;
 /// For this long a trial looks for its samples only among the targets that have refused series, so
 /// that nothing of healthy targets is sent twice.
 const HEALTHY_SPARED_MS: u64 = 2 * 60_000;
-/// How many words of an error's text identify its kind.
-const WORDS: usize = 5;
 const KINDS_MAX: usize = 32;
 /// How many different series must pass. One may pass by chance, or because a router has sent it to
 /// another backend than the refused sample.
@@ -48,32 +47,15 @@ const RENEW_MS: u64 = 12 * 60_000;
 /// A renewal picks its series blindly, and picks again this often if they are refused ones.
 const PICKS_MAX: u32 = 16;
 
-/// An error's status code and first words, without those that may be numbers or names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct ErrorKind(u16, String);
-
-impl ErrorKind {
-    /// The kind of a response that refuses samples, unless the table of receivers has it. Without
-    /// words, errors of different causes cannot be told apart, so they have no kind.
-    fn of(result: &SendResult) -> Option<Self> {
-        let SendResult::Status {
-            code,
-            reason,
-            written: None,
-            ..
-        } = result
-        else {
-            return None;
-        };
-        let is_refusal = matches!(decide(result, true), Action::Refused | Action::OutOfOrder);
-        if !is_refusal || known_error(*code, reason).is_some() {
-            return None;
-        }
-        let words = reason.split(|c: char| !c.is_alphanumeric() && c != '_');
-        let plain = words.filter(|word| !word.is_empty() && word.chars().all(char::is_alphabetic));
-        let text = Vec::from_iter(plain.take(WORDS)).join(" ");
-        (!text.is_empty()).then_some(Self(*code, text))
-    }
+/// The kind of a response that refuses samples, unless the table of receivers has it. Without
+/// words, errors of different causes cannot be told apart, so they have no kind.
+fn unknown_kind(result: &SendResult) -> Option<ErrorKind> {
+    let is_unknown = matches!(decide(result, true), Action::Refused | Action::OutOfOrder)
+        && result.written().is_none()
+        && known_error(result.status()?, result.text()).is_none();
+    is_unknown
+        .then(|| ErrorKind::of(result))
+        .filter(ErrorKind::has_words)
 }
 
 #[derive(Debug, Clone)]
@@ -167,7 +149,7 @@ impl Trials {
 
     fn learned_of(&self, result: &SendResult) -> Option<usize> {
         self.learned.first()?;
-        self.index_of(&ErrorKind::of(result)?)
+        self.index_of(&unknown_kind(result)?)
     }
 
     fn index_of(&self, kind: &ErrorKind) -> Option<usize> {
@@ -209,7 +191,7 @@ impl Trials {
     }
 
     pub(super) fn note_refused(&mut self, payload: &Payload, result: &SendResult) {
-        let Some(kind) = ErrorKind::of(result).filter(|_| payload.form.message == Message::V1)
+        let Some(kind) = unknown_kind(result).filter(|_| payload.form.message == Message::V1)
         else {
             return;
         };
@@ -357,7 +339,7 @@ impl Trials {
         let is_refusal = matches!(action, Action::Refused | Action::OutOfOrder);
         let (step, last) = (running.step, running.requests.len() - 1);
         let is_as_expected = match step {
-            1 => ErrorKind::of(result).as_ref() == Some(&running.refused.kind),
+            1 => unknown_kind(result).as_ref() == Some(&running.refused.kind),
             _ if step == 0 || step == last => action == Action::Done,
             _ => is_refusal,
         };
@@ -429,14 +411,9 @@ impl Sender {
         }
         self.lane.trials.cut_at = self.lane.trials.refusals * 2;
         self.lane.budget.restore_credit();
-        let mut seen = AHashSet::new();
-        let firsts = payload.slices.iter().filter(|one| seen.insert(one.target));
-        let firsts: AHashSet<(u64, u32)> = firsts
-            .map(|one| (one.position.segment, one.position.offset))
-            .collect();
-        let parts = payload.split_slices(&mut self.compressor, |one| {
-            firsts.contains(&(one.position.segment, one.position.offset))
-        });
+        let firsts = payload.first_records();
+        let parts =
+            payload.split_slices(&mut self.compressor, |one| firsts.contains(&one.position));
         self.take_payload(sequence);
         self.put_parts(sequence, parts);
     }
@@ -452,7 +429,7 @@ impl Sender {
         let id = self.ids.take();
         running.in_flight = Some(id);
         let (raw, samples) = &running.requests[running.step];
-        let form = Form::v1(self.negotiation.form().compression);
+        let form = Form::v1(self.negotiation.plain().compression);
         let body = self.compressor.compress(raw, form.compression);
         self.stats.bytes_sent += body.len() as u64;
         out.push(Request {

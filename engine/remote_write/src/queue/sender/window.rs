@@ -8,37 +8,15 @@
 //! Two batches in flight never share a target, except for parts of one log record and probes. The
 //! low-water mark never passes a record of an unfinished batch.
 
-use crate::compress::request::Compressor;
+use super::ids::RequestId;
+use crate::compress::request::{Compressor, Form};
+use crate::encode::replica::Replica;
 use crate::queue::batch::{Payload, RecordSlice, Span};
-use crate::queue::retry::Backoff;
+use crate::queue::evidence::Taken;
+use crate::queue::retry::{Backoff, SendResult};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, VecDeque};
-
-/// Number of a request, unique in its queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
-pub struct RequestId(pub u64);
-
-/// Numbers the requests of one queue.
-#[derive(Debug, Default)]
-pub(super) struct RequestIds(u64);
-
-impl RequestIds {
-    pub(super) fn take(&mut self) -> RequestId {
-        self.0 += 1;
-        RequestId(self.0 - 1)
-    }
-
-    /// Numbers for a second queue, which this one never reaches.
-    pub(super) fn far_after(&self) -> Self {
-        Self(self.0 + (1 << 40))
-    }
-
-    /// How many numbers have been taken.
-    pub(super) fn count(&self) -> u64 {
-        self.0
-    }
-}
 
 /// What a batch waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +40,17 @@ pub(super) enum Kind {
     Probe,
 }
 
+/// A request that is sent to understand a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Question {
+    /// Does the first payload pass in this form?
+    Form(Form),
+    /// Does a request without samples pass?
+    Empty,
+    /// Does the payload at this place pass, a newer sample of the first one's series?
+    Newer(usize),
+}
+
 /// A closed batch whose samples are not all acknowledged or dropped yet.
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -70,8 +59,10 @@ pub(super) struct Batch {
     pub(super) state: State,
     /// The number of failed attempts to send the first payload.
     pub(super) attempt: u32,
+    /// How often it has got a 413 at the plain size or below.
+    pub(super) halvings: u32,
     pub(super) backoff: Backoff,
-    /// When the current pause may end if the receiver recovers. `None` if it must be waited out.
+    /// When the current pause may end if the receiver recovers.
     pub(super) earliest_retry_ms: Option<u64>,
     pub(super) kind: Kind,
     /// Whether the search for refused series has narrowed to one target and is bisecting its
@@ -79,9 +70,16 @@ pub(super) struct Batch {
     pub(super) is_searched: bool,
     /// The label hashes of the series that were accepted in parts of the latest refused request.
     pub(super) accepted_again: AHashSet<u64>,
-    /// The time since which every attempt to send the first payload has been answered with 429 or
-    /// 413.
-    pub(super) limited_since_ms: Option<u64>,
+    /// Since when the first payload has failed at its present size.
+    pub(super) failing_since_ms: Option<u64>,
+    /// What the next attempt asks, and the failure that is acted on if it fails too.
+    pub(super) question: Option<(Question, SendResult)>,
+    /// The latest attempt's form and duration, and what the receiver had taken when it began.
+    pub(super) form: Form,
+    pub(super) elapsed_ms: u64,
+    pub(super) taken: Taken,
+    /// The form and status of the latest attempt that failed with the first payload.
+    pub(super) failure: Option<(Form, Option<u16>)>,
     pub(super) timestamp_ms_oldest: i64,
     pub(super) timestamp_ms_newest: i64,
     targets: Vec<(u64, Span)>,
@@ -101,12 +99,18 @@ impl Batch {
             payloads,
             state: State::Due(now_ms),
             attempt: 0,
+            halvings: 0,
             backoff,
             earliest_retry_ms: None,
             kind,
             is_searched: false,
             accepted_again: AHashSet::new(),
-            limited_since_ms: None,
+            failing_since_ms: None,
+            question: None,
+            form: Form::default(),
+            elapsed_ms: 0,
+            taken: Taken::default(),
+            failure: None,
             timestamp_ms_oldest: timestamps_ms.0,
             timestamp_ms_newest: timestamps_ms.1,
             targets: Vec::new(),
@@ -125,8 +129,13 @@ impl Batch {
 
     /// Resets the retry state for a new first payload.
     pub(super) fn begin_payload(&mut self) {
-        self.attempt = 0;
+        (self.attempt, self.failing_since_ms, self.failure) = (0, None, None);
+        self.halvings = 0;
         self.backoff.reset();
+    }
+
+    pub(super) fn targets(&self) -> Vec<u64> {
+        self.targets.iter().map(|(key, _)| *key).collect()
     }
 
     /// For each target, the log position of its newest record that the receiver may already have
@@ -154,8 +163,8 @@ pub(crate) struct Closed {
     pub(crate) targets: Vec<(u64, Span)>,
     /// The targets whose refused series may not have been left out.
     pub(crate) unfiltered: Vec<u64>,
-    /// The uncompressed size.
-    pub(crate) raw_len: usize,
+    /// The replicas of those targets that have any.
+    pub(crate) replicas: AHashMap<u64, Replica>,
     /// The log position after the last record.
     pub(crate) end: Position,
     /// The oldest and the newest timestamp.
@@ -188,6 +197,15 @@ impl Window {
     /// Whether the target's samples go into a separate batch because of refused series.
     pub(super) fn is_aside(&self, target: u64) -> bool {
         !self.aside.is_empty() && self.aside.contains_key(&target)
+    }
+
+    /// Whether the target has a separate batch, in which even the newest samples have been refused.
+    pub(super) fn has_only_refused(&self, target: u64) -> bool {
+        let newest = self
+            .aside
+            .get(&target)
+            .and_then(|at| self.get(*at).payloads.back());
+        newest.is_some_and(|payload| payload.history.is_refused())
     }
 
     /// Whether refused series of this target are being tried again.
@@ -341,7 +359,6 @@ impl Window {
         from.begin_payload();
         let timestamps_ms = (from.timestamp_ms_oldest, from.timestamp_ms_newest);
         let batch = Batch {
-            limited_since_ms: from.limited_since_ms,
             targets: own,
             ..Batch::new(Kind::Aside, payloads, from.backoff, timestamps_ms, now_ms)
         };

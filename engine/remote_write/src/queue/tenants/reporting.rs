@@ -24,8 +24,12 @@ impl TenantQueues {
             tenants: self.seats.count(),
             late_tenants: late.map(|one| self.stats_of(one, now)).collect(),
             unroutable: self.unroutable.map(|(samples, _)| samples),
-            ..RoutingStats::default()
+            ..self.queue.routing_stats()
         }
+    }
+
+    pub(in crate::queue) fn is_stalled(&self) -> bool {
+        self.tenants.iter().any(|one| one.lane.sending.is_stalled())
     }
 
     pub(in crate::queue) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {

@@ -1,0 +1,26 @@
+//! Numbers a queue's requests in the order in which they begin.
+
+/// Number of a request, unique in its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+pub struct RequestId(pub u64);
+
+/// Numbers the requests of one queue.
+#[derive(Debug, Default)]
+pub(super) struct RequestIds(u64);
+
+impl RequestIds {
+    pub(super) fn take(&mut self) -> RequestId {
+        self.0 += 1;
+        RequestId(self.0 - 1)
+    }
+
+    /// Numbers for a second queue, which this one never reaches.
+    pub(super) fn far_after(&self) -> Self {
+        Self(self.0 + (1 << 40))
+    }
+
+    /// How many numbers have been taken.
+    pub(super) fn count(&self) -> u64 {
+        self.0
+    }
+}

@@ -1,0 +1,223 @@
+//! Runs the real sender and a plain one against the same random receiver, and checks that the real
+//! one is never worse.
+//!
+//! The real sender must deliver every sample, at most 30 s later than the plain one. Prometheus
+//! drops what gets a 4xx, and so seems to catch up. Where it would, the time to meet is that of the
+//! same plain sender repeating these requests.
+//!
+//! Most seeds have a tenth of the default sizes, for both senders and the receiver alike.
+
+mod plain;
+mod real;
+mod receiver;
+
+use super::bench::{Rng, Source, source};
+use crate::compress::request::{Compression, Compressor};
+use crate::compress::v2::rewrite::as_second_version;
+use crate::encode::{Options, TargetLabels, encode, positions};
+use crate::{Message, SendResult};
+use plain::Plain;
+use real::Real;
+use receiver::{Behaviour, Network, Outage};
+use ringscrape_wal::scrape::Scrape;
+use std::ops::Range;
+
+const STEP_MS: u64 = 10;
+const LATER_MS_MAX: u64 = 30_000;
+const RUN_MS_MAX: u64 = 3_600_000;
+
+/// A sample's number: its round of scrapes times the number of all series, plus its series.
+type Sample = u32;
+
+trait Sender {
+    fn scraped(&mut self, world: &World, target: usize, samples: Range<Sample>, now_ms: u64);
+    fn answered(&mut self, id: u64, result: SendResult, now_ms: u64);
+    fn step(&mut self, network: &mut Network<'_>, now_ms: u64);
+    fn is_idle(&self) -> bool;
+}
+
+fn pick<T: Clone>(rng: &mut Rng, all: &[T]) -> T {
+    all[rng.below(all.len() as u64) as usize].clone()
+}
+
+/// All that is drawn from a seed.
+#[derive(Debug)]
+struct World {
+    seed: u64,
+    /// Prometheus' `max_samples_per_send`, which is a fifth of ours.
+    plain_samples: u32,
+    shards: usize,
+    message: Message,
+    interval_ms: u64,
+    /// The series of each target.
+    targets: Vec<Range<u32>>,
+    series: u32,
+    invalid: Option<u32>,
+    /// What snappy makes of a sample in a plain request.
+    sample_bytes: f64,
+    /// The receiver before and after the outage.
+    behaviours: [Behaviour; 2],
+    outage: Outage,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let rng = &mut Rng(seed);
+        let plain_samples = if seed % 50 == 49 { 2_000 } else { 200 };
+        let count = pick(rng, &[1, 2, 5, 20]);
+        let mean = u64::from(plain_samples) * pick(rng, &[1, 3, 6, 12, 30]) / 3 / count;
+        let (mut targets, mut series) = (Vec::new(), 0);
+        for _ in 0..count {
+            let len = (2 + mean / 2 + rng.below(mean)) as u32;
+            targets.push(series..series + len);
+            series += len;
+        }
+        let interval_ms = pick(rng, &[5_000, 10_000, 15_000, 30_000]);
+        let message = pick(rng, &[Message::V1, Message::V1, Message::V1, Message::V2]);
+        let sample_bytes = sample_bytes(plain_samples.min(series), message);
+        let load = f64::from(series) * 1_000.0 / interval_ms as f64;
+        let first = Behaviour::new(rng, plain_samples, load, sample_bytes);
+        let second = match rng.chance(50) {
+            true => first.clone(),
+            false => Behaviour::new(rng, plain_samples, load, sample_bytes),
+        };
+        Self {
+            seed,
+            plain_samples,
+            shards: pick(rng, &[1, 2, 4]),
+            message,
+            interval_ms,
+            targets,
+            series,
+            invalid: None,
+            sample_bytes,
+            behaviours: [first, second],
+            outage: Outage::new(rng),
+        }
+    }
+
+    /// Scraping goes on for half a minute after the outage.
+    fn rounds(&self) -> u32 {
+        (self.outage.time_ms.end + 30_000).div_ceil(self.interval_ms) as u32
+    }
+
+    /// Returns the time at which the receiver has all valid samples, if it ever does.
+    fn run(&self, sender: &mut impl Sender) -> Option<u64> {
+        let (mut network, count) = (Network::new(self), self.targets.len() as u64);
+        let mut scrapes = (0..u64::from(self.rounds()) * count).peekable();
+        for now_ms in (0..RUN_MS_MAX).step_by(STEP_MS as usize) {
+            while let Some(n) = scrapes.next_if(|n| n * self.interval_ms <= now_ms * count) {
+                let (first, target) = ((n / count) as u32 * self.series, (n % count) as usize);
+                let own = &self.targets[target];
+                sender.scraped(self, target, first + own.start..first + own.end, now_ms);
+            }
+            for (id, result) in network.step(now_ms) {
+                sender.answered(id, result, now_ms);
+            }
+            sender.step(&mut network, now_ms);
+            if network.has_all() {
+                return Some(now_ms);
+            } else if now_ms % 10_000 == 0 && scrapes.peek().is_none() && sender.is_idle() {
+                break;
+            }
+        }
+        None
+    }
+}
+
+/// A scrape whose values are the samples' numbers, with random fractions.
+fn scrape_of(source: &Source, mut samples: Range<Sample>, now_ms: u64) -> Scrape {
+    source.scrape(now_ms as i64, || {
+        let sample = samples.next().unwrap();
+        f64::from(sample) + Rng(sample.into()).below(999_983) as f64 / 999_983.0
+    })
+}
+
+fn sample_bytes(samples: u32, message: Message) -> f64 {
+    let scrape = scrape_of(&source(0, samples as usize), 0..samples, 100_000);
+    let (mut raw, labels) = (Vec::new(), TargetLabels::new(&scrape.target));
+    encode(
+        &mut raw,
+        &scrape,
+        &labels,
+        0..positions(&scrape),
+        Options::default(),
+        |_| None,
+    );
+    if message == Message::V2 {
+        raw = as_second_version(&raw);
+    }
+    Compressor::new().compress(&raw, Compression::Snappy).len() as f64 / f64::from(samples)
+}
+
+/// Runs `check` for one in `every` of the seeds, and fails with those that it complains of.
+fn for_seeds(every: usize, check: impl Fn(World) -> Result<(), String> + Sync) {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|text| text.parse::<u64>().unwrap())
+    };
+    let seeds = match number("RINGSCRAPE_TEST_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("RINGSCRAPE_TEST_SENDER_SEEDS").unwrap_or(500),
+    };
+    let complaint = |seed| {
+        check(World::new(seed))
+            .err()
+            .map(|text| format!("seed {seed}: {text}"))
+    };
+    let half = |skip| {
+        Vec::from_iter(
+            seeds
+                .clone()
+                .step_by(every)
+                .skip(skip)
+                .step_by(2)
+                .filter_map(complaint),
+        )
+    };
+    let complaints = std::thread::scope(|scope| {
+        let odd = scope.spawn(|| half(1));
+        [half(0), odd.join().unwrap()].concat()
+    });
+    assert!(
+        complaints.is_empty(),
+        "{} failed:\n{}",
+        complaints.len(),
+        complaints.join("\n")
+    );
+}
+
+#[test]
+fn the_real_sender_is_never_worse_than_a_plain_one() {
+    for_seeds(1, |world| {
+        let mut real = Real::new(&world);
+        let real_ms = world.run(&mut real);
+        let plain_ms = (world.run(&mut Plain::new(&world, false)))
+            .or_else(|| world.run(&mut Plain::new(&world, true)));
+        let is_in_time =
+            |real_ms| plain_ms.is_none_or(|plain_ms| real_ms <= plain_ms + LATER_MS_MAX);
+        match (real_ms.is_some_and(is_in_time), real.failed()) {
+            (true, 0) => Ok(()),
+            (_, failed) => Err(format!(
+                "{real_ms:?} ms against {plain_ms:?}, {failed} dropped: {world:?}"
+            )),
+        }
+    });
+}
+
+#[test]
+fn an_invalid_series_costs_no_other_sample_whatever_else_is_wrong() {
+    for_seeds(5, |mut world| {
+        world.invalid = Some(Rng(world.seed).below(world.series.into()) as u32);
+        let mut real = Real::new(&world);
+        let done = world.run(&mut real).map(drop);
+        done.ok_or_else(|| {
+            format!(
+                "{} dropped in {} rounds: {world:?}",
+                real.failed(),
+                world.rounds()
+            )
+        })
+    });
+}

@@ -1,0 +1,132 @@
+//! Tests that samples are dropped when the receiver refuses them for what they are, and only then.
+
+use super::bench::{Bench, name, small, source, status, written};
+use super::decode::TimeSeries;
+use super::model::endpoint;
+use crate::DropCause;
+use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+
+#[test]
+fn a_refusal_that_every_request_gets_drops_nothing_and_causes_no_flood() {
+    for code in [400, 404, 409, 413, 422, 429, 503] {
+        for (targets, series) in [(1, 100), (50, 4)] {
+            let mut bench = Bench::with_search(endpoint(), 100.0);
+            let (sources, mut requests) = (
+                Vec::from_iter((0..targets).map(|key| source(key, series))),
+                0,
+            );
+            for target in sources.iter().cycle().take(120 * sources.len()) {
+                bench.scrape(target);
+                requests += bench.run_for(15_000 / targets, |_| status(code, "no"));
+            }
+            assert!(requests < 2 * 1_800, "{requests} in half an hour of {code}");
+            bench.run(|_| status(204, ""));
+            assert_eq!(
+                bench.sent_and_failed(),
+                (120 * targets * series as u64, 0),
+                "{code}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_error_that_was_about_samples_drops_nothing_when_every_request_gets_it() {
+    let mut bench = Bench::new(small());
+    bench.scrape(&source(1, 10));
+    bench.run(|all| {
+        status(
+            if all.iter().any(|one| name(one) == "m3") {
+                400
+            } else {
+                204
+            },
+            "",
+        )
+    });
+    for key in 2..12 {
+        bench.scrape(&source(key, 10));
+        bench.run_for(5_000, |it| {
+            status(
+                if it.samples == 0 && key % 2 == 0 {
+                    204
+                } else {
+                    400
+                },
+                "",
+            )
+        });
+    }
+    bench.run(|_| status(204, ""));
+    assert_eq!(bench.sent_and_failed(), (109, 1));
+}
+
+#[test]
+fn a_tenant_far_above_its_rate_loses_nothing() {
+    for (code, text) in [
+        (429, "ingestion rate limit (20) exceeded"),
+        (429, ""),
+        (400, "quota"),
+    ] {
+        let (mut bench, mut tokens, mut requests) =
+            (Bench::with_search(endpoint(), 100.0), 2_500, 0);
+        for second in 0..240 {
+            (0..4).for_each(|key| bench.scrape(&source(second % 5 * 4 + key, 100)));
+            tokens += 20;
+            requests += bench.run_for(1_000, |request| match request.samples <= tokens {
+                true => {
+                    tokens -= request.samples;
+                    status(204, "")
+                }
+                false => status(code, text),
+            });
+        }
+        assert!(code != 429 || requests < 500, "{requests}");
+        bench.run(|_| status(204, ""));
+        assert_eq!(bench.sent_and_failed(), (96_000, 0), "{code}");
+    }
+}
+
+/// Sends a backlog of half an hour, of which the first 50 of 120 rounds are refused with `text`.
+/// Returns the samples sent and the time taken.
+fn after_too_long_an_outage(text: &str) -> (u64, u64) {
+    let mut bench = Bench::with_search(endpoint(), 100.0);
+    let (sources, oldest_ms) = (
+        [0, 1, 2].map(|key| source(key, 100)),
+        bench.now_ms + 50 * 15_000,
+    );
+    for target in sources.iter().cycle().take(360) {
+        bench.scrape(target);
+        bench.now_ms += 5_000;
+    }
+    let (start_ms, is_too_old) = (bench.now_ms, |one: &TimeSeries| {
+        one.samples[0].1 < oldest_ms as i64
+    });
+    bench.run(|all| status(if all.iter().any(is_too_old) { 400 } else { 204 }, text));
+    let (sent, failed) = bench.sent_and_failed();
+    assert_eq!(sent + failed, 36_000);
+    (sent, bench.now_ms - start_ms)
+}
+
+#[test]
+fn samples_that_are_too_old_go_and_take_no_newer_ones_along() {
+    for text in ["out of bounds", "outside of the retention"] {
+        let (sent, took_ms) = after_too_long_an_outage(text);
+        assert_eq!(sent, 70 * 300, "{text}");
+        assert!(took_ms < 60_000, "{text}: {took_ms}");
+    }
+}
+
+#[test]
+fn cortex_has_stored_the_rest_although_its_headers_count_nothing() {
+    let mut bench = Bench::new(Endpoint {
+        protobuf_message: ProtobufMessage::Version2,
+        ..small()
+    });
+    bench.send(
+        &source(1, 10),
+        &written(400, "user=a: per-user series limit of 9 exceeded", 0),
+    );
+    assert_eq!(bench.dropped(DropCause::SeriesLimit), 1);
+    assert_eq!(bench.dropped(DropCause::BudgetSpent), 9);
+}
