@@ -1,10 +1,11 @@
-//! Re-exports that keep the public paths of this crate's earlier releases working, whichever crate
-//! defines each item.
+//! Keeps the public items of this crate's releases working, whichever crate defines them. The
+//! engine itself uses nothing from here.
 //!
 //! Names are listed explicitly, so making an item `pub` in another crate does not export it here.
 //! When a released item is renamed, add its deprecated alias to the module in which it was
 //! released.
 
+pub(crate) mod running;
 mod samples;
 mod serving;
 mod targets;

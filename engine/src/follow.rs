@@ -1,7 +1,6 @@
 //! Watches the configuration files and triggers a reload when they change (`--config.auto-reload`).
 
-use crate::config::{Config, Features, files_matching};
-use ringscrape_config::{environment_variable, text};
+use ringscrape_config::{Config, Features, environment_variable, files_matching, text};
 use std::hash::Hash;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

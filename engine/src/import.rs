@@ -3,11 +3,11 @@
 //! It uses the ordinary remote-write queue but no write-ahead log, since the caller still has the
 //! data.
 
-use crate::config::Endpoint;
-use crate::remote_write::post::{PostError, Poster, PosterReply, ShardRequest};
-use crate::remote_write::source::{LogSource, Next};
-use crate::remote_write::{Notice, Now, QueueOptions, QueueStats, ShardQueue};
 use crate::task;
+use ringscrape_config::Endpoint;
+use ringscrape_remote_write::post::{PostError, Poster, PosterReply, ShardRequest};
+use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::{Notice, Now, QueueOptions, QueueStats, ShardQueue};
 use ringscrape_runtime::clock;
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::scrape::{Position, Scrape};

@@ -63,10 +63,11 @@ pub(crate) use ringscrape_gossip as gossip;
 pub(crate) use ringscrape_runtime::task;
 pub(crate) use ringscrape_server as server;
 
+pub use compat::running::{MoreOptions, RunOptions, run, run_with};
 pub use compat::*;
 
 pub use control::trial::ConfigTrial;
-pub use options::{MoreOptions, RunError, RunOptions};
+pub use options::RunError;
 #[doc(hidden)]
 pub use ringscrape_api::cluster::fitness::FitnessView;
 pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
@@ -78,10 +79,14 @@ pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
 #[doc(hidden)]
 pub use ringscrape_shard::scrape_once;
-#[doc(hidden)]
-pub use run::run_or_join_ring;
-pub use run::{run, run_with};
-#[doc(hidden)]
-pub use send_log::send_log;
 pub use server::{Mount, check_web_config};
 pub use storage::{Storage, StorageError};
+
+/// What only the `ringscrape` program uses.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::discovery_kinds::register_kinds;
+    pub use crate::options::Options;
+    pub use crate::run::run;
+    pub use crate::send_log::send_log;
+}

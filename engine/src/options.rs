@@ -1,9 +1,9 @@
 //! The engine's startup options and fatal errors.
 
-use crate::config::{Config, ConfigError, Features};
 use crate::gossip::ClusterOptions;
 use crate::server::Mount;
 use crate::storage::StorageError;
+use ringscrape_config::{Config, ConfigError, Features};
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::log::SyncPolicy;
 use ringscrape_shard::mailbox::ShardIndex;
@@ -19,9 +19,9 @@ pub(crate) fn files_for_shards(limit: u64) -> u64 {
     limit.saturating_sub(FILES_RESERVED + ringscrape_shard::lookup_sockets_max(limit))
 }
 
-/// The command line options of `ringscrape run`.
-#[derive(Debug, Clone)]
-pub struct RunOptions {
+/// The options of `ringscrape run`.
+#[derive(Debug)]
+pub struct Options {
     /// Configuration file.
     pub config_file: PathBuf,
     /// The directory of the write-ahead log.
@@ -32,8 +32,8 @@ pub struct RunOptions {
     pub retention_age_ms_max: u64,
     /// When the log is synced.
     pub sync: SyncPolicy,
-    /// Where the API listens.
-    pub listen_address: SocketAddr,
+    /// Where the API listens; never empty. Other nodes are told the first address.
+    pub listen_addresses: Vec<SocketAddr>,
     /// The web configuration file (TLS, users); `None` means plain HTTP without authentication.
     pub web_config_file: Option<PathBuf>,
     /// Whether `/-/reload` is served.
@@ -48,15 +48,10 @@ pub struct RunOptions {
     pub shards: Option<usize>,
     /// The cluster options; `None` means that this node scrapes all targets.
     pub cluster: Option<ClusterOptions>,
-}
-
-/// Further options, whose defaults give the behaviour of [`crate::run`].
-#[derive(Debug, Clone, Default)]
-pub struct MoreOptions {
+    /// What stands in for a missing `cluster` if the file has `lifecycler.ring`.
+    pub implied_cluster: Option<ClusterOptions>,
     /// The shards' I/O interface; `None` uses io_uring where the kernel allows it.
     pub io: Option<Io>,
-    /// Where the API listens besides `listen_address`.
-    pub more_listen_addresses: Vec<SocketAddr>,
     /// The path under which API and pages are served.
     pub mount: Mount,
     /// Whether to reject configuration keys that only a full Prometheus server uses, instead of
@@ -76,11 +71,11 @@ pub struct MoreOptions {
     pub flags: std::collections::BTreeMap<String, String>,
 }
 
-impl RunOptions {
+impl Options {
     /// Reads the configuration file and applies the command line's overrides.
-    pub(crate) fn load_config(&self, more: &MoreOptions) -> Result<Config, ConfigError> {
-        let mut config = Config::load_with(&self.config_file, more.features)?;
-        if more.strict {
+    pub(crate) fn load_config(&self) -> Result<Config, ConfigError> {
+        let mut config = Config::load_with(&self.config_file, self.features)?;
+        if self.strict {
             config = config.strictly(&self.config_file)?;
         }
         if let (Some(path), Some(settings)) =

@@ -2,9 +2,9 @@
 //!
 //! In Grafana Agent that setting alone makes a cluster. Here flags come first, then `lifecycler`.
 
-use crate::config::Config;
 use crate::gossip::{ClusterOptions, DirectoryLink};
 use crate::options::RunError;
+use ringscrape_config::Config;
 use ringscrape_store::{Ring, StorePlace};
 use std::path::Path;
 use tracing::warn;

@@ -1,25 +1,24 @@
 //! Starts the engine: locks the storage directory, starts all threads, and runs the control loop
 //! until shutdown.
 
-use crate::config::Config;
 use crate::control::{Control, Gossip, Service, Shards, Threads, has_saved_waits};
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
-use crate::metrics::{nofile_limits, raise_nofile_limit};
-use crate::options::{MoreOptions, RunError, RunOptions, files_for_shards};
+use crate::options::{Options, RunError, files_for_shards};
 use crate::server::Sites;
-use crate::service::settings::ServiceSettings;
-use crate::service::store::{self, GossipLinks, StorePlace};
 use crate::storage::{Storage, StorageError, WatchedFolder};
 use crate::{follow, task};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
+use ringscrape_config::Config;
+use ringscrape_config::scraping_service::ServiceSettings;
+use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::{self, Io};
 use ringscrape_shard::log::folder::Folder;
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
-use ringscrape_shard::memory;
 use ringscrape_shard::orders::Order;
-use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, program_pages};
+use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, memory, program_pages};
+use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,35 +26,13 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-/// Runs the engine until SIGTERM or SIGINT, on io_uring if the kernel allows it. Returns `Ok` after
-/// a clean shutdown; unsent samples remain in the write-ahead log.
+/// Runs the engine until SIGTERM or SIGINT.
 ///
 /// # Errors
 /// The process could not start, or a shard has died.
-pub fn run(options: RunOptions) -> Result<(), RunError> {
-    run_with(options, MoreOptions::default())
-}
-
-/// Like [`run`], with further options.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> {
-    run_or_join_ring(options, more, None)
-}
-
-/// Like [`run_with`]. If `options` has no cluster but the file has `lifecycler.ring`, the node
-/// joins that ring with the `implied` options.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_or_join_ring(
-    mut options: RunOptions,
-    more: MoreOptions,
-    implied: Option<ClusterOptions>,
-) -> Result<(), RunError> {
+pub fn run(mut options: Options) -> Result<(), RunError> {
     memory::give_large_back();
-    crate::discovery::register_kinds();
+    crate::discovery_kinds::register_kinds();
     let cores = usable_cores();
     let shard_count = options
         .shards
@@ -65,7 +42,7 @@ pub fn run_or_join_ring(
     // might all pin their shards to the same few cores.
     let are_pinned = shard_count >= cores.len();
     let uring_refused = || executor::uring_refused_for(shard_count, are_pinned);
-    let (io, refused) = match more.io {
+    let (io, refused) = match options.io {
         Some(Io::Uring) => match uring_refused() {
             None => (Io::Uring, None),
             Some(reason) => return Err(RunError::start("on io_uring", &reason)),
@@ -73,10 +50,11 @@ pub fn run_or_join_ring(
         Some(Io::Epoll) => (Io::Epoll, None),
         None => uring_refused().map_or((Io::Uring, None), |reason| (Io::Epoll, Some(reason))),
     };
-    let config = options.load_config(&more)?;
+    let config = options.load_config()?;
     let sites = Sites::load(options.web_config_file.as_deref());
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
     let storage = Storage::lock(&options.storage_path)?;
+    let implied = options.implied_cluster.take();
     let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
     let (ring, link) = ring.unzip();
     raise_nofile_limit();
@@ -87,11 +65,10 @@ pub fn run_or_join_ring(
     let network = Background::start("network");
     let network = network.map_err(|error| RunError::start("the network thread", &error))?;
     let result = task::block_on(&runtime, async {
-        let mut listeners = vec![listen(options.listen_address, &network)?];
-        for address in &more.more_listen_addresses {
-            listeners.push(listen(*address, &network)?);
-        }
-        let address = listeners[0].local_addr().unwrap_or(options.listen_address);
+        let addresses = &options.listen_addresses;
+        let listeners = addresses.iter().map(|address| listen(*address, &network));
+        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
+        let address = listeners[0].local_addr().unwrap_or(addresses[0]);
         let gossip = match options.cluster.clone() {
             Some(cluster) => Some(join(cluster, storage.path(), address, link)?),
             None => None,
@@ -152,14 +129,18 @@ pub fn run_or_join_ring(
             shards = shard_count,
             io = io.as_str(),
             memory_limit = %ringscrape_shard::budget::limit(),
-            api = %format_args!("{scheme}://{address}{}", more.mount.route_prefix()),
+            api = %format_args!("{scheme}://{address}{}", options.mount.route_prefix()),
             storage = %options.storage_path.display(),
             config = %options.config_file.display(),
             "ringscrape starts"
         );
-        if let Some(interval_ms) = more.reload_interval_ms {
+        if let Some(interval_ms) = options.reload_interval_ms {
             let file = options.config_file.clone();
-            task::spawn(follow::reload_on_change(file, more.features, interval_ms));
+            task::spawn(follow::reload_on_change(
+                file,
+                options.features,
+                interval_ms,
+            ));
         }
         task::spawn(program_pages::keep_releasing());
         let threads = Threads {
@@ -168,7 +149,7 @@ pub fn run_or_join_ring(
             gossip,
             folder: folder.clone(),
         };
-        Control::new((options, more), config, sites, threads, service)
+        Control::new(Arc::new(options), config, sites, threads, service)
             .run(listeners)
             .await?;
         match folder.samples_unwritten() {
@@ -254,7 +235,7 @@ fn serve(
     let place = StorePlace {
         storage_path: storage.path().to_owned(),
     };
-    let store = store::start_in_cluster(&settings.store, &place, links);
+    let store = ringscrape_store::start_in_cluster(&settings.store, &place, links);
     let store = store.map_err(|reason| RunError::start("the configuration store", &reason))?;
     let service = Service::new(config, settings.clone(), store);
     service.map_err(|reason| RunError::start("the scraping service", &reason))

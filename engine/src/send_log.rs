@@ -1,10 +1,10 @@
 //! Sends what the storage directory of a stopped node still holds.
 
-use crate::config::Endpoint;
 use crate::control::{LogSender, lacking};
-use crate::metrics::EndpointFigures;
 use crate::options::RunError;
 use crate::task;
+use ringscrape_config::Endpoint;
+use ringscrape_metrics::EndpointFigures;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,10 +1,10 @@
 //! Writes the cluster metrics from this node's view of the cluster and its gossip counters.
 
 use crate::gossip::StreamCounters;
-use crate::metrics::Exposition;
-use crate::metrics::cluster::{ClusterView, MemberState};
-use crate::metrics::table::*;
 use ringscrape_cluster::node::Counters;
+use ringscrape_metrics::Exposition;
+use ringscrape_metrics::cluster::{ClusterView, MemberState};
+use ringscrape_metrics::table::*;
 use std::collections::BTreeMap;
 
 /// The inputs of the cluster metrics.

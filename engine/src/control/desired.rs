@@ -3,8 +3,8 @@
 
 use super::jobs::Configured;
 use super::routes::Routes;
-use crate::config::{Config, Endpoint, ScrapeConfig};
-use crate::service::apply::{Catalog, CatalogEntry};
+use ringscrape_config::{Config, Endpoint, ScrapeConfig};
+use ringscrape_service::apply::{Catalog, CatalogEntry};
 use ringscrape_wal::definition::Route;
 use std::sync::Arc;
 
@@ -72,10 +72,10 @@ mod tests {
     use super::super::jobs::{Change, Jobs};
     use super::super::trial::view_of;
     use super::*;
-    use crate::service::instance::InstanceRules;
-    use crate::service::store::{Configs, StoredConfig};
     use proptest::prelude::*;
     use ringscrape_cluster::Timeline;
+    use ringscrape_service::instance::InstanceRules;
+    use ringscrape_store::{Configs, StoredConfig};
     use std::collections::BTreeMap;
     use std::path::Path;
 

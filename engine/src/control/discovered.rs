@@ -3,9 +3,8 @@
 //! After a reload that changes a job's sources, the old groups stay until the new sources answer.
 //! New `relabel_configs` could drop all of them, or keep some that were never meant to be scraped.
 
-use crate::config::ScrapeConfig;
-use crate::discovery::{JobUpdate, TargetGroup};
-use ringscrape_discovery::has_same_sources;
+use ringscrape_config::ScrapeConfig;
+use ringscrape_discovery::{JobUpdate, TargetGroup, has_same_sources};
 use std::sync::Arc;
 
 /// A [`JobUpdate`] with the origin of its groups.
@@ -58,7 +57,7 @@ mod tests {
     use super::super::jobs::tests::{configured, found, new_route};
     use super::super::version::Version;
     use super::*;
-    use crate::config::Config;
+    use ringscrape_config::Config;
     use ringscrape_target::Identity;
     use std::path::Path;
 

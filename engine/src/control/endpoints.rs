@@ -2,8 +2,8 @@
 //! shard its part of it.
 
 use super::forms::Forms;
-use crate::config::Endpoint;
-use crate::remote_write::post::{PostError, Poster, ShardRequest};
+use ringscrape_config::Endpoint;
+use ringscrape_remote_write::post::{PostError, Poster, ShardRequest};
 use ringscrape_shard::mailbox::{EndpointChannel, EndpointLink};
 use ringscrape_shard::orders::Order;
 use std::collections::{HashMap, HashSet};
@@ -176,7 +176,7 @@ fn start(poster: Poster, shards: &[mpsc::UnboundedSender<Order>]) -> Vec<Endpoin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use ringscrape_config::Config;
 
     fn endpoints(urls: &[&str]) -> Vec<Arc<Endpoint>> {
         let list: Vec<String> = urls

@@ -3,13 +3,13 @@
 use super::jobs::JobFigures;
 use super::shards::collect;
 use super::{Control, cluster_figures, store_figures, web_figures};
-use crate::metrics::endpoints::Speeds;
-use crate::metrics::table::*;
-use crate::metrics::{self, Exposition, ProcessFigures};
 use crate::task;
 use ringscrape_api::cluster::FleetTargets;
 use ringscrape_api::cluster::status::count_among;
+use ringscrape_metrics::endpoints::Speeds;
 use ringscrape_metrics::table::CLOCK_SET_BACK;
+use ringscrape_metrics::table::*;
+use ringscrape_metrics::{Exposition, ProcessFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::ShardThread;
 use ringscrape_shard::mailbox::ToShard;
@@ -103,12 +103,12 @@ impl Control {
             {
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
-                metrics::shards::write(&mut out, &shards);
+                ringscrape_metrics::shards::write(&mut out, &shards);
                 if let (Some(condition), Some(first)) = (condition, shards.first_mut()) {
                     condition.write(&mut out);
                     first.endpoints.extend(condition.adopted);
                 }
-                metrics::endpoints::write(&mut out, &shards, &mut speeds);
+                ringscrape_metrics::endpoints::write(&mut out, &shards, &mut speeds);
                 ringscrape_metrics::routing::write(&mut out, &routing);
                 out.sample(&HANDOVER_TARGETS, &[("result", "failed")], failed as f64);
                 let _ = answer.send(out.into_text());

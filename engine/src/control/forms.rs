@@ -3,12 +3,12 @@
 //!
 //! Runs on the control thread; the file is written on the runtime's blocking threads.
 
-use crate::config::Endpoint;
-use crate::remote_write::post::Poster;
-use crate::remote_write::request::Form;
-use crate::remote_write::{Compression, Message};
 use crate::storage::{read_json, replace_file};
 use crate::task;
+use ringscrape_config::Endpoint;
+use ringscrape_remote_write::post::Poster;
+use ringscrape_remote_write::request::Form;
+use ringscrape_remote_write::{Compression, Message};
 use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -112,7 +112,7 @@ async fn save_updates(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use ringscrape_config::Config;
     use std::sync::Arc;
 
     fn endpoint(settings: &str) -> Arc<Endpoint> {

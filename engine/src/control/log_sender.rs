@@ -3,10 +3,10 @@
 
 use super::endpoints::Endpoints;
 use super::shards::{Shards, collect};
-use crate::config::Endpoint;
-use crate::metrics::{EndpointFigures, ShardFigures};
 use crate::options::RunError;
 use crate::storage::Storage;
+use ringscrape_config::Endpoint;
+use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::log::SyncPolicy;

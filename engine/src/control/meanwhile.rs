@@ -3,7 +3,7 @@
 
 use super::clustering::Clustering;
 use super::{Control, Event};
-use crate::api::Query;
+use ringscrape_api::Query;
 use std::pin::pin;
 
 /// With this many events postponed, the messages of the gossip thread stay in their channel.

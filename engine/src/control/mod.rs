@@ -42,10 +42,7 @@ mod unstable;
 mod version;
 mod web_figures;
 
-use crate::api::{self, ApiOptions, Query};
-use crate::config::{Config, ScrapeConfig};
-use crate::discovery::{Discovery, JobUpdate};
-use crate::options::{MoreOptions, RunError, RunOptions};
+use crate::options::{Options, RunError};
 use crate::server::{self, Sites};
 use crate::storage::WatchedFolder;
 use crate::task;
@@ -61,7 +58,9 @@ use pages::Pages;
 use reconcile::Changed;
 use relabelling::Relabelling;
 use reloading::{Loaded, Reloader};
-use ringscrape_api::MoreQuery;
+use ringscrape_api::{ApiOptions, MoreQuery, Query};
+use ringscrape_config::{Config, ScrapeConfig};
+use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
 use ringscrape_shard::aggregating::Aggregation;
@@ -99,8 +98,7 @@ pub(crate) struct Threads {
 
 /// The components of the control plane.
 pub(crate) struct Control {
-    options: RunOptions,
-    more: MoreOptions,
+    options: Arc<Options>,
 
     // The sources of the desired state.
     config: Config,
@@ -133,7 +131,7 @@ pub(crate) struct Control {
     sites: Arc<Sites>,
     figures: ControlFigures,
     pages: Pages,
-    config_changes: Arc<api::configs::Shared>,
+    config_changes: Arc<ringscrape_api::configs::Shared>,
 }
 
 /// Everything that can happen to the control loop.
@@ -163,7 +161,7 @@ enum Event {
 
 impl Control {
     pub(crate) fn new(
-        (options, more): (RunOptions, MoreOptions),
+        options: Arc<Options>,
         config: Config,
         sites: Arc<Sites>,
         threads: Threads,
@@ -195,7 +193,7 @@ impl Control {
         });
         Self {
             config,
-            reloader: Reloader::start((options.clone(), more.clone()), sites.clone()),
+            reloader: Reloader::start(options.clone(), sites.clone()),
             service,
             discovery: Discovery::with_settings(discovered),
             updates,
@@ -220,7 +218,6 @@ impl Control {
             postponed: VecDeque::new(),
             sites,
             options,
-            more,
         }
     }
 
@@ -241,7 +238,7 @@ impl Control {
             self.sites.clone(),
             self.shards.inspector(),
         );
-        let api = self.more.mount.apply(api);
+        let api = self.options.mount.apply(api);
         let servers: Vec<_> = {
             let _on_network = self.network.enter();
             let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
@@ -296,7 +293,7 @@ impl Control {
         drop(self.discovery);
         let flush = Flush {
             deadline_ms: self.options.flush_deadline_ms,
-            stops_early: self.more.stops_early,
+            stops_early: self.options.stops_early,
         };
         let signal = async {
             tokio::select! {
@@ -327,7 +324,7 @@ impl Control {
         }
         if let Some(clustering) = &mut self.clustering {
             clustering
-                .start(self.more.forget_after_ms, &self.shards)
+                .start(self.options.forget_after_ms, &self.shards)
                 .await;
         }
         let applied = self.reconcile(Changed::Everything).await;
@@ -414,7 +411,7 @@ impl Control {
             Event::Loaded(loaded) => self.relabelling.add_reload(*loaded),
             Event::Stop(signal) => {
                 let (flush_ms, stops_early) =
-                    (self.options.flush_deadline_ms, self.more.stops_early);
+                    (self.options.flush_deadline_ms, self.options.stops_early);
                 let clustering = self.clustering.as_mut();
                 if !clustering.is_some_and(|one| one.begin_leave(flush_ms, stops_early)) {
                     info!(

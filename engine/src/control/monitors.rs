@@ -2,7 +2,7 @@
 
 use super::desired::Desired;
 use super::jobs::{Configured, Jobs, Yielding};
-use crate::config::Config;
+use ringscrape_config::Config;
 use ringscrape_kubernetes::MonitorJobs;
 
 /// Adds the jobs found by `kubernetes_monitors` to `desired`; they send to the configuration file's

@@ -1,9 +1,9 @@
 //! Finds out from the shards which receivers are down, and cuts the final flush short if all unsent
 //! samples are for those receivers.
 
-use crate::metrics::ShardFigures;
-use crate::metrics::endpoints::by_identity;
-use crate::remote_write::LastAnswer;
+use ringscrape_metrics::ShardFigures;
+use ringscrape_metrics::endpoints::by_identity;
+use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::time::Duration;
@@ -76,7 +76,7 @@ fn only_down_receivers_lack(shards: &[ShardFigures], now_ms: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::EndpointFigures;
+    use ringscrape_metrics::EndpointFigures;
 
     #[test]
     fn a_receiver_that_works_or_has_only_just_failed_is_waited_for() {

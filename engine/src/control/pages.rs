@@ -3,15 +3,15 @@
 use super::Control;
 use super::rate::Rate;
 use super::shards::reply_with;
-use crate::api::ProcessStatus;
-use crate::api::cluster::{
+use crate::task;
+use ringscrape_api::ProcessStatus;
+use ringscrape_api::cluster::{
     AnswerView, ClusterView, EndpointView, Fleet, OverviewView, RefusedView, status,
 };
-use crate::metrics::ShardFigures;
-use crate::metrics::endpoints::{EndpointParts, by_identity};
-use crate::metrics::shards::sum_by_name;
-use crate::remote_write::LastAnswer;
-use crate::task;
+use ringscrape_metrics::ShardFigures;
+use ringscrape_metrics::endpoints::{EndpointParts, by_identity};
+use ringscrape_metrics::shards::sum_by_name;
+use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -78,7 +78,7 @@ impl Control {
     pub(super) fn process_status(&self) -> ProcessStatus {
         ProcessStatus {
             host: self.pages.host.clone(),
-            flags: self.more.flags.clone(),
+            flags: self.options.flags.clone(),
             files: self.config.texts.clone(),
             started_ms: self.figures.started_ms,
             loaded_ms: self.figures.reload_ok_ms,
@@ -158,9 +158,9 @@ fn answer_view(answer: &LastAnswer) -> AnswerView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::EndpointFigures;
-    use crate::remote_write::progress::Left;
-    use crate::remote_write::{DropCause, QueueStats};
+    use ringscrape_metrics::EndpointFigures;
+    use ringscrape_remote_write::progress::Left;
+    use ringscrape_remote_write::{DropCause, QueueStats};
 
     #[test]
     fn shards_add_up() {

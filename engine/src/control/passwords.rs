@@ -6,10 +6,9 @@
 //! matters because some receivers choose the tenant by the password. For the same reason nothing
 //! is taken over if one configuration has two endpoints that differ only in their passwords.
 
-use crate::config::Endpoint;
 use crate::storage::{read_json, replace_file};
 use crate::task;
-use ringscrape_config::endpoint_hash;
+use ringscrape_config::{Endpoint, endpoint_hash};
 use ringscrape_model::http_client::{Auth, Grant, Secret, Source};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};

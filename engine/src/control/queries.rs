@@ -5,9 +5,8 @@
 
 use super::shards::reply_with;
 use super::{Control, Service};
-use crate::api::{self, Query, Readiness, TargetsView};
 use crate::task;
-use ringscrape_api::MoreQuery;
+use ringscrape_api::{MoreQuery, Query, Readiness, TargetsView};
 use ringscrape_cluster::member::JobId;
 use ringscrape_shard::mailbox::ToShard;
 use tokio::sync::oneshot;
@@ -95,7 +94,7 @@ impl Control {
         let asked = (self.shards.all_statuses(job.as_deref().map(JobId::new))).await;
         let view = |answers| {
             let (jobs, mut statuses) = (jobs(), flatten(answers));
-            statuses.sort_by(|a: &api::TargetStatus, b| {
+            statuses.sort_by(|a: &ringscrape_api::TargetStatus, b| {
                 (a.job(), &a.target.scrape_url).cmp(&(b.job(), &b.target.scrape_url))
             });
             TargetsView { statuses, jobs }

@@ -13,10 +13,10 @@ use super::jobs::Change;
 use super::reloading::Loaded;
 use super::service::{ReloadedService, Service};
 use super::shards::{QUEUED_MAX, Shards};
-use crate::config::{Config, remote_write};
-use crate::remote_write::post::PostError;
-use crate::service::apply::CatalogEntry;
+use ringscrape_config::{Config, remote_write};
+use ringscrape_remote_write::post::PostError;
 use ringscrape_runtime::clock;
+use ringscrape_service::apply::CatalogEntry;
 use ringscrape_shard::mailbox::ToShard;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -241,7 +241,7 @@ impl Control {
     }
 
     fn warn_if_out_of_files(&mut self) {
-        let (limit, _) = crate::metrics::nofile_limits();
+        let (limit, _) = ringscrape_metrics::nofile_limits();
         let targets = self.jobs.active_count() as u64;
         let usable = crate::options::files_for_shards(limit);
         if targets > usable && self.figures.first_time_too_many(targets) {

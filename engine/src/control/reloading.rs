@@ -1,9 +1,9 @@
 //! Handles reload requests by reading the configuration files on a blocking thread.
 
 use super::service::{ReloadedService, Service, Texts};
-use crate::config::{Config, ScrapeConfig};
-use crate::options::{MoreOptions, RunOptions};
+use crate::options::Options;
 use crate::server::Sites;
+use ringscrape_config::{Config, ScrapeConfig};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Loaded {
 
 /// Serves reload requests. Requests that are queued together share one read of the files.
 async fn read_all(
-    options: (RunOptions, MoreOptions),
+    options: Arc<Options>,
     sites: Arc<Sites>,
     mut asked: mpsc::UnboundedReceiver<ReloadRequest>,
     loaded: mpsc::Sender<Loaded>,
@@ -97,20 +97,17 @@ async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
 }
 
 fn read(
-    options: &(RunOptions, MoreOptions),
+    options: &Options,
     texts: Option<Texts>,
 ) -> Result<(Config, Option<ReloadedService>), String> {
-    let (options, more) = options;
-    let config = options
-        .load_config(more)
-        .map_err(|error| error.to_string())?;
+    let config = options.load_config().map_err(|error| error.to_string())?;
     let fresh = ReloadedService::read(&config, texts)?;
     Ok((config, fresh))
 }
 
 impl Reloader {
     /// Starts the task that reads the files.
-    pub(super) fn start(options: (RunOptions, MoreOptions), sites: Arc<Sites>) -> Self {
+    pub(super) fn start(options: Arc<Options>, sites: Arc<Sites>) -> Self {
         let (requests, asked) = mpsc::unbounded_channel();
         let (results, loaded) = mpsc::channel(1);
         crate::task::spawn(read_all(options, sites, asked, results));

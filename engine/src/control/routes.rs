@@ -2,7 +2,7 @@
 //! `Route`.
 
 use super::passwords::Passwords;
-use crate::config::Endpoint;
+use ringscrape_config::Endpoint;
 use ringscrape_wal::definition::{Id, Route, next_id};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -66,7 +66,7 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use ringscrape_config::Config;
 
     #[test]
     fn equal_sets_of_endpoints_are_one_route_as_long_as_it_is_used() {

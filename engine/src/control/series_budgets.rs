@@ -4,9 +4,9 @@
 //! A node without targets under a budget asks no other node.
 
 use super::shards::{Shards, collect};
-use crate::api::cluster::peers::Peers;
 use crate::task;
 use futures_util::{StreamExt, stream};
+use ringscrape_api::cluster::peers::Peers;
 use ringscrape_model::series_limits::Budget;
 use ringscrape_shard::orders::Order;
 use ringscrape_shard::series_limits::{Allowances, Demand, Demands, Levels, Message};

@@ -4,15 +4,15 @@
 
 use super::Control;
 use super::shards::reply_with;
-use crate::api::configs::{self, Access};
-use crate::api::{Health, TargetStatus};
-use crate::config::Config;
-use crate::service::apply::{Catalog, CatalogEntry};
-use crate::service::instance::InstanceRules;
-use crate::service::settings::{ServiceSettings, StoreKind};
-use crate::service::status::{NodeConfig, NodeConfigs};
-use crate::service::store::StoreHandle;
+use ringscrape_api::configs::{self, Access};
+use ringscrape_api::{Health, TargetStatus};
+use ringscrape_config::Config;
+use ringscrape_config::scraping_service::{ServiceSettings, StoreKind};
 use ringscrape_runtime::clock;
+use ringscrape_service::apply::{Catalog, CatalogEntry};
+use ringscrape_service::instance::InstanceRules;
+use ringscrape_service::status::{NodeConfig, NodeConfigs};
+use ringscrape_store::StoreHandle;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Writes the metrics of the configuration store.
 
-use crate::metrics::Exposition;
-use crate::metrics::table::*;
-use crate::service::store::StoreFigures;
+use ringscrape_metrics::Exposition;
+use ringscrape_metrics::table::*;
+use ringscrape_store::StoreFigures;
 
 /// Adds the store's metrics to the exposition.
 pub(super) fn render(out: &mut Exposition, store: &StoreFigures) {

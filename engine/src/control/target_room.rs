@@ -4,7 +4,7 @@
 
 use super::discovered::Update;
 use super::jobs::Jobs;
-use crate::discovery::TargetGroup;
+use ringscrape_discovery::TargetGroup;
 use ringscrape_shard::budget::{self, REMEDY};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ fn count(groups: &[Arc<TargetGroup>]) -> usize {
 mod tests {
     use super::super::jobs::tests::{configured, found};
     use super::*;
-    use crate::config::Config;
+    use ringscrape_config::Config;
 
     fn jobs(rules: &str) -> Jobs {
         let text = format!("scrape_configs: [{{job_name: j, relabel_configs: [{rules}]}}]");

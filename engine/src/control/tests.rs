@@ -4,12 +4,12 @@
 use super::jobs::tests::{found, new_route};
 use super::jobs::{Change, Configured, Jobs};
 use super::version::shared_hash;
-use crate::config::Config;
 use proptest::prelude::*;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::{JobId, JobVersion, Stage};
 use ringscrape_cluster::view::Active;
 use ringscrape_cluster::{Timeline, View};
+use ringscrape_config::Config;
 use ringscrape_shard::assignment::CompactAssignment;
 use ringscrape_shard::mailbox::{Ending, OwnSlots};
 use ringscrape_target::Identity;
@@ -196,7 +196,7 @@ impl Node {
 
 fn keys(version: usize) -> BTreeSet<u64> {
     let job = &config(version).scrape_configs[0];
-    let built = crate::target::targets(job, &found("j", TARGETS).groups);
+    let built = ringscrape_target::targets(job, &found("j", TARGETS).groups);
     built.targets.iter().map(|target| target.key.0).collect()
 }
 

@@ -73,10 +73,9 @@ fn only_change<'a>(former: &CompactTarget, target: &'a CompactTarget) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::discovery::TargetGroup;
-    use crate::labels::Labels;
-    use crate::target;
+    use ringscrape_config::Config;
+    use ringscrape_discovery::TargetGroup;
+    use ringscrape_model::labels::Labels;
     use std::path::Path;
 
     fn targets(clustering: &str, revision: &str, zone: &str) -> Vec<Arc<CompactTarget>> {
@@ -95,7 +94,8 @@ mod tests {
             labels: Labels::default(),
             objects: None,
         };
-        let found = target::targets(&config.scrape_configs[0], &[Arc::new(group)]).targets;
+        let found =
+            ringscrape_target::targets(&config.scrape_configs[0], &[Arc::new(group)]).targets;
         found.iter().map(|one| Arc::new((&**one).into())).collect()
     }
 

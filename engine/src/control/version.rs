@@ -1,12 +1,12 @@
 //! One version of a job's settings, and the targets built from it.
 
 use super::unstable::Unstable;
-use crate::config::{ScrapeConfig, settings_hash};
-use crate::discovery::TargetGroup;
-use crate::labels::Labels;
 use crate::task;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
+use ringscrape_config::{ScrapeConfig, settings_hash};
+use ringscrape_discovery::TargetGroup;
+use ringscrape_model::labels::Labels;
 use ringscrape_shard::mailbox::ForcedError;
 use ringscrape_target::{CompactTarget, Identity, IndexChanges, Keys, Prepared, TargetSet};
 use std::sync::{Arc, LazyLock};

@@ -1,8 +1,8 @@
 //! Writes the metrics of the web server.
 
-use crate::metrics::Exposition;
-use crate::metrics::table::*;
 use crate::server::FiguresNow;
+use ringscrape_metrics::Exposition;
+use ringscrape_metrics::table::*;
 
 /// Adds the web server's metrics. TLS, login and reload metrics need a web configuration file.
 pub(super) fn write(out: &mut Exposition, web: &FiguresNow) {

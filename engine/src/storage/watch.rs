@@ -5,8 +5,8 @@
 //! to look.
 
 use super::{Storage, StorageError};
-use crate::metrics::Exposition;
 use nix::unistd::{AccessFlags, access};
+use ringscrape_metrics::Exposition;
 use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
 use ringscrape_shard::log::folder::{Folder, copy_back, is_at};
 use ringscrape_store::note_storage_lock;
@@ -16,7 +16,8 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tracing::{error, warn};

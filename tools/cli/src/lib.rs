@@ -44,7 +44,7 @@ use std::process::ExitCode;
 /// Parses the process's arguments and runs the chosen subcommand.
 pub fn main() -> ExitCode {
     panics::print_backtraces();
-    ringscrape_engine::discovery::register_kinds();
+    ringscrape_engine::internal::register_kinds();
     let filtered = flags::filter(std::env::args_os())
         .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));
     let matches = parse(&filtered.arguments);
@@ -59,14 +59,10 @@ pub fn main() -> ExitCode {
                 ringscrape_engine::set_memory_limit(bytes);
             }
             let flags = flag_values::of_run(&matches);
-            let (options, more, implied) = arguments
-                .more_options(filtered.features, flags.values)
-                .and_then(|more| {
-                    let (options, implied) = arguments.into_options(flags.given)?;
-                    Ok((options, more, implied))
-                })
+            let options = arguments
+                .into_options(filtered.features, flags.values, flags.given)
                 .unwrap_or_else(|text| usage_error(ErrorKind::ArgumentConflict, text));
-            ringscrape_engine::run_or_join_ring(options, more, implied)
+            ringscrape_engine::internal::run(options)
                 .map_or_else(fail_to_run, |()| ExitCode::SUCCESS)
         }
         Command::Check { what } => check::check(&what),

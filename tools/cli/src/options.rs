@@ -12,7 +12,8 @@ use crate::http::AccessArguments;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ringscrape_engine::config::Features;
-use ringscrape_engine::{ClusterOptions, Io, MoreOptions, Mount, RunOptions, SyncPolicy};
+use ringscrape_engine::internal::Options;
+use ringscrape_engine::{Io, Mount, SyncPolicy};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -405,39 +406,18 @@ pub(crate) struct RunArguments {
 
 impl RunArguments {
     /// # Errors
-    /// `--web.external-url` is not a valid URL.
-    pub(crate) fn more_options(
-        &self,
-        features: Features,
-        flags: BTreeMap<String, String>,
-    ) -> Result<MoreOptions, String> {
-        Ok(MoreOptions {
-            more_listen_addresses: self.listen_addresses[1..].to_vec(),
-            mount: Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?,
-            io: self.io.io(),
-            strict: self.strict,
-            forget_after_ms: self.cluster.forget_after_ms,
-            features: features.expanding_env(self.reading.expands_env),
-            flags,
-            stops_early: self.flush_deadline_ms.is_none(),
-            reload_interval_ms: self
-                .auto_reload
-                .then_some(self.auto_reload_interval_ms.max(RELOAD_INTERVAL_MS_MIN)),
-        })
-    }
-
-    /// Also returns the cluster options for a file with `lifecycler.ring`, unless
-    /// `--cluster.enabled` has decided.
-    ///
-    /// # Errors
-    /// The flags conflict with each other.
+    /// `--web.external-url` is not a valid URL, or the flags conflict with each other.
     pub(crate) fn into_options(
         self,
+        features: Features,
+        flags: BTreeMap<String, String>,
         given_flags: Vec<String>,
-    ) -> Result<(RunOptions, Option<ClusterOptions>), String> {
+    ) -> Result<Options, String> {
+        let mount = Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?;
+        let forget_after_ms = self.cluster.forget_after_ms;
         let has_ring = || self.reading.has_ring(&self.config_file);
         let Clustering { enabled, implied } = self.cluster.into_options(given_flags, has_ring)?;
-        let options = RunOptions {
+        Ok(Options {
             config_file: self.config_file,
             storage_path: self.storage_path,
             retention_bytes_max: self.retention_bytes,
@@ -445,7 +425,7 @@ impl RunArguments {
                 .retention_ms
                 .unwrap_or_else(|| self.retention_hours.saturating_mul(3_600_000)),
             sync: self.sync,
-            listen_address: self.listen_addresses[0],
+            listen_addresses: self.listen_addresses,
             web_config_file: self.web_config_file,
             lifecycle: self.enable_lifecycle,
             reads_configs: self.enable_read_api,
@@ -453,7 +433,17 @@ impl RunArguments {
             flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),
             shards: self.shards.map(usize::from),
             cluster: enabled,
-        };
-        Ok((options, implied))
+            implied_cluster: implied,
+            mount,
+            io: self.io.io(),
+            strict: self.strict,
+            forget_after_ms,
+            features: features.expanding_env(self.reading.expands_env),
+            flags,
+            stops_early: self.flush_deadline_ms.is_none(),
+            reload_interval_ms: self
+                .auto_reload
+                .then_some(self.auto_reload_interval_ms.max(RELOAD_INTERVAL_MS_MIN)),
+        })
     }
 }

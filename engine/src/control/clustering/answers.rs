@@ -3,12 +3,12 @@
 use super::condition::Condition;
 use super::requests::{self, Request, Source};
 use super::{ClusterEvent, Clustering, handover};
-use crate::api::Query;
 use crate::control::jobs::Jobs;
 use crate::control::series_budgets;
 use crate::control::shards::Shards;
 use crate::gossip::FromGossip;
 use crate::task;
+use ringscrape_api::Query;
 use ringscrape_api::cluster::peers;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

@@ -1,9 +1,9 @@
 //! Presents this node's health: as metrics, and as the answer to `/api/v1/cluster/fitness`.
 
 use crate::control::shards::{Shards, collect};
-use crate::metrics::{EndpointFigures, Exposition};
 use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_metrics::table::*;
+use ringscrape_metrics::{EndpointFigures, Exposition};
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_shard::orders::Order;
 

@@ -9,12 +9,13 @@ use super::runs::Runs;
 use crate::control::discovered::Update;
 use crate::control::jobs::{Jobs, discovered};
 use crate::control::shards::{Shards, collect};
-use crate::discovery::{Discovery, State};
 use crate::task;
 use futures_util::future::{join, join_all};
-use ringscrape_cluster::fitness::{Checks, Fault, JobReport, ReceiverReport, Report, Symptom};
-use ringscrape_cluster::fitness::{can_relay, choose_relay};
+use ringscrape_cluster::fitness::{
+    Checks, Fault, JobReport, ReceiverReport, Report, Symptom, can_relay, choose_relay,
+};
 use ringscrape_cluster::member::{JobId, JobVersion};
+use ringscrape_discovery::{Discovery, State};
 use ringscrape_runtime::clock;
 use ringscrape_shard::orders::{Condition, Order};
 pub(super) use round::Round;

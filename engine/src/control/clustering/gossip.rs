@@ -1,13 +1,13 @@
 //! The control loop's interface to the gossip thread and, through it, to other nodes.
 
 use super::requests::{self, Request};
-use crate::api::cluster::peers::{Answering, Peers};
 use crate::gossip::{self, ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
-use crate::service::store::GossipLinks;
 use crate::task;
 use futures_util::future::join_all;
+use ringscrape_api::cluster::peers::{Answering, Peers};
 use ringscrape_cluster::state::snapshot::MemberStatus;
 use ringscrape_cluster::state::{ForgetError, MemberState};
+use ringscrape_store::GossipLinks;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};

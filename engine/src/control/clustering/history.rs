@@ -1,8 +1,8 @@
 //! Logs and counts cluster events, and keeps the history of recent target moves.
 
-use crate::api::cluster::moves::MoveLog;
 use crate::control::cluster_figures::EventCounts;
 use crate::control::jobs::Jobs;
+use ringscrape_api::cluster::moves::MoveLog;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{Death, Event};
 use ringscrape_runtime::clock;

@@ -6,9 +6,9 @@
 //! circle. A takeover after a crash has no handover, so its mark is where the logs ended when this
 //! node came back.
 
-use crate::api::cluster::peers::Mark;
 use crate::control::shards::{ask_each, collect, reply_with};
 use crate::task;
+use ringscrape_api::cluster::peers::Mark;
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;

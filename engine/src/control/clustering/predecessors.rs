@@ -15,9 +15,9 @@ mod waits;
 
 use super::moved_logs::MovedLog;
 use super::requests::{self, Request, Source};
-use crate::api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
 use crate::control::outage::endpoints_down;
 use crate::task;
+use ringscrape_api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
 use ringscrape_runtime::clock;
 use ringscrape_shard::mailbox::ToShard;
 use ringscrape_wal::scrape::Position;

@@ -4,17 +4,18 @@
 //! metrics work as usual, and a node that is cut off from the receiver still sends its backlog.
 
 use super::requests::{self, Relayed, Request};
-use crate::api::cluster::peers::Peers;
-use crate::config::{Endpoint, endpoint_hash};
-use crate::remote_write::post::Poster;
-use crate::remote_write::request::Form;
-use crate::remote_write::retry::{Action, Written, decide};
-use crate::remote_write::{self, Compression, Message, RequestId, SendResult};
 use bytes::Bytes;
+use ringscrape_api::cluster::peers::Peers;
+use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_remote_write::post::Poster;
 use ringscrape_remote_write::post::route::{Posting, Route};
+use ringscrape_remote_write::request::Form;
+use ringscrape_remote_write::retry::{Action, Written, decide};
+use ringscrape_remote_write::{Compression, Message, RequestId, SendResult};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -194,8 +195,8 @@ impl Links {
     }
 }
 
-fn request(body: Bytes, form: Form, attempt: u32) -> remote_write::Request {
-    remote_write::Request {
+fn request(body: Bytes, form: Form, attempt: u32) -> ringscrape_remote_write::Request {
+    ringscrape_remote_write::Request {
         id: RequestId::default(),
         body,
         form,
@@ -249,7 +250,7 @@ impl Link {
 
     async fn post_on_network(
         self: Arc<Self>,
-        request: remote_write::Request,
+        request: ringscrape_remote_write::Request,
         timeout: Duration,
     ) -> SendResult {
         let posting = self.clone().post_directly(request);
@@ -260,7 +261,10 @@ impl Link {
         }
     }
 
-    async fn post_directly(self: Arc<Self>, request: remote_write::Request) -> SendResult {
+    async fn post_directly(
+        self: Arc<Self>,
+        request: ringscrape_remote_write::Request,
+    ) -> SendResult {
         let (began, is_probe) = (Instant::now(), request.body == EMPTY_REQUEST);
         let result = self.direct.clone().post(request).await;
         let mut state = lock(&self.state);
@@ -281,7 +285,11 @@ impl Link {
         result
     }
 
-    async fn post_through(&self, peer: &str, request: remote_write::Request) -> SendResult {
+    async fn post_through(
+        &self,
+        peer: &str,
+        request: ringscrape_remote_write::Request,
+    ) -> SendResult {
         let head = Request::Post(Relayed {
             endpoint: self.identity.clone(),
             hash: self.hash,
@@ -300,7 +308,7 @@ impl Link {
 }
 
 impl Route for Link {
-    fn post(self: Arc<Self>, request: remote_write::Request) -> Posting {
+    fn post(self: Arc<Self>, request: ringscrape_remote_write::Request) -> Posting {
         Box::pin(async move {
             lock(&self.state).message = Some(request.form.message);
             match self.state().through {

@@ -4,7 +4,7 @@
 //! Nodes of a release without these requests reply with plain JSON, which is reported as
 //! `AskError::Unsupported`.
 
-use crate::api::cluster::peers::{AskError, Peers, Question};
+use ringscrape_api::cluster::peers::{AskError, Peers, Question};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

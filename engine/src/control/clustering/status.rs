@@ -1,10 +1,10 @@
 //! Describes this node's place in the cluster, for the API and the metrics.
 
 use super::Clustering;
-use crate::api::Readiness;
-use crate::api::cluster::{Fleet, status};
 use crate::control::cluster_figures::ClusterFigures;
 use crate::control::jobs::Jobs;
+use ringscrape_api::Readiness;
+use ringscrape_api::cluster::{Fleet, status};
 use ringscrape_runtime::clock;
 
 impl Clustering {

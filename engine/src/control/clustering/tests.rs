@@ -3,10 +3,10 @@
 
 use super::requests::{Request, Source};
 use super::*;
-use crate::api::cluster::peers;
 use crate::import::tests::empty_scrape;
 use crate::storage::read_json;
 use crate::task;
+use ringscrape_api::cluster::peers;
 use ringscrape_config::Config;
 use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};

@@ -7,11 +7,11 @@
 use super::gossip::GossipPeers;
 use super::predecessors::Predecessors;
 use super::requests::{self, Request};
-use crate::api::cluster::peers::AskError;
 use crate::control::jobs::Jobs;
 use crate::control::shards::Shards;
 use crate::task;
 use futures_util::future::join_all;
+use ringscrape_api::cluster::peers::AskError;
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdict};
 use ringscrape_wal::definition::Route;

@@ -11,10 +11,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::target::Target;
 use ringscrape_cluster::member::{HeavyTarget, JobId, ZoneId};
 use ringscrape_cluster::{PlacementKey, View};
 use ringscrape_shard::mailbox::{CostReport, JobCost};
+use ringscrape_target::Target;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,12 +3,12 @@
 
 use super::{CHANGE_MS, Learner, Poll};
 use crate::control::jobs::tests::{configured, found};
-use crate::target::{self, Target};
 use proptest::prelude::*;
 use ringscrape_cluster::View;
 use ringscrape_cluster::member::{HeavyTarget, JobId, JobVersion, Stage, ZoneId};
 use ringscrape_cluster::view::Active;
 use ringscrape_shard::mailbox::{CostReport, JobCost};
+use ringscrape_target::Target;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ struct Fleet {
 impl Fleet {
     fn new(costs: &[f32]) -> Self {
         let job = configured("j", None).config;
-        let built = target::targets(&job, &found("j", costs.len()).groups);
+        let built = ringscrape_target::targets(&job, &found("j", costs.len()).groups);
         let mut fleet = Self {
             targets: built
                 .targets

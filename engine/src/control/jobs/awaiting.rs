@@ -2,7 +2,7 @@
 //! that takes too long.
 
 use super::Jobs;
-use crate::config::ScrapeConfig;
+use ringscrape_config::ScrapeConfig;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

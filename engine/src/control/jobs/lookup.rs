@@ -2,17 +2,16 @@
 //! discovery has found.
 
 use super::Jobs;
-use crate::config::ScrapeConfig;
 use crate::control::discovered::Update;
 use crate::control::job::Job;
-use crate::labels::Labels;
-use crate::target::TargetGroup;
 use ahash::AHashMap;
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_cluster::member::JobId;
+use ringscrape_config::ScrapeConfig;
+use ringscrape_model::labels::Labels;
 use ringscrape_runtime::clock;
-use ringscrape_target::CompactTarget;
+use ringscrape_target::{CompactTarget, TargetGroup};
 use ringscrape_wal::definition::Route;
 use std::sync::Arc;
 

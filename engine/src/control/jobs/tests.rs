@@ -1,9 +1,9 @@
 //! Tests what the shards are sent when jobs are added, changed and removed.
 
 use super::*;
-use crate::config::Config;
-use crate::discovery::TargetGroup;
-use crate::labels::Labels;
+use ringscrape_config::Config;
+use ringscrape_discovery::TargetGroup;
+use ringscrape_model::labels::Labels;
 use ringscrape_shard::mailbox::Ending;
 use ringscrape_wal::definition::{Route, next_id};
 use std::path::Path;

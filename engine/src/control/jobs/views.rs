@@ -2,9 +2,9 @@
 //! caller, who builds them off the control thread.
 
 use super::Jobs;
-use crate::api::{DiscoveredJob, JobView};
 use crate::control::job::{Job, Syncs};
 use ringscrape_api::cluster::FleetTargets;
+use ringscrape_api::{DiscoveredJob, JobView};
 use ringscrape_target::TargetList;
 
 /// The metrics of one job, for `/metrics`.

@@ -2,10 +2,10 @@
 //! `kubernetes_monitors.yielding_jobs` asks.
 
 use super::Jobs;
-use crate::config::Config;
 use crate::control::job::Job;
 use crate::control::version::Version;
 use ahash::AHashSet;
+use ringscrape_config::Config;
 use ringscrape_target::CompactTarget;
 use std::collections::HashMap;
 

@@ -1,8 +1,8 @@
 //! Tests which stored endpoints take over the backlog of others.
 
 use super::*;
-use crate::config::Config;
-use crate::service::instance::{Instance, InstanceRules};
+use ringscrape_config::Config;
+use ringscrape_service::instance::{Instance, InstanceRules};
 
 fn endpoint(settings: &str) -> Arc<Endpoint> {
     let text = "scraping_service: {enabled: true, kvstore: {store: local}}";

@@ -3,11 +3,11 @@
 
 use super::watcher::parse_changed;
 use super::{Service, access, rules};
-use crate::api::configs::Access;
-use crate::config::Config;
-use crate::service::reader::Reader;
-use crate::service::settings::ServiceSettings;
-use crate::service::store::Configs;
+use ringscrape_api::configs::Access;
+use ringscrape_config::Config;
+use ringscrape_config::scraping_service::ServiceSettings;
+use ringscrape_service::reader::Reader;
+use ringscrape_store::Configs;
 use std::sync::Arc;
 
 /// The currently applied stored configurations, and their parser.

@@ -2,10 +2,8 @@
 
 use super::watcher::StoreEvent;
 use super::*;
-use crate::service::reader::READ_HERE;
-use crate::service::store::{
-    Configs, Request, StoreCounters, StoreError, StoreState, StoredConfig,
-};
+use ringscrape_service::reader::READ_HERE;
+use ringscrape_store::{Configs, Request, StoreCounters, StoreError, StoreState, StoredConfig};
 use std::path::Path;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;

@@ -6,10 +6,10 @@
 
 use super::order::{Choice, Order};
 use super::{Service, interval};
-use crate::service::claims::difference;
-use crate::service::reader::Reader;
-use crate::service::store::Configs;
 use crate::task;
+use ringscrape_service::claims::difference;
+use ringscrape_service::reader::Reader;
+use ringscrape_store::Configs;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;

@@ -51,7 +51,8 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
         return Err(other(&"the configuration file has no remote_write"));
     }
     let timeout = Duration::from_millis(arguments.timeout);
-    let figures = ringscrape_engine::send_log(&arguments.dir, &config.remote_write, timeout);
+    let figures =
+        ringscrape_engine::internal::send_log(&arguments.dir, &config.remote_write, timeout);
     let mut view = SendView::default();
     for part in figures.map_err(|error| other(&error))? {
         let endpoint = view.endpoints.entry(part.identity).or_default();

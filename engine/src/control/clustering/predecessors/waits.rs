@@ -1,9 +1,9 @@
 //! Tracks which moved targets wait for their previous owners to send older samples, and saves that
 //! in `handovers.json`.
 
-use crate::api::cluster::peers::Mark;
 use crate::control::clustering::requests::Source;
 use crate::storage::{read_json, replace_file};
+use ringscrape_api::cluster::peers::Mark;
 use ringscrape_runtime::clock;
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
