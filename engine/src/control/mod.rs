@@ -1,89 +1,61 @@
 //! The control loop: reacts to configuration, discovery, the cluster, signals and API queries, and
 //! gives the shards their targets and endpoints.
 //!
-//! The loop runs on the control thread. It waits for an [`Event`], passes it to the component that
+//! The loop runs on the control thread. It waits for an [`Event`], passes it to the room that
 //! owns the affected state, and then calls [`Control::reconcile`]. Slow work runs in tasks.
 
-mod batching;
-mod clock_steps;
 mod cluster_figures;
 mod clustering;
 mod costs;
 mod desired;
-mod discovered;
 mod endpoints;
-mod figures;
-mod forms;
-mod job;
 mod jobs;
-mod log_sender;
-mod loopback;
-mod meanwhile;
-mod monitors;
-mod old_logs;
-mod outage;
-mod pages;
-mod passwords;
-mod queries;
-mod rate;
 mod reconcile;
-mod relabelling;
-mod reloading;
-mod routes;
+mod reports;
 mod series_budgets;
-mod service;
 mod shards;
-mod store_figures;
-mod target_room;
-#[cfg(test)]
-mod tests;
+mod sources;
 pub(crate) mod trial;
-mod unstable;
-mod version;
-mod web_figures;
+mod web;
 
 use crate::options::{Options, RunError};
-use crate::server::{self, Sites};
+use crate::server::Sites;
 use crate::storage::WatchedFolder;
-use crate::task;
-use clock_steps::ClockSteps;
 use clustering::{ClusterEvent, Clustering, Flush};
 pub(crate) use clustering::{Gossip, has_saved_waits};
-use discovered::{Origin, Update};
+use desired::Routes;
 use endpoints::Endpoints;
-use figures::ControlFigures;
-use jobs::Jobs;
-pub(crate) use log_sender::{LogSender, lacking};
-use pages::Pages;
+pub(crate) use endpoints::log_sender::{LogSender, lacking};
+use jobs::{Jobs, Origin, Relabelling, Update};
 use reconcile::Changed;
-use relabelling::Relabelling;
-use reloading::{Loaded, Reloader};
-use ringscrape_api::{ApiOptions, MoreQuery, Query};
+use reports::{Readings, Reporter};
+use ringscrape_api::{MoreQuery, Query, Readiness};
 use ringscrape_config::{Config, ScrapeConfig};
 use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
 use ringscrape_shard::aggregating::Aggregation;
 use ringscrape_shard::mailbox::ToShard;
-use routes::Routes;
 use series_budgets::SeriesBudgets;
-pub(crate) use service::Service;
-use service::StoreUpdate;
 pub(crate) use shards::Shards;
-use shards::{ForCluster, ShardEvent};
+use shards::{ClockSteps, ForCluster, ShardEvent, flatten, reply_with};
+pub(crate) use sources::Service;
+use sources::{SourceEvent, Sources};
 use std::collections::VecDeque;
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info};
-
-/// Capacity of the channel for API queries.
-const QUERIES_MAX: usize = 64;
+use web::Web;
 
 /// Capacity of the channel for discovery updates.
 const UPDATES_MAX: usize = 64;
+
+/// With this many events postponed, the messages of the gossip thread stay in their channel.
+const POSTPONED_MAX: usize = 16;
 
 /// The threads that the control loop gives work to.
 pub(crate) struct Threads {
@@ -96,15 +68,12 @@ pub(crate) struct Threads {
     pub(crate) folder: Arc<WatchedFolder>,
 }
 
-/// The components of the control plane.
+/// Connects the rooms of the control plane.
 pub(crate) struct Control {
     options: Arc<Options>,
 
     // The sources of the desired state.
-    config: Config,
-    reloader: Reloader,
-    /// The stored configurations; `None` if all jobs are in the file.
-    service: Option<Service>,
+    sources: Sources,
     discovery: Discovery,
     updates: mpsc::Receiver<(JobUpdate, Arc<ScrapeConfig>)>,
     relabelling: Relabelling,
@@ -121,17 +90,12 @@ pub(crate) struct Control {
     folder: Arc<WatchedFolder>,
 
     // The API and what it shows.
-    network: Background,
-    queries: mpsc::Sender<Query>,
+    web: Web,
     asked: mpsc::Receiver<Query>,
-    more_queries: mpsc::Sender<MoreQuery>,
     asked_more: mpsc::Receiver<MoreQuery>,
     /// The events that came during long work and had to wait for its end, oldest first.
     postponed: VecDeque<Event>,
-    sites: Arc<Sites>,
-    figures: ControlFigures,
-    pages: Pages,
-    config_changes: Arc<ringscrape_api::configs::Shared>,
+    readings: Readings,
 }
 
 /// Everything that can happen to the control loop.
@@ -145,7 +109,7 @@ enum Event {
     Overdue,
     /// The shards have room for more of a large change.
     Resume,
-    Stored(StoreUpdate),
+    Sources(SourceEvent),
     /// The jobs found by `kubernetes_monitors` have changed.
     Monitors,
     /// The wall clock was set far back.
@@ -155,8 +119,25 @@ enum Event {
     Query(Query),
     MoreQuery(MoreQuery),
     Hangup,
-    Loaded(Box<Loaded>),
     Stop(&'static str),
+}
+
+impl Event {
+    /// Whether it changes nothing, and may see a change that has reached the shards only in part.
+    fn only_reads(&self) -> bool {
+        match self {
+            Self::Query(
+                Query::Marks(..)
+                | Query::Lacking { .. }
+                | Query::Drain { .. }
+                | Query::Forget { .. }
+                | Query::Reload(_),
+            ) => false,
+            Self::Query(_) | Self::MoreQuery(_) => true,
+            Self::Cluster(event) => event.only_reads(),
+            _ => false,
+        }
+    }
 }
 
 impl Control {
@@ -174,8 +155,6 @@ impl Control {
             folder,
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
-        let (queries, asked) = mpsc::channel(QUERIES_MAX);
-        let (more_queries, asked_more) = mpsc::channel(QUERIES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
         let node = gossip.as_ref().map(|gossip| gossip.thread.name.clone());
         let aggregation = Aggregation::new(&options.storage_path, node, shards.for_aggregation());
@@ -191,10 +170,11 @@ impl Control {
             });
             clustering
         });
+        let sources = Sources::new(config, service, options.clone(), sites.clone());
+        let (started_ms, _) = sources.last_reload();
+        let (web, (asked, asked_more)) = Web::new(network, sites);
         Self {
-            config,
-            reloader: Reloader::start(options.clone(), sites.clone()),
-            service,
+            sources,
             discovery: Discovery::with_settings(discovered),
             updates,
             relabelling: Relabelling::new(clustering.is_some()),
@@ -206,17 +186,12 @@ impl Control {
             clock_steps: ClockSteps::new(&shards),
             series_budgets: SeriesBudgets::new(),
             folder,
-            figures: ControlFigures::new(),
-            pages: Pages::new(clock::now_ms()),
-            config_changes: Arc::default(),
             shards,
-            network,
-            queries,
+            web,
             asked,
-            more_queries,
             asked_more,
             postponed: VecDeque::new(),
-            sites,
+            readings: Readings::new(started_ms),
             options,
         }
     }
@@ -228,28 +203,7 @@ impl Control {
         let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
-        let api = ringscrape_api::router_with(
-            (self.queries.clone(), Some(self.more_queries.clone())),
-            ApiOptions {
-                lifecycle: self.options.lifecycle,
-                reads_configs: self.options.reads_configs,
-            },
-            self.config_changes.clone(),
-            self.sites.clone(),
-            self.shards.inspector(),
-        );
-        let api = self.options.mount.apply(api);
-        let servers: Vec<_> = {
-            let _on_network = self.network.enter();
-            let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
-            let followed = task::spawn(self.sites.clone().follow());
-            let graphs = task::spawn(self.shards.inspector().record_history());
-            listeners
-                .into_iter()
-                .map(serve)
-                .chain([followed, graphs])
-                .collect()
-        };
+        let stop_serving = (self.web).serve(listeners, &self.options, self.shards.inspector());
         self.start().await?;
         let monitors = self
             .discovery
@@ -266,14 +220,13 @@ impl Control {
                 () = self.relabelling.turn() => Event::Relabel,
                 () = self.jobs.wait_overdue() => Event::Overdue,
                 () = have_room, if self.jobs.is_unfinished() => Event::Resume,
-                stored = Service::next(&mut self.service) => Event::Stored(stored),
+                event = self.sources.next() => Event::Sources(event),
                 () = monitors.changed() => Event::Monitors,
                 () = self.clock_steps.next_large() => Event::ClockSetBack,
                 () = self.series_budgets.due() => Event::SeriesBudgets,
                 Some(query) = self.asked.recv() => Event::Query(query),
                 Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
                 _ = hangup.recv() => Event::Hangup,
-                Some(loaded) = self.reloader.next() => Event::Loaded(Box::new(loaded)),
                 _ = terminate.recv() => Event::Stop("SIGTERM"),
                 _ = interrupt.recv() => Event::Stop("SIGINT"),
             };
@@ -286,7 +239,7 @@ impl Control {
                 error!(%error, "BUG: the configured endpoints cannot be used");
             }
         };
-        servers.iter().for_each(|task| task.abort());
+        stop_serving();
         // Close the query channel, so that pending API queries are told that the process is
         // stopping.
         drop((self.asked, self.asked_more, self.postponed));
@@ -318,10 +271,7 @@ impl Control {
 
     /// Restores the state saved on disk, and applies the first configuration.
     async fn start(&mut self) -> Result<(), RunError> {
-        let known = Service::first(&mut self.service).await;
-        if let (Some(service), Some(known)) = (&mut self.service, known) {
-            service.take(&known);
-        }
+        self.sources.start().await;
         if let Some(clustering) = &mut self.clustering {
             clustering
                 .start(self.options.forget_after_ms, &self.shards)
@@ -344,7 +294,7 @@ impl Control {
         }
     }
 
-    /// Passes an event to its component. Returns what has changed, or `Break` to stop.
+    /// Passes an event to its room. Returns what has changed, or `Break` to stop.
     async fn handle(&mut self, event: Event) -> Result<ControlFlow<(), Changed>, RunError> {
         match event {
             Event::Shards(event) => {
@@ -358,14 +308,8 @@ impl Control {
             }
             Event::Cluster(event) => {
                 if let Some(clustering) = &mut self.clustering {
-                    clustering
-                        .handle(
-                            event,
-                            (&self.shards, &self.jobs),
-                            &self.discovery,
-                            &self.queries,
-                        )
-                        .await?;
+                    let (node, queries) = ((&self.shards, &self.jobs), self.web.queries());
+                    (clustering.handle(event, node, &self.discovery, queries)).await?;
                     if clustering.has_left(&self.shards).await {
                         return Ok(Break(()));
                     }
@@ -384,13 +328,13 @@ impl Control {
             Event::Relabel => return Ok(Continue(Changed::Relabelling)),
             Event::Overdue => return Ok(Continue(Changed::Overdue)),
             Event::Resume => return Ok(Continue(Changed::Unfinished)),
-            Event::Stored(stored) => {
-                let names = self.service.as_mut().map(|service| service.take(&stored));
+            Event::Sources(SourceEvent::Stored(stored)) => {
+                let names = self.sources.take_stored(&stored);
                 // After a periodic listing of the store, even a failed one, apply everything again
                 // to drop unused endpoints.
                 return Ok(Continue(match stored.is_of_listing {
                     true => Changed::Everything,
-                    false => Changed::Stored(names.unwrap_or_default()),
+                    false => Changed::Stored(names),
                 }));
             }
             Event::Monitors => return Ok(Continue(Changed::Everything)),
@@ -406,9 +350,9 @@ impl Control {
                 self.series_budgets.start_round(&self.shards, peers);
             }
             Event::Query(query) => self.answer(query).await,
-            Event::MoreQuery(query) => self.answer_more(query).await,
-            Event::Hangup => self.reloader.request(self.service.as_ref(), None),
-            Event::Loaded(loaded) => self.relabelling.add_reload(*loaded),
+            Event::MoreQuery(query) => self.reporter().answer_more(query).await,
+            Event::Hangup => self.sources.request_reload(None),
+            Event::Sources(SourceEvent::Loaded(loaded)) => self.relabelling.add_reload(*loaded),
             Event::Stop(signal) => {
                 let (flush_ms, stops_early) =
                     (self.options.flush_deadline_ms, self.options.stops_early);
@@ -428,4 +372,114 @@ impl Control {
         }
         Ok(Continue(Changed::Nothing))
     }
+
+    /// Passes a query to the room that answers it.
+    async fn answer(&mut self, query: Query) {
+        match query {
+            Query::Ready(answer) => {
+                let _ = answer.send(match &self.clustering {
+                    _ if !self.shards.are_ready() => Readiness::Starting,
+                    Some(clustering) => clustering.readiness(),
+                    None => Readiness::Ready,
+                });
+            }
+            Query::Marks(ids, answer) => {
+                if let Some(clustering) = &self.clustering {
+                    clustering.marks.open(ids, answer).await;
+                }
+            }
+            Query::Lacking { marks, answer } => {
+                if let Some(clustering) = &self.clustering {
+                    clustering.marks.lacking(marks, answer).await;
+                }
+            }
+            Query::Reload(answer) => self.sources.request_reload(Some(answer)),
+            Query::Fleet(answer) => drop(answer.send(self.reporter().fleet())),
+            Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
+            Query::Metadata(answer) => {
+                reply_with(self.shards.ask(ToShard::Metadata).await, answer, flatten)
+            }
+            Query::Status(answer) => {
+                drop(answer.send(self.reporter().process_status(&self.options)))
+            }
+            Query::Cluster(answer) => self.reporter().cluster(answer),
+            Query::Discovery(answer) => drop(answer.send(self.discovery.status())),
+            Query::Service(answer) => {
+                let _ = answer.send(self.sources.service().map(Service::for_api));
+            }
+            Query::Health { keys, answer } => {
+                let asked = match keys {
+                    None => self.shards.ask(ToShard::Statuses).await,
+                    Some(keys) => self.shards.ask_statuses(keys).await,
+                };
+                reply_with(asked, answer, flatten);
+            }
+            Query::Configs { names, answer } => self.reporter().configs(names, answer).await,
+            Query::Overview(answer) => self.reporter().overview(answer).await,
+            Query::Drain { is_drained, answer } => {
+                let _ = answer.send(match &mut self.clustering {
+                    Some(clustering) => clustering.drain(is_drained),
+                    None if is_drained => Err(no_cluster("no other node could take its targets")),
+                    None => Err(no_cluster("it was not drained")),
+                });
+            }
+            Query::Forget { node, answer } => match &self.clustering {
+                Some(clustering) => clustering.gossip.forget(node, answer),
+                None => drop(answer.send(Err(no_cluster("it has no members to forget")))),
+            },
+            Query::Metrics(answer) => self.reporter().metrics(answer).await,
+            Query::Targets(answer) => self.reporter().targets(None, answer).await,
+        }
+    }
+
+    fn reporter(&self) -> Reporter<'_> {
+        Reporter {
+            readings: &self.readings,
+            sources: &self.sources,
+            discovery: &self.discovery,
+            clustering: self.clustering.as_ref(),
+            jobs: &self.jobs,
+            aggregation: &self.aggregation,
+            shards: &self.shards,
+            clock_steps: self.clock_steps.count,
+            folder: &self.folder,
+            web: &self.web,
+        }
+    }
+
+    /// Answers questions until `end` completes, in the middle of work that no other event may
+    /// interrupt. Those that do more than read are postponed.
+    async fn answer_until(&mut self, end: impl Future<Output = ()>) {
+        let mut end = pin!(end);
+        loop {
+            let has_room = self.postponed.len() < POSTPONED_MAX;
+            let event = tokio::select! {
+                () = &mut end => return,
+                Some(query) = self.asked.recv() => Event::Query(query),
+                Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
+                event = Clustering::next_message(&mut self.clustering), if has_room => {
+                    Event::Cluster(event)
+                }
+            };
+            match event {
+                event if !event.only_reads() => self.postponed.push_back(event),
+                Event::Query(query) => self.answer(query).await,
+                Event::MoreQuery(query) => self.reporter().answer_more(query).await,
+                Event::Cluster(event) => {
+                    if let Some(clustering) = &mut self.clustering {
+                        let node = (&self.shards, &self.jobs);
+                        let done =
+                            clustering.handle(event, node, &self.discovery, self.web.queries());
+                        // Ignore the error: a question causes none.
+                        let _ = done.await;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn no_cluster(consequence: &str) -> String {
+    format!("this node runs without a cluster: {consequence}")
 }

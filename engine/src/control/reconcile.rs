@@ -7,21 +7,13 @@
 use super::Control;
 use super::clustering::Clustering;
 use super::desired::Desired;
-use super::discovered::Update;
-use super::job::Relabelled;
 use super::jobs::Change;
-use super::reloading::Loaded;
-use super::service::{ReloadedService, Service};
 use super::shards::{QUEUED_MAX, Shards};
-use ringscrape_config::{Config, remote_write};
+use super::sources::Loaded;
 use ringscrape_remote_write::post::PostError;
 use ringscrape_runtime::clock;
-use ringscrape_service::apply::CatalogEntry;
-use ringscrape_shard::mailbox::ToShard;
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tracing::warn;
 
 /// How long the reassigning of all targets goes on before questions are answered.
 const UNANSWERED_MAX: Duration = Duration::from_millis(10);
@@ -54,11 +46,10 @@ impl Control {
         match changed {
             Changed::Nothing => {}
             Changed::Relabelling => {
-                let updates = self.relabelling.take_updates(&mut self.jobs);
-                self.apply_targets(updates).await;
+                let changes = self.relabelling.apply_updates(&mut self.jobs);
+                self.assign(changes).await;
                 while let Some(loaded) = self.relabelling.take_reload(&mut self.jobs) {
                     self.apply_reload(loaded).await;
-                    self.jobs.upcoming.clear();
                 }
                 self.relabelling.start_updates(&mut self.jobs);
             }
@@ -76,7 +67,7 @@ impl Control {
             Changed::Everything => self.apply_all().await?,
         }
         if let Some(clustering) = &mut self.clustering {
-            let knows_stored = self.service.as_ref().is_none_or(Service::has_answered);
+            let knows_stored = self.sources.knows_stored();
             clustering.propose(&self.jobs, knows_stored).await;
             clustering.note_progress(&self.jobs);
         }
@@ -108,69 +99,32 @@ impl Control {
         self.clustering.iter_mut().for_each(Clustering::set_applied);
     }
 
-    async fn apply_targets(&mut self, updates: Vec<(Update, Relabelled)>) {
-        let (mut touched, now_ms) = (Vec::new(), clock::now_ms());
-        for (update, relabelled) in updates {
-            touched.extend(self.jobs.find_targets(update, relabelled, now_ms));
-        }
-        touched.sort_unstable();
-        touched.dedup();
-        let changes = self.jobs.reconcile(&touched, clock::now_ms());
-        self.assign(changes).await;
-    }
-
+    /// Applies a new configuration, or keeps the old one if that fails.
     async fn apply_reload(&mut self, loaded: Loaded) {
-        let applied = match loaded.config {
-            Ok((config, fresh)) => self.replace_config(config, fresh).await,
+        let (former, reply) = self.sources.begin_reload(loaded);
+        let applied = match former {
+            Ok(former) => self.apply_all().await.map_err(|error| {
+                self.sources.undo_reload(former);
+                error.to_string()
+            }),
             Err(reason) => Err(reason),
         };
-        self.figures.reloaded(applied.clone().err());
-        loaded.reply.send(&self.options.config_file, applied);
-    }
-
-    /// Applies a new configuration, or keeps the old one if that fails.
-    async fn replace_config(
-        &mut self,
-        mut config: Config,
-        fresh: Option<ReloadedService>,
-    ) -> Result<(), String> {
-        remote_write::succeed(&self.config.remote_write, &mut config.remote_write);
-        let former = ReloadedService::apply(fresh, self.service.as_mut())?;
-        let before = std::mem::replace(&mut self.config, config);
-        if let Err(error) = self.apply_all().await {
-            self.config = before;
-            // Restoring the previous settings cannot fail, since they were just in use.
-            let _ = ReloadedService::apply(former, self.service.as_mut());
-            return Err(error.to_string());
-        }
-        Ok(())
+        (self.sources).end_reload(reply, &self.options.config_file, applied);
+        self.jobs.end_reload();
     }
 
     /// Applies the jobs of the named stored configurations. Falls back to `apply_all` if they have
     /// new endpoints.
     async fn apply_stored(&mut self, names: &[Arc<str>]) -> Result<(), PostError> {
-        let Some(service) = self.service.as_ref().filter(|_| !names.is_empty()) else {
+        let Some(catalog) = self.sources.catalog().filter(|_| !names.is_empty()) else {
             return Ok(());
         };
-        let desired = Desired::of_stored(&service.catalog, names, &mut self.routes);
-        let mut is_unsettled = false;
-        for name in names {
-            if let Some(instance) = service
-                .catalog
-                .known()
-                .get(name)
-                .and_then(CatalogEntry::running)
-            {
-                is_unsettled |= self.routes.passwords.note(name, &instance.endpoints);
-            }
-        }
+        let desired = Desired::of_stored(catalog, names, &mut self.routes);
+        let is_unsettled = self.routes.note(catalog, names);
         if is_unsettled || !self.routes.are_linked(&desired.routes) {
             return self.apply_all().await;
         }
-        let configs = desired.scrape_configs.iter();
-        let kept: HashSet<&str> = configs.map(|config| config.job_name.as_str()).collect();
-        let gone = self.jobs.names_of(names).filter(|job| !kept.contains(job));
-        self.discovery.change(&desired.scrape_configs, gone);
+        desired.rediscover(names, &self.jobs, &mut self.discovery);
         let changes = self
             .jobs
             .apply_stored(names, &desired.jobs, clock::now_ms());
@@ -183,32 +137,24 @@ impl Control {
     /// Applies all jobs and endpoints. Unchanged ones keep running.
     async fn apply_all(&mut self) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
-        let catalog = self.service.as_ref().map(|service| &service.catalog);
-        let stored = catalog.iter().flat_map(|catalog| catalog.known());
-        let stored = stored.filter_map(|(name, one)| Some((&**name, &*one.running()?.endpoints)));
-        let draining = self.routes.passwords.settle(stored, now_ms);
-        let mut desired = Desired::of(&self.config, catalog, &mut self.routes);
-        desired.endpoints.extend(draining);
-        let monitors = self.discovery.shared();
-        let yielding =
-            super::monitors::add_jobs(&mut desired, &self.config, &monitors, &mut self.jobs);
+        let (config, catalog) = (self.sources.config(), self.sources.catalog());
+        let mut desired = Desired::settled(config, catalog, &mut self.routes, now_ms);
+        let yielding = desired.add_monitors(config, &self.discovery.shared(), &mut self.jobs);
         let links = self.endpoints.apply(
-            &self.config.remote_write,
+            &config.remote_write,
             &desired.endpoints,
             &self.shards.orders(),
             now_ms,
         )?;
         let in_force = self.jobs.without_awaited(&desired.scrape_configs);
-        (self.aggregation).apply(&self.config.remote_write, &in_force, now_ms);
+        (self.aggregation).apply(&config.remote_write, &in_force, now_ms);
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
             clustering.set_endpoints(self.endpoints.in_force());
         }
-        for (shard, links) in links.into_iter().flatten().enumerate() {
-            self.shards.send(shard, ToShard::Endpoints(links)).await;
-        }
+        self.shards.link(links).await;
         self.routes.link(&desired.routes);
         self.discovery.apply(&desired.scrape_configs);
-        let targets_max = self.config_targets_max();
+        let targets_max = self.sources.targets_max();
         self.jobs.set_yielding(yielding);
         let changes = self.jobs.apply(&desired.jobs, targets_max, now_ms);
         self.assign(changes).await;
@@ -220,7 +166,8 @@ impl Control {
     pub(super) async fn assign(&mut self, changes: Vec<Change>) {
         // Aggregation must expect series under other labels before the shards scrape them.
         if let Some(in_force) = self.jobs.take_settings_after_wait() {
-            (self.aggregation).apply(&self.config.remote_write, &in_force, clock::now_ms());
+            let config = self.sources.config();
+            (self.aggregation).apply(&config.remote_write, &in_force, clock::now_ms());
         }
         if changes.is_empty() {
             return;
@@ -236,22 +183,7 @@ impl Control {
             self.shards.assign(shard, targets).await;
         }
         if !self.jobs.is_unfinished() {
-            self.warn_if_out_of_files();
-        }
-    }
-
-    fn warn_if_out_of_files(&mut self) {
-        let (limit, _) = ringscrape_metrics::nofile_limits();
-        let targets = self.jobs.active_count() as u64;
-        let usable = crate::options::files_for_shards(limit);
-        if targets > usable && self.figures.first_time_too_many(targets) {
-            warn!(
-                targets,
-                limit,
-                "more targets than open files allow: connections beyond the limit are closed \
-                 after each scrape, and scrapes may fail; raise the limit (ulimit -n, or \
-                 LimitNOFILE= in a systemd unit) above the number of targets"
-            );
+            (self.shards).warn_if_out_of_files(self.jobs.active_count() as u64);
         }
     }
 }

@@ -68,8 +68,7 @@ impl SeriesBudgets {
             return;
         };
         let asked = shards.ask_by_order(|answer| Order::SeriesLimits(Message::Count(answer)));
-        let threads = shards.threads().iter();
-        let mailboxes: Vec<_> = threads.map(|shard| shard.orders().clone()).collect();
+        let mailboxes = shards.orders();
         task::spawn(async move {
             let Some(own) = collect(asked).await.map(sum) else {
                 return;

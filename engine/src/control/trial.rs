@@ -4,11 +4,9 @@
 //! shards' messages, except HTTP and the store's I/O. The measurement of a membership change covers
 //! the control loop's work when the change is agreed and when it takes effect.
 
-use super::batching::merged;
-use super::desired::Desired;
-use super::discovered::{Origin, Update};
-use super::jobs::{Change, Jobs};
-use super::routes::Routes;
+use super::desired::{Desired, Routes};
+use super::jobs::{Change, Jobs, Origin, Update};
+use super::shards::merged;
 use ringscrape_api::cluster::moves::MoveLog;
 use ringscrape_api::configs::trial::{self, Requests};
 use ringscrape_cluster::member::Stage;
@@ -21,7 +19,7 @@ use ringscrape_service::apply::Catalog;
 use ringscrape_service::instance::InstanceRules;
 use ringscrape_service::reader::Reader;
 use ringscrape_store::{Configs, StoredConfig};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -160,11 +158,7 @@ impl ConfigTrial {
             self.routes.are_linked(&desired.routes),
             "BUG: unknown endpoint"
         );
-        let stays = desired.scrape_configs.iter();
-        let stays: HashSet<&str> = stays.map(|config| config.job_name.as_str()).collect();
-        let gone = self.jobs.names_of(&changed);
-        let gone = gone.filter(|job| !stays.contains(job));
-        self.discovery.change(&desired.scrape_configs, gone);
+        desired.rediscover(&changed, &self.jobs, &mut self.discovery);
         let changes = (self.jobs).apply_stored(&changed, &desired.jobs, self.now_ms);
         drop(desired);
         self.routes.sweep();

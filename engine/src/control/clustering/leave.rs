@@ -2,7 +2,7 @@
 
 use super::handover::Outgoing;
 use super::marks::Marks;
-use crate::control::outage::is_waiting_futile;
+use crate::control::shards::outage::is_waiting_futile;
 use crate::control::shards::{Shards, collect};
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_runtime::clock;

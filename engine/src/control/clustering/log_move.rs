@@ -10,7 +10,7 @@ use super::log_files;
 use super::moved_logs::{self, MovedLog};
 use super::predecessors::Predecessors;
 use super::requests::{self, Manifest, Request, Source};
-use crate::control::log_sender::lacking;
+use crate::control::endpoints::log_sender::lacking;
 use crate::storage::Storage;
 use ringscrape_metrics::EndpointFigures;
 use ringscrape_runtime::clock;

@@ -15,7 +15,7 @@ mod waits;
 
 use super::moved_logs::MovedLog;
 use super::requests::{self, Request, Source};
-use crate::control::outage::endpoints_down;
+use crate::control::shards::outage::endpoints_down;
 use crate::task;
 use ringscrape_api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
 use ringscrape_runtime::clock;

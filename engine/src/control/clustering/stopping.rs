@@ -4,7 +4,7 @@ use super::gossip::Gossip;
 use super::log_move::LogMover;
 use super::requests::{self, Request};
 use super::serving::Serving;
-use crate::control::log_sender::stop_with_figures;
+use crate::control::endpoints::log_sender::stop_with_figures;
 use crate::control::shards::Shards;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;

@@ -1,17 +1,20 @@
-//! Answers the cluster's questions about jobs and targets: who continues a series, and what
-//! discovery has found.
+//! Answers the questions of the cluster, the API and `/metrics` about jobs and targets.
+//!
+//! Long lists are left to the caller, who builds them off the control thread.
 
 use super::Jobs;
-use crate::control::discovered::Update;
-use crate::control::job::Job;
+use super::job::{Job, Syncs};
+use super::update::Update;
 use ahash::AHashMap;
+use ringscrape_api::cluster::FleetTargets;
+use ringscrape_api::{DiscoveredJob, JobView};
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_cluster::member::JobId;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_runtime::clock;
-use ringscrape_target::{CompactTarget, TargetGroup};
+use ringscrape_target::{CompactTarget, TargetGroup, TargetList};
 use ringscrape_wal::definition::Route;
 use std::sync::Arc;
 
@@ -54,6 +57,18 @@ fn poll_ms(config: &ScrapeConfig) -> u64 {
     let of_others = of_others.map(|one| one.settings.count("refresh_interval"));
     let all = of_http.map(|one| one.refresh_interval_ms).chain(of_others);
     all.max().unwrap_or(0)
+}
+
+/// The metrics of one job, for `/metrics`.
+#[derive(Debug, Clone)]
+pub(in crate::control) struct JobFigures {
+    pub(in crate::control) name: String,
+    /// Targets that this node scrapes, or is going to.
+    pub(in crate::control) active: usize,
+    pub(in crate::control) dropped: u64,
+    pub(in crate::control) failed: u64,
+    pub(in crate::control) limit_exceeded: bool,
+    pub(in crate::control) syncs: Syncs,
 }
 
 impl Jobs {
@@ -212,5 +227,67 @@ impl Jobs {
             .map(|one| one.target.slots());
         let counts = slots.map(|slots| slots.number_at(to_ms) - slots.number_at(from_ms));
         counts.sum::<i64>().max(0).unsigned_abs()
+    }
+
+    /// The discovered targets of each job, whoever scrapes them.
+    pub(in crate::control) fn lists(&self) -> Vec<TargetList> {
+        let newest = self.configured().filter_map(|job| job.versions.last());
+        newest.map(|version| version.found.list()).collect()
+    }
+
+    /// All discovered targets, whoever scrapes them.
+    pub(in crate::control) fn targets(&self) -> FleetTargets {
+        FleetTargets::new(self.lists())
+    }
+
+    /// A function that lists the jobs, or `only` one, with their dropped targets.
+    pub(in crate::control) fn views(
+        &self,
+        only: Option<&str>,
+    ) -> impl FnOnce() -> Vec<JobView> + Send + use<> {
+        let newest = self
+            .in_order()
+            .into_iter()
+            .filter(|job| only.is_none_or(|name| name == job.name))
+            .filter_map(|job| job.versions.last());
+        let jobs = Vec::from_iter(newest.map(|one| (one.config.clone(), one.found.list())));
+        move || {
+            let views = jobs.into_iter().map(|(config, found)| JobView {
+                name: config.job_name.clone(),
+                config,
+                dropped: found.dropped(),
+                dropped_count: found.dropped_count(),
+            });
+            views.collect()
+        }
+    }
+
+    pub(in crate::control) fn discovered(&self) -> Vec<DiscoveredJob> {
+        let newest = |job: &Job| {
+            let version = job.versions.last().filter(|_| !job.is_removed)?;
+            Some(DiscoveredJob {
+                config: version.config.clone(),
+                stored_in: job.stored_in.clone(),
+                groups: job.groups.clone(),
+                active: version.found.len() / usize::from(version.config.replication_factor),
+                dropped: version.found.dropped_count(),
+                invalid: version.found.failed_count(),
+            })
+        };
+        self.in_order().into_iter().filter_map(newest).collect()
+    }
+
+    pub(in crate::control) fn figures(&self) -> Vec<JobFigures> {
+        let newest = |job: &Job| {
+            job.versions.last().map(|version| JobFigures {
+                name: job.name.clone(),
+                active: job.sent.len(),
+                dropped: version.found.dropped_count(),
+                failed: version.found.failed_count(),
+                limit_exceeded: version.found.exceeds_limit(),
+                syncs: job.syncs,
+            })
+        };
+        self.in_order().into_iter().filter_map(newest).collect()
     }
 }

@@ -2,8 +2,8 @@
 //! `kubernetes_monitors.yielding_jobs` asks.
 
 use super::Jobs;
-use crate::control::job::Job;
-use crate::control::version::Version;
+use super::job::Job;
+use super::version::Version;
 use ahash::AHashSet;
 use ringscrape_config::Config;
 use ringscrape_target::CompactTarget;

@@ -1,5 +1,5 @@
 //! Turns one job's targets and the cluster's timeline into a shard's assignments. The engine's
-//! `Ownership` decides; the bookkeeping around it is modelled after `control/job.rs`.
+//! `Ownership` decides; the bookkeeping around it is modelled after `control/jobs/job.rs`.
 
 use super::Ms;
 use super::targets::{Target, job_id};

@@ -1,0 +1,484 @@
+//! Connects the control loop to the cluster: applies each `Timeline` (who owns which targets, now
+//! and after agreed changes) from the gossip thread to the jobs, and proposes this node's desired
+//! state.
+
+mod adopted;
+mod answers;
+mod arrivals;
+mod condition;
+mod cost_watch;
+mod fitness;
+mod gossip;
+mod handover;
+mod history;
+mod joining;
+mod leave;
+mod log_files;
+mod log_move;
+mod marks;
+mod moved_logs;
+mod notices;
+mod predecessors;
+mod relay;
+mod requests;
+mod runs;
+mod serving;
+mod status;
+mod stopping;
+#[cfg(test)]
+mod tests;
+mod unclaimed;
+mod upgrade;
+
+use super::jobs::{Change, Jobs, Update};
+use super::shards::{ForCluster, Shards};
+use crate::gossip::{FromGossip, ToGossip};
+use crate::options::RunError;
+use adopted::Adopted;
+use arrivals::Arrivals;
+use cost_watch::CostWatch;
+use fitness::{Fitness, Round};
+pub(crate) use gossip::Gossip;
+use handover::Outgoing;
+use history::History;
+use joining::Joining;
+use leave::Leaving;
+use log_move::LogMover;
+use marks::Marks;
+use predecessors::Predecessors;
+pub(crate) use predecessors::has_saved_waits;
+use relay::Links;
+use ringscrape_api::{Query, Readiness};
+use ringscrape_cluster::Timeline;
+use ringscrape_cluster::state::{DesiredState, Event};
+use ringscrape_config::Endpoint;
+use ringscrape_discovery::Discovery;
+use ringscrape_runtime::clock;
+use ringscrape_shard::mailbox::{CostReport, ToShard};
+use ringscrape_shard::orders::Order;
+use ringscrape_target::Identity;
+use runs::Runs;
+use serving::Serving;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+pub(super) use stopping::Flush;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tracing::debug;
+use unclaimed::{Batch, Unclaimed};
+use upgrade::Upgrade;
+
+/// The default of `--cluster.forget-after`: how long a minority waits before it takes over the
+/// targets of unresponsive members. Chosen so that a surviving node has all targets within a
+/// minute.
+const FORGET_AFTER_MS: u64 = 45_000;
+
+/// The control loop's state for this node's cluster membership.
+pub(super) struct Clustering {
+    pub(super) gossip: Gossip,
+    /// Who owns which targets, now and after agreed changes. It has no members until this node has
+    /// found its cluster.
+    timeline: Arc<Timeline>,
+    /// The target ownership (`timeline`) that was last applied to the jobs.
+    applied: Arc<Timeline>,
+    /// When to apply the target ownership (`timeline`) to the jobs next: at once if it is new, else
+    /// when its next change takes effect.
+    apply_at_ms: Option<i64>,
+    /// The desired state that was last sent to the gossip thread.
+    proposed: Option<DesiredState>,
+    joining: Joining,
+    is_drained: bool,
+    is_isolated: bool,
+    leaving: Option<Leaving>,
+    pub(super) outgoing: Outgoing,
+    pub(super) marks: Marks,
+    arrivals: Arrivals,
+    unclaimed: Unclaimed,
+    upgrade: Upgrade,
+    serving: Serving,
+    fitness: Fitness,
+    runs: Runs,
+    /// The time of the previous run's crash. Set only if this run has kept that run's targets, and
+    /// until the scrapes missed since the crash are counted.
+    gap_from_ms: Option<i64>,
+    slots_missed_by_restart: u64,
+    storage_path: PathBuf,
+    costs: CostWatch,
+    history: History,
+}
+
+/// An input for [`Clustering::handle`].
+pub(super) enum ClusterEvent {
+    Gossip(FromGossip),
+    Costs(Vec<CostReport>),
+    Fitness(Round),
+    Unclaimed(Batch),
+    /// The kind of target key that all members can compute.
+    Identity(Identity),
+    /// A change of ownership takes effect, or a component's timer is due.
+    Timer,
+}
+
+impl Clustering {
+    pub(super) fn new(
+        gossip: Gossip,
+        storage_path: &Path,
+        shards: &Shards,
+        network: Handle,
+    ) -> Self {
+        let nobody = vec![(i64::MIN, Arc::default())];
+        let timeline = Arc::new(Timeline::new(gossip.thread.name.clone(), nobody));
+        let (peers, runs) = (gossip.peers(), Runs::open(storage_path));
+        let (marks, links) = (
+            Marks::new(shards.mailboxes()),
+            Links::new(peers.clone(), network),
+        );
+        let predecessors = Predecessors::new(storage_path, shards.mailboxes(), peers.clone());
+        Self {
+            applied: timeline.clone(),
+            timeline,
+            apply_at_ms: Some(i64::MIN),
+            proposed: None,
+            joining: Joining::new(),
+            is_drained: false,
+            is_isolated: false,
+            leaving: None,
+            outgoing: Outgoing::new(peers.clone(), marks.clone()),
+            arrivals: Arrivals::new(peers.clone(), predecessors.clone()),
+            unclaimed: Unclaimed::new(peers.clone(), predecessors.clone()),
+            upgrade: Upgrade::new(peers.clone()),
+            marks,
+            fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
+            serving: Serving {
+                adopted: Adopted::new(storage_path, peers, links.clone()),
+                notices: Default::default(),
+                moved_logs: moved_logs::read(storage_path).into(),
+                links,
+                predecessors,
+            },
+            runs,
+            gap_from_ms: None,
+            slots_missed_by_restart: 0,
+            storage_path: storage_path.to_owned(),
+            costs: CostWatch::new(gossip.options.budget_samples_per_s),
+            history: History::default(),
+            gossip,
+        }
+    }
+
+    /// The paths to the receivers, which all remote write requests must use. Each `Link` sends to
+    /// its receiver directly or through a peer.
+    pub(super) fn links(&self) -> Links {
+        self.serving.links.clone()
+    }
+
+    pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
+        self.serving.links.keep_only(endpoints);
+        self.serving.adopted.set_endpoints(endpoints);
+    }
+
+    /// Configures gossip, and goes on holding back the samples that, before the restart, were
+    /// waiting for their targets' previous owners to send older ones. Call it before the shards get
+    /// their endpoints.
+    pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) {
+        let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
+        self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
+        shards.order(|| Order::WereDown(self.runs.endpoints_were_down()));
+        if self
+            .runs
+            .has_stayed_down(self.gossip.options.detection_time_ms)
+        {
+            shards.order(|| Order::TrustCursors);
+        }
+        self.runs.record(self.links());
+        self.marks.record_comeback().await;
+        self.serving.predecessors.resume().await;
+        self.serving.adopted.resume().await;
+    }
+
+    /// Waits for the next event; never completes without a cluster. Cancel safe.
+    pub(super) async fn next(clustering: &mut Option<Self>) -> ClusterEvent {
+        let Some(this) = clustering else {
+            return std::future::pending().await;
+        };
+        let due = this.next_due();
+        tokio::select! {
+            message = this.gossip.receive() => ClusterEvent::Gossip(message),
+            Some(reports) = this.costs.reports.recv() => ClusterEvent::Costs(reports),
+            Some(round) = this.fitness.rounds.recv() => ClusterEvent::Fitness(round),
+            Some(batch) = this.unclaimed.answered.recv() => ClusterEvent::Unclaimed(batch),
+            Some(identity) = this.upgrade.results.recv() => ClusterEvent::Identity(identity),
+            () = tokio::time::sleep_until(due.into()) => ClusterEvent::Timer,
+        }
+    }
+
+    fn next_due(&self) -> Instant {
+        let view = self.apply_at_ms.map(|at_ms| {
+            let wait_ms = at_ms.saturating_sub(clock::now_ms()).clamp(0, 60_000);
+            Instant::now() + Duration::from_millis(wait_ms.unsigned_abs())
+        });
+        let leave = self.leaving.as_ref().map(|leaving| leaving.due);
+        let timers = [
+            view,
+            leave,
+            self.joining.due(),
+            self.unclaimed.due(),
+            self.fitness.due(),
+        ];
+        timers
+            .into_iter()
+            .flatten()
+            .fold(self.costs.due, Instant::min)
+    }
+
+    /// Passes an event to the component that it concerns.
+    ///
+    /// # Errors
+    /// This node cannot take part in its cluster, so the process has to stop.
+    pub(super) async fn handle(
+        &mut self,
+        event: ClusterEvent,
+        (shards, jobs): (&Shards, &Jobs),
+        discovery: &Discovery,
+        queries: &mpsc::Sender<Query>,
+    ) -> Result<(), RunError> {
+        match event {
+            ClusterEvent::Gossip(message) => {
+                self.handle_gossip(message, (shards, jobs), queries).await?
+            }
+            ClusterEvent::Timer => {
+                self.costs.ask_if_due(shards).await;
+                self.unclaimed.ask_if_due();
+                self.fitness.check_if_due(shards, jobs, discovery);
+                if self.upgrade.identity() != Some(Identity::Labels) {
+                    self.upgrade.check();
+                }
+            }
+            ClusterEvent::Unclaimed(batch) => {
+                let view = self.timeline.view_at(i64::MAX);
+                self.unclaimed.conclude(batch, view, jobs, shards);
+            }
+            ClusterEvent::Identity(identity) => {
+                if self.upgrade.set(identity) {
+                    self.apply_at_ms = Some(i64::MIN);
+                }
+            }
+            ClusterEvent::Fitness(round) => {
+                notices::catch_up(&self.gossip.peers(), self.serving.all_predecessors());
+                let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
+                self.fitness.conclude(round, jobs, has_budgets);
+            }
+            ClusterEvent::Costs(reports) => {
+                self.costs.learn(&reports, &self.timeline, jobs);
+                if self.costs.take_refusal_check(&self.timeline) {
+                    cost_watch::log_refused(self.fleet(jobs), jobs.targets());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_gossip(
+        &mut self,
+        message: FromGossip,
+        (shards, jobs): (&Shards, &Jobs),
+        queries: &mpsc::Sender<Query>,
+    ) -> Result<(), RunError> {
+        match message {
+            FromGossip::Timeline(timeline) => {
+                self.upgrade.check();
+                self.unclaimed.hurry();
+                self.timeline = timeline;
+                self.apply_at_ms = Some(i64::MIN);
+            }
+            FromGossip::Event(event) => {
+                match &event {
+                    Event::StoodStill { .. } => shards.broadcast(|| ToShard::Pause).await,
+                    Event::Founded(_) | Event::Joined(_) => self.upgrade.check(),
+                    Event::GoOn => shards.broadcast(|| ToShard::Resume).await,
+                    Event::Crashed { name, .. } => {
+                        (self.serving.all_predecessors().iter()).for_each(|one| one.died(name));
+                    }
+                    Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
+                    // This node was declared dead, so the scrapes missed since its crash are
+                    // counted by the nodes that take over its targets.
+                    Event::Died { .. } => {
+                        self.gap_from_ms = None;
+                        self.marks.record_comeback().await;
+                    }
+                    Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
+                    _ => {}
+                }
+                self.history.record(event);
+            }
+            FromGossip::ResumeShard(shard) => shards.send(shard, ToShard::Resume).await,
+            FromGossip::HandOver { from, bytes, taken } => {
+                let _ = taken.send(self.receive_handover(&from, bytes, (shards, jobs)).await);
+            }
+            FromGossip::Question {
+                from,
+                bytes,
+                answer,
+            } => {
+                debug!(node = %from, "received a query from another node");
+                self.answer((bytes, answer), (shards, jobs), queries).await;
+            }
+            FromGossip::Failed(reason) => return Err(RunError::Cluster { reason }),
+        }
+        Ok(())
+    }
+
+    pub(super) async fn handle_shard(&mut self, report: ForCluster) {
+        match report {
+            // A shard has stalled. If the whole process did, other nodes may own its targets by
+            // now. The gossip thread decides when the shard may resume, and sends any new target
+            // ownership first.
+            ForCluster::Paused(shard) => self.gossip.send(ToGossip::ShardPaused(shard)).await,
+            ForCluster::HandOver(to, scrapes) => self.outgoing.send(to, scrapes),
+        }
+    }
+
+    /// The ownership by which all targets are to be reassigned, if there is a new one or a change
+    /// in it has taken effect.
+    pub(super) fn take_due_timeline(&mut self, now_ms: i64) -> Option<Arc<Timeline>> {
+        self.apply_at_ms.filter(|at_ms| *at_ms <= now_ms)?;
+        self.apply_at_ms = self.timeline.next_change_ms(now_ms);
+        self.costs.observe(&self.timeline);
+        Some(self.timeline.clone())
+    }
+
+    /// Prepares for the `changes` that reassigning all targets has given, and returns all that the
+    /// shards are to get.
+    pub(super) async fn conclude_timeline(
+        &mut self,
+        (mut changes, now_ms): (Vec<Change>, i64),
+        jobs: &mut Jobs,
+        shards: &Shards,
+    ) -> Vec<Change> {
+        self.history.record_moves(&self.timeline, jobs, now_ms);
+        (self.arrivals.hold_orphans(&changes, &self.applied, shards)).await;
+        if let Some(identity) = self.upgrade.identity() {
+            let touched = jobs.set_identity(identity, now_ms);
+            changes.extend(jobs.reconcile(&touched, clock::now_ms()));
+        }
+        changes
+    }
+
+    /// Records that the shards have been sent the changes of the latest ownership.
+    pub(super) fn set_applied(&mut self) {
+        self.applied = self.timeline.clone();
+    }
+
+    /// Returns a discovery update that may be applied now. An update that removes most of a job's
+    /// targets is held back until the peers confirm it.
+    pub(super) fn admit(&mut self, update: Update, jobs: &Jobs) -> Option<Update> {
+        let has_cluster = !self.timeline.view_at(clock::now_ms()).members().is_empty();
+        let job = jobs.found_for(&update).filter(|_| has_cluster);
+        self.fitness.admit(update, job.map(|job| job.discovered))
+    }
+
+    /// The discovery updates that the peers have confirmed since the last call.
+    pub(super) fn take_confirmed(&mut self) -> Vec<Update> {
+        self.fitness.take_confirmed()
+    }
+
+    /// Records whether this node is scraping, and counts the scrapes that it missed because of a
+    /// crash.
+    pub(super) fn note_progress(&mut self, jobs: &Jobs) {
+        let is_scraping =
+            self.joining.due().is_none() && !matches!(self.readiness(), Readiness::Starting);
+        self.runs.set_scraping(is_scraping);
+        if let Some(from_ms) = self.gap_from_ms.take_if(|_| is_scraping) {
+            self.slots_missed_by_restart += jobs.slots_between(from_ms, clock::now_ms());
+        }
+    }
+
+    /// Sends this node's desired state to the gossip thread, if it has changed.
+    pub(super) async fn propose(&mut self, jobs: &Jobs, knows_stored: bool) {
+        // After a crash, join without waiting for jobs whose discovery is silent and which this
+        // node has given up. The node still owns its targets, and nobody scrapes them while it
+        // waits to join.
+        let may_join = self.joining.is_over(jobs, knows_stored)
+            || knows_stored
+                && self.runs.crashed_ms().is_some()
+                && self.fitness.has_given_up_silent(jobs);
+        let may_join = may_join && self.upgrade.identity().is_some();
+        let is_willing = may_join && !self.is_drained && self.leaving.is_none();
+        let desired = DesiredState {
+            is_active: self.fitness.is_active(is_willing),
+            weight: self.gossip.options.weight,
+            jobs: self.fitness.fit_jobs(jobs.job_versions()),
+            heavy: self.costs.to_publish(),
+        };
+        if self.proposed.as_ref() != Some(&desired) {
+            self.proposed = Some(desired.clone());
+            self.gossip.send(ToGossip::DesiredState(desired)).await;
+        }
+    }
+
+    /// Drains this node, or undoes that. Draining fails if no other node is active.
+    pub(super) fn drain(&mut self, is_drained: bool) -> Result<(), String> {
+        let members = self.timeline.view_at(clock::now_ms()).members();
+        if is_drained && members.iter().all(|one| one.name == *self.timeline.me()) {
+            let text = "cannot drain: no other active node could take over the targets";
+            return Err(text.to_owned());
+        }
+        self.is_drained = is_drained;
+        Ok(())
+    }
+
+    /// Begins a planned leave. Returns false if one is already under way.
+    pub(super) fn begin_leave(&mut self, flush_ms: u64, stops_early: bool) -> bool {
+        let is_first = self.leaving.is_none();
+        self.leaving
+            .get_or_insert(Leaving::new(flush_ms, stops_early));
+        is_first
+    }
+
+    /// Whether a planned leave is complete, so that the process may stop.
+    pub(super) async fn has_left(&mut self, shards: &Shards) -> bool {
+        let Some(leaving) = &mut self.leaving else {
+            return false;
+        };
+        let is_over = leaving.is_over(&self.timeline, shards, &self.outgoing, &self.marks);
+        leaving.has_ended = is_over.await;
+        leaving.has_ended
+    }
+
+    /// Stops the shards and the gossip thread. If the node has finished leaving the cluster, its
+    /// unsent logs are moved to its peers, unless `signal` completes first.
+    ///
+    /// # Errors
+    /// A shard did not stop cleanly.
+    pub(super) async fn stop(
+        self,
+        (shards, kept_keys): (Shards, Vec<u64>),
+        mut flush: Flush,
+        signal: impl Future<Output = ()>,
+    ) -> Result<(), RunError> {
+        let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
+        let left_ms = self
+            .leaving
+            .map_or(flush.deadline_ms, Leaving::flush_left_ms);
+        let mover = LogMover {
+            peers: self.gossip.peers(),
+            adopted: self.serving.adopted.clone(),
+            storage_path: self.storage_path,
+            shard_count: shards.len(),
+            predecessors: self.serving.predecessors.clone(),
+            kept_keys,
+        };
+        let node = (self.gossip, self.serving);
+        let result = if has_left {
+            stopping::stop_after_leave(node, (shards, mover), (flush, left_ms), signal).await
+        } else {
+            flush.deadline_ms = left_ms;
+            stopping::stop_at_once(node, shards, flush).await
+        };
+        if result.is_ok() {
+            self.runs.end().await;
+        }
+        result
+    }
+}

@@ -1,0 +1,126 @@
+//! Sends the log in a storage directory that no running node uses. It starts shards without targets
+//! to do so.
+
+use super::Endpoints;
+use crate::control::shards::{Shards, collect};
+use crate::options::RunError;
+use crate::storage::Storage;
+use ringscrape_config::Endpoint;
+use ringscrape_metrics::{EndpointFigures, ShardFigures};
+use ringscrape_runtime::clock;
+use ringscrape_shard::executor::Io;
+use ringscrape_shard::log::SyncPolicy;
+use ringscrape_shard::mailbox::{MAILBOX_MESSAGES_MAX, ToShard};
+use ringscrape_shard::orders::Order;
+use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const POLL: Duration = Duration::from_millis(250);
+
+/// The shards that read and send one log.
+pub(crate) struct LogSender {
+    pub(in crate::control) shards: Shards,
+    pub(in crate::control) endpoints: Endpoints,
+    _lock: Storage,
+}
+
+impl LogSender {
+    /// Locks the directory and opens its log.
+    ///
+    /// # Errors
+    /// It holds no log or is in use, or a thread cannot be started.
+    pub(crate) fn open(path: &Path) -> Result<Self, RunError> {
+        let shard_count = Storage::shard_count(path)?;
+        let storage = Storage::lock(path)?;
+        let former: Arc<[OldShardLog]> = storage.former_logs(shard_count, true)?.into();
+        let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        let start = |shard| {
+            let options = ShardOptions {
+                shard,
+                shard_count,
+                // io_uring would need locked memory, which the node's own shards may have used up.
+                io: Io::Epoll,
+                core: None,
+                former: former.clone(),
+                storage_path: path.to_owned(),
+                sync: SyncPolicy::Never,
+                retention_bytes_max: 0,
+                retention_age_ms_max: 0,
+                connections_max: 1,
+                standstill_ms: 0,
+            };
+            let thread = ShardThread::start(options, reports.clone());
+            thread.map_err(|reason| RunError::start("a sender", &reason))
+        };
+        let threads = (0..shard_count).map(start).collect::<Result<_, _>>()?;
+        Ok(Self {
+            shards: Shards::new(threads, reported),
+            endpoints: Endpoints::new(path),
+            _lock: storage,
+        })
+    }
+
+    /// Sends to these endpoints from now on.
+    ///
+    /// # Errors
+    /// An endpoint cannot be used.
+    pub(crate) async fn connect(&mut self, endpoints: &[Arc<Endpoint>]) -> Result<(), RunError> {
+        let links = (self.endpoints).apply(endpoints, &[], &self.shards.orders(), clock::now_ms());
+        let links = links.map_err(|error| RunError::start("remote write", &error))?;
+        self.shards.link(links).await;
+        Ok(())
+    }
+
+    /// Handles the shards' requests for a moment. Returns the endpoints' counters and backlogs once
+    /// all shards are sending.
+    ///
+    /// # Errors
+    /// A shard has ended.
+    pub(crate) async fn poll(&mut self) -> Result<Option<Vec<EndpointFigures>>, RunError> {
+        let until = tokio::time::Instant::now() + POLL;
+        while let Ok(Some(event)) = tokio::time::timeout_at(until, self.shards.next()).await {
+            self.shards.handle(event).await?;
+        }
+        let count = self.endpoints.in_force().len();
+        let are_sending = |shards: &Vec<ShardFigures>| {
+            count > 0 && shards.iter().all(|shard| shard.endpoints.len() == count)
+        };
+        let figures = collect(self.shards.ask(ToShard::Figures).await).await;
+        Ok(figures.filter(are_sending).map(of_endpoints))
+    }
+
+    /// Saves the cursors and ends the shards. Returns the endpoints' final counters and backlogs.
+    ///
+    /// # Errors
+    /// A shard did not stop cleanly.
+    pub(crate) async fn stop(self) -> Result<Vec<EndpointFigures>, RunError> {
+        stop_with_figures(self.shards, 0, false).await
+    }
+}
+
+/// Like [`Shards::stop`], and returns each endpoint's final counters and backlog.
+pub(in crate::control) async fn stop_with_figures(
+    shards: Shards,
+    flush_ms: u64,
+    stops_early: bool,
+) -> Result<Vec<EndpointFigures>, RunError> {
+    let asked = shards.ask_by_order(Order::LastFigures);
+    shards.stop(flush_ms, stops_early).await?;
+    Ok(collect(asked).await.map(of_endpoints).unwrap_or_default())
+}
+
+fn of_endpoints(shards: Vec<ShardFigures>) -> Vec<EndpointFigures> {
+    shards.into_iter().flat_map(|one| one.endpoints).collect()
+}
+
+/// The identities of the endpoints that have unsent or held-back samples.
+pub(crate) fn lacking(figures: &[EndpointFigures]) -> BTreeSet<&str> {
+    let lacking = figures
+        .iter()
+        .filter(|one| !one.is_drained || one.lag_ms > 0);
+    lacking.map(|one| one.identity.as_str()).collect()
+}

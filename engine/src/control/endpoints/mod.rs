@@ -1,0 +1,231 @@
+//! Makes a `Poster`, which sends the HTTP requests, for each remote-write endpoint, and gives each
+//! shard its part of it.
+
+mod forms;
+pub(super) mod log_sender;
+
+use forms::Forms;
+use ringscrape_config::Endpoint;
+use ringscrape_remote_write::post::{PostError, Poster, ShardRequest};
+use ringscrape_shard::mailbox::{EndpointChannel, EndpointLink};
+use ringscrape_shard::orders::Order;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tracing::{error, warn};
+
+/// The capacity of the channel from a shard to the task that sends its requests to one endpoint.
+const REQUESTS_WAITING_MAX: usize = 16;
+
+/// How long an endpoint keeps sending its backlog and staleness markers after the last stored
+/// configuration has stopped using it.
+const LINGER_MS: i64 = 10 * 60_000;
+
+type Prepare = Box<dyn Fn(&Endpoint, &mut Poster) + Send>;
+
+/// The endpoints that have a running task that sends their requests.
+#[derive(Default)]
+pub(super) struct Endpoints {
+    in_force: Vec<Arc<Endpoint>>,
+    /// The endpoints of stored configurations, by identity. One that no configuration uses any more
+    /// also has the time at which it is dropped.
+    stored: HashMap<String, (Arc<Endpoint>, Option<i64>)>,
+    /// Whether the endpoints and their channels have been sent to the shards at least once.
+    has_sent_links: bool,
+    forms: Forms,
+    prepare: Option<Prepare>,
+}
+
+impl Endpoints {
+    /// Creates an empty set. The protocol that each endpoint accepts is saved in `storage_path`.
+    pub(super) fn new(storage_path: &Path) -> Self {
+        Self {
+            forms: Forms::open(storage_path),
+            ..Self::default()
+        }
+    }
+
+    /// The endpoints that have a running task that sends their requests.
+    pub(super) fn in_force(&self) -> &[Arc<Endpoint>] {
+        &self.in_force
+    }
+
+    /// Calls `prepare` with each new `Poster` (the task that sends an endpoint's requests) before
+    /// it starts.
+    pub(super) fn prepare_with(
+        &mut self,
+        prepare: impl Fn(&Endpoint, &mut Poster) + Send + 'static,
+    ) {
+        self.prepare = Some(Box::new(prepare));
+    }
+
+    /// Starts a sending task on each of the `shards` for each new or changed endpoint; a replaced
+    /// task finishes its requests. Returns each shard's endpoints and channels, or `None` if
+    /// nothing has changed. An unusable endpoint in `stored` is logged and skipped.
+    ///
+    /// # Errors
+    /// An endpoint in `file` is unusable. Nothing has changed.
+    pub(super) fn apply(
+        &mut self,
+        file: &[Arc<Endpoint>],
+        stored: &[Arc<Endpoint>],
+        shards: &[mpsc::UnboundedSender<Order>],
+        now_ms: i64,
+    ) -> Result<Option<Vec<Vec<EndpointLink>>>, PostError> {
+        let before = self.in_force.clone();
+        let known: HashMap<&str, &Arc<Endpoint>> = before
+            .iter()
+            .map(|endpoint| (endpoint.identity.as_str(), endpoint))
+            .collect();
+        let poster = |endpoint: &Arc<Endpoint>| match known.get(endpoint.identity.as_str()) {
+            Some(have) if *have == endpoint => Ok(None),
+            _ => Poster::new(endpoint, env!("CARGO_PKG_VERSION")).map(Some),
+        };
+        let mut wanted = Vec::with_capacity(file.len() + stored.len());
+        for endpoint in file {
+            wanted.push((endpoint.clone(), poster(endpoint)?));
+        }
+        let of_file: HashSet<&str> = file.iter().map(|one| one.identity.as_str()).collect();
+        self.keep(stored, &of_file, now_ms);
+        let mut kept: Vec<&Arc<Endpoint>> = self.stored.values().map(|(one, _)| one).collect();
+        kept.sort_unstable_by(|a, b| a.identity.cmp(&b.identity));
+        for endpoint in kept {
+            match poster(endpoint) {
+                Ok(poster) => wanted.push((endpoint.clone(), poster)),
+                Err(error) => error!(%error, "skipping an unusable stored endpoint"),
+            }
+        }
+        let is_same = wanted.iter().all(|(_, poster)| poster.is_none());
+        if is_same && wanted.len() == before.len() && self.has_sent_links {
+            return Ok(None);
+        }
+        self.has_sent_links = true;
+        self.in_force.clear();
+        let mut links: Vec<Vec<EndpointLink>> = shards.iter().map(|_| Vec::new()).collect();
+        for (endpoint, poster) in wanted {
+            let channels = poster.map(|mut poster| {
+                self.forms.subscribe(&endpoint, &mut poster);
+                if let Some(prepare) = &self.prepare {
+                    prepare(&endpoint, &mut poster);
+                }
+                start(poster, shards)
+            });
+            let mut channels = channels.map(Vec::into_iter);
+            for shard in &mut links {
+                let channel = channels.as_mut().and_then(Iterator::next);
+                shard.push(EndpointLink {
+                    form: self.forms.of(&endpoint),
+                    endpoint: endpoint.clone(),
+                    channel,
+                });
+            }
+            self.in_force.push(endpoint);
+        }
+        Ok(Some(links))
+    }
+
+    /// Records `wanted` as the endpoints that stored configurations use. Other recorded endpoints
+    /// are dropped after `LINGER_MS`, or at once if the configuration file has them too
+    /// (`of_file`).
+    fn keep(&mut self, wanted: &[Arc<Endpoint>], of_file: &HashSet<&str>, now_ms: i64) {
+        for (_, until_ms) in self.stored.values_mut() {
+            until_ms.get_or_insert(now_ms + LINGER_MS);
+        }
+        for endpoint in wanted {
+            let entry = (endpoint.clone(), None);
+            self.stored.insert(endpoint.identity.clone(), entry);
+            // The shards hand an endpoint's backlog to its successor only once it has stopped.
+            for former in &endpoint.former_identities {
+                self.stored.remove(former);
+            }
+        }
+        self.stored.retain(|identity, (_, until_ms)| {
+            !of_file.contains(identity.as_str()) && until_ms.is_none_or(|until| until > now_ms)
+        });
+    }
+}
+
+/// Warns a cluster's node that is configured like one of a pair of Prometheus servers.
+pub(super) fn warn_of_replica_label(endpoint: &Endpoint) {
+    if endpoint
+        .external_labels
+        .iter()
+        .any(|(name, _)| name == "__replica__")
+    {
+        warn!(
+            endpoint = endpoint.identity,
+            "`external_labels` has `__replica__`, but the nodes of a cluster are not replicas: if \
+             its value differs between them, an HA tracker discards the targets of all nodes but \
+             one; remove it, or use `clustering.replication_factor` with `replica_label`"
+        );
+    }
+}
+
+/// Has each shard start a task that sends its requests to an endpoint. The task ends when the shard
+/// has dropped the returned channel to it.
+fn start(poster: Poster, shards: &[mpsc::UnboundedSender<Order>]) -> Vec<EndpointChannel> {
+    let (replies, answers): (_, Vec<_>) = shards.iter().map(|_| mpsc::unbounded_channel()).unzip();
+    let poster = poster.share(replies);
+    let start = |(shard, answers): (&mpsc::UnboundedSender<Order>, _)| {
+        let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
+        // Ignore the error: a shard that has ended reports that itself.
+        let _ = shard.send(Order::Post(poster.for_shard(received)));
+        EndpointChannel { requests, answers }
+    };
+    shards.iter().zip(answers).map(start).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_config::Config;
+
+    fn endpoints(urls: &[&str]) -> Vec<Arc<Endpoint>> {
+        let list: Vec<String> = urls
+            .iter()
+            .map(|url| format!("{{url: 'http://{url}/'}}"))
+            .collect();
+        let text = format!("remote_write: [{}]", list.join(", "));
+        let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
+        config.remote_write
+    }
+
+    fn names(links: &[Vec<EndpointLink>]) -> Vec<(String, bool)> {
+        let name = |link: &EndpointLink| (link.endpoint.url.clone(), link.channel.is_some());
+        links[0].iter().map(name).collect()
+    }
+
+    #[tokio::test]
+    async fn unchanged_endpoints_keep_their_channels_and_stored_ones_linger() {
+        let mut all = Endpoints::default();
+        let (file, stored) = (endpoints(&["f"]), endpoints(&["a", "b"]));
+        let shards = [mpsc::unbounded_channel().0];
+        let mut apply =
+            |stored: &[Arc<Endpoint>], now_ms| all.apply(&file, stored, &shards, now_ms).unwrap();
+        let url = |name: &str, is_new| (format!("http://{name}/"), is_new);
+        let first = apply(&stored, 0).unwrap();
+        assert_eq!(
+            names(&first),
+            [url("f", true), url("a", true), url("b", true)]
+        );
+        assert!(apply(&stored, 1).is_none(), "nothing has changed");
+        let more = endpoints(&["b", "c"]);
+        let second = apply(&more, 2).unwrap();
+        assert_eq!(
+            names(&second),
+            [
+                url("f", false),
+                url("a", false),
+                url("b", false),
+                url("c", true)
+            ]
+        );
+        assert!(apply(&more, 1 + LINGER_MS).is_none());
+        let last = apply(&more, 2 + LINGER_MS).unwrap();
+        assert_eq!(
+            names(&last),
+            [url("f", false), url("b", false), url("c", false)]
+        );
+    }
+}

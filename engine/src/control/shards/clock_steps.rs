@@ -1,0 +1,58 @@
+//! Logs and counts steps back of the wall clock.
+
+use super::Shards;
+use ringscrape_cluster::now::{Now, SetBack};
+use ringscrape_runtime::clock;
+use ringscrape_shard::orders::Order;
+use tokio::sync::mpsc;
+use tracing::warn;
+
+pub(in crate::control) struct ClockSteps {
+    steps: mpsc::UnboundedReceiver<SetBack>,
+    /// The number of steps so far.
+    pub(in crate::control) count: u64,
+}
+
+impl ClockSteps {
+    /// Asks the first shard for the steps. It checks the clock at least once a second anyway.
+    pub(in crate::control) fn new(shards: &Shards) -> Self {
+        let (reports, steps) = mpsc::unbounded_channel();
+        let now = Now {
+            unix_ms: clock::now_ms(),
+            monotonic_ms: clock::monotonic_ms(),
+        };
+        if let Some(shard) = shards.threads.first() {
+            // Ignore the error: a shard that has ended reports that itself.
+            let _ = shard.orders().send(Order::WatchClock(reports, now));
+        }
+        Self { steps, count: 0 }
+    }
+
+    /// Waits for a step so large that scraping does not wait for the clock. Cancel safe.
+    pub(in crate::control) async fn next_large(&mut self) {
+        while let Some(step) = self.steps.recv().await {
+            self.count += 1;
+            log(step);
+            if step.is_large {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+fn log(step: SetBack) {
+    let step_s = step.step_ms.saturating_add(500) / 1_000;
+    match step.is_large {
+        true => warn!(
+            step_s,
+            "the system clock was set back: scraping goes on with the new time; a receiver that \
+             has later samples may refuse the new ones as out of order"
+        ),
+        false => warn!(
+            step_s,
+            "the system clock was set back: scraping waits until it has caught up, so that samples \
+             stay in order"
+        ),
+    }
+}

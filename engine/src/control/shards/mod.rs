@@ -1,0 +1,507 @@
+//! The control loop's handle to the shard threads: sends them assignments and queries, and handles
+//! their reports.
+
+mod batching;
+mod clock_steps;
+mod old_logs;
+pub(super) mod outage;
+
+use super::jobs::Change;
+use crate::options::{RunError, files_for_shards};
+pub(super) use batching::merged;
+pub(super) use clock_steps::ClockSteps;
+use old_logs::OldLogProgress;
+use ringscrape_api::Inspector;
+use ringscrape_assignment::shard_of;
+use ringscrape_cluster::member::JobId;
+use ringscrape_runtime::clock;
+use ringscrape_shard::access::AccessReader;
+use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::executor::Io;
+use ringscrape_shard::mailbox::{
+    EndpointLink, FromShard, MAILBOX_MESSAGES_MAX, Removal, ShardIndex, TARGETS_PER_MESSAGE_MAX,
+    ToShard,
+};
+use ringscrape_shard::orders::Order;
+use ringscrape_shard::status::TargetStatus;
+use ringscrape_shard::{ShardThread, aggregating};
+use ringscrape_wal::scrape::Scrape;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+use tracing::{error, warn};
+
+/// How long shards may take to finish their logs after the flush deadline: an fsync may be slow.
+const STOP_TIMEOUT_MS: u64 = 30_000;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A large change puts about this many messages into a mailbox at a time. A question to the shard,
+/// such as that of `/metrics`, waits behind them.
+pub(super) const QUEUED_MAX: usize = 16;
+/// How long a change waits for a shard that has more, before it uses the rest of the mailbox.
+const ROOM_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// A part of a change for one shard.
+pub(super) enum Targets {
+    Remove(Vec<Removal>),
+    Add(Vec<CompactAssignment>),
+}
+
+/// The shard threads, and the services that they need from the control thread.
+pub(crate) struct Shards {
+    threads: Vec<ShardThread>,
+    reports: mpsc::Receiver<(ShardIndex, FromShard)>,
+    ready: Vec<bool>,
+    running: usize,
+    access: AccessReader,
+    old_logs: OldLogProgress,
+    inspector: Inspector,
+    /// When a shard was last sent targets.
+    assigned_at: Instant,
+    targets_warned_of: u64,
+}
+
+/// An input for [`Shards::handle`].
+pub(super) type ShardEvent = (ShardIndex, FromShard);
+
+/// A shard's report that concerns the cluster.
+pub(super) enum ForCluster {
+    /// The shard has stalled, and waits for permission to resume scraping.
+    Paused(ShardIndex),
+    /// The last scrapes of targets that move to the named node.
+    HandOver(Arc<str>, Vec<Arc<Scrape>>),
+}
+
+impl Shards {
+    pub(crate) fn new(
+        threads: Vec<ShardThread>,
+        reports: mpsc::Receiver<(ShardIndex, FromShard)>,
+    ) -> Self {
+        Self {
+            ready: vec![false; threads.len()],
+            running: threads.len(),
+            threads,
+            reports,
+            access: AccessReader::default(),
+            old_logs: OldLogProgress::default(),
+            inspector: Inspector::default(),
+            assigned_at: Instant::now(),
+            targets_warned_of: 0,
+        }
+    }
+
+    /// Lets the API and other nodes ask these shards about their targets and series.
+    pub(crate) fn inspected(mut self, shows_bodies: bool) -> Self {
+        let orders = self.threads.iter().map(|one| one.orders().clone());
+        let shards = ringscrape_shard::inspect::Shards::new(orders);
+        self.inspector = Inspector::new(shards, shows_bodies);
+        self
+    }
+
+    pub(super) fn inspector(&self) -> Inspector {
+        self.inspector.clone()
+    }
+
+    pub(super) fn io(&self) -> Io {
+        self.threads
+            .first()
+            .map(ShardThread::io)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn mailboxes(&self) -> Vec<mpsc::Sender<ToShard>> {
+        self.threads.iter().map(|one| one.mailbox.clone()).collect()
+    }
+
+    pub(super) fn orders(&self) -> Vec<mpsc::UnboundedSender<Order>> {
+        let threads = self.threads.iter();
+        threads.map(|one| one.orders().clone()).collect()
+    }
+
+    pub(super) fn for_aggregation(&self) -> Vec<aggregating::Mailbox> {
+        let mailbox = |orders: mpsc::UnboundedSender<Order>| -> aggregating::Mailbox {
+            // Ignore the error: a shard that has ended reports that itself.
+            Arc::new(move |message| drop(orders.send(Order::Aggregation(message))))
+        };
+        self.orders().into_iter().map(mailbox).collect()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.threads.len()
+    }
+
+    pub(super) fn are_ready(&self) -> bool {
+        self.ready.iter().all(|ready| *ready)
+    }
+
+    /// Waits for the next event. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<ShardEvent> {
+        self.reports.recv().await
+    }
+
+    /// Serves a shard's request, or returns it if it concerns the cluster.
+    ///
+    /// # Errors
+    /// A shard has ended, so the process has to stop.
+    pub(super) async fn handle(
+        &mut self,
+        (shard, report): ShardEvent,
+    ) -> Result<Option<ForCluster>, RunError> {
+        match report {
+            FromShard::Ready => self.ready[shard] = true,
+            FromShard::Resolve(_) => {}
+            FromShard::Access(key) => self.access.ask(key, self.threads[shard].mailbox.clone()),
+            FromShard::OldLogsSent {
+                endpoint,
+                generation,
+            } => self.old_log_sent(shard, endpoint, generation).await,
+            FromShard::OldLogScrapes(scrapes) => self.route_old_scrapes(scrapes).await,
+            FromShard::Stalled => return Ok(Some(ForCluster::Paused(shard))),
+            FromShard::HandOver { to, scrapes } => {
+                return Ok(Some(ForCluster::HandOver(to, scrapes)));
+            }
+            FromShard::Stopped(result) => {
+                self.running -= 1;
+                let reason = result
+                    .err()
+                    .unwrap_or_else(|| "it stopped unexpectedly".to_owned());
+                error!(shard, reason, "a shard has ended; stopping the process");
+                return Err(RunError::Shard { shard, reason });
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn send(&self, shard: ShardIndex, message: ToShard) {
+        // Ignore the error: a shard that has ended reports that itself.
+        let _ = self.threads[shard].mailbox.send(message).await;
+    }
+
+    pub(super) async fn broadcast(&self, message: impl Fn() -> ToShard) {
+        for shard in 0..self.len() {
+            self.send(shard, message()).await;
+        }
+    }
+
+    /// Sends each shard an `Order`, a message that exists only in a cluster.
+    pub(super) fn order(&self, order: impl Fn() -> Order) {
+        for shard in &self.threads {
+            // Ignore the error: a shard that has ended reports that itself.
+            let _ = shard.orders().send(order());
+        }
+    }
+
+    /// Sends a question to all shards, like [`Shards::ask`], but through their channel for
+    /// cluster-only messages (`Order`).
+    pub(super) fn ask_by_order<T>(
+        &self,
+        question: impl Fn(oneshot::Sender<T>) -> Order,
+    ) -> Vec<oneshot::Receiver<T>> {
+        let ask = |shard: &ShardThread| {
+            let (answer, answered) = oneshot::channel();
+            let _ = shard.orders().send(question(answer));
+            answered
+        };
+        self.threads.iter().map(ask).collect()
+    }
+
+    /// Writes staleness markers for the series of these last scrapes.
+    pub(super) fn end_series(&self, scrapes: Vec<Arc<Scrape>>) {
+        for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
+            let _ = self.threads[shard].orders().send(Order::EndSeries(scrapes));
+        }
+    }
+
+    /// The messages that give each shard the targets that it has to remove and add. The shards
+    /// take turns, so that they work at the same time.
+    pub(super) fn messages(changes: Vec<Change>) -> Vec<(ShardIndex, Targets)> {
+        let mut messages = Vec::new();
+        for change in merged(changes) {
+            let mut left = Vec::from_iter(
+                change
+                    .into_iter()
+                    .map(|(removed, added)| (removed.into_iter(), added.into_iter())),
+            );
+            while left.iter().any(|(gone, new)| gone.len() + new.len() > 0) {
+                for (shard, (removed, added)) in left.iter_mut().enumerate() {
+                    if removed.len() > 0 {
+                        let part = removed.take(TARGETS_PER_MESSAGE_MAX).collect();
+                        messages.push((shard, Targets::Remove(part)));
+                    } else if added.len() > 0 {
+                        let part = added.take(TARGETS_PER_MESSAGE_MAX).collect();
+                        messages.push((shard, Targets::Add(part)));
+                    }
+                }
+            }
+        }
+        messages
+    }
+
+    pub(super) async fn assign(&mut self, shard: ShardIndex, targets: Targets) {
+        self.assigned_at = Instant::now();
+        match targets {
+            Targets::Remove(removals) => self.send(shard, ToShard::Remove(removals)).await,
+            Targets::Add(assignments) => self.threads[shard].add(assignments).await,
+        }
+    }
+
+    /// Gives each shard its endpoints, if they have changed.
+    pub(super) async fn link(&self, links: Option<Vec<Vec<EndpointLink>>>) {
+        for (shard, links) in links.into_iter().flatten().enumerate() {
+            self.send(shard, ToShard::Endpoints(links)).await;
+        }
+    }
+
+    /// Warns of too many targets the first time, and after each growth by a tenth.
+    pub(super) fn warn_if_out_of_files(&mut self, targets: u64) {
+        let (limit, _) = ringscrape_metrics::nofile_limits();
+        let has_grown = targets > self.targets_warned_of + self.targets_warned_of / 10;
+        if targets > files_for_shards(limit) && has_grown {
+            self.targets_warned_of = targets;
+            warn!(
+                targets,
+                limit,
+                "more targets than open files allow: connections beyond the limit are closed \
+                 after each scrape, and scrapes may fail; raise the limit (ulimit -n, or \
+                 LimitNOFILE= in a systemd unit) above the number of targets"
+            );
+        }
+    }
+
+    /// Completes when no shard has more than [`QUEUED_MAX`] messages to read, or one has held up
+    /// the others for too long. Cancel safe.
+    pub(super) fn have_room(&self) -> impl Future<Output = ()> + use<> {
+        let busy = self.threads.iter().filter(|shard| is_busy(&shard.mailbox));
+        let busy = busy.map(|shard| shard.mailbox.clone()).collect();
+        until_read(busy, self.assigned_at + ROOM_WAIT_MAX)
+    }
+
+    /// If the shard's mailbox is nearly full, a future that completes when it no longer is. Sending
+    /// more would fill it, and then nothing could be answered until the shard goes on.
+    pub(super) fn if_nearly_full(
+        &self,
+        shard: ShardIndex,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        until_not_full(&self.threads[shard].mailbox)
+    }
+
+    /// Asks for the statuses of all targets or those of `job`, with the ones that are still in the
+    /// shards' mailboxes.
+    pub(super) async fn all_statuses(
+        &self,
+        job: Option<JobId>,
+    ) -> impl Future<Output = Option<Vec<Vec<TargetStatus>>>> + Send + use<> {
+        let mailboxes_read = self.ask(|done| ToShard::StatusesOf(Vec::new(), done)).await;
+        let inspector = self.inspector();
+        async move {
+            collect(mailboxes_read).await?;
+            let statuses = timeout(ANSWER_TIMEOUT, inspector.shards().statuses(job)).await;
+            statuses.ok()?.ok()
+        }
+    }
+
+    /// Sends a question to all shards; [`collect`] waits for the answers.
+    pub(super) async fn ask<T>(
+        &self,
+        question: impl Fn(oneshot::Sender<T>) -> ToShard,
+    ) -> Vec<oneshot::Receiver<T>> {
+        ask_each(&self.mailboxes(), question).await
+    }
+
+    /// Asks for the statuses of the targets with these keys.
+    pub(super) async fn ask_statuses(
+        &self,
+        keys: Vec<u64>,
+    ) -> Vec<oneshot::Receiver<Vec<TargetStatus>>> {
+        let mut asked = Vec::new();
+        for (shard, keys) in self.by_shard(keys, |key| *key) {
+            let (answer, answered) = oneshot::channel();
+            self.send(shard, ToShard::StatusesOf(keys, answer)).await;
+            asked.push(answered);
+        }
+        asked
+    }
+
+    /// Groups items by the shard of their target, leaving out shards that get none.
+    fn by_shard<T: Clone>(
+        &self,
+        items: Vec<T>,
+        key: fn(&T) -> u64,
+    ) -> impl Iterator<Item = (ShardIndex, Vec<T>)> {
+        let mut groups = vec![Vec::new(); self.len()];
+        for item in items {
+            groups[shard_of(key(&item), self.len())].push(item);
+        }
+        let groups = groups.into_iter().enumerate();
+        groups.filter(|(_, group)| !group.is_empty())
+    }
+
+    /// Records that a shard has sent its part of the logs written with an earlier shard count. Once
+    /// all have, lets them send newer samples.
+    async fn old_log_sent(&mut self, shard: ShardIndex, endpoint: String, generation: u64) {
+        let log = (endpoint.clone(), generation);
+        if self.old_logs.sent(log, shard, self.threads.len()) {
+            let message = || ToShard::OldLogsSent {
+                endpoint: endpoint.clone(),
+                generation,
+            };
+            self.broadcast(message).await;
+        }
+    }
+
+    /// Passes the last scrapes found in an old log to the shards that now have their targets.
+    async fn route_old_scrapes(&self, scrapes: Vec<Arc<Scrape>>) {
+        for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
+            self.send(shard, ToShard::OldLogScrapes(scrapes)).await;
+        }
+    }
+
+    /// Lets the shards send for at most `flush_ms` more, and waits until they have ended. With
+    /// `stops_early` they do not wait for receivers that are down.
+    pub(super) async fn stop(mut self, flush_ms: u64, stops_early: bool) -> Result<(), RunError> {
+        let deadline_ms = clock::now_ms().saturating_add_unsigned(flush_ms);
+        self.broadcast(|| ToShard::Stop { deadline_ms }).await;
+        if stops_early {
+            crate::task::spawn(outage::cut_flush_short(self.mailboxes()));
+        }
+        let limit = Duration::from_millis(flush_ms.saturating_add(STOP_TIMEOUT_MS));
+        let Ok(result) = timeout(limit, self.wait_stopped()).await else {
+            return Err(RunError::Stop {
+                running: self.running,
+            });
+        };
+        for shard in self.threads {
+            shard.join();
+        }
+        result
+    }
+
+    async fn wait_stopped(&mut self) -> Result<(), RunError> {
+        let mut result = Ok(());
+        while self.running > 0
+            && let Some((shard, report)) = self.reports.recv().await
+        {
+            match report {
+                FromShard::Stopped(stopped) => {
+                    self.running -= 1;
+                    if let Err(reason) = stopped {
+                        error!(shard, reason, "a shard did not stop cleanly");
+                        result = Err(RunError::Shard { shard, reason });
+                    }
+                }
+                // Keep handling `OldLogsSent` during shutdown. Otherwise a shard would never learn
+                // that the others have sent their old logs, and would wait until its deadline.
+                FromShard::OldLogsSent {
+                    endpoint,
+                    generation,
+                } => self.old_log_sent(shard, endpoint, generation).await,
+                _ => {}
+            }
+        }
+        result
+    }
+}
+
+fn is_busy(mailbox: &mpsc::Sender<ToShard>) -> bool {
+    MAILBOX_MESSAGES_MAX - mailbox.capacity() > QUEUED_MAX && !mailbox.is_closed()
+}
+
+fn until_not_full(mailbox: &mpsc::Sender<ToShard>) -> Option<impl Future<Output = ()> + use<>> {
+    let is_full = |mailbox: &mpsc::Sender<ToShard>| {
+        mailbox.capacity() < MAILBOX_MESSAGES_MAX / 4 && !mailbox.is_closed()
+    };
+    let mailbox = is_full(mailbox).then(|| mailbox.clone())?;
+    Some(async move {
+        while is_full(&mailbox) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+}
+
+/// Waits until no mailbox is busy. It reserves no places, because questions would wait behind that.
+async fn until_read(mailboxes: Vec<mpsc::Sender<ToShard>>, deadline: Instant) {
+    // Let the tasks that complete answers run.
+    tokio::task::yield_now().await;
+    while mailboxes.iter().any(is_busy) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Waits for the answers of all shards. Returns `None` if any is missing, because a partial sum
+/// would look like a counter reset.
+pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T>> {
+    let mut answers = Vec::with_capacity(asked.len());
+    for answered in asked {
+        answers.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
+    }
+    Some(answers)
+}
+
+/// Sends a question to all shards, like [`Shards::ask`], for tasks that have only the shards'
+/// mailboxes.
+pub(super) async fn ask_each<T>(
+    mailboxes: &[mpsc::Sender<ToShard>],
+    question: impl Fn(oneshot::Sender<T>) -> ToShard,
+) -> Vec<oneshot::Receiver<T>> {
+    let mut asked = Vec::with_capacity(mailboxes.len());
+    for mailbox in mailboxes {
+        let (answer, answered) = oneshot::channel();
+        // Ignore the error: a shard that has ended reports that itself.
+        let _ = mailbox.send(question(answer)).await;
+        asked.push(answered);
+    }
+    asked
+}
+
+/// Collects the shards' answers in a task, merges them with `combine` on a blocking thread and
+/// sends the result to `reply`. If a shard does not answer, `reply` is dropped.
+pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
+    asked: Vec<oneshot::Receiver<T>>,
+    reply: oneshot::Sender<R>,
+    combine: impl FnOnce(Vec<T>) -> R + Send + 'static,
+) {
+    crate::task::spawn(async move {
+        if let Some(answers) = collect(asked).await {
+            crate::task::blocking(move || drop(reply.send(combine(answers))));
+        }
+    });
+}
+
+pub(super) fn flatten<T>(by_shard: Vec<Vec<T>>) -> Vec<T> {
+    by_shard.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_for_a_busy_shard_leaves_room_for_questions_and_has_an_end() {
+        let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        for _ in 0..=QUEUED_MAX {
+            mailbox.try_send(ToShard::Resume).unwrap();
+        }
+        until_read(vec![mailbox.clone()], Instant::now()).await;
+        let far = Instant::now() + Duration::from_secs(86_400);
+        let mut waiting = std::pin::pin!(until_read(vec![mailbox.clone()], far));
+        for _ in 0..3 {
+            let waited = timeout(Duration::from_millis(1), &mut waiting).await;
+            assert!(waited.is_err());
+            mailbox.try_send(ToShard::Resume).unwrap();
+        }
+        while messages.try_recv().is_ok() {}
+        waiting.await;
+    }
+
+    #[tokio::test]
+    async fn a_change_leaves_room_in_the_mailbox_of_a_stalled_shard() {
+        let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        while until_not_full(&mailbox).is_none() {
+            mailbox.try_send(ToShard::Resume).unwrap();
+        }
+        assert!(mailbox.capacity() > QUEUED_MAX);
+        let drained = until_not_full(&mailbox).unwrap();
+        messages.try_recv().unwrap();
+        drained.await;
+    }
+}

@@ -1,0 +1,110 @@
+//! Finds out from the shards which receivers are down, and cuts the final flush short if all unsent
+//! samples are for those receivers.
+
+use ringscrape_metrics::ShardFigures;
+use ringscrape_metrics::endpoints::by_identity;
+use ringscrape_remote_write::LastAnswer;
+use ringscrape_runtime::clock;
+use ringscrape_shard::mailbox::ToShard;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+/// A receiver that has failed for this long counts as down.
+const DOWN_AFTER_MS: i64 = 2_000;
+const POLL: Duration = Duration::from_millis(200);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Waits until all unsent samples are for receivers that are down, then stops the shards at once.
+pub(super) async fn cut_flush_short(shards: Vec<mpsc::Sender<ToShard>>) {
+    while !is_waiting_futile(&shards).await {
+        sleep(POLL).await;
+    }
+    info!("not waiting for receivers that are down: their samples are sent later");
+    for shard in shards {
+        let _ = shard.send(ToShard::Stop { deadline_ms: 0 }).await;
+    }
+}
+
+pub(in crate::control) async fn is_waiting_futile(shards: &[mpsc::Sender<ToShard>]) -> bool {
+    let mut figures = Vec::new();
+    for shard in shards {
+        let (answer, answered) = oneshot::channel();
+        let _ = shard.send(ToShard::Figures(answer)).await;
+        match timeout(ANSWER_TIMEOUT, answered).await {
+            // A shard that has ended does not answer, and has nothing to send.
+            Ok(answered) => figures.extend(answered),
+            Err(_) => return false,
+        }
+    }
+    only_down_receivers_lack(&figures, clock::now_ms())
+}
+
+/// The endpoints whose requests are being retried. `None` if a shard does not answer.
+pub(in crate::control) async fn endpoints_down(
+    shards: &[mpsc::Sender<ToShard>],
+) -> Option<Vec<String>> {
+    let mut figures = Vec::new();
+    for shard in shards {
+        let (answer, answered) = oneshot::channel();
+        shard.send(ToShard::Figures(answer)).await.ok()?;
+        figures.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
+    }
+    let mut endpoints = by_identity(&figures);
+    endpoints.retain(|_, parts| {
+        let is_retrying = parts.sum(&|part| part.stats.batches_pending.into()) > 0;
+        is_retrying && parts.latest(|part| &part.answer).is_some_and(is_outage)
+    });
+    Some(endpoints.into_keys().map(str::to_owned).collect())
+}
+
+fn is_outage(answer: &LastAnswer) -> bool {
+    matches!(answer.status, 0 | 401..=405 | 500..)
+}
+
+fn only_down_receivers_lack(shards: &[ShardFigures], now_ms: i64) -> bool {
+    let mut lacking = by_identity(shards);
+    lacking.retain(|_, parts| parts.0.iter().any(|part| !part.is_drained));
+    let mut answers = lacking
+        .values()
+        .map(|parts| parts.latest(|part| &part.answer));
+    !lacking.is_empty()
+        && answers.all(|answer| {
+            answer.is_some_and(|one| is_outage(one) && now_ms - one.since_ms >= DOWN_AFTER_MS)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_metrics::EndpointFigures;
+
+    #[test]
+    fn a_receiver_that_works_or_has_only_just_failed_is_waited_for() {
+        let endpoint = |status: u16, since_ms, is_drained| EndpointFigures {
+            identity: status.to_string(),
+            is_drained,
+            answer: Some(LastAnswer {
+                status,
+                text: "".into(),
+                since_ms,
+                at_ms: since_ms,
+            }),
+            ..EndpointFigures::default()
+        };
+        for (other, is_futile) in [
+            (endpoint(204, 0, true), true),
+            (endpoint(503, 0, false), true),
+            (endpoint(204, 0, false), false),
+            (endpoint(429, 0, false), false),
+            (endpoint(503, 4_000, false), false),
+        ] {
+            let shard = ShardFigures {
+                endpoints: vec![endpoint(0, 0, false), other],
+                ..ShardFigures::default()
+            };
+            assert_eq!(only_down_receivers_lack(&[shard], 5_000), is_futile);
+        }
+    }
+}

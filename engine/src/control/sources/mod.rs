@@ -1,0 +1,238 @@
+//! Holds what this node is configured with: the file and the stored configurations.
+
+mod service;
+
+use crate::options::Options;
+use crate::server::Sites;
+use ringscrape_config::{Config, ScrapeConfig, remote_write};
+use ringscrape_runtime::clock;
+use ringscrape_service::apply::Catalog;
+pub(crate) use service::Service;
+use service::{ReloadedService, StoreUpdate, Texts};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tracing::{error, info};
+
+/// Timeout for reading the files of the web configuration.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Answer = oneshot::Sender<Result<(), String>>;
+
+/// A request to reload.
+struct ReloadRequest {
+    texts: Option<Texts>,
+    /// Receives the result; `None` for a signal, where the result is only logged.
+    answer: Option<Answer>,
+}
+
+/// The result of reading the files.
+pub(super) struct Loaded {
+    config: Result<(Config, Option<ReloadedService>), String>,
+    reply: Reply,
+}
+
+/// The requests that wait until a reload is applied.
+pub(super) struct Reply {
+    /// The result of reloading the web configuration.
+    web: Result<(), String>,
+    answers: Vec<Answer>,
+}
+
+impl Loaded {
+    /// The jobs of the reloaded file; empty if it is invalid.
+    pub(super) fn jobs(&self) -> &[Arc<ScrapeConfig>] {
+        match &self.config {
+            Ok((config, _)) => &config.scrape_configs,
+            Err(_) => &[],
+        }
+    }
+}
+
+/// The configurations in force, and the tasks that read new ones.
+pub(super) struct Sources {
+    config: Config,
+    /// The channel for reload requests. It is unbounded because the reading task may be waiting for
+    /// the control loop, which would deadlock if it waited for room here.
+    requests: mpsc::UnboundedSender<ReloadRequest>,
+    loaded: mpsc::Receiver<Loaded>,
+    /// The stored configurations; `None` if all jobs are in the file.
+    service: Option<Service>,
+    loaded_ms: i64,
+    reload_error: Option<String>,
+}
+
+/// Configurations that have been read, but not applied.
+pub(super) enum SourceEvent {
+    Stored(StoreUpdate),
+    Loaded(Box<Loaded>),
+}
+
+/// The settings that a reload has replaced.
+pub(super) struct Former(Config, Option<ReloadedService>);
+
+impl Sources {
+    pub(super) fn new(
+        config: Config,
+        service: Option<Service>,
+        options: Arc<Options>,
+        sites: Arc<Sites>,
+    ) -> Self {
+        let (requests, asked) = mpsc::unbounded_channel();
+        let (results, loaded) = mpsc::channel(1);
+        crate::task::spawn(read_all(options, sites, asked, results));
+        Self {
+            config,
+            requests,
+            loaded,
+            service,
+            loaded_ms: clock::now_ms(),
+            reload_error: None,
+        }
+    }
+
+    /// Takes the configurations that the store knows at startup.
+    pub(super) async fn start(&mut self) {
+        if let Some(known) = Service::first(&mut self.service).await {
+            self.take_stored(&known);
+        }
+    }
+
+    /// Waits for the next event. Cancel safe.
+    pub(super) async fn next(&mut self) -> SourceEvent {
+        tokio::select! {
+            stored = Service::next(&mut self.service) => SourceEvent::Stored(stored),
+            Some(loaded) = self.loaded.recv() => SourceEvent::Loaded(Box::new(loaded)),
+        }
+    }
+
+    /// Applies the store's content. Returns the names of the changed configurations.
+    pub(super) fn take_stored(&mut self, stored: &StoreUpdate) -> Vec<Arc<str>> {
+        (self.service.as_mut()).map_or_else(Vec::new, |service| service.take(stored))
+    }
+
+    pub(super) fn request_reload(&self, answer: Option<Answer>) {
+        let texts = self.service().map(Service::texts);
+        // Ignore the error: the reading task is gone only while the process stops, and the
+        // requester then sees its reply channel close.
+        let _ = self.requests.send(ReloadRequest { texts, answer });
+    }
+
+    /// Puts the reloaded file in force, unless it is invalid or needs a restart.
+    pub(super) fn begin_reload(&mut self, loaded: Loaded) -> (Result<Former, String>, Reply) {
+        let former = loaded.config.and_then(|(mut config, fresh)| {
+            remote_write::succeed(&self.config.remote_write, &mut config.remote_write);
+            let service = ReloadedService::apply(fresh, self.service.as_mut())?;
+            Ok(Former(std::mem::replace(&mut self.config, config), service))
+        });
+        (former, loaded.reply)
+    }
+
+    pub(super) fn undo_reload(&mut self, Former(config, service): Former) {
+        self.config = config;
+        // Restoring the previous settings cannot fail, since they were just in use.
+        let _ = ReloadedService::apply(service, self.service.as_mut());
+    }
+
+    /// Records the result of a reload, and tells those who asked for it.
+    pub(super) fn end_reload(&mut self, reply: Reply, file: &Path, applied: Result<(), String>) {
+        self.reload_error = applied.clone().err();
+        if applied.is_ok() {
+            self.loaded_ms = clock::now_ms();
+        }
+        match &applied {
+            Ok(()) => info!(file = %file.display(), "configuration reloaded"),
+            Err(reason) => error!(
+                reason,
+                "cannot use the configuration; the old one stays in force"
+            ),
+        }
+        let result = match (applied, reply.web) {
+            (Err(config), Err(web)) => Err(format!("{config}; {web}")),
+            (config, web) => config.and(web),
+        };
+        for answer in reply.answers {
+            let _ = answer.send(result.clone());
+        }
+    }
+
+    /// When the file was last applied, and why the last reload failed, if it did.
+    pub(super) fn last_reload(&self) -> (i64, Option<&String>) {
+        (self.loaded_ms, self.reload_error.as_ref())
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(super) fn service(&self) -> Option<&Service> {
+        self.service.as_ref()
+    }
+
+    pub(super) fn catalog(&self) -> Option<&Catalog> {
+        self.service().map(|service| &service.catalog)
+    }
+
+    /// Whether the store, if there is one, has answered since startup.
+    pub(super) fn knows_stored(&self) -> bool {
+        self.service().is_none_or(Service::has_answered)
+    }
+
+    /// The most targets that a stored configuration may have; 0 means no limit.
+    pub(super) fn targets_max(&self) -> u64 {
+        (self.service()).map_or(0, |service| service.settings.limits.targets_max)
+    }
+}
+
+/// Serves reload requests. Requests that are queued together share one read of the files.
+async fn read_all(
+    options: Arc<Options>,
+    sites: Arc<Sites>,
+    mut asked: mpsc::UnboundedReceiver<ReloadRequest>,
+    loaded: mpsc::Sender<Loaded>,
+) {
+    while let Some(mut last) = asked.recv().await {
+        let mut answers = Vec::from_iter(last.answer.take());
+        while let Ok(mut next) = asked.try_recv() {
+            answers.extend(next.answer.take());
+            last = next;
+        }
+        let web = read_web(&sites).await;
+        let options = options.clone();
+        let reading = crate::task::blocking(move || read(&options, last.texts));
+        let config = reading.await.unwrap_or_else(|error| Err(error.to_string()));
+        let read = Loaded {
+            config,
+            reply: Reply { web, answers },
+        };
+        if loaded.send(read).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reloads the web configuration, with a timeout because the periodic poll may hold the lock while
+/// it waits for a stuck disk.
+async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
+    let sites = sites.clone();
+    let reading = crate::task::blocking(move || sites.reload());
+    let Ok(read) = tokio::time::timeout(DISK_TIMEOUT, reading).await else {
+        let reason = format!("the web configuration was not read within {DISK_TIMEOUT:?}");
+        error!(
+            reason,
+            "the web configuration will apply once it can be read"
+        );
+        return Err(reason);
+    };
+    read.unwrap_or_else(|error| Err(error.to_string()))
+}
+
+fn read(
+    options: &Options,
+    texts: Option<Texts>,
+) -> Result<(Config, Option<ReloadedService>), String> {
+    let config = options.load_config().map_err(|error| error.to_string())?;
+    let fresh = ReloadedService::read(&config, texts)?;
+    Ok((config, fresh))
+}

@@ -1,0 +1,80 @@
+//! Serves the API on the network thread, and passes its queries to the control loop.
+
+use crate::options::Options;
+use crate::server::{self, FiguresNow, Sites};
+use crate::task;
+use ringscrape_api::{ApiOptions, Inspector, MoreQuery, Query, configs};
+use ringscrape_runtime::background::Background;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+
+/// Capacity of the channel for API queries.
+const QUERIES_MAX: usize = 64;
+
+/// The API's side of the control loop.
+pub(super) struct Web {
+    network: Background,
+    queries: mpsc::Sender<Query>,
+    more_queries: mpsc::Sender<MoreQuery>,
+    sites: Arc<Sites>,
+    config_changes: Arc<configs::Shared>,
+}
+
+/// The queries that wait for an answer.
+pub(super) type Asked = (mpsc::Receiver<Query>, mpsc::Receiver<MoreQuery>);
+
+impl Web {
+    pub(super) fn new(network: Background, sites: Arc<Sites>) -> (Self, Asked) {
+        let (queries, asked) = mpsc::channel(QUERIES_MAX);
+        let (more_queries, asked_more) = mpsc::channel(QUERIES_MAX);
+        let web = Self {
+            network,
+            queries,
+            more_queries,
+            sites,
+            config_changes: Arc::default(),
+        };
+        (web, (asked, asked_more))
+    }
+
+    /// Starts serving. Returns the function that ends it.
+    pub(super) fn serve(
+        &self,
+        listeners: Vec<TcpListener>,
+        options: &Options,
+        inspector: Inspector,
+    ) -> impl FnOnce() + use<> {
+        let api = ringscrape_api::router_with(
+            (self.queries.clone(), Some(self.more_queries.clone())),
+            ApiOptions {
+                lifecycle: options.lifecycle,
+                reads_configs: options.reads_configs,
+            },
+            self.config_changes.clone(),
+            self.sites.clone(),
+            inspector.clone(),
+        );
+        let api = options.mount.apply(api);
+        let _on_network = self.network.enter();
+        let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
+        let followed = task::spawn(self.sites.clone().follow());
+        let graphs = task::spawn(inspector.record_history());
+        let tasks = Vec::from_iter(listeners.into_iter().map(serve).chain([followed, graphs]));
+        move || tasks.iter().for_each(|task| task.abort())
+    }
+
+    /// Where other nodes' questions join the API's.
+    pub(super) fn queries(&self) -> &mpsc::Sender<Query> {
+        &self.queries
+    }
+
+    pub(super) fn figures(&self) -> FiguresNow {
+        self.sites.figures_now()
+    }
+
+    /// How many stored configurations were created, updated and deleted through this node.
+    pub(super) fn config_changes(&self) -> [u64; 3] {
+        self.config_changes.counters.read()
+    }
+}
