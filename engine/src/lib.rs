@@ -68,17 +68,9 @@ pub use compat::*;
 
 pub use control::trial::ConfigTrial;
 pub use options::RunError;
-#[doc(hidden)]
-pub use ringscrape_api::cluster::fitness::FitnessView;
 pub use ringscrape_gossip::{ClusterOptions, GOSSIP_PORT, GossipError};
-#[doc(hidden)]
-pub use ringscrape_kubernetes::read_monitors_once;
-#[doc(hidden)]
-pub use ringscrape_shard::budget::set_limit as set_memory_limit;
 pub use ringscrape_shard::executor::Io;
 pub use ringscrape_shard::log::SyncPolicy;
-#[doc(hidden)]
-pub use ringscrape_shard::scrape_once;
 pub use server::{Mount, check_web_config};
 pub use storage::{Storage, StorageError};
 

@@ -3,8 +3,8 @@
 //! Names and defaults are Alloy's where the meaning is the same.
 
 use clap::Args;
+use ringscrape_config::parse_duration_ms;
 use ringscrape_engine::ClusterOptions;
-use ringscrape_engine::config::parse_duration_ms;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 

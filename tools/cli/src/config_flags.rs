@@ -1,8 +1,7 @@
 //! The flags of every command that reads a configuration file.
 
 use clap::Args;
-use ringscrape_config::{environment_variable, text};
-use ringscrape_engine::config::{Config, ConfigError, Features};
+use ringscrape_config::{Config, ConfigError, Features, environment_variable, text};
 use std::path::Path;
 
 #[derive(Debug, Clone, Copy, Args)]

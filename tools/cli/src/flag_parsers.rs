@@ -1,6 +1,6 @@
 //! Parses the durations, sizes and addresses that flags take.
 
-use ringscrape_engine::config::{parse_duration_ms, parse_size_bytes};
+use ringscrape_config::{parse_duration_ms, parse_size_bytes};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {

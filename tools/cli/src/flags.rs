@@ -4,7 +4,7 @@
 //! The Prometheus flags that ringscrape supports are defined as clap aliases in `options.rs`.
 //! Source: `prometheus --help`, version 3.
 
-use ringscrape_engine::config::Features;
+use ringscrape_config::Features;
 use std::collections::VecDeque;
 use std::ffi::OsString;
 

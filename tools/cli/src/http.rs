@@ -5,7 +5,7 @@
 
 use clap::Args;
 use http::Method;
-use ringscrape_engine::client::{Client, Request, check, explain};
+use ringscrape_client::{Client, Request, check, explain};
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source, TlsConfig};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

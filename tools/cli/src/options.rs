@@ -11,7 +11,7 @@ use crate::flag_parsers::{
 use crate::http::AccessArguments;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringscrape_engine::config::Features;
+use ringscrape_config::Features;
 use ringscrape_engine::internal::Options;
 use ringscrape_engine::{Io, Mount, SyncPolicy};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Checks the certificates and credentials that a configuration refers to.
 
-use ringscrape_engine::client::check;
-use ringscrape_engine::config::Config;
+use ringscrape_client::check;
+use ringscrape_config::Config;
 
 /// One line for each problem, with its job or endpoint.
 pub(super) fn problems(config: &Config) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! Parses an exposition into metric families for linting, or reports its first error with the
 //! position.
 
-use ringscrape_engine::parse::{self, Comment, Dialect, Exposed, Next, ParseError};
+use ringscrape_exposition::{Comment, Dialect, Exposed, Next, ParseError};
 use ringscrape_wal::definition::FamilyKind;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -49,14 +49,19 @@ impl Families {
         };
         let (mut at, mut labels) = (0, Vec::new());
         loop {
-            let next = parse::next_piece(dialect, &body[at..], true);
+            let next = ringscrape_exposition::next_piece(dialect, &body[at..], true);
             let in_comments = |reason| format!("{}: {reason}", position(body, at));
             match next.map_err(|error| located(error, at))? {
                 Next::Sample(piece) => {
                     families.comments(piece.prefix).map_err(in_comments)?;
                     let series_at = piece.series.as_ptr().addr() - body.as_ptr().addr();
-                    parse::sorted_labels(dialect, piece.series, FamilyKind::Unknown, &mut labels)
-                        .map_err(|error| located(error, series_at))?;
+                    ringscrape_exposition::sorted_labels(
+                        dialect,
+                        piece.series,
+                        FamilyKind::Unknown,
+                        &mut labels,
+                    )
+                    .map_err(|error| located(error, series_at))?;
                     families
                         .sample(&labels)
                         .map_err(|reason| format!("{}: {reason}", position(body, series_at)))?;
@@ -79,7 +84,7 @@ impl Families {
 
     fn comments(&mut self, text: &[u8]) -> Result<(), String> {
         let is_strict = self.is_strict;
-        for comment in parse::comments(self.dialect, text) {
+        for comment in ringscrape_exposition::comments(self.dialect, text) {
             match comment {
                 Comment::Help(name, help) if !help.is_empty() => {
                     if std::mem::replace(&mut self.family_of(&name).0.has_help, true) && is_strict {
@@ -119,7 +124,9 @@ impl Families {
             Some(FamilyKind::Summary) => "quantile",
             _ => return Ok(()),
         };
-        match value_of(bound).filter(|value| is_strict && parse::parse_float(value).is_none()) {
+        match value_of(bound)
+            .filter(|value| is_strict && ringscrape_exposition::parse_float(value).is_none())
+        {
             Some(value) => Err(format!("label `{bound}` must be a number, not {value:?}")),
             None => Ok(()),
         }

@@ -3,7 +3,7 @@
 use super::families::{Families, Family};
 use super::{EXIT_LINT, report, style};
 use ringscrape_config::text::read_to_end;
-use ringscrape_engine::parse::Dialect;
+use ringscrape_exposition::Dialect;
 use ringscrape_model::shown;
 use std::process::ExitCode;
 

@@ -1,9 +1,8 @@
 //! `check config --print`: prints a configuration and its `scrape_config_files` with secrets
 //! hidden.
 
-use ringscrape_config::text;
-use ringscrape_engine::api::configs::without_secrets;
-use ringscrape_engine::config::{Config, files_matching};
+use ringscrape_api::configs::without_secrets;
+use ringscrape_config::{Config, files_matching, text};
 use std::path::Path;
 
 /// Writes one YAML document per file to standard output.

@@ -2,13 +2,13 @@
 //! JSON format.
 
 use crate::config_flags::ConfigFlags;
-use ringscrape_engine::config::sd::MONITORS;
-use ringscrape_engine::config::{Config, ScrapeConfig};
-use ringscrape_engine::discovery::{SourceStatus, State, find_all_once};
-use ringscrape_engine::labels::{Labels, LabelsBuilder};
-use ringscrape_engine::read_monitors_once;
-use ringscrape_engine::relabel::{Rules, Verdict};
-use ringscrape_engine::target::JobTargets;
+use ringscrape_config::sd::MONITORS;
+use ringscrape_config::{Config, ScrapeConfig};
+use ringscrape_discovery::{SourceStatus, State, find_all_once};
+use ringscrape_kubernetes::read_monitors_once;
+use ringscrape_model::labels::{Labels, LabelsBuilder};
+use ringscrape_model::relabel::{Rules, Verdict};
+use ringscrape_target::JobTargets;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,8 +1,8 @@
 //! Formats the cluster API's responses for a terminal.
 
 use crate::text::{Text, ago, or_dash};
-use ringscrape_engine::FitnessView;
-use ringscrape_engine::api::cluster::{
+use ringscrape_api::cluster::fitness::FitnessView;
+use ringscrape_api::cluster::{
     ClusterView, MemberState, MemberView, OwnerView, OwnersView, TargetsView, WhatIfView,
 };
 

@@ -2,7 +2,7 @@
 
 use crate::http::{AccessArguments, Failure, Http, describe_status};
 use http::Method;
-use ringscrape_engine::api::configs::{BatchRequest, BatchView, ConfigView, ListView};
+use ringscrape_api::configs::{BatchRequest, BatchView, ConfigView, ListView};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;

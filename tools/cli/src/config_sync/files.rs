@@ -1,6 +1,6 @@
 //! Reads the configurations in a directory, reporting all problems at once.
 
-use ringscrape_engine::api::configs::check_syntax;
+use ringscrape_api::configs::check_syntax;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 use client::Client;
 use plan::{Allowed, Plan};
 use report::Report;
-use ringscrape_engine::api::configs::BatchView;
+use ringscrape_api::configs::BatchView;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,7 +1,7 @@
 //! Plans a sync: computes the changes that make the store match the files, and checks the
 //! safeguards.
 
-use ringscrape_engine::api::configs::{
+use ringscrape_api::configs::{
     Action, BatchRequest, BatchView, ChangeRequest, ConfigView, OutcomeView,
 };
 use std::collections::BTreeMap;
@@ -146,7 +146,7 @@ fn list_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringscrape_engine::api::configs::ChangeView;
+    use ringscrape_api::configs::ChangeView;
 
     fn stored(names: &[(&str, &str)]) -> Vec<ConfigView> {
         let view = |((name, owner), revision): (&(&str, &str), u64)| ConfigView {

@@ -1,7 +1,7 @@
 //! Formats the plan and result of a sync as text or JSON.
 
 use super::plan::Plan;
-use ringscrape_engine::api::configs::{BatchView, ChangeView, OutcomeView};
+use ringscrape_api::configs::{BatchView, ChangeView, OutcomeView};
 use serde_json::json;
 use std::fmt::Display;
 

@@ -1,6 +1,6 @@
 //! Helpers for building the YAML tree of a configuration file.
 
-use ringscrape_engine::config::yaml::{At, Entry, Node, Value};
+use ringscrape_config::yaml::{At, Entry, Node, Value};
 
 /// A YAML mapping that keeps the order of its keys.
 #[derive(Clone, Default)]

@@ -1,11 +1,11 @@
 //! Works out the labels with which a series leaves for the receiver that is compared.
 
-use ringscrape_engine::config::{Config, Endpoint};
-use ringscrape_engine::scrape_once::Scraped;
+use ringscrape_config::{Config, Endpoint};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Limit, Rules, Verdict};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::ProtobufMessage;
+use ringscrape_shard::scrape_once::Scraped;
 use std::sync::Arc;
 
 /// The endpoints that lead to one receiver and tenant.

@@ -6,8 +6,8 @@
 use super::findings::Findings;
 use super::outlet::Outlet;
 use super::receiver::{Receiver, is_plain_name, matcher};
-use ringscrape_engine::target::Target;
 use ringscrape_model::labels::Labels;
+use ringscrape_target::Target;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

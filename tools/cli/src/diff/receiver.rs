@@ -2,8 +2,8 @@
 
 use clap::Args;
 use http::Method;
-use ringscrape_engine::client::{Client, Request};
-use ringscrape_engine::config::Endpoint;
+use ringscrape_client::{Client, Request};
+use ringscrape_config::Endpoint;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source, is_secret_header};
 use ringscrape_model::labels::Labels;
 use serde::Deserialize;

@@ -44,7 +44,11 @@ const MAY_USE: &[(&str, &str)] = &[
          api",
     ),
     ("load", "base"),
-    ("ringscrape", "wal model config engine load"),
+    (
+        "ringscrape",
+        "wal model client config target discovery kubernetes exposition remote-write shard api \
+         engine load",
+    ),
     ("micro", "base wal cluster engine"),
     ("tests", "wal cluster"),
     ("simulator", "base cluster assignment"),

@@ -1,7 +1,7 @@
 //! Tests the text that the `cluster` commands print.
 
 use super::*;
-use ringscrape_engine::api::cluster::{
+use ringscrape_api::cluster::{
     DriftVersion, DriftView, Flow, HealthView, MoveView, NextChange, NextOwner, TargetView,
     WhatIfNode, WithoutView,
 };

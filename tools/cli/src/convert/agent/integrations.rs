@@ -8,7 +8,7 @@ use super::{HOST, instance_label};
 use crate::convert::exporters::Exporter;
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, as_text, items, list, text};
-use ringscrape_engine::config::yaml::{Node, Value};
+use ringscrape_config::yaml::{Node, Value};
 
 /// The settings of an integration that become those of its job.
 const JOB_KEYS: [&str; 4] = [

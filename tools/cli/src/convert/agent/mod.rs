@@ -10,10 +10,10 @@ use super::report::Report;
 use super::tree::{Mapping, as_text};
 use super::{EXPAND_ENV, read_file};
 use crate::advice::Format;
+use ringscrape_config::yaml::{Node, Value};
 use ringscrape_config::{
     has_references, is_agent_file, parse_with_references, translate_agent_file,
 };
-use ringscrape_engine::config::yaml::{Node, Value};
 use std::path::Path;
 
 /// Stands for the name of the host on which the converted file runs.

@@ -7,7 +7,7 @@ use super::value::{Component, Value};
 use super::variables::has_placeholder;
 use crate::convert::exporters::Exporter;
 use crate::convert::tree::{Mapping, matching, set_label, text};
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 use std::collections::BTreeSet;
 
 const PREFIX: &str = "prometheus.exporter.";

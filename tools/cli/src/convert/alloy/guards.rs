@@ -2,7 +2,7 @@
 
 use crate::convert::tree::{Mapping, as_text, matching, set_label, text};
 use regex_automata::meta::Regex;
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 
 /// Names the scrape component of a series. It is never sent.
 pub(super) const ROUTE_LABEL: &str = "_scrape_component";
@@ -51,7 +51,7 @@ pub(super) fn guarded(rule: &Node, only: Option<&[&str]>) -> Result<Vec<Node>, S
     }
     // `keep` would also drop the series that `if` does not match.
     let sources = rule.list("source_labels");
-    let is_plain = |entry: &ringscrape_engine::config::yaml::Entry| {
+    let is_plain = |entry: &ringscrape_config::yaml::Entry| {
         matches!(entry.key.as_str(), "action" | "regex" | "source_labels")
     };
     if let [source] = &sources[..]

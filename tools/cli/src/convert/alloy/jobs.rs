@@ -8,7 +8,7 @@ use super::pipeline::{self, Chain};
 use super::settings::Components;
 use super::value::{Component, Value};
 use crate::convert::tree::{Mapping, as_text, list, matching, set_label, text};
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 use std::collections::BTreeSet;
 
 /// Target labels that come from a job's settings: the label, its key, and the default.

@@ -7,8 +7,8 @@ use super::routing::Route;
 use super::settings::Components;
 use super::value::Component;
 use crate::convert::tree::{Mapping, as_text, list, text};
-use ringscrape_engine::api::configs::yaml_text;
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_api::configs::yaml_text;
+use ringscrape_config::yaml::Node;
 use std::collections::BTreeMap;
 
 /// Each component, with the kind of object that it reads.

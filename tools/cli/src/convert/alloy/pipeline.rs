@@ -3,7 +3,7 @@
 use super::built_in;
 use super::settings::Components;
 use super::value::{Component, Value};
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 
 /// The most links that are followed from one component, on all paths together.
 const LINKS_MAX: usize = 1_000_000;

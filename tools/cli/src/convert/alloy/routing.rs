@@ -10,7 +10,7 @@ use super::settings::Components;
 use super::value::Component;
 use super::variables::has_placeholder;
 use crate::convert::tree::{Mapping, as_text, matching, set_label, text, without_expansion};
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 use std::collections::BTreeSet;
 
 /// A `prometheus.remote_write` component, and what relabels on the way to it.

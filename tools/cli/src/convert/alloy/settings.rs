@@ -4,7 +4,7 @@ use super::value::{Component, Value};
 use super::variables::{Variables, has_placeholder};
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, absolute, as_text, items, text};
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Attributes that Prometheus names differently.

@@ -1,7 +1,7 @@
 //! Defines the values of Alloy's expressions, and components whose attributes are evaluated.
 
 use crate::convert::tree::{Mapping, list, text};
-use ringscrape_engine::config::yaml::Node;
+use ringscrape_config::yaml::Node;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {

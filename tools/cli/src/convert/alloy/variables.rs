@@ -5,7 +5,7 @@
 
 use crate::convert::EXPAND_ENV;
 use crate::convert::report::Report;
-use ringscrape_engine::config::yaml::{Node, Value};
+use ringscrape_config::yaml::{Node, Value};
 use std::collections::BTreeSet;
 
 /// The first placeholder, and how many there can be.

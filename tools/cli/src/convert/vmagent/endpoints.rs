@@ -4,7 +4,7 @@ use super::flags::{Flags, duration, is_true, size};
 use super::{files, relabel, routing};
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, absolute, items, list, set_label, text};
-use ringscrape_engine::config::yaml::{self, Node};
+use ringscrape_config::yaml::{self, Node};
 use std::path::Path;
 
 /// Turns the value of a flag into the value of a key; `None` leaves the key out.

@@ -3,7 +3,7 @@
 use super::variables::{self, may_be_secret, names, value_of};
 use crate::convert::read_file;
 use crate::convert::report::Report;
-use ringscrape_engine::config::yaml::{self, Node, Value};
+use ringscrape_config::yaml::{self, Node, Value};
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 //!
 //! A flag is removed when it is converted, so those that remain can be reported.
 
-use ringscrape_engine::config::{format_duration, parse_duration_ms};
+use ringscrape_config::{format_duration, parse_duration_ms};
 
 pub(super) struct Flags(Vec<(String, String)>);
 

@@ -4,9 +4,9 @@ use super::flags::{Flags, duration, is_true, size};
 use super::{files, relabel, variables};
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, as_text, items, list, text, without_expansion};
-use ringscrape_engine::api::configs::yaml_text;
-use ringscrape_engine::config::yaml::Node;
-use ringscrape_engine::config::{files_matching, parse_duration_ms};
+use ringscrape_api::configs::yaml_text;
+use ringscrape_config::yaml::Node;
+use ringscrape_config::{files_matching, parse_duration_ms};
 use std::path::Path;
 
 /// The keys that hold relabelling rules. vmagent allows them in `global` too, and applies those

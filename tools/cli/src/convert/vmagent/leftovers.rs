@@ -4,7 +4,7 @@
 use super::flags::Flags;
 use crate::convert::read_file;
 use crate::convert::report::Report;
-use ringscrape_engine::config::yaml::{self, Value};
+use ringscrape_config::yaml::{self, Value};
 use std::path::Path;
 
 /// How the flags begin that affect neither targets nor receivers.

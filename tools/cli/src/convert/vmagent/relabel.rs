@@ -1,9 +1,9 @@
 //! Converts relabelling rules: those that mean something else in Prometheus get `dialect: vmagent`.
 
 use crate::convert::tree::{Mapping, as_text, list, text};
+use ringscrape_api::configs::yaml_text;
 use ringscrape_config::read_rules;
-use ringscrape_engine::api::configs::yaml_text;
-use ringscrape_engine::config::yaml::{Node, Value};
+use ringscrape_config::yaml::{Node, Value};
 use ringscrape_model::names::Validation;
 
 pub(super) fn convert(rules: Vec<Node>) -> Vec<Node> {

@@ -3,7 +3,7 @@
 use super::flags::Flags;
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, list, text};
-use ringscrape_engine::config::yaml::{Entry, Node, Value};
+use ringscrape_config::yaml::{Entry, Node, Value};
 
 const SHARDING: &str = "-remoteWrite.shardByURL";
 

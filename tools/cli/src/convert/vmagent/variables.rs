@@ -7,7 +7,7 @@ use crate::convert::EXPAND_ENV;
 use crate::convert::report::Report;
 use crate::convert::tree::Mapping;
 use ringscrape_config::has_references;
-use ringscrape_engine::config::yaml::{Node, Value};
+use ringscrape_config::yaml::{Node, Value};
 
 const OPEN: char = '\u{f8e0}';
 const CLOSE: char = '\u{f8e1}';
