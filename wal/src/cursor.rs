@@ -221,24 +221,6 @@ impl CursorSet {
         self.changes != self.saved_changes
     }
 
-    /// Whether there are changes that not even an unsynced write has.
-    #[doc(hidden)]
-    pub fn is_unwritten(&self) -> bool {
-        self.changes != self.written_changes
-    }
-
-    /// Whether all unsaved changes were made by `advance`.
-    #[doc(hidden)]
-    pub fn has_only_advanced(&self) -> bool {
-        self.changes - self.saved_changes == self.advances - self.saved_advances
-    }
-
-    /// Has the cursors saved again, because their file is gone.
-    #[doc(hidden)]
-    pub fn mark_unsaved(&mut self) {
-        self.changes += 1;
-    }
-
     /// Counts a failed save and returns the total.
     pub fn save_failed(&mut self) -> u64 {
         self.failed_saves += 1;
@@ -273,6 +255,24 @@ impl CursorSet {
     fn find(&self, endpoint: &str) -> Result<usize, usize> {
         self.cursors
             .binary_search_by(|cursor| cursor.endpoint.as_ref().cmp(endpoint))
+    }
+}
+
+#[doc(hidden)]
+impl CursorSet {
+    /// Whether there are changes that not even an unsynced write has.
+    pub fn is_unwritten(&self) -> bool {
+        self.changes != self.written_changes
+    }
+
+    /// Whether all unsaved changes were made by `advance`.
+    pub fn has_only_advanced(&self) -> bool {
+        self.changes - self.saved_changes == self.advances - self.saved_advances
+    }
+
+    /// Has the cursors saved again, because their file is gone.
+    pub fn mark_unsaved(&mut self) {
+        self.changes += 1;
     }
 }
 

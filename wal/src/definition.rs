@@ -71,16 +71,17 @@ impl Block {
             families,
         })
     }
+}
 
+#[doc(hidden)]
+impl Block {
     /// The block's metric families, whether they are its own or shared.
-    #[doc(hidden)]
     pub fn all_families(&self) -> impl Iterator<Item = &Family> + Clone {
         let shared = self.labels.shared_families.iter().map(|family| &**family);
         self.families.iter().chain(shared)
     }
 
     /// Replaces each of `families` with the equal one that `share` returns.
-    #[doc(hidden)]
     pub fn share_families(&mut self, share: impl FnMut(Family) -> Arc<Family>) {
         assert!(
             self.labels.shared_families.is_empty(),

@@ -114,46 +114,6 @@ impl LogReader {
         })
     }
 
-    /// The outline of the record that [`LogReader::next`] returns, unless its series or values are
-    /// damaged. If it is `None`, nothing has been reported, and `next` tells why.
-    #[doc(hidden)]
-    pub fn next_outline(
-        &mut self,
-        readable: &Readable,
-        from: Position,
-        wanted: &mut dyn FnMut(&Route) -> bool,
-    ) -> Option<Outline> {
-        let reported = self.damage.len();
-        let found = self.find(readable, from, wanted, |loader, stored| {
-            let (record, route) = (stored.record, stored.route);
-            let target = loader.target(stored.file, record.references().target, stored.limit)?;
-            Ok(Outline::of_stored(record, stored.place, target, route))
-        });
-        let found = found.ok().flatten();
-        if found.is_none() && self.damage.len() > reported {
-            self.damage.truncate(reported);
-            // Damage of the header is only noticed when the file is opened.
-            self.open = None;
-        }
-        found
-    }
-
-    /// Reads the record of `outline`, and nothing after it. If it is `None`, `take_damage` or
-    /// [`LogReader::next`] tells why.
-    #[doc(hidden)]
-    pub fn read_outlined(&mut self, outline: &Outline) -> Option<Entry> {
-        let readable = Readable {
-            segment: outline.position.segment,
-            end_offset: outline.end.offset,
-            next: outline.end,
-        };
-        let found = self.next(&readable, outline.position, &mut |_| true);
-        let is_same = |entry: &Entry| {
-            entry.position == outline.position && entry.scrape.timestamp_ms == outline.timestamp_ms
-        };
-        found.ok().flatten().filter(is_same)
-    }
-
     fn find<T>(
         &mut self,
         readable: &Readable,
@@ -339,5 +299,46 @@ impl LogReader {
 
     fn note(&mut self, segment: u64, range: Range<u32>, kind: DamageKind) {
         self.damage.push(Damage::new(segment, range, kind));
+    }
+}
+
+#[doc(hidden)]
+impl LogReader {
+    /// The outline of the record that [`LogReader::next`] returns, unless its series or values are
+    /// damaged. If it is `None`, nothing has been reported, and `next` tells why.
+    pub fn next_outline(
+        &mut self,
+        readable: &Readable,
+        from: Position,
+        wanted: &mut dyn FnMut(&Route) -> bool,
+    ) -> Option<Outline> {
+        let reported = self.damage.len();
+        let found = self.find(readable, from, wanted, |loader, stored| {
+            let (record, route) = (stored.record, stored.route);
+            let target = loader.target(stored.file, record.references().target, stored.limit)?;
+            Ok(Outline::of_stored(record, stored.place, target, route))
+        });
+        let found = found.ok().flatten();
+        if found.is_none() && self.damage.len() > reported {
+            self.damage.truncate(reported);
+            // Damage of the header is only noticed when the file is opened.
+            self.open = None;
+        }
+        found
+    }
+
+    /// Reads the record of `outline`, and nothing after it. If it is `None`, `take_damage` or
+    /// [`LogReader::next`] tells why.
+    pub fn read_outlined(&mut self, outline: &Outline) -> Option<Entry> {
+        let readable = Readable {
+            segment: outline.position.segment,
+            end_offset: outline.end.offset,
+            next: outline.end,
+        };
+        let found = self.next(&readable, outline.position, &mut |_| true);
+        let is_same = |entry: &Entry| {
+            entry.position == outline.position && entry.scrape.timestamp_ms == outline.timestamp_ms
+        };
+        found.ok().flatten().filter(is_same)
     }
 }

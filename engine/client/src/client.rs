@@ -79,32 +79,6 @@ impl Client {
         self
     }
 
-    /// Prepares the client for many responses that stay open for long, such as watches. They share
-    /// as few HTTP/2 connections as the server allows, and pings check each connection.
-    #[doc(hidden)]
-    pub fn for_long_responses(mut self) -> Self {
-        self.transport.multiplexes = true;
-        self
-    }
-
-    /// Makes later requests open new connections, and so look the host's name up again. Requests
-    /// under way keep theirs.
-    #[doc(hidden)]
-    pub fn forget_connections(&self) {
-        self.transport.forget_connections();
-    }
-
-    /// Makes the next request fetch a new token or new keys. If that fails, the old ones stay.
-    #[doc(hidden)]
-    pub fn renew_token(&self) {
-        if let Some(tokens) = &self.credentials.tokens {
-            tokens.renew();
-        }
-        if let Some(signer) = &self.signer {
-            signer.renew();
-        }
-    }
-
     /// Sends a request. A redirect that is not followed is returned as the response.
     ///
     /// # Errors
@@ -190,6 +164,32 @@ impl Client {
             407 => explain::proxy_refusal(407),
             _ => return None,
         })
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    /// Prepares the client for many responses that stay open for long, such as watches. They share
+    /// as few HTTP/2 connections as the server allows, and pings check each connection.
+    pub fn for_long_responses(mut self) -> Self {
+        self.transport.multiplexes = true;
+        self
+    }
+
+    /// Makes later requests open new connections, and so look the host's name up again. Requests
+    /// under way keep theirs.
+    pub fn forget_connections(&self) {
+        self.transport.forget_connections();
+    }
+
+    /// Makes the next request fetch a new token or new keys. If that fails, the old ones stay.
+    pub fn renew_token(&self) {
+        if let Some(tokens) = &self.credentials.tokens {
+            tokens.renew();
+        }
+        if let Some(signer) = &self.signer {
+            signer.renew();
+        }
     }
 }
 

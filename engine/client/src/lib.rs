@@ -28,13 +28,14 @@ mod x509;
 pub mod xml;
 
 pub use aws::aws_region;
-#[doc(hidden)]
-pub use aws::{aws_host, aws_uses_fips};
 pub use client::Client;
 pub use tokio_rustls::rustls;
 pub use transport::{Failure, Request, Response};
 #[doc(hidden)]
-pub use x509::fuzz;
+pub use {
+    aws::{aws_host, aws_uses_fips},
+    x509::fuzz,
+};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

@@ -53,36 +53,29 @@ mod web;
 pub mod web_settings;
 pub mod yaml;
 
-#[doc(hidden)]
-pub use agent_file::{Translated, is_agent_file, translate_file as translate_agent_file};
 pub use error::{ConfigError, Problem};
 pub use features::Features;
 pub use global::Global;
-#[doc(hidden)]
-pub use group_labels::{GroupLabels, TooManyCopies};
-#[doc(hidden)]
-pub use instance::name_config_budget;
-#[doc(hidden)]
-pub use instance::read_monitor;
 pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
-#[doc(hidden)]
-pub use job_room::divide_room;
 pub use model::*;
-#[doc(hidden)]
-pub use other_formats::is_alloy_file;
-#[doc(hidden)]
-pub use reference::key_paths;
 pub use reference::reference;
-#[doc(hidden)]
-pub use ring::RingSettings;
-#[doc(hidden)]
-pub use rule_list::read_rules;
 pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
-#[doc(hidden)]
-pub use variables::{has_references, of_process as environment_variable, parse_with_references};
 pub use web::{cost, read as read_web};
+#[doc(hidden)]
+pub use {
+    agent_file::{Translated, is_agent_file, translate_file as translate_agent_file},
+    group_labels::{GroupLabels, TooManyCopies},
+    instance::name_config_budget,
+    instance::read_monitor,
+    job_room::divide_room,
+    other_formats::is_alloy_file,
+    reference::key_paths,
+    ring::RingSettings,
+    rule_list::read_rules,
+    variables::{has_references, of_process as environment_variable, parse_with_references},
+};
 
 use document::Document;
 use ringscrape_model::relabel::{FILE_REGEX_BYTES_MAX, with_regex_total_max};
@@ -167,51 +160,6 @@ impl Config {
         Self::parse_with(path, text, Features::default(), variable)
     }
 
-    /// Like [`Config::parse`], with the features of the command line.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
-    #[doc(hidden)]
-    pub fn parse_with(
-        path: &Path,
-        text: &str,
-        features: Features,
-        variable: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Self, ConfigError> {
-        let document = Document::parse(path, text, features, variable)?;
-        let config = with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
-            Self::read(&document, features, variable, &|| variable("HOSTNAME"))
-        });
-        document.finish().map(|()| config)
-    }
-
-    /// Checks a file for `--config.expand-env`, except for the values that variables will give.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
-    #[doc(hidden)]
-    pub fn check_without_variables(path: &Path, text: &str) -> Result<(), ConfigError> {
-        let features = Features::default().expanding_env(true);
-        let stand_in = |name: &str| Some(name.to_owned());
-        let document = Document::parse(path, text, features, &stand_in)?;
-        with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
-            Self::read(&document, features, &stand_in, &|| None)
-        });
-        document.finish_without_variables()
-    }
-
-    /// Remarks on the files that are no reason to refuse them, even with `--config.strict`.
-    #[doc(hidden)]
-    pub fn notes(&self) -> &[String] {
-        &self.defaults.of_file.notes
-    }
-
-    /// `scraping_service.lifecycler`, if nodes can find each other through it.
-    #[doc(hidden)]
-    pub fn ring(&self) -> Option<&RingSettings> {
-        self.defaults.of_file.ring.as_ref()
-    }
-
     /// The result is valid only if `document` has no problems afterwards.
     fn read(
         document: &Document<'_>,
@@ -250,5 +198,49 @@ impl Config {
             defaults: global,
             texts: Vec::new(),
         }
+    }
+}
+
+#[doc(hidden)]
+impl Config {
+    /// Like [`Config::parse`], with the features of the command line.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn parse_with(
+        path: &Path,
+        text: &str,
+        features: Features,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, ConfigError> {
+        let document = Document::parse(path, text, features, variable)?;
+        let config = with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
+            Self::read(&document, features, variable, &|| variable("HOSTNAME"))
+        });
+        document.finish().map(|()| config)
+    }
+
+    /// Checks a file for `--config.expand-env`, except for the values that variables will give.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn check_without_variables(path: &Path, text: &str) -> Result<(), ConfigError> {
+        let features = Features::default().expanding_env(true);
+        let stand_in = |name: &str| Some(name.to_owned());
+        let document = Document::parse(path, text, features, &stand_in)?;
+        with_regex_total_max(FILE_REGEX_BYTES_MAX, || {
+            Self::read(&document, features, &stand_in, &|| None)
+        });
+        document.finish_without_variables()
+    }
+
+    /// Remarks on the files that are no reason to refuse them, even with `--config.strict`.
+    pub fn notes(&self) -> &[String] {
+        &self.defaults.of_file.notes
+    }
+
+    /// `scraping_service.lifecycler`, if nodes can find each other through it.
+    pub fn ring(&self) -> Option<&RingSettings> {
+        self.defaults.of_file.ring.as_ref()
     }
 }

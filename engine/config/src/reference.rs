@@ -128,7 +128,6 @@ pub fn reference() -> String {
 }
 
 /// Every key on the reference page, with the path of its section.
-#[doc(hidden)]
 pub fn key_paths() -> impl Iterator<Item = (&'static str, &'static str)> {
     let keys = |section: &'static Section| section.keys.iter().map(|key| (section.path, key.name));
     SECTIONS.iter().flat_map(move |(section, _)| keys(section))

@@ -104,13 +104,6 @@ impl Discovery {
         Self::sending_to(Updates::Plain(updates))
     }
 
-    /// Like [`Discovery::new`], but each update comes with the settings whose sources found its
-    /// groups. After a reload those can be earlier settings.
-    #[doc(hidden)]
-    pub fn with_settings(updates: mpsc::Sender<(JobUpdate, Arc<ScrapeConfig>)>) -> Self {
-        Self::sending_to(Updates::WithSettings(updates))
-    }
-
     fn sending_to(updates: Updates) -> Self {
         let counters = Arc::<Counters>::default();
         Self {
@@ -122,13 +115,6 @@ impl Discovery {
             environment: Environment::default(),
             thread: None,
         }
-    }
-
-    /// For tests: sends the requests of all sources except `file` and `http` to `origin`, with
-    /// their intended origin in the header `x-origin`.
-    #[doc(hidden)]
-    pub fn divert_requests(&mut self, origin: &str) {
-        self.environment.diversion = Some(origin.to_owned());
     }
 
     /// Starts new jobs and stops removed ones. A source with unchanged settings keeps running, even
@@ -243,5 +229,20 @@ impl Discovery {
                 .collect(),
             counters: self.counters.clone(),
         }
+    }
+}
+
+#[doc(hidden)]
+impl Discovery {
+    /// Like [`Discovery::new`], but each update comes with the settings whose sources found its
+    /// groups. After a reload those can be earlier settings.
+    pub fn with_settings(updates: mpsc::Sender<(JobUpdate, Arc<ScrapeConfig>)>) -> Self {
+        Self::sending_to(Updates::WithSettings(updates))
+    }
+
+    /// For tests: sends the requests of all sources except `file` and `http` to `origin`, with
+    /// their intended origin in the header `x-origin`.
+    pub fn divert_requests(&mut self, origin: &str) {
+        self.environment.diversion = Some(origin.to_owned());
     }
 }

@@ -105,16 +105,6 @@ impl Source {
         }))
     }
 
-    /// A source with the same settings and counters, for a task that may outlive this one. It does
-    /// not keep this one's targets in memory, and what it publishes reaches no job.
-    #[doc(hidden)]
-    pub fn detached(&self) -> Self {
-        let inner = &*self.0;
-        let counters = inner.cell.counters.clone();
-        let cell = Arc::new(SourceCell::new(inner.cell.kind, String::new(), counters));
-        Self::new(inner.config.clone(), &[], cell, inner.environment.clone())
-    }
-
     /// The settings of the entry's HTTP client.
     pub fn http(&self) -> &Arc<HttpClientConfig> {
         &self.0.config.http_client
@@ -236,12 +226,6 @@ impl Source {
         self.0.cell.publish(groups);
     }
 
-    /// Replaces the states of the objects of `kubernetes_monitors`.
-    #[doc(hidden)]
-    pub fn publish_monitors(&self, monitors: Vec<MonitorStatus>) {
-        *lock(&self.0.cell.monitors) = Some(monitors.into());
-    }
-
     /// Marks a part of the source, such as one watch, as failing until `recovered` is called for
     /// it.
     pub fn failed(&self, part: &str, error: &Error) {
@@ -291,5 +275,22 @@ impl Source {
         took: Duration,
     ) {
         self.0.cell.counters.series.observe(metric, labels, took);
+    }
+}
+
+#[doc(hidden)]
+impl Source {
+    /// A source with the same settings and counters, for a task that may outlive this one. It does
+    /// not keep this one's targets in memory, and what it publishes reaches no job.
+    pub fn detached(&self) -> Self {
+        let inner = &*self.0;
+        let counters = inner.cell.counters.clone();
+        let cell = Arc::new(SourceCell::new(inner.cell.kind, String::new(), counters));
+        Self::new(inner.config.clone(), &[], cell, inner.environment.clone())
+    }
+
+    /// Replaces the states of the objects of `kubernetes_monitors`.
+    pub fn publish_monitors(&self, monitors: Vec<MonitorStatus>) {
+        *lock(&self.0.cell.monitors) = Some(monitors.into());
     }
 }

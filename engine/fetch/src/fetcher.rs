@@ -145,61 +145,6 @@ impl<D: Driver> Fetcher<D> {
         self.start_with(id, request, addresses, false, now, sink);
     }
 
-    /// Like [`Fetcher::start`]. If the addresses `are_expired`, they may be empty, and only decide
-    /// whether an open connection is reused. Before it opens one, the fetch then calls
-    /// [`BodySink::need_current_addresses`].
-    #[doc(hidden)]
-    pub fn start_with<S: BodySink>(
-        &mut self,
-        id: u32,
-        request: Arc<FetchRequest>,
-        addresses: Arc<[SocketAddr]>,
-        are_expired: bool,
-        now: Now,
-        sink: &mut S,
-    ) {
-        let index = id as usize;
-        if index >= self.entries.len() {
-            self.entries.resize_with(index + 1, || Entry {
-                connection: None,
-                channel: None,
-                generation: 0,
-                queued: false,
-                in_idle: false,
-                address: Peer::None,
-                exchange: None,
-            });
-        }
-        let entry = &mut self.entries[index];
-        assert!(
-            entry.exchange.is_none(),
-            "BUG: a fetch for this target is already in flight"
-        );
-        self.in_flight += 1;
-        if addresses.is_empty() && !are_expired {
-            self.in_flight -= 1;
-            let host = request.host().to_owned();
-            let reason = "no such host".to_owned();
-            return sink.done(id, Err(FetchError::Resolve { host, reason }));
-        }
-        let known = |address: SocketAddr| {
-            let position = addresses.iter().position(|a| *a == address);
-            position.filter(|_| request.allows(address.ip()))
-        };
-        let first_address = entry.address.get().and_then(known);
-        let is_same_route = entry.channel.as_deref().and_then(Channel::route) == request.route();
-        let mut exchange = Box::new(Exchange::new(request, addresses, now));
-        exchange.first_address = first_address.unwrap_or(0);
-        exchange.are_addresses_expired = are_expired;
-        if first_address.is_some() && entry.connection.is_some() && is_same_route {
-            exchange.reused = true;
-            exchange.stage = Stage::Sending(0);
-        } else {
-            self.close(id);
-        }
-        self.run(id, exchange, now, sink);
-    }
-
     /// Handles socket events and advances fetches until about `poll_bytes_max` bytes have been
     /// processed. Returns whether work is left.
     ///
@@ -292,15 +237,6 @@ impl<D: Driver> Fetcher<D> {
     /// The driver's wait failed, which is fatal for the shard.
     pub fn wait(&mut self, timeout: Option<Duration>, wake_on_readable: bool) -> io::Result<()> {
         self.driver.wait(timeout, wake_on_readable)
-    }
-
-    /// Submits the queued socket operations, for a caller that sleeps elsewhere.
-    ///
-    /// # Errors
-    /// The driver's event queue failed, which is fatal for the shard.
-    #[doc(hidden)]
-    pub fn flush(&mut self) -> io::Result<()> {
-        self.driver.flush()
     }
 
     /// A handle with which any thread can end the current or next [`Fetcher::wait`].
@@ -469,6 +405,71 @@ impl<D: Driver> Fetcher<D> {
             self.connections -= 1;
             self.driver.close(connection);
         }
+    }
+}
+
+#[doc(hidden)]
+impl<D: Driver> Fetcher<D> {
+    /// Like [`Fetcher::start`]. If the addresses `are_expired`, they may be empty, and only decide
+    /// whether an open connection is reused. Before it opens one, the fetch then calls
+    /// [`BodySink::need_current_addresses`].
+    pub fn start_with<S: BodySink>(
+        &mut self,
+        id: u32,
+        request: Arc<FetchRequest>,
+        addresses: Arc<[SocketAddr]>,
+        are_expired: bool,
+        now: Now,
+        sink: &mut S,
+    ) {
+        let index = id as usize;
+        if index >= self.entries.len() {
+            self.entries.resize_with(index + 1, || Entry {
+                connection: None,
+                channel: None,
+                generation: 0,
+                queued: false,
+                in_idle: false,
+                address: Peer::None,
+                exchange: None,
+            });
+        }
+        let entry = &mut self.entries[index];
+        assert!(
+            entry.exchange.is_none(),
+            "BUG: a fetch for this target is already in flight"
+        );
+        self.in_flight += 1;
+        if addresses.is_empty() && !are_expired {
+            self.in_flight -= 1;
+            let host = request.host().to_owned();
+            let reason = "no such host".to_owned();
+            return sink.done(id, Err(FetchError::Resolve { host, reason }));
+        }
+        let known = |address: SocketAddr| {
+            let position = addresses.iter().position(|a| *a == address);
+            position.filter(|_| request.allows(address.ip()))
+        };
+        let first_address = entry.address.get().and_then(known);
+        let is_same_route = entry.channel.as_deref().and_then(Channel::route) == request.route();
+        let mut exchange = Box::new(Exchange::new(request, addresses, now));
+        exchange.first_address = first_address.unwrap_or(0);
+        exchange.are_addresses_expired = are_expired;
+        if first_address.is_some() && entry.connection.is_some() && is_same_route {
+            exchange.reused = true;
+            exchange.stage = Stage::Sending(0);
+        } else {
+            self.close(id);
+        }
+        self.run(id, exchange, now, sink);
+    }
+
+    /// Submits the queued socket operations, for a caller that sleeps elsewhere.
+    ///
+    /// # Errors
+    /// The driver's event queue failed, which is fatal for the shard.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.driver.flush()
     }
 }
 

@@ -25,17 +25,18 @@ mod streams;
 mod thread;
 mod waiting;
 
-#[doc(hidden)]
-pub use directory::{Directory, DirectoryLink};
 pub use options::{ClusterOptions, GOSSIP_PORT, GossipError};
 
 pub use mailbox::{
     FromGossip, GOSSIP_MESSAGES_MAX, GossipStatus, StoreQuestion, StoreSlot, StreamCounters,
     ToGossip, ask_peer, request,
 };
-#[doc(hidden)]
-pub use thread::new_key;
 pub use thread::{GossipThread, Place};
+#[doc(hidden)]
+pub use {
+    directory::{Directory, DirectoryLink},
+    thread::new_key,
+};
 
 #[cfg(test)]
 mod tests;

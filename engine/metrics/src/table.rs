@@ -42,15 +42,16 @@ impl Kind {
 
 macro_rules! metrics {
     ($(
-        $(#[$attribute:meta])*
         $ident:ident = $kind:ident $name:literal [$($label:literal),*] $help:literal;
     )*) => {
-        $(
-            #[doc = $help]
-            $(#[$attribute])*
-            pub static $ident: Metric =
-                Metric { name: $name, kind: Kind::$kind, labels: &[$($label),*], help: $help };
-        )*
+        mod families {
+            use super::{Kind, Metric};
+            $(
+                #[doc = $help]
+                pub static $ident: Metric =
+                    Metric { name: $name, kind: Kind::$kind, labels: &[$($label),*], help: $help };
+            )*
+        }
         /// All metrics, in the order of the exposition.
         pub static ALL: &[&Metric] = &[$(&$ident),*];
     };
@@ -103,7 +104,6 @@ metrics! {
     CONFIG_STORE_OPERATIONS = Counter "ringscrape_config_store_operations_total" ["operation", "result"]
         "Store requests by operation (read: fetch all configurations; apply: write a batch) and result: ok, not_connected, unconfirmed (the change may still be applied), conflict (a precondition failed), missing (nothing to delete), refused.";
 
-    #[doc(hidden)]
     CLOCK_SET_BACK = Counter "ringscrape_clock_set_back_total" []
         "Times that the system clock was set back by more than a second.";
 
@@ -173,40 +173,28 @@ metrics! {
         "New connections opened to targets. Reused connections are not counted.";
     SAMPLES_DROPPED = Counter "ringscrape_samples_dropped_total" ["cause"]
         "Scraped samples that were not written to the log, by cause.";
-    #[doc(hidden)]
     SERIES_REFUSED = Gauge "ringscrape_series_refused" ["scrape_job", "metric", "limit"]
         "Series that the last successful scrapes left out, by limit: series_limit or series_budget. At most 10 metrics of a job are named; the rest, and those of stored configurations, are (other).";
-    #[doc(hidden)]
     SERIES_BUDGET = Gauge "ringscrape_series_budget" ["scrape_job", "scope"]
         "The series_budget that the job's targets are under, by scope: job, or config for that of its stored configuration.";
-    #[doc(hidden)]
     SERIES_BUDGET_WANTED = Gauge "ringscrape_series_budget_wanted" ["scrape_job", "scope"]
         "Series that the targets under that budget would have without it, on all nodes together.";
-    #[doc(hidden)]
     AGGREGATION_INPUT_SAMPLES = Counter "ringscrape_aggregation_input_samples_total" ["remote_name", "rule"]
         "Samples that an aggregation rule has matched.";
-    #[doc(hidden)]
     AGGREGATION_IGNORED_SAMPLES = Counter "ringscrape_aggregation_ignored_samples_total" ["remote_name", "rule", "cause"]
         "Matched samples that are in no result, by cause: nan, too_old, or histogram if the rule has no output for native histograms or their buckets differ.";
-    #[doc(hidden)]
     AGGREGATION_LATE_SAMPLES = Counter "ringscrape_aggregation_late_samples_total" ["remote_name", "rule"]
         "Matched samples that count in a later interval, because theirs was already closed.";
-    #[doc(hidden)]
     AGGREGATION_COUNTER_RESETS = Counter "ringscrape_aggregation_counter_resets_total" ["remote_name", "rule"]
         "Times that an input counter fell. If it rises with every scrape, the rule takes a gauge for a counter.";
-    #[doc(hidden)]
     AGGREGATION_OUTPUT_SAMPLES = Counter "ringscrape_aggregation_output_samples_total" ["remote_name", "rule"]
         "Samples and staleness markers of results.";
-    #[doc(hidden)]
     AGGREGATION_INPUTS = Gauge "ringscrape_aggregation_input_series" ["remote_name", "rule"]
         "Series that are inputs of an aggregation rule.";
-    #[doc(hidden)]
     AGGREGATION_OUTPUTS = Gauge "ringscrape_aggregation_output_series" ["remote_name", "rule"]
         "Series that an aggregation rule makes of its inputs.";
-    #[doc(hidden)]
     AGGREGATION_LAG = Gauge "ringscrape_aggregation_lag_seconds" ["remote_name", "rule"]
         "How long ago the interval ended whose results are awaited. Up to a scrape timeout is normal.";
-    #[doc(hidden)]
     AGGREGATION_SAVES_FAILED = Counter "ringscrape_aggregation_checkpoints_failed_total" ["remote_name", "rule"]
         "Checkpoints that could not be written. After one, a restart starts the totals again at 0; check the disk.";
     FAILURE_LOG_LINES_LOST = Counter "ringscrape_scrape_failure_log_lines_lost_total" []
@@ -223,13 +211,10 @@ metrics! {
         "Samples whose explicit timestamp is more than ten minutes ahead.";
     TABLE_BYTES = Gauge "ringscrape_memory_bytes" ["purpose"]
         "Memory by purpose, in bytes, as accounted by the program.";
-    #[doc(hidden)]
     MEMORY_LIMIT = Gauge "ringscrape_memory_limit_bytes" ["source"]
         "Resident memory that the process may use. The source is flag, cgroup, host or unknown.";
-    #[doc(hidden)]
     MEMORY_CLAIMED = Gauge "ringscrape_memory_claimed_bytes" []
         "Memory that the large scrapes in progress are expected to need at their peak.";
-    #[doc(hidden)]
     MEMORY_REFUSED_TARGETS = Gauge "ringscrape_memory_refused_targets" []
         "Discovered targets, before relabelling, that are left out for lack of memory.";
 
@@ -275,10 +260,8 @@ metrics! {
         "Damage found in the log, by cause: truncated or skipped parts of segments, damaged cursor slots, missing segments, failed repairs.";
     WAL_DAMAGE = Counter "ringscrape_wal_damaged_frames_total" []
         "Frames that were found damaged and skipped.";
-    #[doc(hidden)]
     STORAGE_FAULTS = Counter "ringscrape_storage_faults_total" ["cause"]
         "Faults of the storage folder, by cause: deleted, replaced, read_only, log_files (files of a shard's log were gone).";
-    #[doc(hidden)]
     STORAGE_USABLE = Gauge "ringscrape_storage_usable" []
         "1 if the storage folder exists, is locked by this process and is not read-only.";
 
@@ -322,28 +305,20 @@ metrics! {
         "Timestamp of the newest acknowledged sample, seconds since the Unix epoch.";
     RW_LAG = Gauge "ringscrape_remote_storage_lag_seconds" ["remote_name", "url"]
         "Age of the oldest sample that the endpoint has not acknowledged, in seconds.";
-    #[doc(hidden)]
     RW_TENANTS = Gauge "ringscrape_remote_storage_tenants" ["remote_name", "url"]
         "Tenants that count towards tenant.max_tenants.";
-    #[doc(hidden)]
     RW_TENANTS_LATE = Gauge "ringscrape_remote_storage_tenants_late" ["remote_name", "url"]
         "Tenants whose requests fail or hang, or that are catching up.";
-    #[doc(hidden)]
     RW_TENANT_LAG = Gauge "ringscrape_remote_storage_tenant_lag_seconds" ["remote_name", "url", "tenant"]
         "Age of a late tenant's oldest unacknowledged sample, in seconds. Only the 20 greatest are shown.";
-    #[doc(hidden)]
     RW_RATE_LIMIT = Gauge "ringscrape_remote_storage_rate_limit" ["remote_name", "url", "unit"]
         "The endpoint's rate_limit, in samples or bytes per second.";
-    #[doc(hidden)]
     RW_RATE_LIMIT_REACHED = Counter "ringscrape_remote_storage_rate_limit_reached_total" ["remote_name", "url"]
         "Requests after which a shard had to wait for rate_limit.";
-    #[doc(hidden)]
     RW_DEDUPLICATED = Counter "ringscrape_remote_storage_samples_deduplicated_total" ["remote_name", "url"]
         "Sent samples that the receiver's HA tracker discarded, because it takes another replica. Absent while there are none.";
-    #[doc(hidden)]
     RW_FRESH_FIRST = Gauge "ringscrape_remote_storage_fresh_first" ["remote_name", "url"]
         "Number of shards that send new samples ahead of a backlog.";
-    #[doc(hidden)]
     RW_WINDOW_TOO_SMALL = Gauge "ringscrape_remote_storage_window_too_small" ["remote_name", "url"]
         "Number of shards on which new samples wait despite fresh_first, because the backlog would not arrive within the out-of-order window.";
     RW_COMPRESSION = Gauge "ringscrape_remote_storage_compression" ["remote_name", "url", "compression"]
@@ -422,16 +397,12 @@ metrics! {
         "Another node's clock minus this node's, in seconds, as measured in the last exchange.";
     CLUSTER_CONTACT = Gauge "ringscrape_cluster_last_contact_seconds" ["node"]
         "Time since another node was last heard from, in seconds. Omits nodes that are dead or have left.";
-    #[doc(hidden)]
     CLUSTER_UNFIT = Gauge "ringscrape_cluster_unfit" ["cause"]
         "1 while this node is worse off than its peers and has given up targets, by cause: receiver, log, targets, crash_loop, discovery.";
-    #[doc(hidden)]
     CLUSTER_RELAYED = Counter "ringscrape_cluster_relayed_requests_total" []
         "Remote write requests that this node sent through another node, because it could not reach the receiver.";
-    #[doc(hidden)]
     CLUSTER_LOGS_KEPT = Gauge "ringscrape_cluster_adopted_logs" []
         "Logs of stopped nodes that this node has taken over and not finished sending.";
-    #[doc(hidden)]
     CLUSTER_CRASHES = Gauge "ringscrape_cluster_recent_crashes" []
         "Times that this node was killed or crashed in the last five minutes.";
     CLUSTER_DRIFT = Gauge "ringscrape_cluster_drifted_jobs" []
@@ -440,6 +411,39 @@ metrics! {
     HIGHEST_TIMESTAMP = Gauge "prometheus_remote_storage_highest_timestamp_in_seconds" []
         "Timestamp of the newest logged sample, seconds since the Unix epoch.";
 }
+
+#[doc(hidden)]
+pub use families::*;
+
+// These were released as items of this crate. A new metric needs no entry here.
+pub use families::{
+    ACTIVE_SERIES, BUILD_INFO, CLUSTER_ALIVE, CLUSTER_CONTACT, CLUSTER_DEATHS, CLUSTER_DRIFT,
+    CLUSTER_EXCHANGES, CLUSTER_HEAVY, CLUSTER_INFO, CLUSTER_ISOLATED, CLUSTER_JOINS_FAILED,
+    CLUSTER_MINIMUM, CLUSTER_MOVED, CLUSTER_OWNED, CLUSTER_PEERS, CLUSTER_READY, CLUSTER_REFUSED,
+    CLUSTER_REFUSED_TARGETS, CLUSTER_RX_BYTES, CLUSTER_RX_PACKETS, CLUSTER_SHARE, CLUSTER_SKEW,
+    CLUSTER_STANDING_STILL, CLUSTER_STANDSTILLS, CLUSTER_STREAMS, CLUSTER_TX_BYTES,
+    CLUSTER_TX_FAILED, CLUSTER_TX_PACKETS, CLUSTER_UNOWNED, CLUSTER_UNSCRAPED, CONFIG_STORE_BYTES,
+    CONFIG_STORE_ENTRIES, CONFIG_STORE_FROM_DISK, CONFIG_STORE_LAST_SUCCESS,
+    CONFIG_STORE_OPERATIONS, CONFIG_STORE_REVISION, CONFIG_STORE_UP, CONFIG_SUCCESS_TIME,
+    CONFIG_SUCCESSFUL, CONFIGS_CREATED, CONFIGS_DELETED, CONFIGS_UPDATED, CONNECTIONS_OPENED,
+    CPU_SECONDS, DUPLICATES, EXCEEDED_BODY_LIMIT, EXCEEDED_LABEL_LIMITS, EXCEEDED_SAMPLE_LIMIT,
+    EXCEEDED_TARGET_LIMIT, FAILURE_LOG_LINES_LOST, HANDOVER_TARGETS, HIGHEST_TIMESTAMP,
+    INTERVAL_LENGTH, IO_INFO, MATCH_SAMPLES, MAX_FDS, OPEN_FDS, OUT_OF_BOUNDS, OUT_OF_ORDER,
+    POOL_DROPPED, POOL_EXCEEDED_LIMIT, POOL_FAILED, POOL_TARGETS, PROMETHEUS_BUILD_INFO,
+    RESIDENT_BYTES, RW_ANSWER, RW_BYTES, RW_CAPACITY, RW_COMPRESSION, RW_DROPPED,
+    RW_ENQUEUE_RETRIES, RW_EXEMPLARS, RW_FAILED, RW_HIGHEST, RW_HIGHEST_SENT, RW_IN_FLIGHT, RW_LAG,
+    RW_LATENCY, RW_LEFT_BYTES, RW_LEFT_SAMPLES, RW_LEFT_SECONDS, RW_MESSAGE, RW_METADATA,
+    RW_METADATA_FAILED, RW_PENDING, RW_REFUSED, RW_REQUESTS, RW_RESENT, RW_RETRIED, RW_SAMPLES,
+    RW_SAMPLES_IN, RW_SEGMENT, RW_SERIES_REFUSED, RW_SHARDS, RW_SHARDS_DESIRED, RW_SHARDS_MAX,
+    RW_SHARDS_MIN, SAMPLES, SAMPLES_DROPPED, SCRAPE_BYTES, SCRAPE_DURATION, SCRAPES,
+    SD_FILE_ERRORS, SD_HTTP_FAILURES, SHARDS, SLOT_LATENESS, SLOTS_MISSED, STALE_MARKERS,
+    START_TIME, SYNC_FAILED, SYNC_LENGTH, TABLE_BYTES, TAKEOVER_MISSED, TAKEOVER_SECONDS,
+    WAL_BYTES, WAL_CAP_RATIO, WAL_CURSOR_FAILURES, WAL_DAMAGE, WAL_DAMAGE_BY_CAUSE, WAL_DISK_BYTES,
+    WAL_FORMER, WAL_FORMER_UNREADABLE, WAL_LOST, WAL_NOT_DURABLE, WAL_RECORDS, WAL_REWRITTEN,
+    WAL_SEGMENT, WAL_SEGMENTS, WAL_SYNC_SECONDS, WAL_SYNCS, WAL_TAIL_BYTES, WAL_THINNED,
+    WAL_THINNED_BYTES, WAL_WRITE_ERRORS, WEB_CERTIFICATE_EXPIRY, WEB_CONFIG_SUCCESSFUL,
+    WEB_CONFIG_TIME, WEB_CONNECTIONS, WEB_EVICTED, WEB_HANDSHAKES, WEB_UNAUTHORIZED,
+};
 
 #[cfg(test)]
 mod tests {

@@ -73,22 +73,22 @@ impl ScrapeRules {
     pub fn is_stored(&self) -> bool {
         self.networks.is_some()
     }
+}
 
+#[doc(hidden)]
+impl ScrapeRules {
     /// The limits on a target's series. This type is released and can get no field, so they are
     /// stored with the rules after which they apply.
-    #[doc(hidden)]
     pub fn series_limits(&self) -> SeriesLimits {
         self.metric_relabel_configs.series_limits()
     }
 
     /// The job's settings that Prometheus does not have. They are stored like the limits.
-    #[doc(hidden)]
     pub fn options(&self) -> &JobOptions {
         self.metric_relabel_configs.job_options()
     }
 
     /// Replaces [`ScrapeRules::options`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_options(mut self, options: JobOptions) -> Self {
         self.metric_relabel_configs = self.metric_relabel_configs.with_job_options(options);
@@ -96,7 +96,6 @@ impl ScrapeRules {
     }
 
     /// Replaces [`ScrapeRules::series_limits`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_series_limits(mut self, limits: SeriesLimits) -> Self {
         self.metric_relabel_configs = self.metric_relabel_configs.with_series_limits(limits);

@@ -124,28 +124,6 @@ impl BodyReader {
         self.feed_within(window, last, &mut |_| true)
     }
 
-    /// Like `feed`, but asks `allows` before a window expands to many times its size. If that
-    /// refuses, the reader should be dropped. Otherwise `need` tells what the window has cost.
-    ///
-    /// # Errors
-    /// The body has a syntax error, or `allows` has refused.
-    #[doc(hidden)]
-    pub fn feed_within(
-        &mut self,
-        window: &[u8],
-        last: bool,
-        allows: Allows<'_>,
-    ) -> Result<usize, ScrapeError> {
-        if self.error.is_some() {
-            return Ok(window.len());
-        }
-        let taken = self.read(window, last, allows)?;
-        if let Some(admission) = self.admission.as_mut().filter(|_| !last) {
-            admission.filter_if_due(&mut self.matcher);
-        }
-        Ok(taken)
-    }
-
     fn read(
         &mut self,
         window: &[u8],
@@ -189,51 +167,6 @@ impl BodyReader {
             Some(converter) => converter.feed(&mut self.matcher, window, last),
             None => self.matcher.feed(window, last),
         }
-    }
-
-    /// The memory that the scrape needs for what has been read. Cheap to compute.
-    #[doc(hidden)]
-    pub fn need(&self) -> Need {
-        let converted = match (&self.protobuf, &self.converter) {
-            (Some(reader), _) => reader.need(),
-            (None, Some(converter)) => converter.need(),
-            (None, None) => Need::default(),
-        };
-        let admission = self.admission.as_ref();
-        let filtered = admission.map_or(Need::default(), |one| {
-            one.need(&self.matcher, self.line_bytes)
-        });
-        let repaired = self
-            .lenient
-            .as_deref()
-            .map_or(Need::default(), Lenient::need);
-        self.matcher.need(self.line_bytes) + converted + filtered + repaired
-    }
-
-    /// Whether `check` should be called, now that the scrape has this `need`.
-    #[doc(hidden)]
-    pub fn is_check_due(&self, need: Need) -> bool {
-        self.checks.is_due(need.peak_bytes())
-            && self.error.is_none()
-            && !self.matcher.ended()
-            && !self
-                .admission
-                .as_ref()
-                .is_some_and(|one| one.is_filtering())
-    }
-
-    /// Finds out whether the scrape fails whatever the rest of its body is.
-    #[doc(hidden)]
-    pub fn check(&mut self, tables: &mut Tables, state: &mut TargetState) -> Option<Excess> {
-        let need_bytes = self.need().peak_bytes();
-        self.checks
-            .run(&mut self.matcher, tables, state, need_bytes)
-    }
-
-    /// Whether `check` has returned `Excess::Limit`.
-    #[doc(hidden)]
-    pub fn is_past_limit(&self) -> bool {
-        self.checks.is_past_limit
     }
 
     /// Builds the scrape's record and updates `state` for the next scrape.
@@ -486,5 +419,70 @@ impl BodyReader {
         let target = state.target.clone();
         let change = Change::new(old.as_deref(), &layout, &segments, &target, tables.hasher());
         commit(tables, state, &change, &layout, scratch, report, stats)
+    }
+}
+
+#[doc(hidden)]
+impl BodyReader {
+    /// Like `feed`, but asks `allows` before a window expands to many times its size. If that
+    /// refuses, the reader should be dropped. Otherwise `need` tells what the window has cost.
+    ///
+    /// # Errors
+    /// The body has a syntax error, or `allows` has refused.
+    pub fn feed_within(
+        &mut self,
+        window: &[u8],
+        last: bool,
+        allows: Allows<'_>,
+    ) -> Result<usize, ScrapeError> {
+        if self.error.is_some() {
+            return Ok(window.len());
+        }
+        let taken = self.read(window, last, allows)?;
+        if let Some(admission) = self.admission.as_mut().filter(|_| !last) {
+            admission.filter_if_due(&mut self.matcher);
+        }
+        Ok(taken)
+    }
+
+    /// The memory that the scrape needs for what has been read. Cheap to compute.
+    pub fn need(&self) -> Need {
+        let converted = match (&self.protobuf, &self.converter) {
+            (Some(reader), _) => reader.need(),
+            (None, Some(converter)) => converter.need(),
+            (None, None) => Need::default(),
+        };
+        let admission = self.admission.as_ref();
+        let filtered = admission.map_or(Need::default(), |one| {
+            one.need(&self.matcher, self.line_bytes)
+        });
+        let repaired = self
+            .lenient
+            .as_deref()
+            .map_or(Need::default(), Lenient::need);
+        self.matcher.need(self.line_bytes) + converted + filtered + repaired
+    }
+
+    /// Whether `check` should be called, now that the scrape has this `need`.
+    pub fn is_check_due(&self, need: Need) -> bool {
+        self.checks.is_due(need.peak_bytes())
+            && self.error.is_none()
+            && !self.matcher.ended()
+            && !self
+                .admission
+                .as_ref()
+                .is_some_and(|one| one.is_filtering())
+    }
+
+    /// Finds out whether the scrape fails whatever the rest of its body is.
+    pub fn check(&mut self, tables: &mut Tables, state: &mut TargetState) -> Option<Excess> {
+        let need_bytes = self.need().peak_bytes();
+        self.checks
+            .run(&mut self.matcher, tables, state, need_bytes)
+    }
+
+    /// Whether `check` has returned `Excess::Limit`.
+    pub fn is_past_limit(&self) -> bool {
+        self.checks.is_past_limit
     }
 }

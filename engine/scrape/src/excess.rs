@@ -17,7 +17,6 @@ const REPEATED_LINES_MIN: usize = 1_000_000;
 const REPEATS_MAX: usize = 16;
 
 /// Why the rest of a body need not be read.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Excess {
     /// A series is invalid or a limit of the job is passed. `BodyReader::finish` tells which.

@@ -61,12 +61,8 @@ mod zero_samples;
 mod tests;
 
 pub use body_reader::BodyReader;
-#[doc(hidden)]
-pub use body_reader::Malformed;
-#[doc(hidden)]
-pub use excess::Excess;
-#[doc(hidden)]
-pub use need::Need;
 pub use outcome::{Failure, Outcome, Report, ScrapeError, Stats};
 pub use report::{end_of_run, fail};
 pub use target_state::TargetState;
+#[doc(hidden)]
+pub use {body_reader::Malformed, excess::Excess, need::Need};

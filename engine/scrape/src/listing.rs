@@ -117,23 +117,21 @@ impl SeriesRun {
     }
 }
 
+#[doc(hidden)]
 impl TargetState {
     /// The series of the last successful scrape, unless a later body has replaced its lines.
-    #[doc(hidden)]
     pub fn last_successful(&self) -> Option<&wal::Layout> {
         let layout = self.layout.as_ref().filter(|_| !self.patched)?;
         Some(&layout.logged().layout)
     }
 
     /// Equal for targets whose last bodies have the same lines and are relabelled alike.
-    #[doc(hidden)]
     pub fn exposed_id(&self) -> Option<Id> {
         self.layout.as_ref().map(|layout| layout.id())
     }
 
     /// The first `lines` sample lines of the last body, as `metric_relabel_configs` get them, and
     /// the automatic series of its `record`. `is_up` tells whether that scrape has succeeded.
-    #[doc(hidden)]
     pub fn exposed_runs(&self, record: &wal::Layout, lines: u32, is_up: bool) -> Vec<SeriesRun> {
         let mut runs = SeriesRun::of_record(record, Some(self));
         let Some(layout) = &self.layout else {

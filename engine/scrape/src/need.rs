@@ -14,7 +14,6 @@ const TARGET_LABEL_BYTES: usize = 16;
 const COPIES: usize = 4;
 
 /// The memory that a scrape needs for the part of its body that has been read.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Need {
     /// The bytes that its buffers hold now.

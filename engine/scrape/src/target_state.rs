@@ -66,34 +66,9 @@ impl TargetState {
         state
     }
 
-    /// Frees the state that only unusual scrapes need, if it is empty. Call it after a scrape.
-    #[doc(hidden)]
-    pub fn free_unused(&mut self) {
-        self.rare.free_if_empty();
-    }
-
-    /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put
-    /// equal ones back, with the same id.
-    #[doc(hidden)]
-    pub fn replace_target(&mut self, target: Arc<wal::Target>) -> Arc<wal::Target> {
-        std::mem::replace(&mut self.target, target)
-    }
-
     /// The target's labels and key.
     pub fn target(&self) -> &Arc<wal::Target> {
         &self.target
-    }
-
-    /// The series that have a place, if the target has a limit on series.
-    #[doc(hidden)]
-    pub fn admitted(&self) -> Option<&Admitted> {
-        self.admitted.as_deref()
-    }
-
-    /// Like [`TargetState::admitted`], for changes.
-    #[doc(hidden)]
-    pub fn admitted_mut(&mut self) -> Option<&mut Admitted> {
-        self.admitted.as_deref_mut()
     }
 
     /// The blocks of the last body, which hold the metadata of its metric families.
@@ -139,24 +114,6 @@ impl TargetState {
         }
         self.rules = rules;
         self.derivation = None;
-    }
-
-    /// Forgets when the series were last written, because the clock has been set back. Their next
-    /// samples and staleness markers are then not dropped as out of order.
-    #[doc(hidden)]
-    pub fn forget_times(&mut self) {
-        self.rare.times.clear();
-        self.written_ms = NEVER_MS;
-        self.rare.written_each_ms = None;
-    }
-
-    /// Frees the lines of the last body. Call it only after `fail`, which has ended their series.
-    #[doc(hidden)]
-    pub fn forget_lines(&mut self) {
-        *self = Self {
-            reported: self.reported,
-            ..Self::new(self.target.clone(), self.rules.clone())
-        };
     }
 
     /// Restores the tracked series from the target's last record in the log. Returns `false` and
@@ -271,6 +228,46 @@ impl TargetState {
             None => self.written_ms,
         };
         (written != NEVER_MS).then_some(written)
+    }
+}
+
+#[doc(hidden)]
+impl TargetState {
+    /// Frees the state that only unusual scrapes need, if it is empty. Call it after a scrape.
+    pub fn free_unused(&mut self) {
+        self.rare.free_if_empty();
+    }
+
+    /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put
+    /// equal ones back, with the same id.
+    pub fn replace_target(&mut self, target: Arc<wal::Target>) -> Arc<wal::Target> {
+        std::mem::replace(&mut self.target, target)
+    }
+
+    /// The series that have a place, if the target has a limit on series.
+    pub fn admitted(&self) -> Option<&Admitted> {
+        self.admitted.as_deref()
+    }
+
+    /// Like [`TargetState::admitted`], for changes.
+    pub fn admitted_mut(&mut self) -> Option<&mut Admitted> {
+        self.admitted.as_deref_mut()
+    }
+
+    /// Forgets when the series were last written, because the clock has been set back. Their next
+    /// samples and staleness markers are then not dropped as out of order.
+    pub fn forget_times(&mut self) {
+        self.rare.times.clear();
+        self.written_ms = NEVER_MS;
+        self.rare.written_each_ms = None;
+    }
+
+    /// Frees the lines of the last body. Call it only after `fail`, which has ended their series.
+    pub fn forget_lines(&mut self) {
+        *self = Self {
+            reported: self.reported,
+            ..Self::new(self.target.clone(), self.rules.clone())
+        };
     }
 }
 

@@ -32,9 +32,7 @@ mod tests;
 pub use figures::{StoreCounters, StoreFigures};
 pub use gossip::GossipLinks;
 #[doc(hidden)]
-pub use lock::note_storage_lock;
-#[doc(hidden)]
-pub use ring::Ring;
+pub use {lock::note_storage_lock, ring::Ring};
 
 use cache::Cache;
 use driver::Publisher;

@@ -29,8 +29,19 @@ impl Discovered {
         steps
     }
 
+    /// The key that identifies the relabelled target and is shared by all its replicas, or `None`
+    /// if the target is dropped.
+    ///
+    /// # Errors
+    /// The relabelled target is invalid.
+    pub fn key(&self, config: &Arc<ScrapeConfig>) -> Result<Option<TargetKey>, String> {
+        Ok(self.relabelled(config)?.map(|target| target.common_key))
+    }
+}
+
+#[doc(hidden)]
+impl Discovered {
     /// Like [`Discovered::steps`], but keeps none: each has a copy of all labels.
-    #[doc(hidden)]
     pub fn for_each_step(&self, config: &ScrapeConfig, take: &mut dyn FnMut(Step)) {
         let rules = &config.relabel_configs;
         rules.apply_observed(&mut self.builder(config), &mut |rule, labels, verdict| {
@@ -42,20 +53,10 @@ impl Discovered {
         });
     }
 
-    /// The key that identifies the relabelled target and is shared by all its replicas, or `None`
-    /// if the target is dropped.
-    ///
-    /// # Errors
-    /// The relabelled target is invalid.
-    pub fn key(&self, config: &Arc<ScrapeConfig>) -> Result<Option<TargetKey>, String> {
-        Ok(self.relabelled(config)?.map(|target| target.common_key))
-    }
-
     /// The relabelled target or its first replica, or `None` if the target is dropped.
     ///
     /// # Errors
     /// The relabelled target is invalid.
-    #[doc(hidden)]
     pub fn relabelled(&self, config: &Arc<ScrapeConfig>) -> Result<Option<Arc<Target>>, String> {
         match relabeller(config).large_target(self) {
             Outcome::Failed(failure) => Err(failure.reason.clone()),
@@ -65,7 +66,6 @@ impl Discovered {
 
     /// Why a valid target is left out although it is no duplicate: its job makes it large, and has
     /// no room for more of these. `None` if it is not large.
-    #[doc(hidden)]
     pub fn lack_of_room(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
         match relabeller(config).target(self) {
             Outcome::Large(large) => Some(size::JobRoom::new(config).refusal(large.added_bytes)),

@@ -33,25 +33,21 @@ mod tests;
 mod url;
 
 pub use cache::{Progress, TargetCache};
-#[doc(hidden)]
-pub use compact::{CompactTarget, TargetSettings};
 pub use discovered::Discovered;
 pub use groups::TargetGroup;
 pub use histograms::Histograms;
-#[doc(hidden)]
-pub use identity::Identity;
-#[doc(hidden)]
-pub use index::{IndexChanges, TargetIndex};
-#[doc(hidden)]
-pub use keys::Keys;
-#[doc(hidden)]
-pub use list::TargetList;
 pub use objects::{LabelWriter, Object, ObjectList, ObjectTarget};
-#[doc(hidden)]
-pub use sample::sample;
-#[doc(hidden)]
-pub use set::{Prepared, TargetSet};
 pub use url::TargetUrl;
+#[doc(hidden)]
+pub use {
+    compact::{CompactTarget, TargetSettings},
+    identity::Identity,
+    index::{IndexChanges, TargetIndex},
+    keys::Keys,
+    list::TargetList,
+    sample::sample,
+    set::{Prepared, TargetSet},
+};
 
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{PlacementKey, Replica, Slots, TargetKey};
@@ -124,18 +120,6 @@ impl Target {
         slots(config, key, self.interval_ms, replica)
     }
 
-    /// The URL to scrape, in parts.
-    #[doc(hidden)]
-    pub fn url_parts(&self) -> Cow<'_, TargetUrl> {
-        self.url.or_implied_by(&self.scrape_url)
-    }
-
-    /// Whether the target is scraped over TLS.
-    #[doc(hidden)]
-    pub fn is_https(&self) -> bool {
-        self.scrape_url.starts_with("https://")
-    }
-
     /// Another replica of the same target.
     fn with_replica(&self, replica: Replica) -> Self {
         let mut labels = LabelsBuilder::from(&self.labels);
@@ -151,6 +135,19 @@ impl Target {
             labels,
             ..self.clone()
         }
+    }
+}
+
+#[doc(hidden)]
+impl Target {
+    /// The URL to scrape, in parts.
+    pub fn url_parts(&self) -> Cow<'_, TargetUrl> {
+        self.url.or_implied_by(&self.scrape_url)
+    }
+
+    /// Whether the target is scraped over TLS.
+    pub fn is_https(&self) -> bool {
+        self.scrape_url.starts_with("https://")
     }
 }
 

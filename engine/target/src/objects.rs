@@ -162,8 +162,34 @@ impl ObjectList {
         self.chunks = chunks;
     }
 
+    /// Appends the chunk `at` to the one before it, if there is room.
+    fn merge_with_previous(&mut self, at: usize) {
+        if let Some([previous, chunk]) = self.chunks.get_mut(at.saturating_sub(1)..=at)
+            && previous.len() + chunk.len() <= CHUNK_OBJECTS_MAX
+        {
+            Arc::make_mut(previous).extend(chunk.iter().cloned());
+            self.chunks.remove(at);
+        }
+    }
+
+    /// How many targets the objects have together.
+    pub fn target_count(&self) -> usize {
+        self.target_count
+    }
+
+    /// A value that changes with each edit of the list.
+    pub fn revision(&self) -> (u64, usize) {
+        (self.pushed, self.len)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<dyn Object>> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+}
+
+#[doc(hidden)]
+impl ObjectList {
     /// Removes the object with this `key`, if there is one. The list must be sorted by `key_of`.
-    #[doc(hidden)]
     pub fn remove_sorted(&mut self, key: u64, key_of: &dyn Fn(&dyn Object) -> u64) {
         let after = (self.chunks).partition_point(|chunk| key_of(&*chunk[0]) <= key);
         let Some(at) = after.checked_sub(1) else {
@@ -183,18 +209,7 @@ impl ObjectList {
         self.merge_with_previous(at);
     }
 
-    /// Appends the chunk `at` to the one before it, if there is room.
-    fn merge_with_previous(&mut self, at: usize) {
-        if let Some([previous, chunk]) = self.chunks.get_mut(at.saturating_sub(1)..=at)
-            && previous.len() + chunk.len() <= CHUNK_OBJECTS_MAX
-        {
-            Arc::make_mut(previous).extend(chunk.iter().cloned());
-            self.chunks.remove(at);
-        }
-    }
-
     /// Replaces the objects for which `replacement` gives another one.
-    #[doc(hidden)]
     pub fn replace(&mut self, replacement: impl Fn(&dyn Object) -> Option<Arc<dyn Object>>) {
         for chunk in &mut self.chunks {
             for position in 0..chunk.len() {
@@ -206,20 +221,6 @@ impl ObjectList {
                 }
             }
         }
-    }
-
-    /// How many targets the objects have together.
-    pub fn target_count(&self) -> usize {
-        self.target_count
-    }
-
-    /// A value that changes with each edit of the list.
-    pub fn revision(&self) -> (u64, usize) {
-        (self.pushed, self.len)
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<dyn Object>> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 }
 

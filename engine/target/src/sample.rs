@@ -4,7 +4,6 @@ use crate::{ObjectList, TargetGroup};
 use std::sync::Arc;
 
 /// Groups with about `count` of the targets of `groups`, evenly spread.
-#[doc(hidden)]
 pub fn sample(groups: &[Arc<TargetGroup>], count: usize) -> Vec<Arc<TargetGroup>> {
     let all: usize = groups.iter().map(|group| group.target_count()).sum();
     let step = (all / count.max(1)).max(1);

@@ -20,9 +20,9 @@ pub struct Part {
     pub highest_sent: Position,
 }
 
+#[doc(hidden)]
 impl CursorSet {
     /// The endpoint's parts, sorted by name.
-    #[doc(hidden)]
     pub fn parts(&self, endpoint: &str) -> Vec<Part> {
         let prefix = prefix(endpoint);
         let part = |entry: &Cursor| Part {
@@ -34,7 +34,6 @@ impl CursorSet {
     }
 
     /// Replaces the endpoint's parts. They are saved together with its cursor.
-    #[doc(hidden)]
     pub fn set_parts(&mut self, endpoint: &str, parts: &[Part]) {
         let prefix = prefix(endpoint);
         let mut entries = Vec::from_iter(parts.iter().map(|part| Cursor {

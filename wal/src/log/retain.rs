@@ -7,34 +7,6 @@ use crate::scrape::Position;
 use crate::segments::{Deletion, DeletionCause};
 
 impl ShardLog {
-    /// Keeps all records from a position on, for a reader without a cursor, even if the endpoints
-    /// have acknowledged them. Only a size or age limit deletes them. A restart forgets it.
-    #[doc(hidden)]
-    pub fn keep_from(&mut self, from: Option<Position>) {
-        self.kept_from = from.map(|from| self.place_of(from));
-    }
-
-    /// The position before which neither an endpoint nor that reader needs a record. `None` until
-    /// the endpoints are configured.
-    #[doc(hidden)]
-    pub fn needed_from(&self) -> Option<Position> {
-        let low_water = self.cursors.low_water(self.end())?;
-        Some(self.kept_from.map_or(low_water, |kept| kept.min(low_water)))
-    }
-
-    /// Keeps in memory what that reader has not read, because it may not be in a file yet.
-    #[doc(hidden)]
-    pub fn keep_unread_from(&mut self, from: Option<Position>) {
-        self.unread_from = from.map(|from| self.place_of(from));
-    }
-
-    /// Whether records from `from` on may have left memory and still be on their way to a file.
-    /// `tail_after` passes over such records.
-    #[doc(hidden)]
-    pub fn awaits_write(&self, from: Position) -> bool {
-        from.max(self.written) < self.tail.start() && self.pending_bytes() + self.taken_bytes > 0
-    }
-
     /// Drops from memory the records before `low_water`, which every endpoint has acknowledged.
     /// Returns the closed segments that may be deleted.
     pub fn release(&mut self, low_water: Position) -> Vec<Deletion> {
@@ -110,5 +82,32 @@ impl ShardLog {
             DeletionCause::RetentionAge => self.stats.samples_dropped_age += samples,
             DeletionCause::Acknowledged => {}
         }
+    }
+}
+
+#[doc(hidden)]
+impl ShardLog {
+    /// Keeps all records from a position on, for a reader without a cursor, even if the endpoints
+    /// have acknowledged them. Only a size or age limit deletes them. A restart forgets it.
+    pub fn keep_from(&mut self, from: Option<Position>) {
+        self.kept_from = from.map(|from| self.place_of(from));
+    }
+
+    /// The position before which neither an endpoint nor that reader needs a record. `None` until
+    /// the endpoints are configured.
+    pub fn needed_from(&self) -> Option<Position> {
+        let low_water = self.cursors.low_water(self.end())?;
+        Some(self.kept_from.map_or(low_water, |kept| kept.min(low_water)))
+    }
+
+    /// Keeps in memory what that reader has not read, because it may not be in a file yet.
+    pub fn keep_unread_from(&mut self, from: Option<Position>) {
+        self.unread_from = from.map(|from| self.place_of(from));
+    }
+
+    /// Whether records from `from` on may have left memory and still be on their way to a file.
+    /// `tail_after` passes over such records.
+    pub fn awaits_write(&self, from: Position) -> bool {
+        from.max(self.written) < self.tail.start() && self.pending_bytes() + self.taken_bytes > 0
     }
 }

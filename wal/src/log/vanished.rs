@@ -7,16 +7,15 @@ use crate::error::WriteFailure;
 use crate::format::FRAMES_START;
 use crate::segments::{OnDisk, lost_range};
 
+#[doc(hidden)]
 impl ShardLog {
     /// Promises that each segment whose file is deleted from outside will be copied back, or
     /// reported to `segment_vanished`. Readers then wait for it.
-    #[doc(hidden)]
     pub fn set_watched(&mut self) {
         self.segments.is_watched = true;
     }
 
     /// Whether `set_watched` was called.
-    #[doc(hidden)]
     pub fn is_watched(&self) -> bool {
         self.segments.is_watched
     }
@@ -26,7 +25,6 @@ impl ShardLog {
     ///
     /// Returns the number of unsent samples that are lost. If that is only a part of the segment,
     /// the number is estimated from the part's size.
-    #[doc(hidden)]
     pub fn segment_vanished(&mut self, segment: u64) -> u64 {
         let in_memory_from = self.tail.start();
         if segment >= in_memory_from.segment {
@@ -51,7 +49,6 @@ impl ShardLog {
     }
 
     /// The number of unsent samples that would be lost if the process ended now.
-    #[doc(hidden)]
     pub fn samples_only_in_memory(&self) -> u64 {
         let low_water = self.cursors.low_water(self.end()).unwrap_or_default();
         let unsent = self.tail.iter_from(low_water);

@@ -55,9 +55,11 @@ impl<D: Driver> Fetcher<D> {
             self.deliver_addresses(id, host, result.map(Arc::from), now, sink);
         }
     }
+}
 
+#[doc(hidden)]
+impl<D: Driver> Fetcher<D> {
     /// Like [`Fetcher::resolved`], for a caller that knows which host the fetch waits for.
-    #[doc(hidden)]
     pub fn deliver_addresses<S: BodySink>(
         &mut self,
         id: u32,
@@ -91,7 +93,6 @@ impl<D: Driver> Fetcher<D> {
     /// Gives up the pending connection of `id` and tries the next address, unless all others have
     /// failed. The address that is left may only be slow, so it is tried again after the others.
     /// Returns whether it did so.
-    #[doc(hidden)]
     pub fn try_next_address<S: BodySink>(&mut self, id: u32, now: Now, sink: &mut S) -> bool {
         let Some(entry) = self.entries.get_mut(id as usize) else {
             return false;

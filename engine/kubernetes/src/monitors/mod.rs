@@ -76,7 +76,6 @@ impl MonitorJobs {
 ///
 /// # Errors
 /// Fails if a tokio runtime cannot be created.
-#[doc(hidden)]
 pub fn read_monitors_once(
     config: &Config,
     patience: Duration,

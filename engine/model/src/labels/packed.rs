@@ -59,12 +59,6 @@ impl Labels {
         Self::of_bytes(&bytes)
     }
 
-    /// A set of one label, or of none if `value` is empty.
-    #[doc(hidden)]
-    pub fn single(name: &str, value: &str) -> Self {
-        Self::from_sorted((!value.is_empty()).then_some((name, value)).into_iter())
-    }
-
     fn of_bytes(bytes: &[u8]) -> Self {
         Self(ThinArc::from_header_and_slice(Pairs::new(), bytes))
     }
@@ -110,15 +104,22 @@ impl Labels {
         self.0.slice.iter().filter(|byte| **byte == END).count() / 2
     }
 
-    /// The bytes of all names and values, and two more for each label.
-    #[doc(hidden)]
-    pub fn byte_len(&self) -> usize {
-        self.0.slice.len()
-    }
-
     /// Whether there is no label.
     pub fn is_empty(&self) -> bool {
         self.0.slice.is_empty()
+    }
+}
+
+#[doc(hidden)]
+impl Labels {
+    /// A set of one label, or of none if `value` is empty.
+    pub fn single(name: &str, value: &str) -> Self {
+        Self::from_sorted((!value.is_empty()).then_some((name, value)).into_iter())
+    }
+
+    /// The bytes of all names and values, and two more for each label.
+    pub fn byte_len(&self) -> usize {
+        self.0.slice.len()
     }
 }
 

@@ -17,15 +17,14 @@ mod template;
 mod tests;
 
 pub use crate::expression::with_regex_bytes_max;
-#[doc(hidden)]
-pub use crate::expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max};
-#[doc(hidden)]
-pub use block_room::BlockRoom;
-#[doc(hidden)]
-pub use extension::{Extension, ExtraAction};
-#[doc(hidden)]
-pub use limit::{Excess, Limit};
 pub use rule::{Action, RuleConfig};
+#[doc(hidden)]
+pub use {
+    crate::expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max},
+    block_room::BlockRoom,
+    extension::{Extension, ExtraAction},
+    limit::{Excess, Limit},
+};
 
 use crate::job_options::JobOptions;
 use crate::labels::LabelsBuilder;
@@ -102,22 +101,6 @@ impl Rules {
         Self::with_extensions(configs.into_iter().map(plain).collect(), validation)
     }
 
-    /// Like [`Rules::with_validation`], for rules that may use what vmagent adds.
-    ///
-    /// # Errors
-    /// The first rule that is invalid.
-    #[doc(hidden)]
-    pub fn with_extensions(
-        configs: Vec<(RuleConfig, Extension)>,
-        validation: Validation,
-    ) -> Result<Self, RuleError> {
-        let rules = (0..).zip(configs).map(|(index, (config, extension))| {
-            let rule = Rule::extended(config, extension, validation);
-            rule.map_err(|cause| RuleError { index, cause })
-        });
-        rules.collect::<Result<_, _>>().map(Self::of)
-    }
-
     fn of(rules: Vec<Rule>) -> Self {
         let mut hasher = std::hash::DefaultHasher::new();
         for rule in &rules {
@@ -134,64 +117,9 @@ impl Rules {
         }
     }
 
-    /// For `relabel_configs`: how often their job's room for large targets is halved, because its
-    /// configuration has many jobs.
-    #[doc(hidden)]
-    pub fn room_halvings(&self) -> u32 {
-        self.room_halvings
-    }
-
-    /// Sets [`Rules::room_halvings`].
-    #[doc(hidden)]
-    pub fn set_room_halvings(&mut self, halvings: u32) {
-        self.room_halvings = halvings;
-    }
-
     /// For `metric_relabel_configs`: the limits on the series that they keep.
     pub(crate) fn series_limits(&self) -> SeriesLimits {
         self.series_limits.as_deref().copied().unwrap_or_default()
-    }
-
-    /// The same rules with other limits on the series that they keep.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_series_limits(&self, limits: SeriesLimits) -> Self {
-        Self {
-            series_limits: limits.any().then(|| Arc::new(limits)),
-            ..self.clone()
-        }
-    }
-
-    /// For `metric_relabel_configs`: the options of their job.
-    #[doc(hidden)]
-    pub fn job_options(&self) -> &JobOptions {
-        self.job_options.as_deref().unwrap_or(JobOptions::NONE)
-    }
-
-    /// The same rules with other [`Rules::job_options`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_job_options(self, options: JobOptions) -> Self {
-        Self {
-            job_options: (options != *JobOptions::NONE).then(|| Arc::new(options)),
-            ..self
-        }
-    }
-
-    /// For `write_relabel_configs`: the same rules, with the settings that say where the series go.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_routing(&self, routing: Routing) -> Self {
-        Self {
-            routing: (routing != Routing::default()).then(|| Arc::new(routing)),
-            ..self.clone()
-        }
-    }
-
-    /// Each rule by itself, without compiling it again.
-    #[doc(hidden)]
-    pub fn each(&self) -> impl Iterator<Item = Self> {
-        self.rules().iter().map(|rule| Self::of(vec![rule.clone()]))
     }
 
     /// Applies all rules in order, each seeing the result of the one before. After `Drop` the
@@ -209,19 +137,6 @@ impl Rules {
     ) -> Verdict {
         let limit = Limit::of_target(labels);
         self.run(labels, limit, observe).unwrap_or(Verdict::Drop)
-    }
-
-    /// As [`Rules::apply`], within `limit`.
-    ///
-    /// # Errors
-    /// The labels outgrow `limit`. They are then in an unspecified state.
-    #[doc(hidden)]
-    pub fn apply_within(
-        &self,
-        labels: &mut LabelsBuilder,
-        limit: Limit,
-    ) -> Result<Verdict, Excess> {
-        self.run(labels, limit, &mut |_, _, _| {})
     }
 
     fn run(
@@ -252,27 +167,6 @@ impl Rules {
         self.rules().iter().any(|rule| rule.reads(name))
     }
 
-    /// Whether the value of label `name` may end up in a label, rather than only decide which rules
-    /// take effect. It is a guide to what is worth sharing, and no result may depend on it.
-    #[doc(hidden)]
-    pub fn copies(&self, name: &str) -> bool {
-        self.rules().iter().any(|rule| rule.copies(name))
-    }
-
-    /// Applies the rules to the labels of a series as if none of them dropped it.
-    ///
-    /// # Errors
-    /// As [`Rules::apply_within`].
-    #[doc(hidden)]
-    pub fn apply_changes(&self, labels: &mut LabelsBuilder) -> Result<(), Excess> {
-        let mut room = Room::new(Limit::of_series(labels), self.rules().len());
-        for rule in self.rules() {
-            room.rule += 1;
-            rule.apply(labels, &mut room)?;
-        }
-        Ok(())
-    }
-
     /// Whether there are no rules.
     pub fn is_empty(&self) -> bool {
         self.inner.is_none()
@@ -281,13 +175,6 @@ impl Rules {
     /// The rules as configured, in order.
     pub fn configs(&self) -> impl ExactSizeIterator<Item = &RuleConfig> {
         self.rules().iter().map(|rule| &rule.config)
-    }
-
-    /// What each of [`Rules::configs`] has beyond the keys of Prometheus.
-    #[doc(hidden)]
-    pub fn extensions(&self) -> impl ExactSizeIterator<Item = &Extension> {
-        let rules = self.rules().iter();
-        rules.map(|rule| rule.extension.as_deref().unwrap_or(Extension::NONE))
     }
 
     /// The validation scheme for label names that the rules set, or the default if there are no
@@ -301,6 +188,109 @@ impl Rules {
 
     fn rules(&self) -> &[Rule] {
         self.inner.as_deref().map_or(&[], |inner| &inner.rules)
+    }
+}
+
+#[doc(hidden)]
+impl Rules {
+    /// Like [`Rules::with_validation`], for rules that may use what vmagent adds.
+    ///
+    /// # Errors
+    /// The first rule that is invalid.
+    pub fn with_extensions(
+        configs: Vec<(RuleConfig, Extension)>,
+        validation: Validation,
+    ) -> Result<Self, RuleError> {
+        let rules = (0..).zip(configs).map(|(index, (config, extension))| {
+            let rule = Rule::extended(config, extension, validation);
+            rule.map_err(|cause| RuleError { index, cause })
+        });
+        rules.collect::<Result<_, _>>().map(Self::of)
+    }
+
+    /// For `relabel_configs`: how often their job's room for large targets is halved, because its
+    /// configuration has many jobs.
+    pub fn room_halvings(&self) -> u32 {
+        self.room_halvings
+    }
+
+    /// Sets [`Rules::room_halvings`].
+    pub fn set_room_halvings(&mut self, halvings: u32) {
+        self.room_halvings = halvings;
+    }
+
+    /// The same rules with other limits on the series that they keep.
+    #[must_use]
+    pub fn with_series_limits(&self, limits: SeriesLimits) -> Self {
+        Self {
+            series_limits: limits.any().then(|| Arc::new(limits)),
+            ..self.clone()
+        }
+    }
+
+    /// For `metric_relabel_configs`: the options of their job.
+    pub fn job_options(&self) -> &JobOptions {
+        self.job_options.as_deref().unwrap_or(JobOptions::NONE)
+    }
+
+    /// The same rules with other [`Rules::job_options`].
+    #[must_use]
+    pub fn with_job_options(self, options: JobOptions) -> Self {
+        Self {
+            job_options: (options != *JobOptions::NONE).then(|| Arc::new(options)),
+            ..self
+        }
+    }
+
+    /// For `write_relabel_configs`: the same rules, with the settings that say where the series go.
+    #[must_use]
+    pub fn with_routing(&self, routing: Routing) -> Self {
+        Self {
+            routing: (routing != Routing::default()).then(|| Arc::new(routing)),
+            ..self.clone()
+        }
+    }
+
+    /// Each rule by itself, without compiling it again.
+    pub fn each(&self) -> impl Iterator<Item = Self> {
+        self.rules().iter().map(|rule| Self::of(vec![rule.clone()]))
+    }
+
+    /// As [`Rules::apply`], within `limit`.
+    ///
+    /// # Errors
+    /// The labels outgrow `limit`. They are then in an unspecified state.
+    pub fn apply_within(
+        &self,
+        labels: &mut LabelsBuilder,
+        limit: Limit,
+    ) -> Result<Verdict, Excess> {
+        self.run(labels, limit, &mut |_, _, _| {})
+    }
+
+    /// Whether the value of label `name` may end up in a label, rather than only decide which rules
+    /// take effect. It is a guide to what is worth sharing, and no result may depend on it.
+    pub fn copies(&self, name: &str) -> bool {
+        self.rules().iter().any(|rule| rule.copies(name))
+    }
+
+    /// Applies the rules to the labels of a series as if none of them dropped it.
+    ///
+    /// # Errors
+    /// As [`Rules::apply_within`].
+    pub fn apply_changes(&self, labels: &mut LabelsBuilder) -> Result<(), Excess> {
+        let mut room = Room::new(Limit::of_series(labels), self.rules().len());
+        for rule in self.rules() {
+            room.rule += 1;
+            rule.apply(labels, &mut room)?;
+        }
+        Ok(())
+    }
+
+    /// What each of [`Rules::configs`] has beyond the keys of Prometheus.
+    pub fn extensions(&self) -> impl ExactSizeIterator<Item = &Extension> {
+        let rules = self.rules().iter();
+        rules.map(|rule| rule.extension.as_deref().unwrap_or(Extension::NONE))
     }
 }
 

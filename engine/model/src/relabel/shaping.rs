@@ -24,15 +24,14 @@ pub struct Shaping {
     pub node_label: String,
 }
 
+#[doc(hidden)]
 impl Rules {
     /// For `write_relabel_configs`: the endpoint's downsampling and aggregation, if it has any.
-    #[doc(hidden)]
     pub fn shaping(&self) -> Option<&Arc<Shaping>> {
         self.shaping.as_ref()
     }
 
     /// The same rules with other downsampling and aggregation.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_shaping(mut self, shaping: Shaping) -> Self {
         self.shaping = (shaping != Shaping::default()).then(|| Arc::new(shaping));
