@@ -14,6 +14,15 @@ pub use samples::{fetch, log, matcher, memory, parse, remote_write, schedule, sc
 pub use serving::{api, metrics, service};
 pub use targets::{client, config, discovery, labels, relabel, target};
 
+// These are not promised, but the command line of a release needs them to compile.
+#[doc(hidden)]
+pub use {
+    crate::send_log::send_log, ringscrape_api::cluster::fitness::FitnessView,
+    ringscrape_kubernetes::read_monitors_once,
+    ringscrape_shard::budget::set_limit as set_memory_limit, ringscrape_shard::scrape_once,
+    running::run_or_join_ring,
+};
+
 /// Entry points for fuzzers.
 pub mod fuzz {
     pub use ringscrape_exposition::fuzz::{openmetrics, text};

@@ -80,9 +80,21 @@ pub fn run(options: RunOptions) -> Result<(), RunError> {
 /// # Errors
 /// As [`run`].
 pub fn run_with(options: RunOptions, more: MoreOptions) -> Result<(), RunError> {
+    run_or_join_ring(options, more, None)
+}
+
+/// Like [`run_with`], with the cluster options for a file that has `lifecycler.ring`.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_or_join_ring(
+    options: RunOptions,
+    more: MoreOptions,
+    implied_cluster: Option<ClusterOptions>,
+) -> Result<(), RunError> {
     crate::run::run(Options {
         listen_addresses: [vec![options.listen_address], more.more_listen_addresses].concat(),
-        implied_cluster: None,
+        implied_cluster,
         config_file: options.config_file,
         storage_path: options.storage_path,
         retention_bytes_max: options.retention_bytes_max,
