@@ -17,7 +17,7 @@ use ringscrape_shard::executor::{self, Io};
 use ringscrape_shard::log::folder::Folder;
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use ringscrape_shard::orders::Order;
-use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, memory, program_pages};
+use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, memory};
 use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -142,7 +142,6 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
                 interval_ms,
             ));
         }
-        task::spawn(program_pages::keep_releasing());
         let threads = Threads {
             network,
             shards: Shards::new(shards, reported).inspected(options.lifecycle),

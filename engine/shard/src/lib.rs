@@ -22,8 +22,6 @@ mod messages;
 mod options;
 #[doc(hidden)]
 pub mod orders;
-#[doc(hidden)]
-pub mod program_pages;
 mod thread;
 mod totals;
 mod waiting;
