@@ -19,8 +19,8 @@ pub use targets::{client, config, discovery, labels, relabel, target};
 pub use {
     crate::send_log::send_log, ringscrape_api::cluster::fitness::FitnessView,
     ringscrape_kubernetes::read_monitors_once,
-    ringscrape_shard::budget::set_limit as set_memory_limit, ringscrape_shard::scrape_once,
-    running::run_or_join_ring,
+    ringscrape_shard::internal::budget::set_limit as set_memory_limit,
+    ringscrape_shard::internal::trial_scrape as scrape_once, running::run_or_join_ring,
 };
 
 /// Entry points for fuzzers.

@@ -16,7 +16,7 @@ const FILES_RESERVED: u64 = 192;
 
 /// How many of `limit` file descriptors are left for the shards.
 pub(crate) fn files_for_shards(limit: u64) -> u64 {
-    limit.saturating_sub(FILES_RESERVED + ringscrape_shard::lookup_sockets_max(limit))
+    limit.saturating_sub(FILES_RESERVED + ringscrape_shard::internal::lookup_sockets_max(limit))
 }
 
 /// The options of `ringscrape run`.

@@ -13,10 +13,11 @@ use ringscrape_config::Config;
 use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
 use ringscrape_runtime::background::Background;
-use ringscrape_shard::executor::{self, Io};
-use ringscrape_shard::log::folder::Folder;
+use ringscrape_shard::executor::Io;
+use ringscrape_shard::internal::Folder;
+use ringscrape_shard::internal::Order;
+use ringscrape_shard::internal::uring_refused_for;
 use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
-use ringscrape_shard::orders::Order;
 use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, memory};
 use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
@@ -41,7 +42,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     // Pin shards to cores only if there is a shard for every core. Otherwise several processes
     // might all pin their shards to the same few cores.
     let are_pinned = shard_count >= cores.len();
-    let uring_refused = || executor::uring_refused_for(shard_count, are_pinned);
+    let uring_refused = || uring_refused_for(shard_count, are_pinned);
     let (io, refused) = match options.io {
         Some(Io::Uring) => match uring_refused() {
             None => (Io::Uring, None),
@@ -128,7 +129,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             version = env!("CARGO_PKG_VERSION"),
             shards = shard_count,
             io = io.as_str(),
-            memory_limit = %ringscrape_shard::budget::limit(),
+            memory_limit = %ringscrape_shard::internal::budget::limit(),
             api = %format_args!("{scheme}://{address}{}", options.mount.route_prefix()),
             storage = %options.storage_path.display(),
             config = %options.config_file.display(),
@@ -296,7 +297,7 @@ mod tests {
     #[test]
     fn scrapes_leave_descriptors_for_lookups_and_the_log() {
         let (limit, _) = nofile_limits();
-        let lookups = ringscrape_shard::lookup_sockets_max(limit);
+        let lookups = ringscrape_shard::internal::lookup_sockets_max(limit);
         assert!(connections_max(1) as u64 + lookups + 192 <= limit);
         assert_eq!(
             [100, 1_024, 262_144].map(files_for_shards),

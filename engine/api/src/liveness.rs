@@ -1,7 +1,7 @@
 //! Notices that a shard has stopped answering, and makes the probes fail meanwhile.
 
 use axum::http::StatusCode;
-use ringscrape_shard::inspect::Shards;
+use ringscrape_shard::internal::questions::Shards;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

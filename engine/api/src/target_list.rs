@@ -11,7 +11,7 @@ use crate::parameters::{Parameters, asks_all, parameter};
 use crate::{Context, Query, ask, targets_of};
 use axum::extract::State;
 use axum::response::Response;
-use ringscrape_shard::inspect::LastScrape;
+use ringscrape_shard::internal::questions::LastScrape;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 

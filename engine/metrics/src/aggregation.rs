@@ -2,7 +2,7 @@
 
 use crate::Exposition;
 use crate::table::*;
-use ringscrape_shard::aggregating::{Aggregation, RuleFigures};
+use ringscrape_shard::internal::aggregating::{Aggregation, RuleFigures};
 use std::collections::BTreeMap;
 
 /// Adds the metrics of all rules. Rules of one endpoint with the same name are added up.

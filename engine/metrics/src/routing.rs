@@ -5,7 +5,7 @@ use crate::table::{
     RW_DEDUPLICATED, RW_DROPPED, RW_FRESH_FIRST, RW_RATE_LIMIT, RW_RATE_LIMIT_REACHED,
     RW_TENANT_LAG, RW_TENANTS, RW_TENANTS_LATE, RW_WINDOW_TOO_SMALL,
 };
-use ringscrape_shard::routing::{Figures, summarize};
+use ringscrape_shard::internal::routing::{Figures, summarize};
 
 /// Adds the sums over all shards.
 pub fn write(out: &mut Exposition, shards: &[Vec<Figures>]) {

@@ -2,7 +2,7 @@
 
 use crate::Exposition;
 use crate::table::{SAMPLES_DROPPED, SERIES_BUDGET, SERIES_BUDGET_WANTED, SERIES_REFUSED};
-use ringscrape_shard::series_limits::Figures;
+use ringscrape_shard::internal::series_limits::Figures;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 
 use crate::table::*;
 use crate::{Exposition, Latency, ShardFigures};
+use ringscrape_shard::internal::{budget, malformed, quick_heap_bytes};
 use ringscrape_shard::intervals::Intervals;
-use ringscrape_shard::{budget, malformed, memory};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::error::DamageKind;
 use std::collections::BTreeMap;
@@ -93,7 +93,7 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
     for (purpose, bytes) in sum_by_name(shards, |s| &s.memory) {
         out.sample(&TABLE_BYTES, &[("purpose", &purpose)], bytes as f64);
     }
-    if let Some(heap) = memory::quick_heap_bytes() {
+    if let Some(heap) = quick_heap_bytes() {
         let other = heap as f64 - sum(&|s| s.memory.values().sum());
         out.sample(&TABLE_BYTES, &[("purpose", "other_heap")], other.max(0.0));
     }

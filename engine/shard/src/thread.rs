@@ -1,11 +1,11 @@
 //! Starts a shard's thread and returns its mailbox.
 
-use super::Shard;
-use crate::assignment::CompactAssignment;
+use crate::compat::ToShard;
 use crate::executor::{self, Io, Thread};
-use crate::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, ToShard};
-use crate::options::ShardOptions;
-use crate::orders::Order;
+use crate::inbox::Order;
+use crate::interface::options::ShardOptions;
+use crate::interface::{CompactAssignment, FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
+use crate::shard::Shard;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;

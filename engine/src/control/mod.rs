@@ -34,7 +34,7 @@ use ringscrape_config::{Config, ScrapeConfig};
 use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
-use ringscrape_shard::aggregating::Aggregation;
+use ringscrape_shard::internal::aggregating::Aggregation;
 use ringscrape_shard::mailbox::ToShard;
 use series_budgets::SeriesBudgets;
 pub(crate) use shards::Shards;

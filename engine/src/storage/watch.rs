@@ -8,7 +8,7 @@ use super::{Storage, StorageError};
 use nix::unistd::{AccessFlags, access};
 use ringscrape_metrics::Exposition;
 use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
-use ringscrape_shard::log::folder::{Folder, copy_back, is_at};
+use ringscrape_shard::internal::{Folder, copy_back, is_at};
 use ringscrape_store::note_storage_lock;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::collections::{BTreeMap, VecDeque};

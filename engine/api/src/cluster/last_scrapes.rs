@@ -1,7 +1,7 @@
 //! Finds the last scrapes of a million targets by key.
 
 use hashbrown::HashTable;
-use ringscrape_shard::inspect::LastScrape;
+use ringscrape_shard::internal::questions::LastScrape;
 use ringscrape_target::CompactTarget;
 
 /// The last scrapes of targets. The list stays as the shards made it, because an index into it

@@ -10,7 +10,7 @@ use crate::Health;
 use crate::json::health_word;
 use crate::parameters::{number, parameter};
 use ahash::AHashMap;
-use ringscrape_shard::inspect::LastScrape;
+use ringscrape_shard::internal::questions::LastScrape;
 use ringscrape_target::CompactTarget;
 use std::collections::{BTreeSet, HashMap};
 

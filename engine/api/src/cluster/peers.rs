@@ -4,7 +4,7 @@ use super::view::HealthView;
 use crate::json::health_word;
 use crate::{Health, Query, TargetStatus, query};
 use ringscrape_service::status::{ConfigStatus, NodeConfigs, across};
-use ringscrape_shard::inspect::{LastScrape, Shards};
+use ringscrape_shard::internal::questions::{LastScrape, Shards};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::pin::Pin;

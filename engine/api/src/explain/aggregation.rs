@@ -4,8 +4,8 @@ use ringscrape_config::format_duration;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::Verdict;
 use ringscrape_model::relabel::shaping::Output;
-use ringscrape_shard::aggregating::RuleView;
-use ringscrape_shard::inspect::Receiver;
+use ringscrape_shard::internal::aggregating::RuleView;
+use ringscrape_shard::internal::questions::Receiver;
 
 /// What one rule does with one of its inputs.
 pub(super) struct Aggregated {

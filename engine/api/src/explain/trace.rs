@@ -10,7 +10,7 @@ use ringscrape_model::job_options::SeriesOptions;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Extension, Limit, Rules, Verdict};
 use ringscrape_model::shown::shortened;
-use ringscrape_shard::inspect::{Fate, Receiver};
+use ringscrape_shard::internal::questions::{Fate, Receiver};
 use ringscrape_target::Target;
 use ringscrape_target::explain::Step;
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,7 @@ use crate::{Context, Query, ask, targets_of};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use ringscrape_shard::cardinality::{By, Count, Question, Row, Sort, Stage, Tally};
+use ringscrape_shard::internal::cardinality::{By, Count, Question, Row, Sort, Stage, Tally};
 use ringscrape_target::CompactTarget;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Keeps the last hour of a node's main figures in fixed space, and adds those of several nodes.
 
-use ringscrape_shard::inspect::Reading;
+use ringscrape_shard::internal::questions::Reading;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 

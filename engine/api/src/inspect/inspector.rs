@@ -7,9 +7,9 @@ use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use crate::liveness::Liveness;
 use ringscrape_runtime::{clock, task};
-use ringscrape_shard::cardinality::{By, Question, Stage, Tally};
-use ringscrape_shard::inspect::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
-use ringscrape_shard::routing::Summary;
+use ringscrape_shard::internal::cardinality::{By, Question, Stage, Tally};
+use ringscrape_shard::internal::questions::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
+use ringscrape_shard::internal::routing::Summary;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -227,7 +227,7 @@ impl Inspector {
             let samples: u64 = readings.iter().map(|one| one.samples).sum();
             let (then, before) = std::mem::replace(&mut last, (Instant::now(), samples));
             let rate = samples.saturating_sub(before) as f64 / then.elapsed().as_secs_f64();
-            let memory_bytes = ringscrape_shard::budget::resident_bytes();
+            let memory_bytes = ringscrape_shard::internal::budget::resident_bytes();
             (self.history()).record(at_ms, readings, rate as u64, memory_bytes);
         }
     }

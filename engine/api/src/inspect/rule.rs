@@ -3,7 +3,7 @@
 //! For a label it offers to drop the series that have it. Removing only the label would make
 //! series collide, and all but the first of each would be lost unnoticed.
 
-use ringscrape_shard::cardinality::{By, Question, Row, Stage};
+use ringscrape_shard::internal::cardinality::{By, Question, Row, Stage};
 use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde_json::Value;
@@ -124,7 +124,7 @@ mod tests {
     use proptest::prelude::*;
     use ringscrape_model::labels::{Labels, LabelsBuilder};
     use ringscrape_model::relabel::Verdict;
-    use ringscrape_shard::cardinality::Counts;
+    use ringscrape_shard::internal::cardinality::Counts;
 
     proptest! {
         #[test]

@@ -1,6 +1,6 @@
 //! Counts the series that an aggregation rule takes and makes, on one node and in the cluster.
 
-use ringscrape_shard::aggregating::RuleView;
+use ringscrape_shard::internal::aggregating::RuleView;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 

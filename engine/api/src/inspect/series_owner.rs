@@ -2,9 +2,9 @@
 
 use crate::explain::{Explained, SeriesSelector, Tracer, has_time, parse_rules};
 use ringscrape_runtime::task;
-use ringscrape_shard::cardinality::Stage;
-use ringscrape_shard::inspect::{InspectError, Shards};
-use ringscrape_shard::series_limits::Usage;
+use ringscrape_shard::internal::cardinality::Stage;
+use ringscrape_shard::internal::questions::{InspectError, Shards};
+use ringscrape_shard::internal::series_limits::Usage;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::BTreeMap;

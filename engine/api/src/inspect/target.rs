@@ -11,7 +11,7 @@ use crate::parameters::{Parameters, number, parameter};
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use ringscrape_shard::inspect::{Fetched, InspectError};
+use ringscrape_shard::internal::questions::{Fetched, InspectError};
 use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde_json::json;

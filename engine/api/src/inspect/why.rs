@@ -16,7 +16,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
-use ringscrape_shard::inspect::InspectError;
+use ringscrape_shard::internal::questions::InspectError;
 use ringscrape_target::CompactTarget;
 use serde_json::json;
 use std::sync::Arc;

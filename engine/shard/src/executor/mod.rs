@@ -5,7 +5,7 @@
 //! blocking file I/O. Their functions here (`spawn`, `sleep` and so on) detect which it is.
 
 mod heartbeat;
-mod probe;
+pub(crate) mod probe;
 mod sleeper;
 mod uring;
 
@@ -53,13 +53,7 @@ impl Io {
 
 /// Why this process cannot use io_uring, or `None` if it can.
 pub fn uring_refused() -> Option<String> {
-    uring_refused_for(1, false)
-}
-
-/// Like [`uring_refused`], for this many shards, which may be pinned to cores.
-#[doc(hidden)]
-pub fn uring_refused_for(shards: usize, are_pinned: bool) -> Option<String> {
-    probe::run(uring::RING_DEPTH as u32, shards, are_pinned).err()
+    probe::uring_refused_for(1, false)
 }
 
 /// The handle of a running executor thread.

@@ -36,8 +36,13 @@ const OPERATIONS: [u8; 24] = [
     opcode::Tee::CODE,
 ];
 
+/// Why this many shards, which may be pinned to cores, cannot use io_uring, or `None` if they can.
+pub fn uring_refused_for(shards: usize, are_pinned: bool) -> Option<String> {
+    run(super::uring::RING_DEPTH as u32, shards, are_pinned).err()
+}
+
 /// Returns the reason if glommio cannot run `shards` executors with rings of `depth` entries.
-pub(super) fn run(depth: u32, shards: usize, are_pinned: bool) -> Result<(), String> {
+fn run(depth: u32, shards: usize, are_pinned: bool) -> Result<(), String> {
     check_locked_memory(LOCKED_BYTES_MIN)?;
     let refused = |what: &'static str| move |error| format!("the kernel refuses {what}: {error}");
     let mut ring = IoUring::new(depth).map_err(refused("io_uring_setup"))?;

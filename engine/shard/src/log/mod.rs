@@ -3,9 +3,9 @@
 pub mod disk;
 pub mod driver;
 pub mod files;
-#[doc(hidden)]
-pub mod folder;
+pub(crate) mod folder;
 mod gate;
+pub(crate) mod live;
 mod pace;
 pub mod restore;
 

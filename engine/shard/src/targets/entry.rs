@@ -1,13 +1,12 @@
 //! What a shard keeps of one target: its schedule, its lifecycle and the state of its scrapes.
 
+use super::clients::Client;
 use super::parts::{Link, OnDemand, Trouble};
-use crate::assignment::CompactAssignment;
-use crate::budget::Claim;
-use crate::clients::Client;
-use crate::mailbox::{HostPort, Until};
-use crate::recent::{BodyStart, Recent};
-use crate::schedule::{SlotProgress, Timer};
-use crate::status::{Health, TargetStatus};
+use super::recent::{BodyStart, Recent};
+use super::schedule::{SlotProgress, Timer};
+use crate::interface::status::{Health, TargetStatus};
+use crate::interface::{CompactAssignment, HostPort, Until};
+use crate::memory::budget::Claim;
 use ringscrape_cluster::slot::Slots;
 use ringscrape_fetch::Phase;
 use ringscrape_scrape::TargetState;

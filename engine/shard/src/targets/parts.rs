@@ -1,7 +1,7 @@
 //! The parts of a target's state that many targets lack. Each takes memory only once it is written.
 
-use crate::clients::Client;
-use crate::mailbox::{Addresses, ForcedError, HostPort};
+use super::clients::Client;
+use crate::interface::{Addresses, ForcedError, HostPort};
 use ringscrape_fetch::FetchRequest;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use ringscrape_api::cluster::peers::{Answer, Question};
 use ringscrape_config::{Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
-use ringscrape_shard::orders::Order;
+use ringscrape_shard::internal::Order;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -4,8 +4,8 @@ use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{EndpointFigures, Exposition};
+use ringscrape_shard::internal::Order;
 use ringscrape_shard::mailbox::ToShard;
-use ringscrape_shard::orders::Order;
 
 /// The health data of this node that the clustering code has. The shards have the rest.
 pub(in crate::control) struct Condition {

@@ -16,7 +16,7 @@ use ringscrape_cluster::fitness::{
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_discovery::{Discovery, State};
 use ringscrape_runtime::clock;
-use ringscrape_shard::orders::{Condition, Order};
+use ringscrape_shard::internal::{Condition, Order};
 pub(super) use round::Round;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_discovery::TargetGroup;
-use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::internal::CompactAssignment;
 use ringscrape_shard::mailbox::{Ending, ForcedError, OwnSlots, Removal};
 use ringscrape_target::{CompactTarget, Identity, Prepared, TargetSet};
 use ringscrape_wal::definition::Route;

@@ -4,7 +4,7 @@
 
 use super::update::Update;
 use super::{Jobs, discovered};
-use ringscrape_shard::budget::{self, REMEDY};
+use ringscrape_shard::internal::budget::{self, REMEDY};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -27,7 +27,7 @@ use ringscrape_metrics::shards::sum_by_name;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
 use ringscrape_service::status::{NodeConfig, NodeConfigs};
-use ringscrape_shard::aggregating::Aggregation;
+use ringscrape_shard::internal::aggregating::Aggregation;
 use ringscrape_shard::mailbox::ToShard;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -3,7 +3,7 @@
 use super::Shards;
 use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_runtime::clock;
-use ringscrape_shard::orders::Order;
+use ringscrape_shard::internal::Order;
 use tokio::sync::mpsc;
 use tracing::warn;
 

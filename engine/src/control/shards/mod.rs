@@ -15,16 +15,17 @@ use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
 use ringscrape_runtime::clock;
+use ringscrape_shard::ShardThread;
 use ringscrape_shard::access::AccessReader;
-use ringscrape_shard::assignment::CompactAssignment;
 use ringscrape_shard::executor::Io;
+use ringscrape_shard::internal::CompactAssignment;
+use ringscrape_shard::internal::Order;
+use ringscrape_shard::internal::aggregating;
 use ringscrape_shard::mailbox::{
     EndpointLink, FromShard, MAILBOX_MESSAGES_MAX, Removal, ShardIndex, TARGETS_PER_MESSAGE_MAX,
     ToShard,
 };
-use ringscrape_shard::orders::Order;
 use ringscrape_shard::status::TargetStatus;
-use ringscrape_shard::{ShardThread, aggregating};
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +94,7 @@ impl Shards {
     /// Lets the API and other nodes ask these shards about their targets and series.
     pub(crate) fn inspected(mut self, shows_bodies: bool) -> Self {
         let orders = self.threads.iter().map(|one| one.orders().clone());
-        let shards = ringscrape_shard::inspect::Shards::new(orders);
+        let shards = ringscrape_shard::internal::questions::Shards::new(orders);
         self.inspector = Inspector::new(shards, shows_bodies);
         self
     }

@@ -9,7 +9,7 @@ use super::receiver::Receiver;
 use super::renames;
 use regex_automata::meta::Regex;
 use ringscrape_model::labels::Labels;
-use ringscrape_shard::scrape_once::Scraper;
+use ringscrape_shard::internal::trial_scrape::Scraper;
 use ringscrape_target::Target;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -5,7 +5,7 @@ use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::{Limit, Rules, Verdict};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::ProtobufMessage;
-use ringscrape_shard::scrape_once::Scraped;
+use ringscrape_shard::internal::trial_scrape::Scraped;
 use std::sync::Arc;
 
 /// The endpoints that lead to one receiver and tenant.

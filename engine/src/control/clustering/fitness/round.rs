@@ -4,7 +4,7 @@ use crate::control::clustering::gossip::GossipPeers;
 use crate::control::clustering::requests::{self, Request};
 use futures_util::future::join_all;
 use ringscrape_cluster::fitness::{Asking, Report};
-use ringscrape_shard::orders::Condition;
+use ringscrape_shard::internal::Condition;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use ringscrape_cluster::member::{JobId, JobVersion, Stage};
 use ringscrape_cluster::view::Active;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_config::Config;
-use ringscrape_shard::assignment::CompactAssignment;
+use ringscrape_shard::internal::CompactAssignment;
 use ringscrape_shard::mailbox::{Ending, OwnSlots};
 use ringscrape_target::Identity;
 use ringscrape_wal::definition::Route;

@@ -1,0 +1,212 @@
+//! Keeps the list of running aggregation rules for the control loop, and passes changes on.
+
+use super::merging::{self, Job, RuleFigures};
+use super::{Content, Mailbox, Message};
+use crate::clock;
+use crate::delivery::filter::{Covering, RunningRules};
+use ringscrape_aggregation::{Coverage, Merger, Naming};
+use ringscrape_config::{Endpoint, ScrapeConfig, settings_hash};
+use ringscrape_model::relabel::shaping::AggregationRule;
+use ringscrape_wal::definition::Route;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// One rule of one endpoint.
+#[derive(Debug, Clone)]
+pub(super) struct Rule {
+    /// Stays the same from the rule's start to its end in this process.
+    pub(super) serial: u64,
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) naming: Naming,
+    /// The names that its checkpoint has, or had under the endpoint's former identities.
+    pub(super) files: Vec<u64>,
+    /// If it replaces a rule whose results may have the same names: the time of their last ones.
+    pub(super) after_ms: Option<i64>,
+    coverage: Coverage,
+    pub(super) figures: Arc<Mutex<RuleFigures>>,
+    pub(super) jobs: mpsc::Sender<Job>,
+}
+
+/// A running rule, for metrics and pages.
+#[derive(Debug)]
+pub struct RuleView {
+    /// Its endpoint.
+    pub endpoint: Arc<Endpoint>,
+    /// Its settings, and the node's label.
+    pub naming: Naming,
+    /// Its counters and gauges.
+    pub figures: RuleFigures,
+}
+
+impl Rule {
+    fn settings(&self) -> merging::Settings {
+        merging::Settings {
+            serial: self.serial,
+            naming: self.naming.clone(),
+            files: self.files.clone(),
+            after_ms: self.after_ms,
+            coverage: self.coverage,
+            figures: self.figures.clone(),
+        }
+    }
+
+    pub(super) fn view(&self) -> RuleView {
+        RuleView {
+            endpoint: self.endpoint.clone(),
+            naming: self.naming.clone(),
+            figures: *self.figures.lock().unwrap_or_else(PoisonError::into_inner),
+        }
+    }
+}
+
+/// What the endpoints' filters need to know of these rules.
+pub(super) fn running(rules: &[Rule]) -> RunningRules {
+    let covering = |own: &Rule| Covering {
+        endpoint: own.endpoint.clone(),
+        rule: own.naming.rule.clone(),
+        coverage: own.coverage,
+    };
+    RunningRules(rules.iter().map(covering).collect())
+}
+
+/// The aggregation rules of a process.
+pub struct Aggregation {
+    folder: PathBuf,
+    node: Option<Arc<str>>,
+    shards: Vec<Mailbox>,
+    /// The way to the merging thread, which is started for the first rule.
+    jobs: Option<mpsc::Sender<Job>>,
+    rules: Arc<[Rule]>,
+    serials: u64,
+    has_started: bool,
+}
+
+impl Aggregation {
+    /// No rules yet. `node` is the process's name in a cluster.
+    pub fn new(storage_path: &Path, node: Option<Arc<str>>, shards: Vec<Mailbox>) -> Self {
+        Self {
+            folder: storage_path.join("aggregation"),
+            node,
+            shards,
+            jobs: None,
+            rules: Arc::default(),
+            serials: 0,
+            has_started: false,
+        }
+    }
+
+    /// Runs the rules of these endpoints from now on. Call it before the shards get the endpoints
+    /// or the jobs' targets.
+    pub fn apply(&mut self, endpoints: &[Arc<Endpoint>], jobs: &[Arc<ScrapeConfig>], now_ms: i64) {
+        let mut rules = Vec::<Rule>::new();
+        for endpoint in endpoints {
+            let shaping = endpoint.write_relabel_configs.shaping();
+            for (shaping, rule) in shaping.iter().flat_map(|one| {
+                let rules = one.rules.iter();
+                rules.map(move |rule| (one, rule))
+            }) {
+                let node =
+                    (self.node.as_ref()).map(|own| (shaping.node_label.clone(), own.to_string()));
+                rules.push(self.rule(endpoint, rule, node, endpoints));
+            }
+        }
+        let is_start = !std::mem::replace(&mut self.has_started, true);
+        if rules.is_empty() && self.rules.is_empty() {
+            if is_start {
+                merging::remove_unused(&self.folder, &[]);
+            }
+            return;
+        }
+        let is_in = |list: &[Rule], rule: &Rule| list.iter().any(|own| own.serial == rule.serial);
+        let gone = Vec::from_iter(self.rules.iter().filter(|rule| !is_in(&rules, rule)));
+        for rule in rules.iter_mut().filter(|rule| !is_in(&self.rules, rule)) {
+            let is_replacement = gone.iter().any(|old| may_have_same_names(old, rule));
+            rule.after_ms = is_replacement.then_some(now_ms + 2);
+            let saved = is_start.then(|| merging::saved_coverage(&self.folder, &rule.files));
+            rule.coverage = saved.flatten().unwrap_or_else(|| coverage(rule, &gone));
+        }
+        self.rules = rules.into();
+        let jobs_hash = (jobs.iter()).fold(0, |sum: u64, job| sum.wrapping_add(settings_hash(job)));
+        for shard in &self.shards {
+            shard(Message(Content::Rules {
+                rules: self.rules.clone(),
+                jobs_hash,
+                at_ms: now_ms,
+            }));
+        }
+        if let Some(jobs) = &self.jobs {
+            // Ignore the error: a thread that could not be started has been reported.
+            let _ = jobs.send(Job::Rules(self.rules.iter().map(Rule::settings).collect()));
+        }
+    }
+
+    /// The running rule that this one continues, or a new one.
+    fn rule(
+        &mut self,
+        endpoint: &Arc<Endpoint>,
+        rule: &Arc<AggregationRule>,
+        node: Option<(String, String)>,
+        endpoints: &[Arc<Endpoint>],
+    ) -> Rule {
+        let is_free = |former: &&String| !endpoints.iter().any(|own| own.identity == **former);
+        let former = endpoint.former_identities.iter().filter(is_free);
+        let (label, name) = node.clone().unwrap_or_default();
+        let file = |identity: &String| {
+            xxh3_64(format!("{identity}\0{:x}\0{label}\0{name}", rule.fingerprint).as_bytes())
+        };
+        let files = Vec::from_iter([&endpoint.identity].into_iter().chain(former).map(file));
+        let jobs = self
+            .jobs
+            .get_or_insert_with(|| merging::start(&self.folder, &self.shards));
+        let running = self.rules.iter().find(|own| files.contains(&own.files[0]));
+        self.serials += 1;
+        Rule {
+            serial: running.map_or(self.serials, |own| own.serial),
+            endpoint: endpoint.clone(),
+            naming: Naming {
+                rule: rule.clone(),
+                node,
+                route: Route::new([endpoint.identity.as_str()]),
+            },
+            files,
+            after_ms: running.and_then(|own| own.after_ms),
+            coverage: running.map(|own| own.coverage).unwrap_or_default(),
+            figures: running.map(|own| own.figures.clone()).unwrap_or_default(),
+            jobs: jobs.clone(),
+        }
+    }
+
+    /// The target keys under which results are logged.
+    pub fn result_keys(&self) -> impl Iterator<Item = u64> {
+        (self.rules.iter()).flat_map(|rule| Merger::keys(&rule.naming.rule))
+    }
+
+    /// The running rules.
+    pub fn views(&self) -> Vec<RuleView> {
+        self.rules.iter().map(Rule::view).collect()
+    }
+}
+
+/// What a new rule covers, together with a rule that had the same inputs until now. No rule reads
+/// the logs of an earlier number of shards, and one that replaces another skips the backlog.
+fn coverage(new: &Rule, gone: &[&Rule]) -> Coverage {
+    let before = gone.iter().find(|old| {
+        old.endpoint.identity == new.endpoint.identity
+            && old.naming.rule.selectors == new.naming.rule.selectors
+    });
+    Coverage {
+        after_ms: before.map_or_else(clock::now_ms, |old| old.coverage.after_ms),
+        has_backlog: new.after_ms.is_none() || before.is_some_and(|old| old.coverage.has_backlog),
+    }
+}
+
+fn may_have_same_names(old: &Rule, new: &Rule) -> bool {
+    let (a, b) = (&old.naming.rule, &new.naming.rule);
+    let is_renamed =
+        |own: &AggregationRule| own.keep_metric_names || !own.output_relabel_configs.is_empty();
+    let has_same_suffix =
+        (&a.interval_text, &a.by, &a.without) == (&b.interval_text, &b.by, &b.without);
+    old.endpoint.identity == new.endpoint.identity
+        && (has_same_suffix || is_renamed(a) || is_renamed(b))
+}

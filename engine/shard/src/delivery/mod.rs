@@ -1,0 +1,557 @@
+//! Drives the queues of all endpoints: builds requests from the shard's log, and advances the
+//! cursors as responses arrive.
+
+pub mod aggregating;
+mod feeder;
+mod filter;
+mod notices;
+mod old_logs;
+pub(crate) mod receivers;
+pub mod routing;
+
+use crate::clock;
+use crate::interface::figures::{EndpointFigures, ShardFigures};
+use crate::interface::options::ShardOptions;
+use crate::interface::{EndpointLink, FromShard, ShardIndex};
+use crate::log::shard_dir;
+use feeder::{Feeder, reader};
+use filter::RunningRules;
+use notices::report;
+use old_logs::{Identities, OldShardLogs, Stage};
+use ringscrape_config::StartAt;
+use ringscrape_model::routing::Routing;
+use ringscrape_remote_write::post::ShardRequest;
+use ringscrape_remote_write::queue::routed::EndpointQueue;
+use ringscrape_remote_write::{DropCause, Now, QueueOptions, Request};
+use ringscrape_wal::caps::Cap;
+use ringscrape_wal::log::{EndpointCap, ShardLog};
+use ringscrape_wal::scrape::Position;
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::sync::mpsc;
+use tracing::{error, info, warn};
+
+/// The limit on requests per second for splitting rejected batches to find the bad series. It
+/// applies per endpoint, to all shards together.
+const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
+
+/// The pause before requests that did not fit into the channel are offered again.
+const UNSENT_RETRY_MS: u64 = 10;
+
+/// The queues of one log: one per endpoint.
+pub(crate) struct Delivery {
+    shard: usize,
+    shard_count: usize,
+    run_start: Position,
+    dir: PathBuf,
+    old_logs: Rc<RefCell<OldShardLogs>>,
+    /// The number of missing segments that were skipped by log readers that have since been
+    /// dropped.
+    skipped: u64,
+    feeders: Vec<Feeder>,
+    polled: Vec<Request>,
+    /// For each handover id: the targets whose samples are held back, and the log position from
+    /// which they are held back.
+    held_back: BTreeMap<u64, (Arc<[u64]>, Position)>,
+    /// The endpoints that were down when the previous run ended.
+    were_down: Arc<[String]>,
+    trusts_cursors: bool,
+    rules: Option<RunningRules>,
+    /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
+    /// positions.
+    links: Option<Vec<EndpointLink>>,
+}
+
+impl Delivery {
+    /// Creates an empty set of queues. `run_start` is the log position of this run's first record.
+    pub(crate) fn new(
+        options: &ShardOptions,
+        run_start: Position,
+        reports: mpsc::Sender<(ShardIndex, FromShard)>,
+    ) -> Self {
+        Self {
+            shard: options.shard,
+            shard_count: options.shard_count,
+            run_start,
+            dir: shard_dir(&options.storage_path, options.shard),
+            old_logs: Rc::new(RefCell::new(OldShardLogs::of(options, reports))),
+            links: None,
+            skipped: 0,
+            feeders: Vec::new(),
+            polled: Vec::new(),
+            held_back: BTreeMap::new(),
+            were_down: Arc::default(),
+            trusts_cursors: false,
+            rules: None,
+        }
+    }
+
+    pub(crate) fn set_were_down(&mut self, endpoints: Arc<[String]>) {
+        self.were_down = endpoints;
+    }
+
+    pub(crate) fn trust_cursors(&mut self) {
+        self.trusts_cursors = true;
+    }
+
+    /// Stores a new list of endpoints until the log is recovered. The control loop sends an
+    /// endpoint's channels only once, so the channels in a list that is replaced before it was
+    /// applied are carried over.
+    pub(crate) fn queue_endpoints(&mut self, mut links: Vec<EndpointLink>) {
+        for before in self.links.take().into_iter().flatten() {
+            let same =
+                |link: &&mut EndpointLink| link.endpoint.identity == before.endpoint.identity;
+            if let Some(link) = links.iter_mut().find(same)
+                && link.channel.is_none()
+            {
+                link.channel = before.channel;
+            }
+        }
+        self.links = Some(links);
+    }
+
+    pub(crate) fn has_queued_endpoints(&self) -> bool {
+        self.links.is_some()
+    }
+
+    /// Applies the queued endpoints once the log has loaded the cursors of previous runs.
+    pub(crate) fn apply_endpoints(&mut self, log: &mut ShardLog) {
+        if let Some(links) = self.links.take_if(|_| log.adopted()) {
+            self.set_endpoints(links, log);
+        }
+    }
+
+    /// Applies the configured endpoints. The log must be recovered.
+    ///
+    /// An endpoint continues at its cursor, or at the cursor of a previous identity. A new one
+    /// starts at the beginning of the log and gets the records routed to it, or all records with
+    /// `start_at: oldest`. The cursor of a removed endpoint is kept for a day.
+    fn set_endpoints(&mut self, links: Vec<EndpointLink>, log: &mut ShardLog) {
+        let now = now();
+        let start = log.begin();
+        let identities: Vec<&str> = links
+            .iter()
+            .map(|link| link.endpoint.identity.as_str())
+            .collect();
+        let former = former_identities(&links, &identities);
+        let configured: HashSet<Box<str>> = identities.iter().map(|one| Box::from(*one)).collect();
+        let renamed = rename_cursors(&links, &former, log);
+        for link in &links {
+            let identity = link.endpoint.identity.as_str();
+            let is_new = log.cursors().get(identity).is_none();
+            if is_new && link.endpoint.start_at == StartAt::Oldest && start < log.end() {
+                let end = log.end();
+                log.cursors_mut().begin_backfill(identity, end);
+            }
+        }
+        log.cursors_mut().configure(identities, start, now.unix_ms);
+        let mut logs = self.old_logs.borrow_mut();
+        let named = |(link, former): (&EndpointLink, &Vec<Box<str>>)| Identities {
+            identity: link.endpoint.identity.clone(),
+            former: former.clone(),
+        };
+        logs.set_endpoints(links.iter().zip(&former).map(named).collect());
+        let mut before = std::mem::take(&mut self.feeders);
+        for ((link, former), renamed) in links.into_iter().zip(former).zip(renamed) {
+            let identity = link.endpoint.identity.as_str();
+            let known = before.iter().position(|feeder| {
+                let have = feeder.endpoint.identity.as_str();
+                have == identity || renamed.as_deref() == Some(have)
+            });
+            let mut known = known.map(|index| before.swap_remove(index));
+            known.take_if(|one| !one.can_change_to(&link.endpoint));
+            let mut feeder = match known {
+                Some(mut feeder) => {
+                    if renamed.is_some() {
+                        let dir = match feeder.stage {
+                            Stage::Reading(dir) => logs.path(dir),
+                            _ => &self.dir,
+                        };
+                        feeder.reader = reader(identity, dir);
+                    }
+                    if *feeder.endpoint != *link.endpoint {
+                        feeder.queue.reconfigure(link.endpoint.clone(), now);
+                        feeder.endpoint = link.endpoint;
+                    }
+                    if let Some(channel) = link.channel {
+                        feeder.requests = channel.requests;
+                        feeder.answers.insert(0, channel.answers);
+                    }
+                    feeder
+                }
+                None => {
+                    let Some(channel) = link.channel else {
+                        error!(
+                            endpoint = identity,
+                            "BUG: a new endpoint has no request channel"
+                        );
+                        continue;
+                    };
+                    let Some(cursor) = log.cursors().get(identity) else {
+                        continue;
+                    };
+                    let options = QueueOptions {
+                        endpoint: link.endpoint.clone(),
+                        low_water: cursor.low_water,
+                        highest_sent: cursor.highest_sent,
+                        run_start: self.run_start,
+                        isolation_requests_per_s: ISOLATION_REQUESTS_PER_S
+                            / self.shard_count as f64,
+                    };
+                    let sharing = (routing::seats(&link.endpoint), self.shard_count);
+                    let parts = log.cursors().parts(identity);
+                    let mut queue = EndpointQueue::new(options, &parts, sharing, now);
+                    if !queue.has_parts() {
+                        log.cursors_mut().set_parts(identity, &[]);
+                    }
+                    if let Some(form) = link.form {
+                        queue.know_form(form);
+                    }
+                    if self.trusts_cursors || self.were_down.contains(&link.endpoint.identity) {
+                        queue.trust_cursor();
+                    }
+                    // Tell the queue now which targets' samples to hold back, while it is still at
+                    // its cursor in this run's log and has not switched to an old log.
+                    for (handover, (targets, from)) in &self.held_back {
+                        queue.hold(*handover, targets, *from);
+                    }
+                    let stage = logs.first_stage();
+                    queue.set_live(stage == Stage::Live);
+                    Feeder::new(link.endpoint, queue, stage, &self.dir, channel)
+                }
+            };
+            let identity = feeder.endpoint.identity.as_str();
+            let mut former = former;
+            former.extend(log.cursors().former(identity));
+            former.retain(|former| !configured.contains(former));
+            feeder.former = former;
+            feeder.backfill_until = log.cursors().backfill_until(identity);
+            feeder.set_wanted(&logs);
+            feeder.throttle.configure(&feeder.endpoint);
+            self.feeders.push(feeder);
+        }
+        log.set_endpoint_caps(self.endpoint_caps());
+        for gone in before {
+            self.skipped += gone.reader.segments_missing();
+            let identity = &gone.endpoint.identity;
+            if gone.is_drained() {
+                log.cursors_mut().let_go(identity);
+            } else {
+                warn!(
+                    endpoint = identity.as_str(),
+                    "the endpoint was removed from the configuration with samples still unsent; \
+                     they are kept on disk for 24 h in case it is added again"
+                );
+            }
+        }
+    }
+
+    /// This shard's share of each endpoint's size and age limits.
+    fn endpoint_caps(&self) -> Vec<EndpointCap> {
+        let caps = self.feeders.iter().map(|feeder| {
+            let queue = &feeder.endpoint.queue;
+            let bytes_max = queue.disk_usage_bytes_max.div_ceil(self.shard_count as u64);
+            let age_ms_max = i64::try_from(queue.sample_age_limit_ms).ok();
+            EndpointCap {
+                endpoint: feeder.endpoint.identity.as_str().into(),
+                former: feeder.former.clone(),
+                bytes_max: Some(bytes_max).filter(|max| *max > 0),
+                age_ms_max: age_ms_max.filter(|max| *max > 0),
+            }
+        });
+        caps.filter(|cap| cap.bytes_max.is_some() || cap.age_ms_max.is_some())
+            .collect()
+    }
+
+    /// Tells the queues about samples that were deleted by their size or age limits.
+    fn take_losses(&mut self, log: &mut ShardLog) {
+        for loss in log.take_losses() {
+            let cause = match loss.cap {
+                Cap::EndpointAge => DropCause::TooOld,
+                _ => DropCause::DiskUsage,
+            };
+            let mut queues = self.feeders.iter_mut();
+            let feeder = queues.find(|feeder| *feeder.endpoint.identity == *loss.endpoint);
+            if let Some(feeder) = feeder {
+                let until = match feeder.stage {
+                    Stage::Live => log.place_of(loss.until),
+                    // The queue is reading a log of an earlier shard count, so it has nothing to
+                    // skip. The endpoint's cursor in this run's log has already moved past the
+                    // deleted samples.
+                    _ => Position::default(),
+                };
+                feeder.queue.lose(until, cause, loss.samples);
+            }
+        }
+    }
+
+    /// Handles responses, reads the log, sends requests and advances the cursors. Returns the
+    /// latest monotonic time for the next call. No new records are expected before
+    /// `next_record_ms`.
+    pub(crate) fn poll(&mut self, log: &mut ShardLog, next_record_ms: u64) -> u64 {
+        let now = now();
+        let mut wake_at_ms = u64::MAX;
+        self.take_losses(log);
+        let old_logs = &mut *self.old_logs.borrow_mut();
+        for feeder in &mut self.feeders {
+            feeder.take_answers(now);
+            feeder.send_unsent();
+            feeder.queue.expect_none_before(next_record_ms);
+            let free = match feeder.unsent.is_empty() {
+                true => feeder.queue.requests_free(feeder.allowance),
+                false => 0,
+            };
+            let free = feeder.throttle.allows(free, now.monotonic_ms);
+            feeder.filter.set_rules(self.rules.as_ref());
+            let polled = feeder.read(log, old_logs, now, free, &mut self.polled);
+            wake_at_ms = wake_at_ms.min(feeder.throttle.spend(&self.polled, now.monotonic_ms));
+            for request in self.polled.drain(..) {
+                feeder.unsent.push(ShardRequest {
+                    shard: self.shard,
+                    request,
+                    backlog_samples: 0,
+                });
+            }
+            feeder.send_unsent();
+            feeder.move_cursor(log, old_logs);
+            let dir = match feeder.stage {
+                Stage::Reading(dir) => old_logs.path(dir),
+                _ => &self.dir,
+            };
+            for damage in feeder.reader.take_damage() {
+                log.count_damage(std::slice::from_ref(&damage));
+                warn!(
+                    dir = %dir.display(), segment = damage.segment, from = damage.from,
+                    to = damage.to, kind = ?damage.kind, "skipped a damaged part of the log"
+                );
+            }
+            let error = feeder.reader.take_error();
+            feeder.note_read_error(error.as_ref(), old_logs, now);
+            for notice in feeder.queue.take_notices() {
+                report(&feeder.endpoint, self.shard, &notice);
+            }
+            for event in feeder.queue.take_events() {
+                routing::report(&feeder.endpoint, self.shard, &event);
+            }
+            feeder.at_end = polled.at_end;
+            if feeder.progress.is_due(now.monotonic_ms) {
+                let left = feeder.left(log, old_logs);
+                feeder.progress.read(now.monotonic_ms, left.samples);
+                if feeder.stage == Stage::Live {
+                    feeder.queue.review(left.samples, log.end(), now);
+                }
+            }
+            let missing = feeder.reader.segments_missing();
+            if feeder.advance_stage(log, old_logs, self.run_start, &self.dir, now) {
+                self.skipped += missing;
+                wake_at_ms = now.monotonic_ms;
+            }
+            if !feeder.unsent.is_empty() {
+                wake_at_ms = wake_at_ms.min(now.monotonic_ms + UNSENT_RETRY_MS);
+            } else if polled.more {
+                wake_at_ms = now.monotonic_ms;
+            }
+            wake_at_ms = wake_at_ms.min(polled.wake_at_ms.unwrap_or(u64::MAX));
+        }
+        wake_at_ms
+    }
+
+    /// Ready when a response has arrived without which a queue cannot go on sending. Other
+    /// responses are left for the next call of `poll`.
+    pub(crate) fn poll_answers(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let mut ready = Poll::Pending;
+        let now = now();
+        for feeder in &mut self.feeders {
+            let is_awaited = !feeder.at_end || feeder.queue.is_searching();
+            if is_awaited && feeder.poll_answers(context, now) {
+                ready = Poll::Ready(());
+            }
+        }
+        ready
+    }
+
+    /// Sends batches without delay from now on, for shutdown.
+    pub(crate) fn flush(&mut self) {
+        for feeder in &mut self.feeders {
+            feeder.queue.flush();
+        }
+    }
+
+    /// For a while, sends partly filled batches sooner than usual, because targets have moved
+    /// between nodes.
+    pub(crate) fn hurry(&mut self) {
+        let now = now();
+        for feeder in &mut self.feeders {
+            feeder.queue.hurry(now);
+        }
+    }
+
+    /// Holds back the records of these targets, starting at log position `from`, until `let_go` is
+    /// called for this handover.
+    pub(crate) fn hold_back(&mut self, handover: u64, targets: Arc<[u64]>, from: Position) {
+        for feeder in &mut self.feeders {
+            feeder.queue.hold(handover, &targets, from);
+        }
+        self.held_back.insert(handover, (targets, from));
+    }
+
+    /// Releases the records held back for a handover, for all endpoints except those in `lacking`,
+    /// which still lack the previous owner's samples.
+    pub(crate) fn let_go(&mut self, handover: u64, lacking: &[String]) {
+        for feeder in &mut self.feeders {
+            if let Some(tenants) = routing::lacking_tenants(&feeder.endpoint.identity, lacking) {
+                feeder.queue.let_go(handover, &tenants);
+            }
+        }
+        if lacking.is_empty() {
+            self.held_back.remove(&handover);
+        }
+    }
+
+    /// The endpoints or tenants with unsent records before `end`. Held-back records of targets that
+    /// this shard now scrapes do not count.
+    pub(crate) fn lacking(
+        &self,
+        log: &ShardLog,
+        end: Position,
+        is_here: &dyn Fn(u64) -> bool,
+    ) -> Vec<String> {
+        let end = log.place_of(end);
+        let entries = |feeder: &Feeder| {
+            let tenants = feeder.queue.lacking(end, feeder.at_end, is_here);
+            let tenants = tenants.filter(|_| feeder.stage == Stage::Live);
+            routing::lacking_entries(&feeder.endpoint.identity, tenants)
+        };
+        self.feeders.iter().flat_map(entries).collect()
+    }
+
+    /// Whether everything logged has been acknowledged, except by tenants that keep failing.
+    pub(crate) fn may_stop(&self) -> bool {
+        self.feeders.iter().all(|feeder| feeder.may_stop(now()))
+    }
+
+    pub(crate) fn endpoint_figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
+        let figures = |feeder: &Feeder| {
+            let stats = feeder.queue.stats();
+            let queue = &feeder.endpoint.queue;
+            EndpointFigures {
+                left: feeder.left(log, &self.old_logs.borrow()),
+                samples_fewer_per_s: feeder.progress.samples_fewer_per_s(),
+                is_drained: feeder.is_drained(),
+                segment: (log.cursors().get(&feeder.endpoint.identity))
+                    .map_or(0, |cursor| cursor.low_water.segment),
+                inflow: Default::default(),
+                requests_bound: feeder.bound,
+                requests_bounds: (queue.requests_in_flight_min, queue.requests_in_flight_max),
+                identity: feeder.endpoint.identity.clone(),
+                url: feeder.endpoint.display_url(),
+                lag_ms: stats.lag_ms(now_ms),
+                answer: feeder.queue.answers().0.cloned(),
+                error: feeder.queue.answers().1.cloned(),
+                refused: feeder.queue.refused_series(),
+                stats,
+            }
+        };
+        self.feeders.iter().map(figures).collect()
+    }
+
+    /// Completes the figures of the scrapes and the log.
+    pub(crate) fn add_figures(&self, figures: &mut ShardFigures, log: &ShardLog) {
+        let sum = |of: fn(&Feeder) -> u64| self.feeders.iter().map(of).sum::<u64>();
+        figures.damaged += self.skipped + sum(|feeder| feeder.reader.segments_missing());
+        figures.endpoints = self.endpoint_figures(log, clock::now_ms());
+        figures.former_unreadable = self.old_logs.borrow().unreadable();
+        figures.former_dirs = self.old_logs.borrow().dirs_left();
+        let cached_bytes = sum(|feeder| feeder.queue.memory_bytes() as u64);
+        figures.memory.insert("remote_write", cached_bytes);
+    }
+
+    pub(crate) fn routing_figures(&self) -> Vec<routing::Figures> {
+        let figures = |feeder: &Feeder| routing::Figures {
+            endpoint: feeder.endpoint.clone(),
+            stats: feeder.queue.routing_stats(now()),
+            limit_reached: feeder.throttle.reached,
+        };
+        let has_any = |one: &routing::Figures| {
+            *one.endpoint.routing() != Routing::default() || one.stats.deduplicated > 0
+        };
+        self.feeders.iter().map(figures).filter(has_any).collect()
+    }
+
+    /// The logs of earlier shard counts.
+    pub(crate) fn old_logs(&self) -> RefMut<'_, OldShardLogs> {
+        self.old_logs.borrow_mut()
+    }
+
+    pub(crate) fn maintain_old_logs(&self, log: &Rc<RefCell<ShardLog>>, now_ms: u64) {
+        old_logs::maintain(&self.old_logs, log, now_ms);
+    }
+
+    /// Whether an endpoint has finished its backlog on disk and gone back to reading from memory
+    /// since the last call.
+    pub(crate) fn take_caught_up(&mut self) -> bool {
+        let mut any = false;
+        for feeder in &mut self.feeders {
+            if feeder.reader.take_caught_up() {
+                feeder.queue.sweep_derived();
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Frees the queues' cached data for `Block`s (shared series definitions) that no longer exist.
+    pub(crate) fn sweep(&mut self) {
+        for feeder in &mut self.feeders {
+            feeder.filter.sweep();
+            feeder.queue.sweep_derived();
+        }
+    }
+}
+
+/// The previous identities of each endpoint, leaving out any that is a configured endpoint's
+/// current identity, or that an endpoint earlier in the list also had.
+fn former_identities(links: &[EndpointLink], configured: &[&str]) -> Vec<Vec<Box<str>>> {
+    let mut claimed: HashSet<&str> = configured.iter().copied().collect();
+    let mut all = Vec::with_capacity(links.len());
+    for link in links {
+        let former = link.endpoint.former_identities.iter().map(String::as_str);
+        let free = former.filter(|former| claimed.insert(*former));
+        all.push(free.map(Box::from).collect());
+    }
+    all
+}
+
+/// If an endpoint has no cursor but one of its previous identities has, renames that cursor.
+/// Returns the previous identities that were used.
+fn rename_cursors(
+    links: &[EndpointLink],
+    former: &[Vec<Box<str>>],
+    log: &mut ShardLog,
+) -> Vec<Option<Box<str>>> {
+    let mut rename = |(link, former): (&EndpointLink, &Vec<Box<str>>)| {
+        let identity = link.endpoint.identity.as_str();
+        let found = former
+            .iter()
+            .find(|from| log.cursors_mut().rename(from, identity))?;
+        info!(
+            endpoint = identity,
+            before = &**found,
+            "the endpoint was renamed; resuming from its previous position in the log"
+        );
+        Some(found.clone())
+    };
+    links.iter().zip(former).map(&mut rename).collect()
+}
+
+/// Reads the monotonic clock and the wall clock.
+fn now() -> Now {
+    Now {
+        monotonic_ms: clock::monotonic_ms(),
+        unix_ms: clock::now_ms(),
+    }
+}

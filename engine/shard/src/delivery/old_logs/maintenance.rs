@@ -1,0 +1,101 @@
+//! Opens an old log directory, saves its cursors and deletes its acknowledged segments.
+//!
+//! These functions block on the disk.
+
+use crate::log::live::CURSOR_KEEP_MS;
+use ringscrape_wal::backlog::Backlog;
+use ringscrape_wal::error::{Damage, ReadError};
+use ringscrape_wal::recovery;
+use ringscrape_wal::scrape::Scrape;
+use ringscrape_wal::segments::DeletionCause;
+use ringscrape_wal::storage::FsStorage;
+use std::path::Path;
+use std::sync::Arc;
+use tracing::{info, warn};
+
+/// The result of opening or maintaining one directory.
+#[derive(Default)]
+pub(super) struct Maintained {
+    pub(super) log: Option<Backlog>,
+    pub(super) is_done: bool,
+    pub(super) lost: Vec<(DeletionCause, u64)>,
+    pub(super) damage: Vec<Damage>,
+    pub(super) error: Option<ReadError>,
+    pub(super) last: Vec<Arc<Scrape>>,
+}
+
+/// Opens a directory and reads each target's last scrape, unless it is older than `oldest_ms`. With
+/// `without_unreadable`, skips files that cannot be opened.
+pub(super) fn open_dir(
+    path: &Path,
+    oldest_ms: Option<i64>,
+    without_unreadable: bool,
+) -> Maintained {
+    let storage = Arc::new(FsStorage);
+    let opened = match Backlog::open(storage.clone(), path.to_owned()) {
+        Err(_) if without_unreadable => Backlog::open_readable(storage.clone(), path.to_owned()),
+        opened => opened,
+    };
+    let mut backlog = match opened {
+        Ok(backlog) => backlog,
+        Err(error) => {
+            return Maintained {
+                error: Some(error),
+                ..Maintained::default()
+            };
+        }
+    };
+    let segments = backlog.segments();
+    let last = oldest_ms.map(|oldest_ms| {
+        recovery::last_scrapes(storage, path, segments, u64::MAX, oldest_ms)
+            .map(|entry| entry.scrape)
+            .collect()
+    });
+    info!(
+        dir = %path.display(), bytes = segments.bytes(),
+        "sending the log of a previous shard count before any new samples"
+    );
+    let damage = backlog.take_damage();
+    report_damage(path, &damage);
+    Maintained {
+        last: last.unwrap_or_default(),
+        log: Some(backlog),
+        damage,
+        ..Maintained::default()
+    }
+}
+
+/// Saves the cursors and deletes the segments that are acknowledged or exceed a size or age limit.
+pub(super) fn maintain(
+    mut backlog: Backlog,
+    now_ms: i64,
+    bytes_max: Option<u64>,
+    oldest_ms: Option<i64>,
+) -> Maintained {
+    backlog.cursors_mut().expire(now_ms, CURSOR_KEEP_MS);
+    let lost = backlog.retain(bytes_max, oldest_ms);
+    let (is_done, error) = match backlog.release() {
+        Ok(is_done) => (is_done, None),
+        Err(error) => (false, Some(error)),
+    };
+    if is_done && let Some(generation) = backlog.dir().parent() {
+        // Removing the parent directory succeeds only once all shard directories in it are gone.
+        let _ = std::fs::remove_dir(generation);
+    }
+    Maintained {
+        log: Some(backlog),
+        is_done,
+        lost,
+        error,
+        ..Maintained::default()
+    }
+}
+
+fn report_damage(dir: &Path, damage: &[Damage]) {
+    for place in damage {
+        warn!(
+            dir = %dir.display(), segment = place.segment, from = place.from, to = place.to,
+            kind = ?place.kind, "skipped damaged bytes in the log of a previous shard count"
+        );
+    }
+}

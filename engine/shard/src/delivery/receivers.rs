@@ -1,0 +1,82 @@
+//! Describes how the endpoints of one target answer, for its page.
+
+use super::Delivery;
+use super::aggregating::{Aggregating, RuleView};
+use crate::clock;
+use crate::targets::TargetEntry;
+use ringscrape_model::labels::Labels;
+use ringscrape_model::settings::Endpoint;
+use ringscrape_remote_write::queue::routed::is_for;
+use ringscrape_remote_write::{LastAnswer, RefusedSeries};
+use std::sync::Arc;
+
+/// The most series that a receiver refuses which are copied for one target.
+const REFUSED_MAX: usize = 2_000;
+const ERROR_AGE_MS_MAX: i64 = 5 * 60_000;
+
+/// An endpoint of a target, and how it answers.
+#[derive(Debug)]
+pub struct Receiver {
+    /// Its settings.
+    pub endpoint: Arc<Endpoint>,
+    /// Its latest response, if any.
+    pub answer: Option<LastAnswer>,
+    /// Its latest error, if that is recent and it has refused samples.
+    pub error: Option<LastAnswer>,
+    /// The age of the oldest sample that it has not acknowledged.
+    pub lag_ms: u64,
+    /// The target's series that it refuses.
+    pub refused: Vec<RefusedSeries>,
+    /// Its aggregation rules.
+    pub rules: Vec<RuleView>,
+    /// With `tenant`: the target's tenant, or why it has none. `answer` and `lag_ms` are its own.
+    pub tenant: Option<Result<String, String>>,
+}
+
+impl Receiver {
+    /// Whether a series with these final labels goes only to other URLs of the endpoint's entry.
+    pub fn leaves_to_others(&self, labels: &Labels) -> bool {
+        !is_for(&self.endpoint, labels.iter())
+    }
+}
+
+impl Delivery {
+    pub(crate) fn receivers(
+        &self,
+        entry: &TargetEntry,
+        aggregating: &Aggregating,
+    ) -> Vec<Receiver> {
+        let is_recent = |error: &&LastAnswer| clock::now_ms() - error.at_ms < ERROR_AGE_MS_MAX;
+        let feeders = self.feeders.iter().filter(|feeder| {
+            (entry.route.endpoints.iter()).any(|identity| **identity == feeder.endpoint.identity)
+        });
+        Vec::from_iter(feeders.map(|feeder| {
+            let mut rules = aggregating.views();
+            rules.retain(|rule| rule.endpoint.identity == feeder.endpoint.identity);
+            let tenants = feeder.endpoint.routing().tenants.as_ref();
+            let value = tenants.map_or("", |one| entry.target.labels.get(&one.label));
+            let tenant = feeder.queue.tenant(value, super::now());
+            let (answer, error) = feeder.queue.answers();
+            let has_refused = |_: &&LastAnswer| feeder.queue.stats().samples_failed() > 0;
+            let mut receiver = Receiver {
+                tenant: None,
+                rules,
+                endpoint: feeder.endpoint.clone(),
+                answer: answer.cloned(),
+                error: error.filter(is_recent).filter(has_refused).cloned(),
+                lag_ms: feeder.queue.stats().lag_ms(clock::now_ms()),
+                refused: feeder
+                    .queue
+                    .refused_series_of(entry.target.key.0, REFUSED_MAX),
+            };
+            receiver.tenant = tenant.map(|tenant| {
+                let tenant = tenant.map_err(|cause| cause.advice())?;
+                (receiver.answer, receiver.lag_ms) = (tenant.answer, tenant.lag_ms);
+                let own = format!("tenant {}: ", tenant.id);
+                (receiver.error).take_if(|error| !error.text.starts_with(&own));
+                Ok(tenant.id)
+            });
+            receiver
+        }))
+    }
+}

@@ -1,0 +1,91 @@
+//! Answers questions on a shard in short slices between its scrapes, so that none starts late.
+
+mod blocking_fetch;
+pub mod questions;
+mod raw_body;
+pub mod trial_scrape;
+
+use crate::clock;
+use crate::delivery::Delivery;
+use crate::delivery::aggregating::Aggregating;
+use crate::scraping::ScrapesView;
+use ringscrape_wal::log::ShardLog;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use tokio::sync::oneshot;
+
+/// A slice is as long as the loop's other work before it, within these bounds. So an idle shard
+/// stays punctual, and a busy one still answers.
+const SLICE_US_MIN: u64 = 500;
+const SLICE_US_MAX: u64 = 5_000;
+
+/// What a question may read of a shard.
+pub(crate) struct View<'a> {
+    pub(crate) scrapes: ScrapesView<'a>,
+    pub(crate) log: &'a RefCell<ShardLog>,
+    pub(crate) aggregating: &'a Aggregating,
+    pub(crate) delivery: &'a Delivery,
+}
+
+/// Does one short step, and returns whether the work has ended.
+type Work = Box<dyn FnMut(&View) -> bool>;
+
+/// Work on its way to a shard. Its state is made there, so it need not be `Send`.
+pub struct Task(Box<dyn FnOnce() -> Work + Send>);
+
+impl std::fmt::Debug for Task {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Task")
+    }
+}
+
+impl Task {
+    /// `begin` makes a step, which is repeated until it has a result or nobody waits for that.
+    fn new<T: Send + 'static, Step: FnMut(&View) -> Option<T> + 'static>(
+        begin: impl FnOnce() -> Step + Send + 'static,
+    ) -> (Self, oneshot::Receiver<T>) {
+        let (answer, answered) = oneshot::channel();
+        let work = move || -> Work {
+            let (mut step, mut answer) = (begin(), Some(answer));
+            Box::new(move |shard| {
+                if let Some(open) = answer.take().filter(|open| !open.is_closed()) {
+                    match step(shard) {
+                        Some(result) => drop(open.send(result)),
+                        None => answer = Some(open),
+                    }
+                }
+                answer.is_none()
+            })
+        };
+        (Self(Box::new(work)), answered)
+    }
+}
+
+/// A shard's unfinished work. The tasks take turns, so a short one never waits for a long one.
+#[derive(Default)]
+pub(crate) struct Inspection(VecDeque<Work>);
+
+impl Inspection {
+    pub(crate) fn add(&mut self, task: Task) {
+        self.0.push_back((task.0)());
+    }
+
+    /// Works for one slice, and returns whether work is left.
+    pub(crate) fn work<'a>(&mut self, turn_began_ms: u64, view: impl Fn() -> View<'a>) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
+        let now_us = clock::monotonic_us();
+        let other_us = (now_us / 1_000).saturating_sub(turn_began_ms) * 1_000;
+        let until_us = now_us + other_us.clamp(SLICE_US_MIN, SLICE_US_MAX);
+        while let Some(mut work) = self.0.pop_front() {
+            if !work(&view()) {
+                self.0.push_back(work);
+            }
+            if clock::monotonic_us() >= until_us {
+                break;
+            }
+        }
+        !self.0.is_empty()
+    }
+}

@@ -1,0 +1,447 @@
+//! Asks the shards of this process about their targets and series, from any thread.
+//!
+//! Each question is a [`Task`] that a shard works on in slices. Dropping its future cancels it.
+
+pub use super::raw_body::Fetched;
+pub use crate::delivery::receivers::Receiver;
+pub use crate::targets::recent::ScrapeFigures;
+pub use ringscrape_scrape::listing::Fate;
+
+use super::{Task, View};
+use crate::clock;
+use crate::delivery::aggregating::RuleView;
+use crate::delivery::routing;
+use crate::inbox::Order;
+use crate::interface::status::{Health, TargetStatus};
+use crate::scraping::series_limits::Usage;
+use crate::targets::cardinality::census::{Census, Scraped};
+use crate::targets::cardinality::{By, Question, Stage, Tally};
+use crate::targets::{TargetEntry, Targets};
+use futures_util::future::join_all;
+use ringscrape_assignment::shard_of;
+use ringscrape_cluster::member::JobId;
+use ringscrape_config::ScrapeConfig;
+use ringscrape_model::labels::Labels;
+use ringscrape_scrape::listing::SeriesReader;
+use ringscrape_target::{CompactTarget, Target};
+use std::num::NonZeroI64;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// How many places of the table of targets one step visits.
+const STEP_TARGETS: usize = 256;
+
+/// Why a question has no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InspectError {
+    /// The shard has ended.
+    #[error("it is stopping")]
+    Stopping,
+    /// No shard has the target.
+    #[error("it does not scrape this target; the target may have just moved")]
+    NoSuchTarget,
+    /// The question asks for the content of a response that must not be quoted.
+    #[error("the target is of a stored configuration, whose responses are never quoted")]
+    Stored,
+}
+
+/// What a shard knows of one target.
+#[derive(Debug, Clone)]
+pub struct TargetReport {
+    /// The target's labels and settings.
+    pub target: Arc<Target>,
+    /// The last scrapes, the newest first.
+    pub scrapes: Vec<ScrapeFigures>,
+    /// Whether each of the last 32 scrapes has succeeded, the newest first.
+    pub results: Vec<bool>,
+    /// The error of the last scrape.
+    pub last_error: String,
+    /// When the last scrape began.
+    pub last_scrape_ms: Option<i64>,
+    /// The start of the body that came with the error. It may hold secrets.
+    pub error_body: Option<String>,
+    /// Set if it has a limit on series.
+    pub limit: Option<Usage>,
+}
+
+/// The size of a target's last body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct BodySize {
+    /// The target's key.
+    pub key: u64,
+    /// The sample lines.
+    pub samples: u32,
+    /// The uncompressed bytes.
+    pub bytes: u32,
+}
+
+/// The few figures of a shard that are drawn as graphs.
+#[derive(Debug, Clone, Default)]
+pub struct Reading {
+    /// The samples logged since the start.
+    pub samples: u64,
+    /// The series in the last scrapes.
+    pub series: u64,
+    /// The targets whose last scrape has failed.
+    pub targets_down: u64,
+    /// Each endpoint's name and lag.
+    pub lags_ms: Vec<(String, u64)>,
+}
+
+/// The result of a target's last scrape, without its error.
+#[derive(Debug, Clone, Copy)]
+pub struct LastScrape {
+    /// Whether it has succeeded.
+    pub health: Health,
+    /// How long it took.
+    pub duration_us: u32,
+    at_ms: Option<NonZeroI64>,
+}
+
+// A page of targets collects one for each target.
+const _: () = assert!(size_of::<LastScrape>() <= 16);
+
+impl LastScrape {
+    /// The result of a scrape that began at `at_ms`.
+    pub fn new(health: Health, at_ms: Option<i64>, duration_s: f64) -> Self {
+        Self {
+            health,
+            duration_us: (duration_s * 1e6 + 0.5) as u32,
+            at_ms: at_ms.and_then(NonZeroI64::new),
+        }
+    }
+
+    /// When it began.
+    pub fn at_ms(&self) -> Option<i64> {
+        self.at_ms.map(NonZeroI64::get)
+    }
+}
+
+/// The shards of this process.
+#[derive(Debug, Clone, Default)]
+pub struct Shards(Arc<[mpsc::UnboundedSender<Order>]>);
+
+impl Shards {
+    /// `orders` has the channel of each shard, in order.
+    pub fn new(orders: impl Iterator<Item = mpsc::UnboundedSender<Order>>) -> Self {
+        Self(orders.collect())
+    }
+
+    /// Each shard's part of the answer to `question`.
+    pub async fn count(&self, question: &Question) -> Result<Vec<Tally>, InspectError> {
+        let question = question.clone();
+        self.ask_all(move || counting(question)).await
+    }
+
+    /// What is known of the target `key`.
+    pub async fn target(&self, key: u64) -> Result<TargetReport, InspectError> {
+        let report = move |shard: &View| {
+            let entry = find(shard.scrapes.targets, key)?;
+            Ok(TargetReport {
+                target: Arc::new(entry.target.to_target()),
+                scrapes: entry.recent.figures(entry.last_duration_s),
+                results: entry.recent.results(),
+                last_error: entry.trouble.last_error.clone(),
+                last_scrape_ms: entry.last_scrape_ms(),
+                error_body: shard.scrapes.error_bodies.text(key),
+                limit: Usage::of(entry),
+            })
+        };
+        let step = move |shard: &View| Some(report(shard));
+        self.ask(self.shard_of(key), move || step).await?
+    }
+
+    /// The first `limit` series of the target's last scrape that `is_wanted`.
+    pub async fn series(
+        &self,
+        (key, stage, limit): (u64, Stage, usize),
+        is_wanted: impl Fn(&Labels) -> bool + Send + 'static,
+    ) -> Result<Vec<(Labels, Fate)>, InspectError> {
+        let begin = move || {
+            let (mut left, mut found, mut reader) = (None, Vec::new(), SeriesReader::default());
+            move |shard: &View| {
+                let Some((own, runs)) = &mut left else {
+                    let entry = find(shard.scrapes.targets, key);
+                    match entry.and_then(|one| {
+                        quotable(&one.target.scrape_config).map(|()| scraped(shard, one))
+                    }) {
+                        Err(error) => return Some(Err(error)),
+                        Ok(Some(one)) if one.knows(stage) => {
+                            left = Some((one.logged_target(), one.runs(stage).into_iter()));
+                        }
+                        Ok(_) => return Some(Ok(Vec::new())),
+                    }
+                    return None;
+                };
+                let Some(run) = runs.next().filter(|_| found.len() < limit) else {
+                    return Some(Ok(std::mem::take(&mut found)));
+                };
+                reader.read(&run, &mut |series, fate| {
+                    let labels = series.labels(own);
+                    if found.len() < limit && is_wanted(&labels) {
+                        found.push((labels, fate));
+                    }
+                });
+                None
+            }
+        };
+        self.ask(self.shard_of(key), begin).await?
+    }
+
+    /// Fetches the target `key` now. The body may hold secrets.
+    pub async fn fetch(&self, key: u64) -> Result<Fetched, InspectError> {
+        let target = self.target(key).await?.target;
+        quotable(&target.scrape_config)?;
+        Ok(super::raw_body::fetch(target).await)
+    }
+
+    /// The sizes of the last bodies of the targets with these keys, or else of all targets of
+    /// `job`, or of all jobs.
+    pub async fn sizes(
+        &self,
+        keys: Option<Vec<u64>>,
+        job: Option<String>,
+    ) -> Result<Vec<BodySize>, InspectError> {
+        let size = |entry: &TargetEntry| {
+            entry.recent.has_scrape().then(|| BodySize {
+                key: entry.target.key.0,
+                samples: entry.recent.samples,
+                bytes: entry.recent.bytes,
+            })
+        };
+        let begin = move || {
+            let (mut walk, mut sizes) = (Walk::default(), Vec::new());
+            move |shard: &View| {
+                let targets = shard.scrapes.targets;
+                if let Some(keys) = &keys {
+                    let entries = keys.iter().filter_map(|key| find(targets, *key).ok());
+                    return Some(entries.filter_map(size).collect());
+                }
+                let entries = walk.step(targets).filter(|entry| {
+                    (job.as_ref()).is_none_or(|job| *job == entry.target.scrape_config.job_name)
+                });
+                sizes.extend(entries.filter_map(size));
+                walk.has_ended(targets).then(|| std::mem::take(&mut sizes))
+            }
+        };
+        Ok(self.ask_all::<Vec<_>, _>(begin).await?.concat())
+    }
+
+    /// Waits until each shard has run its loop once, or has ended.
+    pub async fn ping(&self) {
+        let _ = self.ask_all(|| |_: &View| Some(())).await;
+    }
+
+    /// Each shard's figures for the graphs.
+    pub async fn readings(&self) -> Result<Vec<Reading>, InspectError> {
+        let begin = || {
+            let (mut walk, mut reading) = (Walk::default(), Reading::default());
+            move |shard: &View| {
+                for entry in walk.step(shard.scrapes.targets) {
+                    let series = scraped(shard, entry).map_or(0, |one| one.logged.len);
+                    reading.series += u64::from(series);
+                    reading.targets_down += u64::from(entry.health == Health::Down);
+                }
+                walk.has_ended(shard.scrapes.targets).then(|| {
+                    let log = shard.log.borrow();
+                    let endpoints = shard.delivery.endpoint_figures(&log, clock::now_ms());
+                    let lags = endpoints.into_iter().map(|one| (one.identity, one.lag_ms));
+                    Reading {
+                        samples: shard.scrapes.samples,
+                        lags_ms: lags.collect(),
+                        ..std::mem::take(&mut reading)
+                    }
+                })
+            }
+        };
+        self.ask_all(begin).await
+    }
+
+    /// Whether there is no shard to ask.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The last scrapes of all targets, by key. Of those that have had none, each shard gives the
+    /// first `unknown_max`.
+    pub async fn last_scrapes(
+        &self,
+        mut unknown_max: usize,
+    ) -> Result<Vec<(u64, LastScrape)>, InspectError> {
+        let last_scrape = move |entry: &TargetEntry| {
+            if entry.health == Health::Unknown {
+                unknown_max = unknown_max.checked_sub(1)?;
+            }
+            let last = LastScrape::new(entry.health, entry.last_scrape_ms(), entry.last_duration_s);
+            Some((entry.target.key.0, last))
+        };
+        let mut parts = self.of_each(last_scrape).await?.into_iter();
+        let mut all = parts.next().unwrap_or_default();
+        parts.for_each(|part| all.extend(part));
+        Ok(all)
+    }
+
+    /// The statuses of each shard's targets, or only of those of `job`.
+    pub async fn statuses(
+        &self,
+        job: Option<JobId>,
+    ) -> Result<Vec<Vec<TargetStatus>>, InspectError> {
+        let is_wanted = move |entry: &TargetEntry| job.is_none_or(|job| job == entry.target.job);
+        self.of_each(move |entry| is_wanted(entry).then(|| entry.status())?)
+            .await
+    }
+
+    async fn of_each<T: Send + 'static>(
+        &self,
+        mut describe: impl FnMut(&TargetEntry) -> Option<T> + Clone + Send + 'static,
+    ) -> Result<Vec<Vec<T>>, InspectError> {
+        let begin = move || {
+            let (mut walk, mut found) = (Walk::default(), Vec::new());
+            move |shard: &View| {
+                let targets = shard.scrapes.targets;
+                found.extend(walk.step(targets).filter_map(&mut describe));
+                walk.has_ended(targets).then(|| std::mem::take(&mut found))
+            }
+        };
+        self.ask_all(begin).await
+    }
+
+    /// The endpoints to which the samples of the target `key` go.
+    pub async fn receivers(&self, key: u64) -> Result<Vec<Receiver>, InspectError> {
+        let receivers = move |shard: &View| {
+            let entry = find(shard.scrapes.targets, key)?;
+            quotable(&entry.target.scrape_config)?;
+            Ok(shard.delivery.receivers(entry, shard.aggregating))
+        };
+        let step = move |shard: &View| Some(receivers(shard));
+        self.ask(self.shard_of(key), move || step).await?
+    }
+
+    /// The endpoints with `tenant`, `urls`, `rate_limit` or `fresh_first`.
+    pub async fn routing(&self) -> Result<Vec<routing::Summary>, InspectError> {
+        let step = |shard: &View| Some(shard.delivery.routing_figures());
+        Ok(routing::summarize(&self.ask_all(move || step).await?))
+    }
+
+    /// The aggregation rules of the process, which each shard knows.
+    pub async fn aggregation_rules(&self) -> Result<Vec<RuleView>, InspectError> {
+        let step = |shard: &View| Some(shard.aggregating.views());
+        let mut all = self.ask_all::<Vec<_>, _>(move || step).await?;
+        Ok(all.pop().unwrap_or_default())
+    }
+
+    /// The targets whose last successful scrape left series out because of a limit.
+    pub async fn refusing(&self) -> Result<Vec<(Arc<CompactTarget>, Usage)>, InspectError> {
+        let step = |shard: &View| Some(shard.scrapes.limits.refusing(shard.scrapes.targets));
+        Ok(self.ask_all::<Vec<_>, _>(move || step).await?.concat())
+    }
+
+    fn shard_of(&self, key: u64) -> usize {
+        shard_of(key, self.0.len().max(1))
+    }
+
+    async fn ask<T: Send + 'static, Step: FnMut(&View) -> Option<T> + 'static>(
+        &self,
+        shard: usize,
+        begin: impl FnOnce() -> Step + Send + 'static,
+    ) -> Result<T, InspectError> {
+        let (task, answered) = Task::new(begin);
+        let orders = self.0.get(shard).ok_or(InspectError::NoSuchTarget)?;
+        // If the shard has ended, the task is dropped, and with it the sender of the answer.
+        let _ = orders.send(Order::Inspect(task));
+        answered.await.or(Err(InspectError::Stopping))
+    }
+
+    async fn ask_all<T: Send + 'static, Step: FnMut(&View) -> Option<T> + 'static>(
+        &self,
+        begin: impl FnOnce() -> Step + Clone + Send + 'static,
+    ) -> Result<Vec<T>, InspectError> {
+        let asked = (0..self.0.len()).map(|shard| self.ask(shard, begin.clone()));
+        join_all(asked).await.into_iter().collect()
+    }
+}
+
+/// The step that answers `question` on one shard.
+fn counting(question: Question) -> impl FnMut(&View) -> Option<Tally> {
+    let (mut census, mut walk) = (Census::new(question.clone()), Walk::default());
+    let (mut has_begun, mut is_counting, mut has_all) = (false, false, false);
+    move |shard: &View| {
+        let targets = shard.scrapes.targets;
+        if !std::mem::replace(&mut has_begun, true) {
+            shard.scrapes.changes.fill(&question, &mut census.tally);
+        } else if is_counting {
+            is_counting = census.step();
+        } else if has_all || question.by == By::Change {
+            return Some(std::mem::take(&mut census.tally));
+        } else if let Some(key) = question.target {
+            let target = find(targets, key).ok().and_then(|one| scraped(shard, one));
+            target.into_iter().for_each(|one| census.add(one));
+            (has_all, is_counting) = (true, true);
+        } else {
+            for one in walk.step(targets).filter_map(|one| scraped(shard, one)) {
+                census.add(one);
+                if census.is_full() {
+                    break;
+                }
+            }
+            has_all = walk.has_ended(targets);
+            is_counting = has_all || census.is_full();
+        }
+        None
+    }
+}
+
+/// A pass over the table of targets, which may change between its steps.
+#[derive(Default)]
+struct Walk {
+    next: usize,
+}
+
+impl Walk {
+    /// The next few targets. Those that the caller does not take come again.
+    fn step<'a>(&mut self, targets: &'a Targets) -> impl Iterator<Item = &'a TargetEntry> {
+        let places = self.next..self.next + STEP_TARGETS;
+        let entries = places.filter_map(|place| {
+            self.next = place + 1;
+            targets.slab.get(place)
+        });
+        entries.filter(|entry| !entry.lifecycle.is_removed())
+    }
+
+    fn has_ended(&self, targets: &Targets) -> bool {
+        self.next >= targets.slab.capacity()
+    }
+}
+
+fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
+    let entry = targets.find(key).map(|index| &targets.slab[index]);
+    let entry = entry.filter(|entry| !entry.lifecycle.is_removed());
+    entry.ok_or(InspectError::NoSuchTarget)
+}
+
+/// A target's last scrape. After a move that is the previous owner's, until the first one here.
+fn scraped<'a>(shard: &'a View, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
+    let (target, recent) = (&entry.target, &entry.recent);
+    if let Some((logged, state)) = recent.layout.as_ref().zip(entry.known_state()) {
+        return Some(Scraped {
+            target,
+            own: state.target(),
+            logged,
+            body: recent.has_scrape().then_some((state, recent)),
+        });
+    }
+    let last = shard.scrapes.handovers.last_scrape(target.key.0)?;
+    (entry.from_ms <= clock::now_ms()).then(|| Scraped {
+        target,
+        own: &last.target,
+        logged: &last.layout,
+        body: None,
+    })
+}
+
+fn quotable(config: &ScrapeConfig) -> Result<(), InspectError> {
+    match config.rules.is_stored() {
+        true => Err(InspectError::Stored),
+        false => Ok(()),
+    }
+}

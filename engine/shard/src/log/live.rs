@@ -1,0 +1,107 @@
+//! Opens this run's log, and runs the tasks that write it and read what previous runs left in it.
+
+use super::driver::{Driver, DriverOptions};
+use super::{SyncPolicy, prepare, restore};
+use crate::clock;
+use crate::executor::{self, Task};
+use ringscrape_wal::log::{LogOptions, ShardLog};
+use ringscrape_wal::scrape::Scrape;
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the shard checks whether the log's recovery has finished.
+pub(crate) const RECOVERY_POLL_MS: u64 = 10;
+/// Series of previous runs that are older than this need no staleness marker, because receivers
+/// have expired them.
+pub(crate) const RESTORE_AGE_MS_MAX: i64 = 10 * 60_000;
+/// How long the cursor (read position in the log) of a removed endpoint is kept.
+pub(crate) const CURSOR_KEEP_MS: i64 = 24 * 3_600_000;
+
+/// The tasks that work on a shard's log.
+pub(crate) struct LogTasks {
+    driver: Driver,
+    driving: Task,
+    restored: Rc<Restored>,
+}
+
+/// The targets' last scrapes in previous runs, by target key.
+#[derive(Default)]
+struct Restored {
+    scrapes: RefCell<HashMap<u64, Arc<Scrape>>>,
+    is_complete: Cell<bool>,
+}
+
+impl Restored {
+    fn add(&self, scrape: Arc<Scrape>) {
+        self.scrapes.borrow_mut().insert(scrape.target.key, scrape);
+    }
+}
+
+impl LogTasks {
+    /// Opens the log in `dir`, and starts its tasks.
+    pub(crate) fn open(
+        dir: PathBuf,
+        sync: SyncPolicy,
+        mut options: LogOptions,
+    ) -> Result<(Rc<RefCell<ShardLog>>, Self), String> {
+        let first_segment = prepare(&dir).map_err(|error| error.to_string())?;
+        options.hold_until_synced = sync != SyncPolicy::Never;
+        options.salt = RandomState::new().hash_one(());
+        let log = Rc::new(RefCell::new(ShardLog::new(options, first_segment)));
+        let options = DriverOptions {
+            dir: dir.clone(),
+            first_segment,
+            sync,
+            cursor_keep_ms: CURSOR_KEEP_MS,
+            now_ms: clock::now_ms,
+        };
+        let driver = Driver::new(log.clone(), options);
+        let tasks = Self {
+            driver: driver.clone(),
+            driving: executor::spawn(async move { driver.run().await }),
+            restored: Rc::default(),
+        };
+        let (read, restored) = (log.clone(), tasks.restored.clone());
+        let restoring = executor::spawn(async move {
+            while !read.borrow().adopted() {
+                executor::sleep(Duration::from_millis(RECOVERY_POLL_MS)).await;
+            }
+            let oldest_ms = clock::now_ms() - RESTORE_AGE_MS_MAX;
+            restore::last_scrapes(&read, &dir, first_segment, oldest_ms, |entry| {
+                restored.add(entry.scrape)
+            })
+            .await;
+            restored.is_complete.set(true);
+        });
+        restoring.detach();
+        Ok((log, tasks))
+    }
+
+    pub(crate) fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
+    pub(crate) fn is_writing(&mut self) -> bool {
+        !self.driving.has_ended()
+    }
+
+    /// Whether the targets' last scrapes are still being read.
+    pub(crate) fn is_restoring(&self) -> bool {
+        !self.restored.is_complete.get()
+    }
+
+    /// Adds last scrapes from the logs of an earlier shard count.
+    pub(crate) fn add_restored(&self, scrapes: Vec<Arc<Scrape>>) {
+        scrapes.into_iter().for_each(|one| self.restored.add(one));
+    }
+
+    /// The last scrapes that have been found, and not yet taken from here.
+    pub(crate) fn restored(&self) -> RefMut<'_, HashMap<u64, Arc<Scrape>>> {
+        self.restored.scrapes.borrow_mut()
+    }
+}

@@ -1,0 +1,398 @@
+//! Moves targets between [`Lifecycle`] states when they are removed, their assignment ends or
+//! scraping pauses. Also starts handovers to other nodes. A slot is one scheduled scrape time.
+
+use super::{Fetcher, Scrapes};
+use crate::clock;
+use crate::interface::{CompactAssignment, Ending, HANDOVERS_PER_MESSAGE_MAX, Removal, Until};
+use crate::targets::{Departure, Lifecycle, TargetEntry};
+use ringscrape_aggregation::{LastValues, Note};
+use ringscrape_wal::definition::{Layout, Run, next_id};
+use ringscrape_wal::scrape::Scrape;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// How long a last scrape received from a previous owner is kept if its target is not assigned to
+/// this shard.
+const UNCLAIMED_MS_MAX: u64 = 10 * 60_000;
+
+impl Scrapes {
+    pub(crate) fn add(&mut self, assignments: Vec<CompactAssignment>) {
+        let now_ms = clock::now_ms();
+        for assignment in assignments {
+            self.limits.note(&assignment.target);
+            self.moves.note_assignment(&assignment, now_ms);
+            self.assign(assignment, now_ms);
+        }
+    }
+
+    /// Adds a target, or gives it a new assignment.
+    pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
+        let overdue = self.targets.find_overdue(&assignment, now_ms);
+        if let Some(index) = overdue {
+            self.close_assignment(index);
+        }
+        let (index, to_schedule) = self.targets.add(assignment, now_ms);
+        if (to_schedule || overdue.is_some()) && self.targets.slab[index].running.is_none() {
+            self.schedule(index);
+        }
+    }
+
+    /// Counts the slots that an ending assignment has left as missed, and applies the queued one.
+    /// If there is none, returns how the assignment ends.
+    fn close_assignment(&mut self, index: usize) -> Option<Until> {
+        let entry = &mut self.targets.slab[index];
+        let Lifecycle::Ending(end) = &mut entry.lifecycle else {
+            return None;
+        };
+        let (until, replacement) = (end.until.clone(), end.replacement.take());
+        let missed = entry.progress.close(&entry.slots, until.at_ms);
+        self.count_missed(index, missed);
+        let entry = &mut self.targets.slab[index];
+        if entry.trouble.owner_crashed_ms.is_some() {
+            entry.trouble.owner_crashed_ms = None;
+        }
+        let Some(next) = replacement else {
+            return Some(until);
+        };
+        // Another node scrapes the target until it returns.
+        if let Ending::HandOverTo(node) = &until.series
+            && next.slots.from_ms > until.at_ms
+            && !next.slots.after_crash
+            && entry.running.is_none()
+        {
+            self.hand_over(index, node);
+            self.handovers.needs_flush = true;
+        }
+        self.targets.replace(index, *next, until.at_ms);
+        None
+    }
+
+    /// Handles a target after the last scrape of its assignment. Its series are continued by the
+    /// next assignment, marked stale, or handed to the next owner.
+    pub(super) fn end_assignment(&mut self, index: usize) {
+        if !matches!(self.targets.slab[index].lifecycle, Lifecycle::Ending(_)) {
+            return;
+        }
+        let Some(until) = self.close_assignment(index) else {
+            return self.schedule(index);
+        };
+        let entry = &mut self.targets.slab[index];
+        let next_owner = match until.series {
+            Ending::Stale => return self.mark_removed(index, false),
+            Ending::Replaced => return self.mark_removed(index, true),
+            Ending::ContinuedElsewhere => None,
+            Ending::HandOverTo(node) => {
+                self.handovers.leaving.push_back(entry.target.key.0);
+                Some(node)
+            }
+        };
+        self.handovers.needs_flush = true;
+        entry.lifecycle = Lifecycle::Leaving(Box::new(Departure {
+            until_ms: until.at_ms,
+            next_owner,
+            is_handed_over: false,
+        }));
+        self.set_timer(index, until.at_ms);
+    }
+
+    /// Stops scraping a target.
+    pub(crate) fn remove(&mut self, fetcher: &mut Fetcher, removal: &Removal) {
+        let Some(index) = self.targets.find(removal.key) else {
+            return;
+        };
+        let entry = &mut self.targets.slab[index];
+        // A fetch may go on until the staleness markers are due. Where another target continues the
+        // series, its result could come out of order.
+        let is_fetching = entry
+            .running
+            .as_ref()
+            .is_some_and(|one| one.waits_for.is_none());
+        if !is_fetching || removal.series != Ending::Stale {
+            fetcher.forget(index as u32);
+            if entry.is_active() {
+                entry.running = None;
+            }
+        }
+        match &removal.series {
+            Ending::Stale => return self.mark_removed(index, false),
+            Ending::Replaced => return self.mark_removed(index, true),
+            Ending::ContinuedElsewhere => {}
+            Ending::HandOverTo(node) => self.hand_over(index, node),
+        }
+        self.handovers.needs_flush = true;
+        self.leave(index);
+    }
+
+    /// Schedules a target's removal. Staleness markers are written unless the target comes back, or
+    /// another target with the same labels continues its series.
+    fn mark_removed(&mut self, index: usize, has_successor: bool) {
+        let entry = &mut self.targets.slab[index];
+        let interval_ms = entry.slots.interval_ms() as i64;
+        let end_ms = entry
+            .progress
+            .next(&entry.slots, self.now.unix_ns / 1_000_000)
+            .at_ms;
+        entry.lifecycle = Lifecycle::Removed {
+            stale_at_ms: (!has_successor).then_some(end_ms),
+        };
+        // Wait another 1.1 scrape intervals before writing staleness markers, as Prometheus does.
+        // If the target comes back or moves to another job, its new samples are then logged first.
+        self.set_timer(index, end_ms + interval_ms + interval_ms / 10);
+    }
+
+    /// Drops a target whose series continue on another node.
+    pub(super) fn leave(&mut self, index: usize) {
+        let entry = &mut self.targets.slab[index];
+        if let Some(timer) = entry.timer.take() {
+            self.wheel.cancel(timer);
+        }
+        self.hand_over_if_leaving(index);
+        self.note_departure(index, true);
+        let entry = &mut self.targets.slab[index];
+        self.log
+            .borrow_mut()
+            .forget_target(entry.state().target().id);
+        self.targets.remove(index);
+    }
+
+    /// Hands over one batch of leaving targets. Returns whether another batch can follow at once.
+    pub(crate) fn hand_over_some(&mut self) -> bool {
+        for _ in 0..HANDOVERS_PER_MESSAGE_MAX {
+            if self.handovers.is_waiting() {
+                break;
+            }
+            let Some(key) = self.handovers.leaving.pop_front() else {
+                break;
+            };
+            // The target may have been reassigned or dropped since it was queued.
+            if let Some(index) = self.targets.find(key) {
+                self.hand_over_if_leaving(index);
+            }
+        }
+        self.handovers.send();
+        !self.handovers.leaving.is_empty() && !self.handovers.is_waiting()
+    }
+
+    /// The number of targets whose assignment to this shard is about to end, plus the handovers not
+    /// yet sent.
+    pub(crate) fn remaining(&self) -> usize {
+        let slots = self.targets.slab.iter();
+        let ending = slots
+            .filter(|(_, entry)| entry.lifecycle.until_ms().is_some())
+            .count();
+        let waiting = self
+            .handovers
+            .outgoing
+            .iter()
+            .map(|(_, scrapes)| scrapes.len());
+        ending + waiting.sum::<usize>() + self.moves.waiting()
+    }
+
+    fn hand_over_if_leaving(&mut self, index: usize) {
+        if let Lifecycle::Leaving(departure) = &self.targets.slab[index].lifecycle
+            && let Some(to) = &departure.next_owner
+        {
+            self.hand_over(index, &to.clone());
+        }
+    }
+
+    fn hand_over(&mut self, index: usize, to: &Arc<str>) {
+        let entry = &mut self.targets.slab[index];
+        if let Lifecycle::Leaving(departure) = &mut entry.lifecycle
+            && std::mem::replace(&mut departure.is_handed_over, true)
+        {
+            return;
+        }
+        // The new owner needs the route if it has to end the series.
+        let route = entry.route.clone();
+        let known = match entry.last_scrape_ms() {
+            Some(at_ms) => (entry.state().hand_over(&mut self.tables, at_ms))
+                .map(|scrape| Arc::new(Scrape { route, ..scrape })),
+            None => self.handovers.take(entry.target.key.0),
+        };
+        if let Some(scrape) = known {
+            self.figures.handovers_sent += 1;
+            self.push_handover(to, scrape);
+        }
+    }
+
+    /// Logs staleness markers for the series of a handed-over target that no node continues.
+    pub(crate) fn end_unclaimed(&mut self, last: &Scrape) {
+        if self.handovers.received.remove(&last.target.key).is_some() {
+            self.figures.handovers_unused += 1;
+        }
+        let stale = tracked_runs(last);
+        let count: u32 = stale.iter().map(|run| run.to - run.from).sum();
+        self.figures.stale_markers += u64::from(count);
+        let now_ms = clock::now_ms();
+        let markers = Scrape {
+            target: last.target.clone(),
+            route: last.route.clone(),
+            timestamp_ms: now_ms.max(last.timestamp_ms.saturating_add(1)),
+            layout: Arc::new(Layout {
+                id: next_id(),
+                runs: Box::default(),
+                len: 0,
+            }),
+            values: Vec::new(),
+            stale: stale.into(),
+            sides: None,
+        };
+        let mut log = self.log.borrow_mut();
+        log.append(Arc::new(markers), now_ms);
+        log.forget_target(last.target.id);
+    }
+
+    /// Accepts the previous owners' last scrapes of targets that move to this node. The first
+    /// scrape here uses them to detect vanished series.
+    pub(crate) fn receive_handovers(&mut self, scrapes: Vec<Arc<Scrape>>) {
+        for scrape in scrapes {
+            let key = scrape.target.key;
+            let entry = self
+                .targets
+                .find(key)
+                .and_then(|index| Some((index, self.targets.slab[index].last_scrape_ms()?)));
+            match entry {
+                // A handover that arrives while the target's first scrape is still running is in
+                // time.
+                Some((index, at_ms)) => match self.targets.slab[index].state().take_over(&scrape) {
+                    true => {
+                        self.figures.handovers_used += 1;
+                        self.note_arrival(index, Some(&scrape), at_ms);
+                    }
+                    false => self.figures.handovers_late += 1,
+                },
+                None => {
+                    let now_ms = self.now.monotonic_ns / 1_000_000;
+                    self.handovers.received.insert(key, (scrape, now_ms));
+                }
+            }
+        }
+    }
+
+    /// Drops old handovers whose targets were never assigned to this shard.
+    pub(super) fn expire_handovers(&mut self, now_ms: u64) {
+        let targets = &self.targets;
+        let before = self.handovers.received.len();
+        self.handovers.received.retain(|key, (_, came_ms)| {
+            // Keep the previous owner's last scrape for a target that is assigned here, however
+            // late its first scrape on this node is.
+            now_ms.saturating_sub(*came_ms) < UNCLAIMED_MS_MAX || targets.find(*key).is_some()
+        });
+        self.figures.handovers_unused += (before - self.handovers.received.len()) as u64;
+    }
+
+    /// Counts a target's missed scrapes, by the cause of the miss.
+    pub(super) fn count_missed(&mut self, index: usize, missed: u64) {
+        let entry = &mut self.targets.slab[index];
+        let was_paused = std::mem::take(&mut entry.was_paused);
+        let figures = &mut self.figures;
+        if entry.trouble.owner_crashed_ms.is_some() {
+            figures.slots_missed_takeover += missed;
+        } else if was_paused {
+            figures.slots_missed_held += missed;
+        } else {
+            figures.slots_missed_late += missed;
+        }
+    }
+
+    /// Pauses scraping if the loop is so late that other nodes may have taken the targets.
+    pub(crate) fn note_lateness(&mut self, late_ms: u64) {
+        if self.standstill_ms > 0 && late_ms > self.standstill_ms {
+            self.pause_after_stall();
+        }
+    }
+
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+    }
+
+    pub(super) fn pause_after_stall(&mut self) {
+        self.is_paused = true;
+        self.handovers.has_stalled = true;
+    }
+
+    /// Resumes scraping after a pause.
+    pub(crate) fn resume(&mut self) {
+        self.is_paused = false;
+        let paused = |(index, entry): (usize, &TargetEntry)| {
+            let idle = entry.running.is_none() && entry.timer.is_none();
+            (entry.was_paused && idle).then_some(index)
+        };
+        let paused: Vec<usize> = self.targets.slab.iter().filter_map(paused).collect();
+        for index in paused {
+            self.schedule(index);
+        }
+    }
+
+    /// Queues a handover, which first gets its values if there are rules.
+    fn push_handover(&mut self, to: &Arc<str>, scrape: Arc<Scrape>) {
+        match self.moves.notes {
+            Some(_) => self.moves.handovers.push((to.clone(), scrape)),
+            None => self.handovers.push(to, scrape),
+        }
+    }
+
+    /// Notes where a target comes from, before its first scrape, which has the timestamp `at_ms`,
+    /// is logged. Aggregation needs that to count each increase once in the whole cluster.
+    pub(crate) fn note_arrival(&mut self, index: usize, handover: Option<&Scrape>, at_ms: i64) {
+        if self.moves.notes.is_none() {
+            return;
+        }
+        let target = &self.targets.slab[index].target;
+        let has_moved = self.moves.moved.remove(&target.key.0);
+        let note = match handover {
+            _ if target.spot.replica.index > 0 => Note::Replica,
+            Some(handover) => Note::HandedOver(LastValues::of(handover)),
+            None if has_moved => Note::Moved,
+            None => return,
+        };
+        self.log_note(target.key.0, &note, at_ms);
+    }
+
+    /// Notes that a target is dropped. `goes_on` says that its series get no staleness markers,
+    /// because another node or target continues them.
+    pub(crate) fn note_departure(&mut self, index: usize, goes_on: bool) {
+        let entry = &self.targets.slab[index];
+        let (key, now_ms) = (entry.target.key.0, self.now.unix_ns / 1_000_000);
+        if self.moves.notes.is_none() {
+            return;
+        }
+        self.moves.moved.remove(&key);
+        if goes_on {
+            let next = |last_ms| entry.slots.time_ms(entry.slots.number_at(last_ms) + 1);
+            let at_ms = entry.last_scrape_ms().map_or(now_ms, next);
+            self.moves.left_ms = self.moves.left_ms.max(at_ms);
+            self.log_note(key, &Note::Left { at_ms }, now_ms.min(at_ms));
+        }
+    }
+
+    fn log_note(&self, key: u64, note: &Note, at_ms: i64) {
+        if let Some(notes) = &self.moves.notes {
+            let now_ms = self.now.unix_ns / 1_000_000;
+            (self.log.borrow_mut()).append(notes.record(key, note, at_ms), now_ms);
+        }
+    }
+}
+
+/// The index ranges of the series in a handed-over scrape that get staleness markers: all except
+/// those with explicit timestamps.
+fn tracked_runs(last: &Scrape) -> Vec<Run> {
+    let sides = last.sides.iter();
+    let untracked: HashSet<u32> = sides.flat_map(|sides| &sides.skipped).copied().collect();
+    let runs = last.layout.runs.iter();
+    let series = runs.flat_map(|run| (run.from..run.to).map(move |index| (&run.block, index)));
+    let mut tracked = Vec::<Run>::new();
+    for ((block, index), position) in series.zip(0_u32..) {
+        match tracked.last_mut() {
+            _ if untracked.contains(&position) => {}
+            Some(run) if Arc::ptr_eq(&run.block, block) && run.to == index => run.to += 1,
+            _ => tracked.push(Run {
+                block: block.clone(),
+                from: index,
+                to: index + 1,
+            }),
+        }
+    }
+    tracked
+}

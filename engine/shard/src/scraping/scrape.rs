@@ -1,0 +1,541 @@
+//! Starts the scrapes that are due, reads their bodies and appends the results to the log.
+
+use super::{Fetcher, Scrapes, error_text, malformed};
+use crate::clock;
+use crate::interface::HostPort;
+use crate::interface::status::Health;
+use crate::memory::budget::Claim;
+use crate::targets::recent::BodyStart;
+use crate::targets::{Lifecycle, NameState, RunningScrape, Start, TargetEntry};
+use ringscrape_exposition::Dialect;
+use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now, Phase};
+use ringscrape_scrape::matcher::Tables;
+use ringscrape_scrape::{
+    BodyReader, Excess, Failure, Outcome, Report, ScrapeError, end_of_run, fail,
+};
+use ringscrape_wal::scrape::Scrape;
+use std::num::NonZeroU64;
+
+/// How long a timeout waits at most while the sockets have more to read.
+const GRACE_MS: u64 = 100;
+
+impl Scrapes {
+    /// Handles the expired timers: starts scrapes, notes overdue ones and drops finished targets.
+    pub(crate) fn advance(&mut self, fetcher: &mut Fetcher, now: Now) {
+        self.now = now;
+        self.poll_lookups(fetcher);
+        let mut due = std::mem::take(&mut self.due);
+        self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
+        // Targets of one program have about as many series. Next to each other they find their
+        // lines in the CPU's cache, and compress better. Leaving targets go first.
+        // The direction alternates, because a request spans the end of one group and the next.
+        let direction = if self.is_descending { -1 } else { 1 };
+        self.is_descending ^= due.len() > 1;
+        due.sort_by_cached_key(|due| {
+            let entry = self.targets.slab.get(due.id as usize);
+            let begins = |entry: &&TargetEntry| {
+                entry.running.is_none() && matches!(entry.lifecycle, Lifecycle::Assigned)
+            };
+            entry
+                .filter(begins)
+                .map(|entry| direction * i64::from(entry.series))
+        });
+        for due in due.drain(..) {
+            let index = due.id as usize;
+            let Some(entry) = self.targets.slab.get_mut(index) else {
+                continue;
+            };
+            entry.timer = None;
+            if entry.lifecycle.is_removed() {
+                entry.running = None;
+            }
+            match entry.running.as_deref() {
+                Some(running) if running.name.is_check_due => self.check_progress(fetcher, index),
+                Some(&RunningScrape {
+                    waits_for: Some(phase),
+                    ..
+                }) => self.finish(index, Err(FetchError::Timeout(phase))),
+                Some(_) => (self.overdue).push_back((index, now.monotonic_ns / 1_000_000)),
+                None => match entry.lifecycle {
+                    Lifecycle::Assigned | Lifecycle::Ending { .. } => self.begin(fetcher, index),
+                    Lifecycle::Leaving { .. } => self.leave(index),
+                    Lifecycle::Removed { stale_at_ms } => {
+                        self.end_series(fetcher, index, stale_at_ms)
+                    }
+                },
+            }
+        }
+        self.due = due;
+        self.poll_clients(fetcher);
+    }
+
+    /// Schedules a target's next scrape, or ends its assignment if no scrape is left in it.
+    pub(super) fn schedule(&mut self, index: usize) {
+        let now_ms = self.now.unix_ns / 1_000_000;
+        let entry = &mut self.targets.slab[index];
+        let Some(next) =
+            entry
+                .progress
+                .next_before(&entry.slots, now_ms, entry.lifecycle.until_ms())
+        else {
+            return self.end_assignment(index);
+        };
+        self.set_timer(index, next.at_ms);
+    }
+
+    /// Sets the target's timer to the wall-clock time `at_ms`.
+    pub(super) fn set_timer(&mut self, index: usize, at_ms: i64) {
+        // The timer wheel uses the monotonic clock, so that a wall clock step cannot stop it.
+        // Converting in nanoseconds and rounding up gives all targets that are due at the same time
+        // the same wake-up, and none fires early.
+        let ahead_ns = at_ms
+            .saturating_mul(1_000_000)
+            .saturating_sub(self.now.unix_ns)
+            .max(0)
+            .unsigned_abs();
+        let deadline_ms = (self.now.monotonic_ns + ahead_ns).div_ceil(1_000_000);
+        let entry = &mut self.targets.slab[index];
+        if let Some(timer) = entry.timer.take() {
+            self.wheel.cancel(timer);
+        }
+        entry.timer = Some(self.wheel.set(index as u32, deadline_ms));
+    }
+
+    /// Cancels the running scrapes at shutdown, without logging them as failed.
+    pub(crate) fn cancel_running(&mut self, fetcher: &mut Fetcher) {
+        for (index, entry) in &mut self.targets.slab {
+            if entry.running.is_some() {
+                entry.running = None;
+                fetcher.forget(index as u32);
+            }
+        }
+    }
+
+    /// Logs the staleness markers of all removed targets at shutdown, without the usual delay.
+    pub(crate) fn end_removed(&mut self, fetcher: &mut Fetcher) {
+        let now_ms = clock::now_ms();
+        let removed = self.targets.slab.iter().filter_map(|(index, entry)| {
+            let Lifecycle::Removed {
+                stale_at_ms: Some(at_ms),
+            } = entry.lifecycle
+            else {
+                return None;
+            };
+            // Keep the marker's timestamp after the last scrape, but avoid the future: there it
+            // would collide with a scrape if the target came back.
+            let earliest_ms = entry.last_scrape_ms().map_or(i64::MIN, |ms| ms + 1);
+            Some((index, at_ms.min(now_ms).max(earliest_ms)))
+        });
+        for (index, at_ms) in Vec::from_iter(removed) {
+            if let Some(timer) = self.targets.slab[index].timer.take() {
+                self.wheel.cancel(timer);
+            }
+            self.end_series(fetcher, index, Some(at_ms));
+        }
+    }
+
+    /// Logs the staleness markers of a removed target and drops it.
+    fn end_series(&mut self, fetcher: &mut Fetcher, index: usize, stale_at_ms: Option<i64>) {
+        fetcher.forget(index as u32);
+        let entry = &mut self.targets.slab[index];
+        if entry.last_scrape_ms().is_none() {
+            self.handovers.restore(entry.state());
+        }
+        if let Some(end_ms) = stale_at_ms
+            && let Some(outcome) = end_of_run(&mut self.tables, entry.state(), end_ms)
+        {
+            self.note_end(index, &outcome);
+            self.log_outcome(index, outcome, end_ms);
+        }
+        self.note_departure(index, stale_at_ms.is_none());
+        let id = self.targets.slab[index].state().target().id;
+        self.log.borrow_mut().forget_target(id);
+        self.targets.remove(index);
+    }
+
+    /// Starts a target's scrape that has come due.
+    fn begin(&mut self, fetcher: &mut Fetcher, index: usize) {
+        let now_ms = self.now.unix_ns / 1_000_000;
+        let started_us = clock::monotonic_us();
+        let stalled_ms = started_us.saturating_sub(self.now.monotonic_ns / 1_000) / 1_000;
+        self.note_lateness(stalled_ms);
+        let entry = &mut self.targets.slab[index];
+        if self.is_paused {
+            entry.was_paused = true;
+            return;
+        }
+        let own = entry
+            .progress
+            .next_before(&entry.slots, now_ms, entry.lifecycle.until_ms());
+        if let Some(at_ms) = own.and_then(|_| self.limits.put_off(entry, now_ms)) {
+            return self.set_timer(index, at_ms);
+        }
+        let Some(begun) = own.and_then(|_| entry.progress.begin(&entry.slots, now_ms)) else {
+            return self.schedule(index);
+        };
+        self.count_missed(index, begun.missed);
+        self.figures.slot_lateness.record(begun.late_ms * 1_000);
+        let entry = &mut self.targets.slab[index];
+        if let Some(crashed_ms) = entry.trouble.owner_crashed_ms {
+            entry.trouble.owner_crashed_ms = None;
+            let after_ms = now_ms.saturating_sub(crashed_ms).max(0).unsigned_abs();
+            self.figures.takeover.record(after_ms * 1_000);
+            entry.recent.was_there |= entry.recent.layout.is_none();
+        }
+        if entry.last_scrape_ms().is_none() {
+            let last = self.handovers.last_scrape(entry.target.key.0).cloned();
+            let mut handover = self.handovers.inherited(entry.target.key.0).cloned();
+            if self.handovers.restore(entry.state()) {
+                self.figures.handovers_used += 1;
+                entry.recent.was_there = last.is_none();
+                entry.recent.layout = last.map(|last| last.layout.clone());
+            } else {
+                handover = None;
+            }
+            self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
+        }
+        let entry = &mut self.targets.slab[index];
+        let start = Start {
+            timestamp_ms: begun.timestamp_ms,
+            monotonic_us: NonZeroU64::new(started_us).unwrap_or(NonZeroU64::MIN),
+        };
+        if let Some(previous) = entry.last_start.replace(start) {
+            let since_us = start.monotonic_us.get() - previous.monotonic_us.get();
+            (self.figures.intervals).record(entry.slots.interval_ms(), since_us);
+        }
+        entry.running = Some(Box::new(RunningScrape {
+            timestamp_ms: begun.timestamp_ms,
+            started_us,
+            reader: None,
+            claim: Claim::new(entry.usual_bytes),
+            waits_for: None,
+            name: NameState::default(),
+            body_start: BodyStart::default(),
+        }));
+        if let Some(reason) = entry.trouble.forced_error.clone() {
+            let (cause, message) = (reason.cause, reason.message.to_string());
+            let error = FetchError::Body { cause, message };
+            return self.finish(index, Err(error));
+        }
+        let (target, now_ns) = (&entry.target, self.now.monotonic_ns);
+        if let Some(error) = self.account.eviction(target, entry.held_bytes, now_ns) {
+            return self.finish(index, Err(error));
+        }
+        let timeout_ms = entry.target.timeout_ms as i64;
+        self.set_timer(index, now_ms + timeout_ms);
+        self.connect(fetcher, index);
+    }
+
+    /// Reads the next part of a body, and returns the bytes consumed.
+    ///
+    /// # Errors
+    /// The rest of the body must not be read.
+    fn read(&mut self, index: usize, bytes: &[u8], last: bool) -> Result<usize, FetchError> {
+        let Some(entry) = self.targets.slab.get_mut(index) else {
+            return Ok(bytes.len());
+        };
+        let Some(running) = entry.running.as_deref_mut() else {
+            return Ok(bytes.len());
+        };
+        let (Some(reader), claim) = (&mut running.reader, &mut running.claim) else {
+            return Ok(bytes.len());
+        };
+        let mut allows = |need| self.account.covers(claim, index, need);
+        // An invalid body is still read to its end. That keeps the connection usable, and tells a
+        // parse error from a truncated response.
+        let fed = reader.feed_within(bytes, last, &mut allows);
+        running.body_start.note_window(bytes, &fed);
+        let need = reader.need();
+        if !allows(need) || (last && !claim.settle()) {
+            return Err(self.refusal(index));
+        }
+        if reader.is_check_due(need)
+            && let Some(mut running) = entry.running.take()
+        {
+            let reader = running.reader.as_mut();
+            let excess = reader.and_then(|reader| reader.check(&mut self.tables, entry.state()));
+            let is_granted = excess != Some(Excess::Limit) || running.claim.settle();
+            entry.running = Some(running);
+            if !is_granted {
+                return Err(self.refusal(index));
+            }
+            if let Some(excess) = excess {
+                return Err(FetchError::Body {
+                    cause: "series",
+                    message: excess.to_string(),
+                });
+            }
+        }
+        Ok(fed.unwrap_or(bytes.len()))
+    }
+
+    fn refusal(&mut self, index: usize) -> FetchError {
+        let entry = &self.targets.slab[index];
+        let bytes = entry.running.as_ref().map_or(0, |one| one.claim.peak_bytes);
+        (self.account).refusal(&entry.target, bytes, self.now.monotonic_ns)
+    }
+
+    /// Fails the running scrapes whose claims were refused in favour of smaller ones.
+    pub(crate) fn fail_refused(&mut self, fetcher: &mut Fetcher) {
+        for index in self.account.take_refused().unwrap_or_default() {
+            if self.targets.slab.contains(index) {
+                let error = self.refusal(index);
+                fetcher.forget(index as u32);
+                self.finish(index, Err(error));
+            }
+        }
+    }
+
+    /// Fails the fetches whose timeout has passed. A response may have come in time while the shard
+    /// was asleep, busy or not running, and its target must not be reported as down.
+    ///
+    /// Call it after polling the fetcher. `has_more` says that the poll has left work.
+    pub(crate) fn time_out(&mut self, fetcher: &mut Fetcher, has_more: bool) {
+        let now_ms = self.now.monotonic_ns / 1_000_000;
+        let is_late = |since_ms: u64| !has_more || now_ms >= since_ms + GRACE_MS;
+        while let Some((index, _)) = self
+            .overdue
+            .pop_front_if(|(_, since_ms)| is_late(*since_ms))
+        {
+            let entry = self.targets.slab.get(index);
+            // A later scrape of the target would have a timer.
+            if entry.is_some_and(|entry| entry.running.is_some() && entry.timer.is_none()) {
+                fetcher.timeout(index as u32, self);
+                // Record the timeout even if the fetcher has no request for this scrape.
+                self.finish(index, Err(FetchError::Timeout(Phase::Wait)));
+            }
+        }
+    }
+
+    /// Logs the outcome of a scrape and schedules the target's next one.
+    pub(super) fn finish(&mut self, index: usize, result: Result<FetchStats, FetchError>) {
+        let Some(entry) = self.targets.slab.get_mut(index) else {
+            return;
+        };
+        let Some(running) = entry.running.take() else {
+            return;
+        };
+        let is_removed = entry.lifecycle.is_removed();
+        if is_removed && result.is_err() {
+            // A target that has gone is expected to fail, and is not reported as down.
+            return;
+        }
+        let now_ms = clock::now_ms();
+        let duration_us = match &result {
+            Ok(stats) => stats.duration_ns / 1_000,
+            Err(_) => clock::monotonic_us().saturating_sub(running.started_us),
+        };
+        let body_bytes = match &result {
+            Ok(stats) => stats.body_bytes,
+            Err(FetchError::ContentType { body_bytes, .. }) => *body_bytes,
+            Err(_) => 0,
+        };
+        let report = Report {
+            timestamp_ms: running.timestamp_ms,
+            now_ms,
+            duration_s: duration_us as f64 / 1e6,
+            timeout_s: entry.target.timeout_ms as f64 / 1e3,
+            body_bytes,
+        };
+        if let Ok(stats) = &result {
+            self.figures.scrape_duration.record(duration_us);
+            self.figures.wire_bytes += stats.wire_bytes;
+            self.figures.body_bytes += stats.body_bytes;
+            self.figures.connections_opened += u64::from(!stats.connection_reused);
+        }
+        let paid = self.limits.before(entry);
+        let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
+        self.limits
+            .after(entry, paid, &outcome, self.now.monotonic_ns);
+        if let Some(reason) = &running.name.dns_failure {
+            let is_stored = entry.target.scrape_config.rules.is_stored();
+            error_text::add_dns_failure(&mut entry.trouble.last_error, reason, is_stored);
+        }
+        let sizes = (running.claim.peak_bytes, body_bytes);
+        let activity = &mut **entry;
+        let held = (&mut activity.held_bytes, &mut activity.usual_bytes);
+        if self.account.note(held, &outcome, cause, sizes) {
+            entry.state().forget_lines();
+        }
+        self.note_scrape(index, &outcome, body_bytes, running.body_start);
+        let entry = &mut self.targets.slab[index];
+        entry.last_duration_s = duration_us as f64 / 1e6;
+        let is_up = outcome.error.is_none();
+        entry.health = if is_up {
+            Health::Up
+        } else {
+            self.failure_log
+                .add(&entry.target, &entry.trouble.last_error, now_ms);
+            Health::Down
+        };
+        if let Some(zeros) = entry.state().zero_samples(&mut outcome) {
+            self.log_outcome(index, zeros, now_ms);
+        }
+        *self.figures.scrapes.entry(cause).or_insert(0) += 1;
+        match outcome.error {
+            Some(ScrapeError::SampleLimit { .. }) => self.figures.exceeded_sample_limit += 1,
+            Some(ScrapeError::Failed(Failure::BodySizeLimit { .. })) => {
+                self.figures.exceeded_body_limit += 1
+            }
+            _ => {}
+        }
+        if is_up {
+            self.targets.record_cost(index, outcome.layout.len);
+        }
+        self.log_outcome(index, outcome, now_ms);
+        if is_removed {
+            return;
+        }
+        let entry = &mut self.targets.slab[index];
+        entry.rest();
+        let until_ms = entry.lifecycle.until_ms();
+        let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);
+        self.figures.slots_missed_overrun += finished.overrun;
+        match finished.next {
+            Some(next) => self.set_timer(index, next.at_ms),
+            None => self.end_assignment(index),
+        }
+    }
+
+    fn log_outcome(&mut self, index: usize, mut outcome: Outcome, now_ms: i64) {
+        let entry = &mut self.targets.slab[index];
+        if !outcome.stale.is_empty() && entry.target.scrape_config.rules.options().no_stale_markers
+        {
+            (outcome.stale, outcome.stats.stale_markers) = (Box::default(), 0);
+            if outcome.values.is_empty() {
+                return;
+            }
+        }
+        let figures = &mut self.figures;
+        let stats = &outcome.stats;
+        figures.matched += u64::from(stats.matched);
+        figures.parsed += u64::from(stats.parsed);
+        figures.duplicates += u64::from(stats.duplicates);
+        figures.out_of_order += u64::from(stats.out_of_order);
+        figures.out_of_bounds += u64::from(stats.out_of_bounds);
+        figures.relabel_dropped += u64::from(
+            stats
+                .samples_scraped
+                .saturating_sub(stats.samples_post_relabel),
+        );
+        figures.exemplars_dropped += u64::from(stats.exemplars_dropped);
+        figures.invalid_histograms += u64::from(stats.invalid_histograms);
+        figures.stale_markers += u64::from(stats.stale_markers);
+        entry.series = outcome.layout.len;
+        figures.samples += u64::from(outcome.layout.len);
+        figures.highest_timestamp_ms = figures.highest_timestamp_ms.max(outcome.timestamp_ms);
+        if let Some(admitted) = entry.state().admitted_mut() {
+            admitted.add_to_failure(&mut outcome);
+        }
+        let scrape = Scrape {
+            target: entry.state().target().clone(),
+            route: entry.route.clone(),
+            timestamp_ms: outcome.timestamp_ms,
+            layout: outcome.layout,
+            values: outcome.values,
+            stale: outcome.stale,
+            sides: outcome.sides,
+        };
+        let mut log = self.log.borrow_mut();
+        let scrape = log.pool().share(scrape);
+        log.append(scrape, now_ms);
+    }
+}
+
+impl BodySink for Scrapes {
+    fn head(&mut self, id: u32, dialect: Dialect) -> Result<(), FetchError> {
+        if let Some(entry) = self.targets.slab.get_mut(id as usize)
+            && let Some(mut running) = entry.running.take()
+        {
+            self.limits.before(entry);
+            let reader = BodyReader::begin(&mut self.tables, entry.state(), dialect);
+            running.reader = Some(Box::new(reader));
+            entry.running = Some(running);
+        }
+        Ok(())
+    }
+
+    fn window(&mut self, id: u32, bytes: &[u8], last: bool) -> Result<usize, FetchError> {
+        self.read(id as usize, bytes, last)
+    }
+
+    fn done(&mut self, id: u32, result: Result<FetchStats, FetchError>) {
+        match result {
+            Ok(_) => self.finish(id as usize, result),
+            Err(error) => self.fetch_failed(id as usize, error),
+        }
+    }
+
+    fn error_body(&mut self, id: u32, bytes: &[u8]) {
+        self.note_error_body(id as usize, bytes);
+    }
+
+    fn need_address(&mut self, id: u32, host: &str, port: u16) {
+        let name = HostPort {
+            host: host.into(),
+            port,
+        };
+        self.wait_for_lookup(id as usize, name);
+    }
+
+    fn need_current_addresses(&mut self, id: u32) {
+        let index = id as usize;
+        if let Some(name) = self.name_state(index).and_then(|state| state.own.clone()) {
+            self.wait_for_lookup(index, name);
+        }
+    }
+}
+
+/// Builds the outcome of a scrape and its `result` label.
+fn outcome(
+    tables: &mut Tables,
+    entry: &mut TargetEntry,
+    reader: Option<Box<BodyReader>>,
+    result: Result<FetchStats, FetchError>,
+    report: Report,
+) -> (Outcome, &'static str) {
+    let is_stored = entry.target.scrape_config.rules.is_stored();
+    let is_cut = reader.as_deref().is_some_and(BodyReader::is_past_limit);
+    if let Some(lines) = reader.as_deref().and_then(BodyReader::malformed) {
+        malformed::note(&entry.target, lines);
+    }
+    let outcome = match (result, reader) {
+        (Err(_), Some(reader)) if is_cut => reader.finish(tables, entry.state(), &report),
+        (Ok(_), Some(reader)) => reader.finish(tables, entry.state(), &report),
+        (Ok(_), None) => {
+            let failure = Failure::Other("BUG: the response ended before its headers".to_owned());
+            fail(tables, entry.state(), failure, &report)
+        }
+        (Err(error), _) => {
+            let failure = match &error {
+                FetchError::BodySizeLimit => Failure::BodySizeLimit {
+                    limit_bytes: entry.target.scrape_config.rules.body_size_limit_bytes,
+                },
+                other => Failure::Other(other.to_string()),
+            };
+            let stored = is_stored.then(|| entry.target.url_parts());
+            entry.trouble.last_error = error_text::fetch_error(&error, stored.as_deref());
+            return (fail(tables, entry.state(), failure, &report), error.cause());
+        }
+    };
+    let cause = match &outcome.error {
+        None => "ok",
+        Some(ScrapeError::Parse { .. } | ScrapeError::Protobuf { .. }) => "parse",
+        Some(ScrapeError::Histogram(_)) => "histogram",
+        Some(ScrapeError::BucketLimit { .. }) => "bucket_limit",
+        Some(ScrapeError::Series(_)) => "series",
+        Some(ScrapeError::LabelLimit(_)) => "label_limit",
+        Some(ScrapeError::SampleLimit { .. }) => "sample_limit",
+        Some(ScrapeError::Incomplete) => "closed",
+        Some(ScrapeError::Failed(_)) => "failed",
+    };
+    if let Some(error) = &outcome.error {
+        entry.trouble.last_error = error_text::scrape_error(error, is_stored);
+    } else if let Some(trouble) = entry.trouble.existing() {
+        trouble.last_error = String::new();
+    }
+    if is_cut {
+        entry.trouble.last_error += "; the rest of the body was not read";
+    }
+    (outcome, cause)
+}

@@ -1,0 +1,277 @@
+//! Gives a shard's targets their share of the budgets of series, and reports what limits refuse.
+
+mod shares;
+
+pub use ringscrape_scrape::admission::Refused;
+pub use shares::{Allowance, Demand, Levels};
+
+use super::handovers::Handovers;
+use crate::targets::{TargetEntry, Targets};
+use ahash::{AHashMap, AHashSet};
+use ringscrape_model::series_limits::{Budget, SeriesLimits};
+use ringscrape_scrape::Outcome;
+use ringscrape_scrape::admission::{Admitted, exposed_series};
+use ringscrape_target::CompactTarget;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+/// A target's first scrape waits for the log of the previous run for at most this long, or half its
+/// interval, in steps of `PUT_OFF_STEP_MS`.
+const PUT_OFF_MS_MAX: i64 = 5_000;
+const PUT_OFF_STEP_MS: i64 = 20;
+/// The minimum time between two warnings of a shard.
+const QUIET_NS: u64 = 60_000_000_000;
+
+/// What the targets under each budget want.
+pub type Demands = BTreeMap<Budget, Demand>;
+/// The allowance of each budget. All shards of a node share it.
+pub type Allowances = BTreeMap<Budget, Arc<Allowance>>;
+
+/// A message from the control loop.
+#[derive(Debug)]
+pub enum Message {
+    /// Begins a round: counts what the targets want.
+    Count(oneshot::Sender<Demands>),
+    /// Asks for the result of the last count, for another node.
+    Counted(oneshot::Sender<Demands>),
+    /// Ends the round.
+    Allow(Allowances),
+    /// Asks for the figures of `/metrics`.
+    Figures(oneshot::Sender<Figures>),
+}
+
+/// What the limits of one shard refuse.
+#[derive(Debug, Default)]
+pub struct Figures {
+    /// Counts the refused samples.
+    pub samples: u64,
+    /// The targets whose last successful scrape left series out.
+    pub targets: Vec<(Arc<CompactTarget>, Usage)>,
+    /// Each job's budgets: its name, `job` or `config`, the budget and the series wanted.
+    pub budgets: Vec<(String, &'static str, u64, u64)>,
+}
+
+/// How a target stands to its limit.
+#[derive(Debug, Clone)]
+pub struct Usage {
+    /// The most series that its last scrape could have.
+    pub limit: u32,
+    /// The key that sets `limit`.
+    pub key: &'static str,
+    /// The series that have a place.
+    pub series: u32,
+    /// What the last successful scrape left out. No metric of a stored configuration is named.
+    pub refused: Refused,
+}
+
+impl Usage {
+    /// Returns `None` if the target has no limit, or has not been scraped.
+    pub(crate) fn of(entry: &TargetEntry) -> Option<Self> {
+        let admitted = entry.admitted()?;
+        let mut refused = admitted.refused().clone();
+        if entry.target.scrape_config.rules.is_stored() {
+            refused.by_metric.clear();
+        }
+        let own = entry.target.histograms.series_limit();
+        Some(Self {
+            limit: admitted.limit(),
+            key: match own > 0 && admitted.limit() == own {
+                true => "series_limit",
+                false => "series_budget",
+            },
+            series: admitted.series(),
+            refused,
+        })
+    }
+}
+
+/// A shard's state of the limits on series. It has nothing for targets without a limit.
+#[derive(Debug, Default)]
+pub(crate) struct Limits {
+    /// Whether the targets' last scrapes have been read from the log of the previous run.
+    pub(crate) has_read_log: bool,
+    /// False if no target has a budget, so that counting can be skipped.
+    may_have_budgets: bool,
+    allowances: Allowances,
+    demands: Demands,
+    /// By target key, what each target wanted in the round of `allowances`, and in the open round.
+    counted: AHashMap<u64, u32>,
+    counting: AHashMap<u64, u32>,
+    /// The limits of the jobs that have a budget.
+    jobs: BTreeMap<String, SeriesLimits>,
+    /// The keys of the targets that have refused series. Some may be gone.
+    refusing: AHashSet<u64>,
+    refused_samples: u64,
+    quiet_until_ns: u64,
+}
+
+fn budgets(target: &CompactTarget) -> impl Iterator<Item = Budget> + use<> {
+    let limits = target.scrape_config.rules.series_limits();
+    [limits.job, limits.config].into_iter().flatten()
+}
+
+impl Limits {
+    /// Call this for each target that is assigned to the shard.
+    pub(crate) fn note(&mut self, target: &CompactTarget) {
+        self.may_have_budgets |= budgets(target).next().is_some();
+    }
+
+    /// When to try a due scrape again, if it must first be known which series have a place.
+    pub(crate) fn put_off(&self, entry: &mut TargetEntry, now_ms: i64) -> Option<i64> {
+        if self.has_read_log || entry.last_scrape_ms().is_some() {
+            return None;
+        }
+        entry.state().admitted()?;
+        let slot_ms = entry.slots.time_ms(entry.slots.number_at(now_ms));
+        let wait_ms = PUT_OFF_MS_MAX.min(entry.slots.interval_ms() as i64 / 2);
+        Some(now_ms + PUT_OFF_STEP_MS).filter(|at_ms| *at_ms < slot_ms + wait_ms)
+    }
+
+    /// Tells a target what its budgets allow now. Returns how many of its series they have already
+    /// accounted for, or `None` if it has no limit.
+    pub(crate) fn before(&mut self, entry: &mut TargetEntry) -> Option<u32> {
+        let held = entry.admitted()?.series();
+        let counted = self.counted.get(&entry.target.key.0).copied().unwrap_or(0);
+        let shares = budgets(&entry.target).map(|budget| {
+            let initial = || Arc::new(Allowance::initial(budget.series));
+            let allowance = self.allowances.entry(budget).or_insert_with(initial);
+            allowance.share(held, counted)
+        });
+        if let Some(share) = shares.min() {
+            entry.state().admitted_mut()?.set_share(share);
+        }
+        Some(held.max(counted))
+    }
+
+    /// Records a finished scrape. `accounted` is the result of [`Limits::before`].
+    pub(crate) fn after(
+        &mut self,
+        entry: &TargetEntry,
+        accounted: Option<u32>,
+        outcome: &Outcome,
+        now_ns: u64,
+    ) {
+        let (Some(accounted), Some(admitted)) = (accounted, entry.admitted()) else {
+            return;
+        };
+        let target = &entry.target;
+        if let added @ 1.. = admitted.series().saturating_sub(accounted) {
+            let allowances = budgets(target).filter_map(|budget| self.allowances.get(&budget));
+            allowances.for_each(|allowance| allowance.take(added));
+        }
+        let refused = admitted.refused().samples;
+        if refused == 0 || outcome.error.is_some() {
+            return;
+        }
+        self.refused_samples += u64::from(refused);
+        if self.refusing.insert(target.key.0)
+            && now_ns >= self.quiet_until_ns
+            && let Some(usage) = Usage::of(entry)
+        {
+            self.quiet_until_ns = now_ns + QUIET_NS;
+            warn!(
+                job = target.scrape_config.job_name,
+                target = target.scrape_url(),
+                metric = usage.refused.by_metric.first().map(|(name, _)| &**name),
+                series = refused,
+                limit = usage.limit,
+                "new series are left out: have the target expose fewer, drop them with \
+                 `metric_relabel_configs`, or raise `{}`",
+                usage.key
+            );
+        }
+    }
+
+    /// Errors from sending replies are ignored: the requester may have stopped waiting.
+    pub(crate) fn handle(&mut self, message: Message, targets: &Targets, handovers: &Handovers) {
+        match message {
+            Message::Count(answer) => {
+                self.refusing
+                    .retain(|key| refusing(targets, *key).is_some());
+                if self.may_have_budgets {
+                    self.count(targets, handovers);
+                }
+                drop(answer.send(self.demands.clone()));
+            }
+            Message::Counted(answer) => drop(answer.send(self.demands.clone())),
+            Message::Allow(allowances) => {
+                self.allowances = allowances;
+                self.counted = std::mem::take(&mut self.counting);
+            }
+            Message::Figures(answer) => drop(answer.send(self.figures(targets))),
+        }
+    }
+
+    fn count(&mut self, targets: &Targets, handovers: &Handovers) {
+        self.demands.clear();
+        self.counting.clear();
+        self.jobs.clear();
+        self.may_have_budgets = false;
+        for (_, entry) in &targets.slab {
+            let (job, key) = (&entry.target.scrape_config, entry.target.key.0);
+            let limits = job.rules.series_limits();
+            // An assignment that waits behind the present one may have a budget.
+            self.may_have_budgets |= limits.has_budget() || entry.lifecycle.until_ms().is_some();
+            let has_left = entry.lifecycle.is_removed() || entry.lifecycle.is_past_last_slot();
+            if !limits.has_budget() || has_left {
+                continue;
+            }
+            let mut wanted = match entry.last_scrape_ms() {
+                Some(_) => entry.admitted().map_or(0, Admitted::wanted),
+                None => (handovers.inherited(key)).map_or(0, |last| exposed_series(&last.layout)),
+            };
+            self.counting.insert(key, wanted);
+            for budget in budgets(&entry.target) {
+                *self
+                    .demands
+                    .entry(budget)
+                    .or_default()
+                    .entry(wanted)
+                    .or_default() += 1;
+                // The configuration need not have room for what the job's budget refuses.
+                let allowance = self.allowances.get(&budget);
+                wanted = allowance.map_or(wanted, |allowance| wanted.min(allowance.level()));
+            }
+            if !self.jobs.contains_key(&job.job_name) {
+                self.jobs.insert(job.job_name.clone(), limits);
+            }
+        }
+    }
+
+    /// The targets whose last successful scrape left series out.
+    pub(crate) fn refusing(&self, targets: &Targets) -> Vec<(Arc<CompactTarget>, Usage)> {
+        let entries = self
+            .refusing
+            .iter()
+            .filter_map(|key| refusing(targets, *key));
+        let usages = entries.filter_map(|entry| Some((entry.target.clone(), Usage::of(entry)?)));
+        usages.collect()
+    }
+
+    fn figures(&self, targets: &Targets) -> Figures {
+        let mut budgets = Vec::new();
+        for (job, limits) in &self.jobs {
+            for (scope, budget) in [("job", limits.job), ("config", limits.config)] {
+                if let Some(budget) = budget
+                    && let Some(allowance) = self.allowances.get(&budget)
+                {
+                    budgets.push((job.clone(), scope, budget.series, allowance.wanted));
+                }
+            }
+        }
+        Figures {
+            samples: self.refused_samples,
+            targets: self.refusing(targets),
+            budgets,
+        }
+    }
+}
+
+/// The target with this key, if it is scraped here and its last successful scrape left series out.
+fn refusing(targets: &Targets, key: u64) -> Option<&TargetEntry> {
+    let entry = &targets.slab[targets.find(key)?];
+    let has_left = entry.lifecycle.is_removed() || entry.lifecycle.is_past_last_slot();
+    (!has_left && entry.admitted()?.refused().samples > 0).then_some(entry)
+}

@@ -1,0 +1,496 @@
+//! Runs a shard's loop, which connects its rooms.
+//!
+//! Each shard has its own thread and executor. The event loop in this file does everything except
+//! waiting for the disk and for receivers, which is left to the tasks that write the log (`Driver`)
+//! and post the requests.
+//!
+//! Waking the thread up is most of a scrape's cost, so the loop avoids it. When scrapes come due
+//! every few milliseconds, the loop reads responses, sends requests and writes the log only when it
+//! wakes up for a scrape anyway. Scrape durations stay exact, because the kernel timestamps the
+//! received bytes.
+
+use crate::clock;
+use crate::compat::ToShard;
+use crate::delivery::Delivery;
+use crate::delivery::aggregating::Aggregating;
+use crate::executor::{self, Sleeper};
+use crate::inbox::Order;
+use crate::inspection::{Inspection, View};
+use crate::interface::figures::ShardFigures;
+use crate::interface::options::ShardOptions;
+use crate::interface::{CompactAssignment, FromShard, ShardIndex};
+use crate::log::live::{LogTasks, RECOVERY_POLL_MS};
+use crate::log::shard_dir;
+use crate::memory::{budget, heap};
+use crate::scraping::ticks::{TICK_MS, Ticks};
+use crate::scraping::{self, Fetcher, Scrapes};
+use crate::targets::totals::Totals;
+use ringscrape_fetch::FetcherLimits;
+use ringscrape_runtime::task;
+use ringscrape_wal::log::{LogOptions, ShardLog};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot};
+
+/// The most messages handled in one iteration of the loop.
+const MESSAGES_PER_TURN_MAX: usize = 4;
+/// How long shutdown waits for the background read of the targets' last scrapes from the log of
+/// previous runs. Without the wait, the reading thread would log an error because nobody takes its
+/// result.
+const RESTORE_END_MS_MAX: u64 = 1_000;
+/// How often unused `Block`s (shared series definitions) and `Layout`s (series lists of scrapes)
+/// are dropped.
+const SWEEP_MS: u64 = 10_000;
+/// How much memory must have been freed before it is returned to the operating system, which takes
+/// milliseconds.
+const FREED_BYTES_MIN: usize = 1 << 20;
+
+/// The rooms of one shard, and the state of its loop.
+pub(crate) struct Shard {
+    index: ShardIndex,
+    messages: mpsc::Receiver<ToShard>,
+    /// A message received just before sleeping, to be handled in the next iteration.
+    message: Option<ToShard>,
+    orders: mpsc::UnboundedReceiver<Order>,
+    /// A cluster-only message (`Order`) received just before sleeping, to be handled in the next
+    /// iteration.
+    order: Option<Order>,
+    /// Assignments that wait for their turn in the mailbox.
+    assignments: VecDeque<Vec<CompactAssignment>>,
+    reports: mpsc::Sender<(ShardIndex, FromShard)>,
+    fetcher: Fetcher,
+    ticks: Ticks,
+    scrapes: Scrapes,
+    log: Rc<RefCell<ShardLog>>,
+    log_tasks: LogTasks,
+    aggregating: Aggregating,
+    delivery: Delivery,
+    inspection: Inspection,
+    totals: Totals,
+    sleeper: Sleeper,
+    /// Receives the shard's final counters and gauges when it stops.
+    last_figures: Option<oneshot::Sender<ShardFigures>>,
+    stop_deadline_ms: Option<i64>,
+    sweep_at_ms: u64,
+    /// Bytes freed since memory was last returned to the operating system.
+    bytes_freed: usize,
+    /// When the next iteration should begin, on the monotonic clock.
+    turn_at_ms: u64,
+    /// When the current iteration began.
+    turn_began_ms: u64,
+}
+
+impl Shard {
+    /// Opens the shard's log and prepares to receive messages.
+    pub(crate) fn open(
+        options: ShardOptions,
+        messages: mpsc::Receiver<ToShard>,
+        orders: mpsc::UnboundedReceiver<Order>,
+        reports: mpsc::Sender<(ShardIndex, FromShard)>,
+    ) -> Result<Self, String> {
+        let limits = FetcherLimits {
+            connections_max: options.connections_max,
+            ..FetcherLimits::default()
+        };
+        let fetcher = Fetcher::with_driver(scraping::sockets(options.io)?, limits);
+        let sleeper = Sleeper::new().map_err(|error| format!("cannot create a timer: {error}"))?;
+        let dir = shard_dir(&options.storage_path, options.shard);
+        let log_options = LogOptions {
+            retention_bytes_max: Some(options.retention_bytes_max).filter(|max| *max > 0),
+            retention_age_ms_max: i64::try_from(options.retention_age_ms_max)
+                .ok()
+                .filter(|max| *max > 0),
+            tail_bytes_max: tail_bytes_max(options.shard_count),
+            ..LogOptions::default()
+        };
+        let (log, log_tasks) = LogTasks::open(dir, options.sync, log_options)?;
+        let (index, run_start) = (options.shard, log.borrow().end());
+        Ok(Self {
+            index,
+            delivery: Delivery::new(&options, run_start, reports.clone()),
+            scrapes: Scrapes::new(index, log.clone(), reports.clone(), options.standstill_ms),
+            messages,
+            message: None,
+            orders,
+            order: None,
+            assignments: VecDeque::new(),
+            reports,
+            fetcher,
+            ticks: Ticks::default(),
+            log,
+            log_tasks,
+            aggregating: Aggregating::default(),
+            inspection: Inspection::default(),
+            totals: Totals::default(),
+            sleeper,
+            last_figures: None,
+            stop_deadline_ms: None,
+            sweep_at_ms: 0,
+            bytes_freed: 0,
+            turn_at_ms: clock::monotonic_ms(),
+            turn_began_ms: clock::monotonic_ms(),
+        })
+    }
+
+    /// Runs until `ToShard::Stop`, then syncs the log and saves the cursors.
+    pub(crate) async fn run(mut self) -> Result<(), String> {
+        let mut ready = false;
+        loop {
+            let now = scraping::now();
+            let (in_flight, activity) = (self.fetcher.in_flight(), self.fetcher.activity());
+            if !ready {
+                // Do not wait for room in the channel: the control loop may be waiting for this
+                // shard.
+                let message = (self.index, FromShard::Ready);
+                ready = self.reports.try_send(message).is_ok();
+            }
+            self.turn_began_ms = now.monotonic_ns / 1_000_000;
+            self.scrapes.follow_clock(now);
+            self.take_messages();
+            self.take_orders();
+            // Check for a stall only after handling the messages: a queued `Resume` was sent before
+            // the stall, and must not end the pause that the stall causes.
+            (self.scrapes).note_lateness(self.turn_began_ms.saturating_sub(self.turn_at_ms));
+            self.delivery.apply_endpoints(&mut self.log.borrow_mut());
+            if self.stop_deadline_ms.is_none() {
+                self.scrapes.advance(&mut self.fetcher, now);
+            }
+            let mut more = self
+                .fetcher
+                .poll(now, &mut self.scrapes)
+                .map_err(|error| format!("waiting for sockets failed: {error}"))?;
+            self.scrapes.time_out(&mut self.fetcher, more);
+            self.ticks.note(&self.fetcher, in_flight, activity);
+            self.keep_budget();
+            more |= self.scrapes.hand_over_some();
+            more |= (self.aggregating).advance(
+                &mut self.scrapes,
+                &self.delivery,
+                &mut self.log.borrow_mut(),
+            );
+            // While the log cannot be written, a crash would lose all that is unsent.
+            if self.scrapes.handovers().take_needs_flush() || self.log.borrow().suspended() {
+                self.delivery.hurry();
+            }
+            let next_record_ms = self.next_record_ms();
+            let send_at_ms = (self.delivery).poll(&mut self.log.borrow_mut(), next_record_ms);
+            (self.delivery).maintain_old_logs(&self.log, self.turn_began_ms);
+            let now_ms = clock::monotonic_ms();
+            if now_ms >= self.sweep_at_ms {
+                self.sweep(now_ms);
+            }
+            self.scrapes.take_restored(&self.log_tasks, now_ms);
+            more |= self.inspection.work(self.turn_began_ms, || View {
+                scrapes: self.scrapes.view(),
+                log: &self.log,
+                aggregating: &self.aggregating,
+                delivery: &self.delivery,
+            });
+            if let Some(deadline_ms) = self.stop_deadline_ms
+                && !self.aggregating.is_ending()
+                && (self.delivery.may_stop() || clock::now_ms() >= deadline_ms)
+            {
+                break;
+            }
+            self.wait(more, send_at_ms).await?;
+        }
+        if let Some(answer) = self.last_figures.take() {
+            // Ignore the error: the requester may have stopped waiting.
+            let _ = answer.send(self.figures());
+        }
+        self.log_tasks.driver().stop();
+        while self.log_tasks.is_writing() {
+            executor::run_tasks().await;
+            self.sleep(Duration::from_millis(1)).await?;
+        }
+        while self.delivery.old_logs().is_working() {
+            executor::run_tasks().await;
+            self.sleep(Duration::from_millis(1)).await?;
+        }
+        // Wait for the background read of the targets' last scrapes to end. Usually it only has to
+        // finish its current batch.
+        let deadline_ms = clock::monotonic_ms() + RESTORE_END_MS_MAX;
+        while self.log_tasks.is_restoring() && clock::monotonic_ms() < deadline_ms {
+            executor::run_tasks().await;
+            self.sleep(Duration::from_millis(1)).await?;
+        }
+        self.delivery.old_logs().finish();
+        Ok(())
+    }
+
+    fn take_messages(&mut self) {
+        for _ in 0..MESSAGES_PER_TURN_MAX {
+            let message = match self.message.take() {
+                Some(message) => message,
+                None => match self.messages.try_recv() {
+                    Ok(message) => message,
+                    Err(_) => return,
+                },
+            };
+            self.take(message);
+        }
+    }
+
+    fn take(&mut self, message: ToShard) {
+        match message {
+            ToShard::Add(assignments) if assignments.is_empty() => {
+                self.take_orders();
+                let ordered = self.assignments.pop_front();
+                self.scrapes.add(ordered.unwrap_or_default());
+            }
+            ToShard::Add(assignments) => {
+                self.scrapes
+                    .add(assignments.into_iter().map(Into::into).collect());
+            }
+            ToShard::Remove(keys) => {
+                for removal in &keys {
+                    self.scrapes.remove(&mut self.fetcher, removal);
+                }
+            }
+            ToShard::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
+            ToShard::OldLogScrapes(scrapes) => self.log_tasks.add_restored(scrapes),
+            ToShard::OldLogsSent {
+                endpoint,
+                generation,
+            } => self
+                .delivery
+                .old_logs()
+                .mark_sent_by_all(endpoint, generation),
+            ToShard::HoldBack {
+                handover,
+                targets,
+                from,
+                at,
+            } => {
+                let from = from.unwrap_or_else(|| self.log.borrow().end());
+                self.delivery.hold_back(handover, targets, from);
+                // Ignore the error: the requester may have stopped waiting.
+                let _ = at.send(from);
+            }
+            ToShard::Release { handover, lacking } => {
+                self.delivery.let_go(handover, &lacking);
+                // Send sooner than usual, because the released samples have already been delayed.
+                self.delivery.hurry();
+            }
+            ToShard::LogEnd(answer) => {
+                // Send sooner than usual, because the requester will wait until everything logged
+                // so far is sent.
+                self.delivery.hurry();
+                let _ = answer.send(self.log.borrow().end());
+            }
+            // Do not answer before the endpoints are applied: the shard would report that nothing
+            // is unsent.
+            ToShard::Lacking(..) if self.delivery.has_queued_endpoints() => {}
+            ToShard::Lacking(ends, answer) => {
+                // Send sooner than usual, because another node holds its samples back until this
+                // shard's older ones are sent.
+                self.delivery.hurry();
+                let log = self.log.borrow();
+                let ends = ends.get(self.index).map_or(&[][..], Vec::as_slice);
+                let now_ms = clock::now_ms();
+                let is_here = |key| self.scrapes.targets().is_scraped_here(key, now_ms);
+                let lacking = ends
+                    .iter()
+                    .map(|end| self.delivery.lacking(&log, *end, &is_here));
+                let _ = answer.send(lacking.collect());
+            }
+            ToShard::Pause => self.scrapes.pause(),
+            ToShard::Resume => self.scrapes.resume(),
+            ToShard::Endpoints(links) => self.delivery.queue_endpoints(links),
+            ToShard::Access(answer) => self.scrapes.take_access(answer, self.turn_began_ms),
+            ToShard::Resolved(..) => {}
+            // Errors from sending replies are ignored: the requester may have stopped waiting.
+            ToShard::Figures(answer) => {
+                let _ = answer.send(self.figures());
+            }
+            ToShard::Statuses(answer) => {
+                let _ = answer.send(self.scrapes.targets().statuses());
+            }
+            ToShard::StatusesOf(keys, answer) => {
+                let _ = answer.send(self.scrapes.targets().statuses_of(&keys));
+            }
+            ToShard::Metadata(answer) => drop(answer.send(self.scrapes.targets().metadata())),
+            ToShard::Costs(placement_keys, answer) => {
+                let _ = answer.send(self.scrapes.costs(&placement_keys));
+            }
+            ToShard::Remaining(answer) => {
+                let _ = answer.send(self.scrapes.remaining());
+            }
+            ToShard::Stop { deadline_ms } => {
+                self.stop_deadline_ms = Some(deadline_ms);
+                self.scrapes.cancel_running(&mut self.fetcher);
+                self.scrapes.end_removed(&mut self.fetcher);
+                self.aggregating.stop(self.scrapes.moves().left_ms);
+                self.delivery.flush();
+            }
+        }
+    }
+
+    fn take_orders(&mut self) {
+        while let Some(order) = self.order.take().or_else(|| self.orders.try_recv().ok()) {
+            match order {
+                Order::Add(assignments) => self.assignments.push_back(assignments),
+                Order::EndSeries(scrapes) => {
+                    scrapes
+                        .iter()
+                        .for_each(|one| self.scrapes.end_unclaimed(one));
+                }
+                Order::WereDown(endpoints) => self.delivery.set_were_down(endpoints),
+                Order::TrustCursors => self.delivery.trust_cursors(),
+                // Ignore the error: the requester may have stopped waiting.
+                Order::Condition(answer) => drop(answer.send(self.scrapes.condition())),
+                Order::Routing(answer) => drop(answer.send(self.delivery.routing_figures())),
+                Order::Inspect(task) => self.inspection.add(task),
+                Order::SeriesLimits(message) => self.scrapes.handle_limits(message),
+                Order::Aggregation(message) => {
+                    let log = &mut self.log.borrow_mut();
+                    (self.aggregating).handle(message, &mut self.scrapes, &mut self.delivery, log);
+                }
+                Order::WatchLog(folder) => self.log_tasks.driver().watch(folder),
+                Order::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
+                Order::Post(poster) => drop(task::spawn(poster.run())),
+                Order::LastFigures(answer) => self.last_figures = Some(answer),
+            }
+        }
+    }
+
+    fn figures(&mut self) -> ShardFigures {
+        let mut figures = self.scrapes.figures(&self.fetcher);
+        self.delivery.add_figures(&mut figures, &self.log.borrow());
+        (self.totals).add_to(&mut figures, self.scrapes.targets(), clock::monotonic_ms());
+        figures
+    }
+
+    /// Does what the budget asks of this shard. Cheap unless a claim was refused or a measurement
+    /// is due.
+    fn keep_budget(&mut self) {
+        self.scrapes.fail_refused(&mut self.fetcher);
+        if let Some(is_short) = self.scrapes.account().begin_measuring(self.turn_began_ms) {
+            if is_short {
+                self.sweep_series();
+                // Not `trim_soon`: the room is measured next.
+                heap::trim();
+            }
+            self.scrapes.measure_memory(self.turn_began_ms);
+        }
+    }
+
+    /// Returns the memory used by a burst, a backlog or new targets to the operating system.
+    fn sweep(&mut self, now_ms: u64) {
+        self.sweep_at_ms = now_ms + SWEEP_MS;
+        if self.index == 0 {
+            budget::refresh_limit();
+        }
+        self.sweep_series();
+        self.bytes_freed += self.scrapes.sweep(now_ms);
+        let caught_up = self.delivery.take_caught_up();
+        if self.bytes_freed >= FREED_BYTES_MIN || caught_up || heap::has_grown() {
+            self.bytes_freed = 0;
+            heap::trim_soon();
+        }
+    }
+
+    /// Frees the series that no target has any more.
+    fn sweep_series(&mut self) {
+        self.scrapes.sweep_series();
+        self.aggregating.sweep();
+        self.delivery.sweep();
+    }
+
+    /// Sleeps until the next deadline or poll of the sockets, or until a message, an awaited
+    /// response or the end of a file operation arrives.
+    async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
+        let scrape_at_ms = self.scrapes.due_ms();
+        let idle = Duration::from_millis(scrape_at_ms.saturating_sub(self.turn_began_ms));
+        let mut write_at = self.log_tasks.driver().poll_before(Instant::now(), idle);
+        if self.has_disk_work() {
+            executor::run_tasks().await;
+            write_at = self.log_tasks.driver().poll(Instant::now());
+        }
+        let now_us = clock::monotonic_us();
+        let now_ms = now_us / 1_000;
+        self.turn_at_ms = now_ms;
+        (self.scrapes).note_lateness(now_ms.saturating_sub(self.turn_began_ms));
+        if more || send_at_ms <= now_ms || self.message.is_some() {
+            return self.sleep(Duration::ZERO).await;
+        }
+        let write_in = write_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let write_at_ms = write_in.map_or(u64::MAX, |time| {
+            now_ms + time.as_micros().div_ceil(1_000) as u64
+        });
+        let until_ms = self.wake_at_ms(now_ms, send_at_ms.min(write_at_ms));
+        if until_ms <= now_ms || poll_fn(|context| Poll::Ready(self.poll_sources(context))).await {
+            return self.sleep(Duration::ZERO).await;
+        }
+        self.turn_at_ms = until_ms;
+        let sleep_us = (until_ms * 1_000).saturating_sub(now_us);
+        self.sleep(Duration::from_micros(sleep_us)).await
+    }
+
+    /// Whether any task that works on the log is ready or waits for the disk.
+    fn has_disk_work(&self) -> bool {
+        self.log_tasks.driver().is_busy()
+            || self.log_tasks.is_restoring()
+            || self.delivery.old_logs().is_working()
+    }
+
+    /// Sleeps for at most `time`, while requests are posted. Data from targets does not end the
+    /// sleep.
+    async fn sleep(&mut self, time: Duration) -> Result<(), String> {
+        let failed = |error| format!("waiting for events failed: {error}");
+        self.fetcher.flush().map_err(failed)?;
+        let slept = self.sleeper.sleep(time, self.has_disk_work()).await;
+        slept.map_err(failed)
+    }
+
+    /// Whether a message or an awaited response is ready. If not, its arrival ends the next sleep.
+    fn poll_sources(&mut self, context: &mut Context<'_>) -> bool {
+        if let Poll::Ready(received) = self.messages.poll_recv(context) {
+            // A closed mailbox means that the control loop has ended.
+            self.message = Some(received.unwrap_or(ToShard::Stop { deadline_ms: 0 }));
+        }
+        if let Poll::Ready(order) = self.orders.poll_recv(context) {
+            self.order = order;
+        }
+        let has_addresses = self.stop_deadline_ms.is_none() && self.scrapes.poll_addresses(context);
+        let has_message = self.message.is_some() || self.order.is_some() || has_addresses;
+        self.delivery.poll_answers(context).is_ready() || has_message
+    }
+
+    /// The earliest monotonic time at which a record can be logged, or 0 if unknown.
+    fn next_record_ms(&self) -> u64 {
+        match self.fetcher.in_flight() {
+            0 => self.scrapes.due_ms(),
+            _ => 0,
+        }
+    }
+
+    /// When to wake up. `soft_ms` is the deadline of work that can wait a little.
+    fn wake_at_ms(&mut self, now_ms: u64, soft_ms: u64) -> u64 {
+        let stopping = self.stop_deadline_ms.is_some();
+        let due_ms = match stopping {
+            true => u64::MAX,
+            false => self.scrapes.due_ms(),
+        };
+        let mut until_ms = (self.ticks).wake_at_ms(&self.fetcher, now_ms, due_ms, soft_ms);
+        if self.delivery.has_queued_endpoints() || self.scrapes.targets().clients.is_busy() {
+            until_ms = until_ms.min(now_ms + RECOVERY_POLL_MS);
+        }
+        // The end of a file operation does not always end the sleep.
+        if self.has_disk_work() || stopping || self.scrapes.handovers().is_waiting() {
+            until_ms = until_ms.min(now_ms + TICK_MS);
+        }
+        until_ms
+    }
+}
+
+/// The most memory for one shard's unsent records, which is reached only while the disk fails. All
+/// shards together get at most an eighth of the memory limit.
+fn tail_bytes_max(shard_count: usize) -> u64 {
+    let share = budget::limit().bytes / 8 / shard_count.max(1) as u64;
+    share.min(LogOptions::default().tail_bytes_max)
+}
