@@ -14,11 +14,10 @@ use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::Io;
-use ringscrape_shard::internal::Folder;
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::internal::uring_refused_for;
-use ringscrape_shard::mailbox::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
-use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread, memory};
+use ringscrape_shard::internal::{
+    Folder, FromShard, MAILBOX_MESSAGES_MAX, Message, ShardHandle, ShardIndex, uring_refused_for,
+};
+use ringscrape_shard::{OldShardLog, ShardOptions, memory};
 use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -110,13 +109,13 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
                 connections_max,
                 standstill_ms,
             };
-            let thread = ShardThread::start(options, reports.clone());
+            let thread = ShardHandle::start(options, reports.clone());
             let failed = |reason| RunError::start(&format!("shard {shard}"), &reason);
             shards.push(thread.map_err(failed)?);
         }
         drop(reports);
         let storage_path = storage.path().to_owned();
-        let folder = watch(storage, &shards)?;
+        let folder = watch(storage, &shards).await?;
         let scheme = if sites.current().has_tls() {
             "https"
         } else {
@@ -167,7 +166,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
 }
 
 /// Starts to watch the storage folder and the shards' logs.
-fn watch(storage: Storage, shards: &[ShardThread]) -> Result<Arc<WatchedFolder>, RunError> {
+async fn watch(storage: Storage, shards: &[ShardHandle]) -> Result<Arc<WatchedFolder>, RunError> {
     // Segments are kept open with up to a hundredth of the descriptors.
     let share = nofile_limits().0 as usize / 100 / shards.len();
     let folder = WatchedFolder::new(storage, share.clamp(4, 256));
@@ -175,7 +174,7 @@ fn watch(storage: Storage, shards: &[ShardThread]) -> Result<Arc<WatchedFolder>,
     let _ = folder.claim();
     for shard in shards {
         // A shard that has ended reports that by itself.
-        let _ = shard.orders().send(Order::WatchLog(folder.clone()));
+        let _ = shard.mailbox.send(Message::WatchLog(folder.clone())).await;
     }
     let watched = folder.watch();
     watched.map_err(|error| RunError::start("the storage thread", &error))?;

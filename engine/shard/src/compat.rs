@@ -1,13 +1,18 @@
 //! Keeps the released items that the engine no longer uses, and converts them at the edge.
 
+use crate::executor::{Io, Thread};
+use crate::inbox::Message;
 use crate::interface::figures::ShardFigures;
+use crate::interface::options::ShardOptions;
 use crate::interface::status::{TargetMetadata, TargetStatus};
 use crate::interface::*;
+use crate::scraping::access::AccessLoader;
+use crate::thread;
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 /// The messages that the control thread and the shards exchange through bounded channels.
 pub mod mailbox {
@@ -17,6 +22,57 @@ pub mod mailbox {
         ForcedError, FromShard, HANDOVERS_PER_MESSAGE_MAX, HostPort, JobCost, MAILBOX_MESSAGES_MAX,
         OwnSlots, Removal, ShardIndex, TARGETS_PER_MESSAGE_MAX, Until,
     };
+}
+
+/// Loads a job's credentials, TLS settings and proxies on behalf of a shard.
+pub mod access {
+    pub use super::AccessReader;
+}
+
+/// Loads credentials and TLS settings for the shards, once for all with equal settings.
+#[derive(Debug, Default)]
+pub struct AccessReader {
+    loader: AccessLoader,
+}
+
+impl AccessReader {
+    /// Loads the client settings for `key` in the background and sends the result to `shard`.
+    pub fn ask(&mut self, key: ClientKey, shard: mpsc::Sender<ToShard>) {
+        self.loader.ask(key, shard, ToShard::Access);
+    }
+}
+
+/// A handle to a running shard.
+pub struct ShardThread {
+    /// The channel to the shard.
+    pub mailbox: mpsc::Sender<ToShard>,
+    thread: Thread,
+}
+
+impl ShardThread {
+    /// Starts the thread. It sends `FromShard::Ready` once it runs, and always ends with
+    /// `FromShard::Stopped`.
+    ///
+    /// # Errors
+    /// The thread or its io_uring instance cannot be created.
+    pub fn start(
+        options: ShardOptions,
+        reports: mpsc::Sender<(ShardIndex, FromShard)>,
+    ) -> Result<Self, String> {
+        let (mailbox, inbox) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        let thread = thread::start(options, Box::new(inbox), reports)?;
+        Ok(Self { mailbox, thread })
+    }
+
+    /// The shard's I/O backend.
+    pub fn io(&self) -> Io {
+        self.thread.io()
+    }
+
+    /// Waits for the thread to exit.
+    pub fn join(self) {
+        self.thread.join();
+    }
 }
 
 /// A message from the control loop to a shard.
@@ -99,6 +155,51 @@ pub enum ToShard {
     },
 }
 
+impl From<ToShard> for Message {
+    fn from(message: ToShard) -> Self {
+        match message {
+            ToShard::Add(targets) => Self::Add(targets.into_iter().map(Into::into).collect()),
+            ToShard::Endpoints(links) => Self::Endpoints(links, Vec::new()),
+            // Adding no targets does nothing.
+            ToShard::Resolved(..) => Self::Add(Vec::new()),
+            ToShard::Remove(removals) => Self::Remove(removals),
+            ToShard::TakeOver(scrapes) => Self::TakeOver(scrapes),
+            ToShard::OldLogScrapes(scrapes) => Self::OldLogScrapes(scrapes),
+            ToShard::OldLogsSent {
+                endpoint,
+                generation,
+            } => Self::OldLogsSent {
+                endpoint,
+                generation,
+            },
+            ToShard::HoldBack {
+                handover,
+                targets,
+                from,
+                at,
+            } => Self::HoldBack {
+                handover,
+                targets,
+                from,
+                at,
+            },
+            ToShard::Release { handover, lacking } => Self::Release { handover, lacking },
+            ToShard::LogEnd(answer) => Self::LogEnd(answer),
+            ToShard::Lacking(ends, answer) => Self::Lacking(ends, answer),
+            ToShard::Pause => Self::Pause,
+            ToShard::Resume => Self::Resume,
+            ToShard::Access(answer) => Self::Access(answer),
+            ToShard::Figures(answer) => Self::Figures(answer),
+            ToShard::Statuses(answer) => Self::Statuses(answer),
+            ToShard::Metadata(answer) => Self::Metadata(answer),
+            ToShard::StatusesOf(keys, answer) => Self::StatusesOf(keys, answer),
+            ToShard::Costs(keys, answer) => Self::Costs(keys, answer),
+            ToShard::Remaining(answer) => Self::Remaining(answer),
+            ToShard::Stop { deadline_ms } => Self::Stop { deadline_ms },
+        }
+    }
+}
+
 /// A target assigned to a shard, with the endpoints that receive its samples.
 #[derive(Debug, Clone)]
 pub struct Assignment {
@@ -120,5 +221,118 @@ impl From<Assignment> for CompactAssignment {
             forced_error: assignment.forced_error,
             slots: assignment.slots,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::access::AccessReader;
+    use crate::executor::Io;
+    use crate::log::SyncPolicy;
+    use crate::mailbox::*;
+    use crate::{ShardOptions, ShardThread, clock};
+    use ringscrape_config::Config;
+    use ringscrape_model::labels::Labels;
+    use ringscrape_target::TargetGroup;
+    use std::path::Path;
+    use std::sync::Arc;
+    use tokio::sync::{mpsc, oneshot};
+
+    fn start(storage_path: &Path) -> (ShardThread, mpsc::Receiver<(ShardIndex, FromShard)>) {
+        let options = ShardOptions {
+            shard: 0,
+            shard_count: 1,
+            io: Io::Epoll,
+            core: None,
+            former: Arc::default(),
+            storage_path: storage_path.to_owned(),
+            sync: SyncPolicy::Never,
+            retention_bytes_max: 0,
+            retention_age_ms_max: 0,
+            connections_max: 1,
+            standstill_ms: 0,
+        };
+        let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        (ShardThread::start(options, reports).unwrap(), reported)
+    }
+
+    fn assert_clean_run(mut reports: mpsc::Receiver<(ShardIndex, FromShard)>) {
+        let mut next = || reports.blocking_recv().unwrap().1;
+        assert!(matches!(next(), FromShard::Ready));
+        assert!(matches!(next(), FromShard::Stopped(Ok(()))));
+    }
+
+    /// A target whose scrapes fail without a request.
+    fn assignment() -> Assignment {
+        let text = "scrape_configs: [{job_name: j}]";
+        let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
+        let group = TargetGroup {
+            source: String::new(),
+            targets: vec![Labels::from_pairs([("__address__", "127.0.0.1:1")])],
+            labels: Labels::default(),
+            objects: None,
+        };
+        let built = ringscrape_target::targets(&config.scrape_configs[0], &[Arc::new(group)]);
+        Assignment {
+            target: built.targets[0].clone(),
+            route: super::Route::new([]),
+            forced_error: Some(ForcedError {
+                cause: "test",
+                message: "as told".into(),
+            }),
+            slots: OwnSlots {
+                from_ms: clock::now_ms(),
+                after_crash: false,
+                until: None,
+            },
+        }
+    }
+
+    #[test]
+    fn more_released_messages_than_the_mailbox_holds_take_effect_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let (shard, reports) = start(dir.path());
+        let send = |message| shard.mailbox.blocking_send(message).unwrap();
+        let (assignment, mut asked) = (assignment(), Vec::new());
+        for _ in 0..MAILBOX_MESSAGES_MAX {
+            let (key, series) = (assignment.target.key.0, Ending::Stale);
+            for (change, count) in [
+                (ToShard::Add(vec![assignment.clone()]), 1),
+                (ToShard::Remove(vec![Removal { key, series }]), 0),
+            ] {
+                let (answer, answered) = oneshot::channel();
+                send(change);
+                send(ToShard::Statuses(answer));
+                asked.push((answered, count));
+            }
+        }
+        send(ToShard::Stop { deadline_ms: 0 });
+        for (answered, count) in asked {
+            assert_eq!(answered.blocking_recv().unwrap().len(), count);
+        }
+        assert_clean_run(reports);
+        assert_eq!(shard.io(), Io::Epoll);
+        shard.join();
+    }
+
+    #[test]
+    fn a_shard_stops_when_its_handle_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let (shard, reports) = start(dir.path());
+        drop(shard);
+        assert_clean_run(reports);
+    }
+
+    #[tokio::test]
+    async fn credentials_come_in_a_released_message() {
+        let key = ClientKey {
+            config: assignment().target.scrape_config.http_client.clone(),
+            networks: None,
+            needs_tls: false,
+        };
+        let (mailbox, mut messages) = mpsc::channel(1);
+        AccessReader::default().ask(key.clone(), mailbox);
+        let message = messages.recv().await;
+        assert!(matches!(message, Some(ToShard::Access(answer)) if answer.key == key));
     }
 }

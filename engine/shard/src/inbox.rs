@@ -1,34 +1,107 @@
-//! Defines and handles further messages for a shard, most of them about the cluster.
+//! Defines the messages for a shard, and both ends of the bounded mailbox that keeps their order.
 //!
-//! They have a mailbox of their own, because `ToShard` is public API and cannot get new variants. A
-//! shard handles them before it applies new endpoints or stops.
+//! When it is full, the sender waits. That cannot deadlock, because a shard reads its mailbox in
+//! every iteration of its loop and waits for no sender: a report that does not fit into the control
+//! loop's mailbox is tried again in the next iteration.
+//!
+//! A shard stops when its mailbox closes. So what may outlive the control loop has a weak sender.
 
-use crate::interface::CompactAssignment;
-use crate::interface::Condition;
+use crate::delivery::{aggregating, routing};
+use crate::inspection::{Task, questions};
 use crate::interface::figures::ShardFigures;
+use crate::interface::status::{TargetMetadata, TargetStatus};
+use crate::interface::{
+    AccessAnswer, CompactAssignment, Condition, CostReport, EndpointLink, Removal,
+};
 use crate::log::folder::Folder;
+use crate::scraping::series_limits;
+use futures_util::future::BoxFuture;
 use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_remote_write::post::ShardPoster;
-use ringscrape_wal::scrape::Scrape;
+use ringscrape_runtime::task;
+use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
+use std::task::{Context, Poll};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// A message from the control loop to a shard.
+/// The most places of a mailbox that [`Questions`] take.
+const QUESTIONS_MAX: usize = 8;
+
+/// The way to a shard.
+pub type Mailbox = mpsc::Sender<Message>;
+
+/// A message for a shard.
 #[derive(Debug)]
-#[non_exhaustive]
-pub enum Order {
-    /// Like `ToShard::Add`. It takes effect with the empty `ToShard::Add` that follows it, and so
-    /// keeps its place among the messages of the mailbox.
+#[allow(missing_docs)]
+pub enum Message {
+    /// Scrape these targets at the scheduled times (slots) that this node owns. An assignment for a
+    /// target key that the shard already has replaces the old one and keeps its series. If the new
+    /// assignment begins exactly where the old one ends, it takes effect at that time, otherwise at
+    /// once.
     Add(Vec<CompactAssignment>),
+    /// Stop scraping these targets.
+    Remove(Vec<Removal>),
+    /// The series of targets, as handed over by their previous owners.
+    TakeOver(Vec<Arc<Scrape>>),
+    /// The last scrapes of this shard's targets, read from logs written with a different number of
+    /// shards.
+    OldLogScrapes(Vec<Arc<Scrape>>),
+    /// All shards have sent one generation of old logs (those written before one change of the
+    /// shard count) to an endpoint.
+    OldLogsSent { endpoint: String, generation: u64 },
+    /// Hold back the samples of these targets until their previous owner has sent its own. `at`
+    /// receives the first position held back, which is `from` or else the end of the log.
+    HoldBack {
+        handover: u64,
+        targets: Arc<[u64]>,
+        from: Option<Position>,
+        at: oneshot::Sender<Position>,
+    },
+    /// Release the samples held back for a handover, except for the `lacking` endpoints.
+    Release {
+        handover: u64,
+        lacking: Arc<[String]>,
+    },
+    /// Asks where the log ends.
+    LogEnd(oneshot::Sender<Position>),
+    /// Asks, for each given log position, which endpoints have unsent records before it. The
+    /// positions come in one list per shard.
+    Lacking(Arc<[Vec<Position>]>, oneshot::Sender<Vec<Vec<String>>>),
+    /// Pause: start no scrape until `Resume`.
+    Pause,
+    /// Resume after `Pause` or `FromShard::Stalled`. A scrape that came due during the pause is
+    /// still made if its interval has not ended yet.
+    Resume,
+    /// The configured endpoints, and the tasks that post the requests of new or changed ones.
+    Endpoints(Vec<EndpointLink>, Vec<ShardPoster>),
+    /// Answer to `FromShard::Access`.
+    Access(AccessAnswer),
+    /// Asks for the shard's counters and gauges, for `/metrics`.
+    Figures(oneshot::Sender<ShardFigures>),
+    /// Asks for the state of all targets.
+    Statuses(oneshot::Sender<Vec<TargetStatus>>),
+    /// Asks for the metric metadata of all targets.
+    Metadata(oneshot::Sender<Vec<TargetMetadata>>),
+    /// Asks for the state of the targets with these keys.
+    StatusesOf(Vec<u64>, oneshot::Sender<Vec<TargetStatus>>),
+    /// Asks for the costs (samples per second) of the targets with these placement keys (the hashes
+    /// that decide their owner), and of all unusually expensive targets.
+    Costs(Arc<[u64]>, oneshot::Sender<CostReport>),
+    /// Asks how many targets whose assignment is about to end are still being scraped or handed
+    /// over.
+    Remaining(oneshot::Sender<usize>),
+    /// Shut down: send pending samples until the deadline (milliseconds since the Unix epoch), then
+    /// exit.
+    Stop { deadline_ms: i64 },
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
     /// The endpoints that were down when the previous run ended. Must be sent before
-    /// `ToShard::Endpoints`.
+    /// `Endpoints`.
     WereDown(Arc<[String]>),
     /// Other nodes may have sent newer samples of this log's targets. So a record beyond the saved
     /// cursor that a receiver refuses counts as lost, not as resent. Must be sent before
-    /// `ToShard::Endpoints`.
+    /// `Endpoints`.
     TrustCursors,
     /// Asks for the shard's health: how many targets are up and down, and whether the log can be
     /// written.
@@ -40,13 +113,140 @@ pub enum Order {
     /// Report the steps back of the wall clock since this reading.
     WatchClock(mpsc::UnboundedSender<SetBack>, Now),
     /// Work on this question between scrapes.
-    Inspect(crate::inspection::Task),
-    /// Post the requests that this shard puts into the channel of a new or changed endpoint.
-    Post(ShardPoster),
+    Inspect(Task),
     /// A message about the limits on series.
-    SeriesLimits(crate::scraping::series_limits::Message),
+    SeriesLimits(series_limits::LimitsMessage),
     /// Asks for the state of the endpoints with `tenant`, `rate_limit` or `fresh_first`.
-    Routing(oneshot::Sender<Vec<crate::delivery::routing::Figures>>),
+    Routing(oneshot::Sender<Vec<routing::Figures>>),
     /// A message about aggregation.
-    Aggregation(crate::delivery::aggregating::Message),
+    Aggregation(aggregating::Message),
+    /// A message from [`Questions`], with the place that it takes.
+    Question(Box<Message>, OwnedSemaphorePermit),
+}
+
+/// Sends the questions that keep coming while a shard is stuck. They wait for one of a few places,
+/// so they never fill the mailbox, which would hold up the control loop.
+#[derive(Debug, Clone)]
+pub struct Questions {
+    mailbox: mpsc::WeakSender<Message>,
+    places: Arc<Semaphore>,
+}
+
+impl Questions {
+    pub(crate) fn new(mailbox: &Mailbox) -> Self {
+        Self {
+            mailbox: mailbox.downgrade(),
+            places: Arc::new(Semaphore::new(QUESTIONS_MAX)),
+        }
+    }
+
+    /// Asks in the background, so later messages may arrive first. Dropping the result withdraws a
+    /// question that has no place yet.
+    pub fn ask<T: Send + 'static>(
+        &self,
+        question: fn(oneshot::Sender<T>) -> Message,
+    ) -> oneshot::Receiver<T> {
+        let (this, (mut answer, answered)) = (self.clone(), oneshot::channel());
+        task::spawn(async move {
+            tokio::select! {
+                place = this.reserve() => if let Some(send) = place {
+                    send(question(answer));
+                },
+                () = answer.closed() => {}
+            }
+        });
+        answered
+    }
+
+    /// Waits for a place. Returns `None` if the shard has ended.
+    async fn reserve(&self) -> Option<impl FnOnce(Message) + use<>> {
+        let place = self.places.clone().acquire_owned().await.ok()?;
+        let permit = self.mailbox.upgrade()?.reserve_owned().await.ok()?;
+        Some(|message| drop(permit.send(Message::Question(Box::new(message), place))))
+    }
+}
+
+impl questions::Recipient for Questions {
+    fn send(&self, task: Task) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(send) = self.reserve().await {
+                send(Message::Inspect(task));
+            }
+        })
+    }
+}
+
+impl aggregating::Recipient for mpsc::WeakSender<Message> {
+    fn send(&self, message: aggregating::Message) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(mailbox) = self.upgrade() {
+                let _ = mailbox.send(Message::Aggregation(message)).await;
+            }
+        })
+    }
+
+    fn blocking_send(&self, message: aggregating::Message) {
+        if let Some(mailbox) = self.upgrade() {
+            let _ = mailbox.blocking_send(Message::Aggregation(message));
+        }
+    }
+}
+
+/// The shard's end of its mailbox.
+pub(crate) trait Inbox: Send {
+    fn take(&mut self) -> Option<Message>;
+    /// Like `take`, but without a message the arrival of one wakes `context`.
+    fn poll(&mut self, context: &mut Context<'_>) -> Option<Message>;
+}
+
+impl<M: Into<Message> + Send> Inbox for mpsc::Receiver<M> {
+    fn take(&mut self) -> Option<Message> {
+        self.try_recv().ok().map(M::into)
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Option<Message> {
+        match self.poll_recv(context) {
+            Poll::Ready(Some(message)) => Some(message.into()),
+            Poll::Ready(None) => Some(Message::Stop { deadline_ms: 0 }),
+            Poll::Pending => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn questions_leave_room_in_the_mailbox_and_none_is_lost() {
+        let (mailbox, mut inbox) = mpsc::channel(QUESTIONS_MAX + 1);
+        let questions = Questions::new(&mailbox);
+        let ask = |_| questions.ask(Message::Remaining);
+        let asked = Vec::from_iter((0..3 * QUESTIONS_MAX).map(ask));
+        for _ in &asked {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(mailbox.capacity(), 1);
+        for _ in &asked {
+            let Some(Message::Question(question, _place)) = inbox.recv().await else {
+                panic!("a question is missing");
+            };
+            if let Message::Remaining(answer) = *question {
+                answer.send(7).unwrap();
+            }
+        }
+        for answered in asked {
+            assert_eq!(answered.await, Ok(7));
+        }
+    }
+
+    #[tokio::test]
+    async fn questions_do_not_keep_the_mailbox_open_and_then_fail() {
+        let (mailbox, mut inbox) = mpsc::channel(1);
+        let questions = Questions::new(&mailbox);
+        drop(mailbox);
+        let message = inbox.poll(&mut Context::from_waker(std::task::Waker::noop()));
+        assert!(matches!(message, Some(Message::Stop { deadline_ms: 0 })));
+        assert!(questions.ask(Message::Remaining).await.is_err());
+    }
 }

@@ -17,13 +17,12 @@ mod shard;
 mod targets;
 mod thread;
 
-pub use compat::mailbox;
+pub use compat::{ShardThread, access, mailbox};
 pub use interface::options::{OldShardLog, ShardOptions};
 pub use interface::{figures, intervals, latency, status};
 pub use ringscrape_runtime::clock;
-pub use scraping::{access, failure_log};
+pub use scraping::failure_log;
 pub use targets::schedule;
-pub use thread::ShardThread;
 
 /// What the engine's other crates use. None of it is promised to other programs.
 #[doc(hidden)]
@@ -35,8 +34,10 @@ pub mod internal {
     pub use crate::interface::*;
     pub use crate::log::folder::{Folder, copy_back, is_at};
     pub use crate::memory::heap::quick_heap_bytes;
+    pub use crate::scraping::access::AccessLoader;
     pub use crate::scraping::{malformed, series_limits};
     pub use crate::targets::cardinality;
+    pub use crate::thread::ShardHandle;
     pub use ringscrape_dns::hosts::lookup_sockets_max;
 
     /// The memory budget.

@@ -10,15 +10,14 @@
 //! received bytes.
 
 use crate::clock;
-use crate::compat::ToShard;
 use crate::delivery::Delivery;
 use crate::delivery::aggregating::Aggregating;
 use crate::executor::{self, Sleeper};
-use crate::inbox::Order;
+use crate::inbox::{Inbox, Message};
 use crate::inspection::{Inspection, View};
 use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
-use crate::interface::{CompactAssignment, FromShard, ShardIndex};
+use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use crate::log::live::{LogTasks, RECOVERY_POLL_MS};
 use crate::log::shard_dir;
 use crate::memory::{budget, heap};
@@ -29,14 +28,13 @@ use ringscrape_fetch::FetcherLimits;
 use ringscrape_runtime::task;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// The most messages handled in one iteration of the loop.
+/// The most messages handled in one iteration of the loop, besides `Question` and `Aggregation`.
 const MESSAGES_PER_TURN_MAX: usize = 4;
 /// How long shutdown waits for the background read of the targets' last scrapes from the log of
 /// previous runs. Without the wait, the reading thread would log an error because nobody takes its
@@ -52,15 +50,9 @@ const FREED_BYTES_MIN: usize = 1 << 20;
 /// The rooms of one shard, and the state of its loop.
 pub(crate) struct Shard {
     index: ShardIndex,
-    messages: mpsc::Receiver<ToShard>,
+    inbox: Box<dyn Inbox>,
     /// A message received just before sleeping, to be handled in the next iteration.
-    message: Option<ToShard>,
-    orders: mpsc::UnboundedReceiver<Order>,
-    /// A cluster-only message (`Order`) received just before sleeping, to be handled in the next
-    /// iteration.
-    order: Option<Order>,
-    /// Assignments that wait for their turn in the mailbox.
-    assignments: VecDeque<Vec<CompactAssignment>>,
+    message: Option<Message>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     fetcher: Fetcher,
     ticks: Ticks,
@@ -88,8 +80,7 @@ impl Shard {
     /// Opens the shard's log and prepares to receive messages.
     pub(crate) fn open(
         options: ShardOptions,
-        messages: mpsc::Receiver<ToShard>,
-        orders: mpsc::UnboundedReceiver<Order>,
+        inbox: Box<dyn Inbox>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let limits = FetcherLimits {
@@ -113,11 +104,8 @@ impl Shard {
             index,
             delivery: Delivery::new(&options, run_start, reports.clone()),
             scrapes: Scrapes::new(index, log.clone(), reports.clone(), options.standstill_ms),
-            messages,
+            inbox,
             message: None,
-            orders,
-            order: None,
-            assignments: VecDeque::new(),
             reports,
             fetcher,
             ticks: Ticks::default(),
@@ -136,7 +124,7 @@ impl Shard {
         })
     }
 
-    /// Runs until `ToShard::Stop`, then syncs the log and saves the cursors.
+    /// Runs until `Message::Stop`, then syncs the log and saves the cursors.
     pub(crate) async fn run(mut self) -> Result<(), String> {
         let mut ready = false;
         loop {
@@ -151,7 +139,6 @@ impl Shard {
             self.turn_began_ms = now.monotonic_ns / 1_000_000;
             self.scrapes.follow_clock(now);
             self.take_messages();
-            self.take_orders();
             // Check for a stall only after handling the messages: a queued `Resume` was sent before
             // the stall, and must not end the pause that the stall causes.
             (self.scrapes).note_lateness(self.turn_began_ms.saturating_sub(self.turn_at_ms));
@@ -199,7 +186,6 @@ impl Shard {
             self.wait(more, send_at_ms).await?;
         }
         if let Some(answer) = self.last_figures.take() {
-            // Ignore the error: the requester may have stopped waiting.
             let _ = answer.send(self.figures());
         }
         self.log_tasks.driver().stop();
@@ -223,44 +209,39 @@ impl Shard {
     }
 
     fn take_messages(&mut self) {
-        for _ in 0..MESSAGES_PER_TURN_MAX {
-            let message = match self.message.take() {
-                Some(message) => message,
-                None => match self.messages.try_recv() {
-                    Ok(message) => message,
-                    Err(_) => return,
-                },
+        let mut counted = 0;
+        for _ in 0..MAILBOX_MESSAGES_MAX {
+            let Some(message) = self.message.take().or_else(|| self.inbox.take()) else {
+                return;
             };
+            let is_free = matches!(message, Message::Question(..) | Message::Aggregation(_));
+            counted += usize::from(!is_free);
             self.take(message);
+            if counted == MESSAGES_PER_TURN_MAX {
+                return;
+            }
         }
     }
 
-    fn take(&mut self, message: ToShard) {
+    /// Errors from sending replies are ignored: the requester may have stopped waiting.
+    fn take(&mut self, message: Message) {
         match message {
-            ToShard::Add(assignments) if assignments.is_empty() => {
-                self.take_orders();
-                let ordered = self.assignments.pop_front();
-                self.scrapes.add(ordered.unwrap_or_default());
-            }
-            ToShard::Add(assignments) => {
-                self.scrapes
-                    .add(assignments.into_iter().map(Into::into).collect());
-            }
-            ToShard::Remove(keys) => {
+            Message::Add(assignments) => self.scrapes.add(assignments),
+            Message::Remove(keys) => {
                 for removal in &keys {
                     self.scrapes.remove(&mut self.fetcher, removal);
                 }
             }
-            ToShard::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
-            ToShard::OldLogScrapes(scrapes) => self.log_tasks.add_restored(scrapes),
-            ToShard::OldLogsSent {
+            Message::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
+            Message::OldLogScrapes(scrapes) => self.log_tasks.add_restored(scrapes),
+            Message::OldLogsSent {
                 endpoint,
                 generation,
             } => self
                 .delivery
                 .old_logs()
                 .mark_sent_by_all(endpoint, generation),
-            ToShard::HoldBack {
+            Message::HoldBack {
                 handover,
                 targets,
                 from,
@@ -268,15 +249,14 @@ impl Shard {
             } => {
                 let from = from.unwrap_or_else(|| self.log.borrow().end());
                 self.delivery.hold_back(handover, targets, from);
-                // Ignore the error: the requester may have stopped waiting.
                 let _ = at.send(from);
             }
-            ToShard::Release { handover, lacking } => {
+            Message::Release { handover, lacking } => {
                 self.delivery.let_go(handover, &lacking);
                 // Send sooner than usual, because the released samples have already been delayed.
                 self.delivery.hurry();
             }
-            ToShard::LogEnd(answer) => {
+            Message::LogEnd(answer) => {
                 // Send sooner than usual, because the requester will wait until everything logged
                 // so far is sent.
                 self.delivery.hurry();
@@ -284,8 +264,8 @@ impl Shard {
             }
             // Do not answer before the endpoints are applied: the shard would report that nothing
             // is unsent.
-            ToShard::Lacking(..) if self.delivery.has_queued_endpoints() => {}
-            ToShard::Lacking(ends, answer) => {
+            Message::Lacking(..) if self.delivery.has_queued_endpoints() => {}
+            Message::Lacking(ends, answer) => {
                 // Send sooner than usual, because another node holds its samples back until this
                 // shard's older ones are sent.
                 self.delivery.hurry();
@@ -298,62 +278,50 @@ impl Shard {
                     .map(|end| self.delivery.lacking(&log, *end, &is_here));
                 let _ = answer.send(lacking.collect());
             }
-            ToShard::Pause => self.scrapes.pause(),
-            ToShard::Resume => self.scrapes.resume(),
-            ToShard::Endpoints(links) => self.delivery.queue_endpoints(links),
-            ToShard::Access(answer) => self.scrapes.take_access(answer, self.turn_began_ms),
-            ToShard::Resolved(..) => {}
-            // Errors from sending replies are ignored: the requester may have stopped waiting.
-            ToShard::Figures(answer) => {
-                let _ = answer.send(self.figures());
+            Message::Pause => self.scrapes.pause(),
+            Message::Resume => self.scrapes.resume(),
+            Message::Endpoints(links, posters) => {
+                for poster in posters {
+                    task::spawn(poster.run());
+                }
+                self.delivery.queue_endpoints(links);
             }
-            ToShard::Statuses(answer) => {
-                let _ = answer.send(self.scrapes.targets().statuses());
+            Message::Access(answer) => self.scrapes.take_access(answer, self.turn_began_ms),
+            Message::Figures(answer) => drop(answer.send(self.figures())),
+            Message::Statuses(answer) => drop(answer.send(self.scrapes.targets().statuses())),
+            Message::StatusesOf(keys, answer) => {
+                drop(answer.send(self.scrapes.targets().statuses_of(&keys)))
             }
-            ToShard::StatusesOf(keys, answer) => {
-                let _ = answer.send(self.scrapes.targets().statuses_of(&keys));
+            Message::Metadata(answer) => drop(answer.send(self.scrapes.targets().metadata())),
+            Message::Costs(placement_keys, answer) => {
+                drop(answer.send(self.scrapes.costs(&placement_keys)))
             }
-            ToShard::Metadata(answer) => drop(answer.send(self.scrapes.targets().metadata())),
-            ToShard::Costs(placement_keys, answer) => {
-                let _ = answer.send(self.scrapes.costs(&placement_keys));
+            Message::Remaining(answer) => drop(answer.send(self.scrapes.remaining())),
+            Message::EndSeries(scrapes) => {
+                for last in &scrapes {
+                    self.scrapes.end_unclaimed(last);
+                }
             }
-            ToShard::Remaining(answer) => {
-                let _ = answer.send(self.scrapes.remaining());
+            Message::WereDown(endpoints) => self.delivery.set_were_down(endpoints),
+            Message::TrustCursors => self.delivery.trust_cursors(),
+            Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
+            Message::Routing(answer) => drop(answer.send(self.delivery.routing_figures())),
+            Message::Inspect(task) => self.inspection.add(task),
+            Message::SeriesLimits(message) => self.scrapes.handle_limits(message),
+            Message::Aggregation(message) => {
+                let log = &mut self.log.borrow_mut();
+                (self.aggregating).handle(message, &mut self.scrapes, &mut self.delivery, log);
             }
-            ToShard::Stop { deadline_ms } => {
+            Message::WatchLog(folder) => self.log_tasks.driver().watch(folder),
+            Message::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
+            Message::LastFigures(answer) => self.last_figures = Some(answer),
+            Message::Question(message, _place) => self.take(*message),
+            Message::Stop { deadline_ms } => {
                 self.stop_deadline_ms = Some(deadline_ms);
                 self.scrapes.cancel_running(&mut self.fetcher);
                 self.scrapes.end_removed(&mut self.fetcher);
                 self.aggregating.stop(self.scrapes.moves().left_ms);
                 self.delivery.flush();
-            }
-        }
-    }
-
-    fn take_orders(&mut self) {
-        while let Some(order) = self.order.take().or_else(|| self.orders.try_recv().ok()) {
-            match order {
-                Order::Add(assignments) => self.assignments.push_back(assignments),
-                Order::EndSeries(scrapes) => {
-                    scrapes
-                        .iter()
-                        .for_each(|one| self.scrapes.end_unclaimed(one));
-                }
-                Order::WereDown(endpoints) => self.delivery.set_were_down(endpoints),
-                Order::TrustCursors => self.delivery.trust_cursors(),
-                // Ignore the error: the requester may have stopped waiting.
-                Order::Condition(answer) => drop(answer.send(self.scrapes.condition())),
-                Order::Routing(answer) => drop(answer.send(self.delivery.routing_figures())),
-                Order::Inspect(task) => self.inspection.add(task),
-                Order::SeriesLimits(message) => self.scrapes.handle_limits(message),
-                Order::Aggregation(message) => {
-                    let log = &mut self.log.borrow_mut();
-                    (self.aggregating).handle(message, &mut self.scrapes, &mut self.delivery, log);
-                }
-                Order::WatchLog(folder) => self.log_tasks.driver().watch(folder),
-                Order::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
-                Order::Post(poster) => drop(task::spawn(poster.run())),
-                Order::LastFigures(answer) => self.last_figures = Some(answer),
             }
         }
     }
@@ -449,15 +417,9 @@ impl Shard {
 
     /// Whether a message or an awaited response is ready. If not, its arrival ends the next sleep.
     fn poll_sources(&mut self, context: &mut Context<'_>) -> bool {
-        if let Poll::Ready(received) = self.messages.poll_recv(context) {
-            // A closed mailbox means that the control loop has ended.
-            self.message = Some(received.unwrap_or(ToShard::Stop { deadline_ms: 0 }));
-        }
-        if let Poll::Ready(order) = self.orders.poll_recv(context) {
-            self.order = order;
-        }
+        self.message = self.inbox.poll(context);
         let has_addresses = self.stop_deadline_ms.is_none() && self.scrapes.poll_addresses(context);
-        let has_message = self.message.is_some() || self.order.is_some() || has_addresses;
+        let has_message = self.message.is_some() || has_addresses;
         self.delivery.poll_answers(context).is_ready() || has_message
     }
 

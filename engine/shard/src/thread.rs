@@ -1,10 +1,9 @@
 //! Starts a shard's thread and returns its mailbox.
 
-use crate::compat::ToShard;
 use crate::executor::{self, Io, Thread};
-use crate::inbox::Order;
+use crate::inbox::{Inbox, Mailbox, Questions};
 use crate::interface::options::ShardOptions;
-use crate::interface::{CompactAssignment, FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
+use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use crate::shard::Shard;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
@@ -12,14 +11,15 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The control loop's handle to a running shard.
-pub struct ShardThread {
+pub struct ShardHandle {
     /// The channel to the shard.
-    pub mailbox: mpsc::Sender<ToShard>,
-    orders: mpsc::UnboundedSender<Order>,
+    pub mailbox: Mailbox,
+    /// The way into `mailbox` for questions that nothing else waits for.
+    pub questions: Questions,
     thread: Thread,
 }
 
-impl ShardThread {
+impl ShardHandle {
     /// Starts the thread. It sends `FromShard::Ready` once it runs, and always ends with
     /// `FromShard::Stopped`.
     ///
@@ -29,48 +29,13 @@ impl ShardThread {
         options: ShardOptions,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
-        let (mailbox, messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
-        // `Order` messages are rare or have a place in the mailbox, and the shard takes all of them
-        // in each iteration, so the channel needs no bound.
-        let (orders, ordered) = mpsc::unbounded_channel();
-        let shard = options.shard;
-        let exit_reporter = ExitReporter {
-            shard,
-            reports: reports.clone(),
-            reported: false,
-        };
-        let (io, core) = (options.io, options.core);
-        let main = move || async move {
-            let mut exit_reporter = exit_reporter;
-            let work = async {
-                let shard = Shard::open(options, messages, ordered, reports)?;
-                shard.run().await
-            };
-            let result = AssertUnwindSafe(work).catch_unwind().await;
-            exit_reporter.report(result.unwrap_or_else(|panic| Err(panic_text(&*panic))));
-        };
-        let thread = executor::start(io, &format!("shard-{shard}"), core, main)?;
+        let (mailbox, inbox) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        let thread = start(options, Box::new(inbox), reports)?;
         Ok(Self {
+            questions: Questions::new(&mailbox),
             mailbox,
-            orders,
             thread,
         })
-    }
-
-    /// The channel for the messages that `ToShard` cannot hold.
-    #[doc(hidden)]
-    pub fn orders(&self) -> &mpsc::UnboundedSender<Order> {
-        &self.orders
-    }
-
-    /// Like sending `ToShard::Add`. Does nothing if the shard has ended.
-    #[doc(hidden)]
-    pub async fn add(&self, assignments: Vec<CompactAssignment>) {
-        if let Ok(place) = self.mailbox.reserve().await
-            && self.orders.send(Order::Add(assignments)).is_ok()
-        {
-            place.send(ToShard::Add(Vec::new()));
-        }
     }
 
     /// The shard's I/O backend.
@@ -82,6 +47,30 @@ impl ShardThread {
     pub fn join(self) {
         self.thread.join();
     }
+}
+
+pub(crate) fn start(
+    options: ShardOptions,
+    inbox: Box<dyn Inbox>,
+    reports: mpsc::Sender<(ShardIndex, FromShard)>,
+) -> Result<Thread, String> {
+    let shard = options.shard;
+    let exit_reporter = ExitReporter {
+        shard,
+        reports: reports.clone(),
+        reported: false,
+    };
+    let (io, core) = (options.io, options.core);
+    let main = move || async move {
+        let mut exit_reporter = exit_reporter;
+        let work = async {
+            let shard = Shard::open(options, inbox, reports)?;
+            shard.run().await
+        };
+        let result = AssertUnwindSafe(work).catch_unwind().await;
+        exit_reporter.report(result.unwrap_or_else(|panic| Err(panic_text(&*panic))));
+    };
+    executor::start(io, &format!("shard-{shard}"), core, main)
 }
 
 /// Reports the shard's exit, even if the executor dies before it has run anything.

@@ -34,8 +34,8 @@ use ringscrape_config::{Config, ScrapeConfig};
 use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::Aggregation;
-use ringscrape_shard::mailbox::ToShard;
 use series_budgets::SeriesBudgets;
 pub(crate) use shards::Shards;
 use shards::{ClockSteps, ForCluster, ShardEvent, flatten, reply_with};
@@ -301,7 +301,7 @@ impl Control {
                 match (self.shards.handle(event).await?, &mut self.clustering) {
                     (Some(report), Some(clustering)) => clustering.handle_shard(report).await,
                     (Some(ForCluster::Paused(shard)), None) => {
-                        self.shards.send(shard, ToShard::Resume).await
+                        self.shards.send(shard, Message::Resume).await
                     }
                     _ => {}
                 }
@@ -397,7 +397,7 @@ impl Control {
             Query::Fleet(answer) => drop(answer.send(self.reporter().fleet())),
             Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
             Query::Metadata(answer) => {
-                reply_with(self.shards.ask(ToShard::Metadata).await, answer, flatten)
+                reply_with(self.shards.ask(Message::Metadata).await, answer, flatten)
             }
             Query::Status(answer) => {
                 drop(answer.send(self.reporter().process_status(&self.options)))
@@ -409,7 +409,7 @@ impl Control {
             }
             Query::Health { keys, answer } => {
                 let asked = match keys {
-                    None => self.shards.ask(ToShard::Statuses).await,
+                    None => self.shards.ask(Message::Statuses).await,
                     Some(keys) => self.shards.ask_statuses(keys).await,
                 };
                 reply_with(asked, answer, flatten);

@@ -143,11 +143,13 @@ impl Control {
         let links = self.endpoints.apply(
             &config.remote_write,
             &desired.endpoints,
-            &self.shards.orders(),
+            self.shards.len(),
             now_ms,
         )?;
         let in_force = self.jobs.without_awaited(&desired.scrape_configs);
-        (self.aggregation).apply(&config.remote_write, &in_force, now_ms);
+        self.aggregation
+            .apply(&config.remote_write, &in_force, now_ms)
+            .await;
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
             clustering.set_endpoints(self.endpoints.in_force());
         }
@@ -167,7 +169,9 @@ impl Control {
         // Aggregation must expect series under other labels before the shards scrape them.
         if let Some(in_force) = self.jobs.take_settings_after_wait() {
             let config = self.sources.config();
-            (self.aggregation).apply(&config.remote_write, &in_force, clock::now_ms());
+            self.aggregation
+                .apply(&config.remote_write, &in_force, clock::now_ms())
+                .await;
         }
         if changes.is_empty() {
             return;

@@ -8,8 +8,10 @@ use crate::task;
 use futures_util::{StreamExt, stream};
 use ringscrape_api::cluster::peers::Peers;
 use ringscrape_model::series_limits::Budget;
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::internal::series_limits::{Allowances, Demand, Demands, Levels, Message};
+use ringscrape_shard::internal::Message;
+use ringscrape_shard::internal::series_limits::{
+    Allowances, Demand, Demands, Levels, LimitsMessage,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +69,8 @@ impl SeriesBudgets {
         let Ok(mut rounds) = self.rounds.clone().try_lock_owned() else {
             return;
         };
-        let asked = shards.ask_by_order(|answer| Order::SeriesLimits(Message::Count(answer)));
-        let mailboxes = shards.orders();
+        let asked = shards.ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Count(answer)));
+        let mailboxes = shards.mailboxes();
         task::spawn(async move {
             let Some(own) = collect(asked).await.map(sum) else {
                 return;
@@ -79,8 +81,9 @@ impl SeriesBudgets {
             rounds.ask(others).await;
             let allowances = rounds.conclude(own);
             for mailbox in mailboxes {
+                let allow = LimitsMessage::Allow(allowances.clone());
                 // Ignore the error: a shard that has ended reports that itself.
-                let _ = mailbox.send(Order::SeriesLimits(Message::Allow(allowances.clone())));
+                let _ = mailbox.send(Message::SeriesLimits(allow)).await;
             }
         });
     }
@@ -126,7 +129,7 @@ async fn ask(peers: Arc<dyn Peers>, node: Arc<str>) -> Option<(Arc<str>, Answer)
 
 /// Answers [`QUESTION`].
 pub(super) fn answer(shards: &Shards) -> impl Future<Output = Result<Vec<u8>, String>> + use<> {
-    let asked = shards.ask_by_order(|answer| Order::SeriesLimits(Message::Counted(answer)));
+    let asked = shards.ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Counted(answer)));
     async move {
         let demands = collect(asked).await.ok_or("a shard does not answer")?;
         let by_id = sum(demands)

@@ -11,13 +11,12 @@ use super::{Task, View};
 use crate::clock;
 use crate::delivery::aggregating::RuleView;
 use crate::delivery::routing;
-use crate::inbox::Order;
 use crate::interface::status::{Health, TargetStatus};
 use crate::scraping::series_limits::Usage;
 use crate::targets::cardinality::census::{Census, Scraped};
 use crate::targets::cardinality::{By, Question, Stage, Tally};
 use crate::targets::{TargetEntry, Targets};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
 use ringscrape_config::ScrapeConfig;
@@ -26,7 +25,6 @@ use ringscrape_scrape::listing::SeriesReader;
 use ringscrape_target::{CompactTarget, Target};
 use std::num::NonZeroI64;
 use std::sync::Arc;
-use tokio::sync::mpsc;
 
 /// How many places of the table of targets one step visits.
 const STEP_TARGETS: usize = 256;
@@ -117,14 +115,20 @@ impl LastScrape {
     }
 }
 
+/// Passes questions to one shard.
+pub trait Recipient: std::fmt::Debug + Send + Sync {
+    /// If the shard has ended, the task is dropped, and with it the sender of the answer.
+    fn send(&self, task: Task) -> BoxFuture<'_, ()>;
+}
+
 /// The shards of this process.
 #[derive(Debug, Clone, Default)]
-pub struct Shards(Arc<[mpsc::UnboundedSender<Order>]>);
+pub struct Shards(Arc<[Box<dyn Recipient>]>);
 
 impl Shards {
-    /// `orders` has the channel of each shard, in order.
-    pub fn new(orders: impl Iterator<Item = mpsc::UnboundedSender<Order>>) -> Self {
-        Self(orders.collect())
+    /// `shards` has the way to each shard, in order.
+    pub fn new(shards: impl Iterator<Item = Box<dyn Recipient>>) -> Self {
+        Self(shards.collect())
     }
 
     /// Each shard's part of the answer to `question`.
@@ -227,7 +231,7 @@ impl Shards {
         Ok(self.ask_all::<Vec<_>, _>(begin).await?.concat())
     }
 
-    /// Waits until each shard has run its loop once, or has ended.
+    /// Waits until each shard has read its mailbox, or has ended.
     pub async fn ping(&self) {
         let _ = self.ask_all(|| |_: &View| Some(())).await;
     }
@@ -346,9 +350,8 @@ impl Shards {
         begin: impl FnOnce() -> Step + Send + 'static,
     ) -> Result<T, InspectError> {
         let (task, answered) = Task::new(begin);
-        let orders = self.0.get(shard).ok_or(InspectError::NoSuchTarget)?;
-        // If the shard has ended, the task is dropped, and with it the sender of the answer.
-        let _ = orders.send(Order::Inspect(task));
+        let shard = self.0.get(shard).ok_or(InspectError::NoSuchTarget)?;
+        shard.send(task).await;
         answered.await.or(Err(InspectError::Stopping))
     }
 

@@ -121,7 +121,7 @@ pub enum FromShard {
     Ready,
     /// Never sent: a shard looks up names itself.
     Resolve(HostPort),
-    /// Asks the control loop to load a job's credentials; the answer is `ToShard::Access`.
+    /// Asks the control loop to load a job's credentials; the answer is the message `Access`.
     Access(ClientKey),
     /// The series of targets that move to another node, without values. Holds at most
     /// `HANDOVERS_PER_MESSAGE_MAX` targets.
@@ -143,7 +143,7 @@ pub enum FromShard {
         generation: u64,
     },
     /// The shard stalled for longer than `standstill_ms`, so other nodes may have taken its
-    /// targets. It starts no scrape until `ToShard::Resume`.
+    /// targets. It starts no scrape until the message `Resume`.
     Stalled,
     /// The shard has exited. `Err` holds the reason for an unrequested exit.
     Stopped(Result<(), String>),

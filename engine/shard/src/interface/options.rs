@@ -30,7 +30,7 @@ pub struct ShardOptions {
     /// The most connections that are kept open.
     pub connections_max: usize,
     /// If the loop runs this much later than planned, the shard pauses scraping until
-    /// `ToShard::Resume`. 0 turns the check off.
+    /// the message `Resume`. 0 turns the check off.
     pub standstill_ms: u64,
 }
 

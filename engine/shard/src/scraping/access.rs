@@ -2,7 +2,6 @@
 //!
 //! Runs on the control thread, one task per request: shards read no files and fetch no tokens.
 
-use crate::compat::ToShard;
 use crate::interface::{AccessAnswer, ClientKey};
 use ringscrape_client::credentials::Credentials;
 use ringscrape_client::proxy::Proxies;
@@ -16,13 +15,18 @@ use tokio::sync::mpsc;
 /// Loads credentials and TLS settings for the shards. All jobs and shards with equal HTTP client
 /// settings share one loader, which lives as long as a shard holds it.
 #[derive(Debug, Default)]
-pub struct AccessReader {
+pub struct AccessLoader {
     sources: HashMap<ClientKey, Weak<Credentials>>,
 }
 
-impl AccessReader {
+impl AccessLoader {
     /// Loads the client settings for `key` in the background and sends the result to `shard`.
-    pub fn ask(&mut self, key: ClientKey, shard: mpsc::Sender<ToShard>) {
+    pub fn ask<M: Send + 'static>(
+        &mut self,
+        key: ClientKey,
+        shard: mpsc::Sender<M>,
+        message: fn(AccessAnswer) -> M,
+    ) {
         let common = ClientKey {
             needs_tls: false,
             ..key.clone()
@@ -47,7 +51,7 @@ impl AccessReader {
                 source,
             };
             // A shard that has ended needs no answer.
-            let _ = shard.send(ToShard::Access(answer)).await;
+            let _ = shard.send(message(answer)).await;
         });
     }
 }

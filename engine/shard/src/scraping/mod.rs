@@ -3,7 +3,7 @@
 //! This file has the state and its upkeep. `scrape` takes one scrape from its timer to its record,
 //! and `lifecycle` takes a target from its assignment to its end.
 
-pub mod access;
+pub(crate) mod access;
 mod clock_step;
 mod connect;
 pub(crate) mod error_text;
@@ -159,7 +159,7 @@ impl Scrapes {
         self.targets.costs(placement_keys)
     }
 
-    pub(crate) fn handle_limits(&mut self, message: series_limits::Message) {
+    pub(crate) fn handle_limits(&mut self, message: series_limits::LimitsMessage) {
         self.limits.handle(message, &self.targets, &self.handovers);
     }
 

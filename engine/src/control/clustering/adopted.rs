@@ -18,7 +18,7 @@ use bytes::Bytes;
 use ringscrape_api::cluster::peers::{Answer, Question};
 use ringscrape_config::{Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
-use ringscrape_shard::internal::Order;
+use ringscrape_shard::internal::Message;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -243,7 +243,7 @@ impl Adopted {
     async fn start(&self, manifest: Arc<Manifest>) -> Result<Predecessors, String> {
         let path = self.dir.path_of(&manifest.log);
         let mut sender = LogSender::open(&path).map_err(|error| error.to_string())?;
-        sender.shards.order(|| Order::TrustCursors);
+        sender.shards.broadcast(|| Message::TrustCursors).await;
         let links = self.links.clone();
         (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
         let mailboxes = sender.shards.mailboxes();

@@ -4,8 +4,7 @@ use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{EndpointFigures, Exposition};
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::internal::Message;
 
 /// The health data of this node that the clustering code has. The shards have the rest.
 pub(in crate::control) struct Condition {
@@ -43,8 +42,8 @@ impl Condition {
         (name, problems): (String, Vec<String>),
         shards: &Shards,
     ) -> impl Future<Output = Option<NodeFitness>> + Send + use<> {
-        let conditions = collect(shards.ask_by_order(Order::Condition));
-        let figures = collect(shards.ask(ToShard::Figures).await);
+        let conditions = collect(shards.ask_aside(Message::Condition));
+        let figures = collect(shards.ask(Message::Figures).await);
         async move {
             let mut node = NodeFitness::default();
             (node.name, node.problems, node.adopted_logs) = (name, problems, self.origins);

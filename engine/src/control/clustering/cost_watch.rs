@@ -9,7 +9,7 @@ use ringscrape_api::cluster::{Fleet, FleetTargets, refused_among};
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::HeavyTarget;
 use ringscrape_runtime::clock;
-use ringscrape_shard::mailbox::{CostReport, ToShard};
+use ringscrape_shard::internal::{CostReport, Message};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -66,7 +66,7 @@ impl CostWatch {
         }
         self.due = Instant::now() + POLL_INTERVAL;
         let places = self.learner.asked();
-        let question = |answer| ToShard::Costs(places.clone(), answer);
+        let question = |answer| Message::Costs(places.clone(), answer);
         let (asked, sender) = (shards.ask(question).await, self.sender.clone());
         task::spawn(async move {
             if let Some(reports) = collect(asked).await {

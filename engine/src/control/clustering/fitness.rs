@@ -16,7 +16,7 @@ use ringscrape_cluster::fitness::{
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_discovery::{Discovery, State};
 use ringscrape_runtime::clock;
-use ringscrape_shard::internal::{Condition, Order};
+use ringscrape_shard::internal::{Condition, Message};
 pub(super) use round::Round;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ impl Fitness {
         self.failing_jobs = failing.map(|name| JobId::new(&name)).collect();
         let own = self.report(jobs);
         let asked = self.checks.begin(&own, now_ms);
-        let conditions = collect(shards.ask_by_order(Order::Condition));
+        let conditions = collect(shards.ask_aside(Message::Condition));
         let (peers, links) = (self.peers.clone(), self.links.all());
         let finished = self.finished.clone();
         task::spawn(async move {

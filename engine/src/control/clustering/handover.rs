@@ -9,7 +9,7 @@ use super::marks::Marks;
 use crate::task;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
-use ringscrape_shard::mailbox::{ShardIndex, TARGETS_PER_MESSAGE_MAX, ToShard};
+use ringscrape_shard::internal::{Message, ShardIndex, TARGETS_PER_MESSAGE_MAX};
 use ringscrape_wal::handover;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::HashMap;
@@ -170,7 +170,7 @@ pub(super) async fn decode(from: &str, bytes: Vec<u8>) -> Result<Vec<Arc<Scrape>
 }
 
 /// The messages that give each shard the last scrapes of its targets.
-pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(ShardIndex, ToShard)> {
+pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(ShardIndex, Message)> {
     let mut of_shards = vec![Vec::new(); shard_count];
     for scrape in scrapes {
         of_shards[shard_of(scrape.target.key, shard_count)].push(scrape.clone());
@@ -178,7 +178,7 @@ pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(Shar
     let messages = of_shards.iter().enumerate().flat_map(|(shard, scrapes)| {
         scrapes
             .chunks(TARGETS_PER_MESSAGE_MAX)
-            .map(move |some| (shard, ToShard::TakeOver(some.to_vec())))
+            .map(move |some| (shard, Message::TakeOver(some.to_vec())))
     });
     messages.collect()
 }
@@ -204,7 +204,7 @@ mod tests {
         let bytes = handover::encode(&scrapes);
         let mut came = 0;
         for (shard, message) in messages(&decode("a", bytes.clone()).await.unwrap(), 3) {
-            let ToShard::TakeOver(scrapes) = message else {
+            let Message::TakeOver(scrapes) = message else {
                 panic!("{message:?}");
             };
             assert!(scrapes.len() <= TARGETS_PER_MESSAGE_MAX);

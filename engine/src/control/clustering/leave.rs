@@ -6,7 +6,7 @@ use crate::control::shards::outage::is_waiting_futile;
 use crate::control::shards::{Shards, collect};
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_runtime::clock;
-use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::internal::Message;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
@@ -73,7 +73,7 @@ impl Leaving {
         if is_active_from(timeline, clock::now_ms() - LINGER_MS) || outgoing.is_busy() {
             return false;
         }
-        let remaining = collect(shards.ask(ToShard::Remaining).await).await;
+        let remaining = collect(shards.ask(Message::Remaining).await).await;
         // A shard that does not answer may still have targets.
         if remaining.is_none_or(|counts| counts.iter().any(|count| *count > 0)) {
             return false;

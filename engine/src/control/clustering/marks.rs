@@ -10,12 +10,12 @@ use crate::control::shards::{ask_each, collect, reply_with};
 use crate::task;
 use ringscrape_api::cluster::peers::Mark;
 use ringscrape_runtime::clock;
-use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::internal::{Mailbox, Message};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// How many marks (log end positions at a handover) are remembered, and for how long. They are not
 /// needed for long, because a new owner asks for its mark as soon as it has the handover.
@@ -39,7 +39,7 @@ fn takeover_ms(id: u64) -> Option<i64> {
 /// The marks of this node's handovers: where its logs ended when each handover was sent.
 #[derive(Debug, Clone)]
 pub(in crate::control) struct Marks {
-    shards: Arc<[mpsc::Sender<ToShard>]>,
+    shards: Arc<[Mailbox]>,
     state: Arc<Mutex<State>>,
 }
 
@@ -68,7 +68,7 @@ fn mark_at(id: u64, ends: &[Position]) -> Mark {
 }
 
 impl Marks {
-    pub(super) fn new(shards: Vec<mpsc::Sender<ToShard>>) -> Self {
+    pub(super) fn new(shards: Vec<Mailbox>) -> Self {
         Self {
             shards: shards.into(),
             state: Arc::default(),
@@ -85,7 +85,7 @@ impl Marks {
 
     /// Records the current end of the logs for a handover.
     pub(super) async fn record(&self, id: u64) {
-        if let Some(ends) = collect(ask_each(&self.shards, ToShard::LogEnd).await).await {
+        if let Some(ends) = collect(ask_each(&self.shards, Message::LogEnd).await).await {
             let recorded = &mut self.lock().recorded;
             recorded.retain(|one| one.at.elapsed() < RECORDED_FOR);
             if recorded.len() == RECORDED_MAX {
@@ -100,7 +100,7 @@ impl Marks {
     /// started, or has learned that it was declared dead.
     pub(super) async fn record_comeback(&self) {
         let (this, at_ms) = (self.clone(), clock::now_ms());
-        let asked = ask_each(&self.shards, ToShard::LogEnd).await;
+        let asked = ask_each(&self.shards, Message::LogEnd).await;
         task::spawn(async move {
             if let Some(ends) = collect(asked).await {
                 this.lock().comeback = Some((at_ms, ends));
@@ -112,7 +112,7 @@ impl Marks {
     /// gets the current end of the logs. So does a takeover since the last comeback, because this
     /// node may have been only cut off, and have gone on scraping.
     pub(in crate::control) async fn open(&self, ids: Vec<u64>, answer: oneshot::Sender<Vec<Mark>>) {
-        let asked = ask_each(&self.shards, ToShard::LogEnd).await;
+        let asked = ask_each(&self.shards, Message::LogEnd).await;
         let this = self.clone();
         reply_with(asked, answer, move |ends| {
             let mut state = this.lock();
@@ -148,7 +148,7 @@ impl Marks {
         };
         let of_shard = |shard| marks.iter().map(|mark| place(mark, shard)).collect();
         let ends: Arc<[Vec<Position>]> = (0..count).map(of_shard).collect();
-        let question = |answer| ToShard::Lacking(ends.clone(), answer);
+        let question = |answer| Message::Lacking(ends.clone(), answer);
         let asked = ask_each(&self.shards, question).await;
         let this = self.clone();
         reply_with(asked, answer, move |answers| {

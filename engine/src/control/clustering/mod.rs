@@ -54,8 +54,7 @@ use ringscrape_cluster::state::{DesiredState, Event};
 use ringscrape_config::Endpoint;
 use ringscrape_discovery::Discovery;
 use ringscrape_runtime::clock;
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::mailbox::{CostReport, ToShard};
+use ringscrape_shard::internal::{CostReport, Message};
 use ringscrape_target::Identity;
 use runs::Runs;
 use serving::Serving;
@@ -184,12 +183,14 @@ impl Clustering {
     pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
-        shards.order(|| Order::WereDown(self.runs.endpoints_were_down()));
+        shards
+            .broadcast(|| Message::WereDown(self.runs.endpoints_were_down()))
+            .await;
         if self
             .runs
             .has_stayed_down(self.gossip.options.detection_time_ms)
         {
-            shards.order(|| Order::TrustCursors);
+            shards.broadcast(|| Message::TrustCursors).await;
         }
         self.runs.record(self.links());
         self.marks.record_comeback().await;
@@ -257,7 +258,7 @@ impl Clustering {
             }
             ClusterEvent::Unclaimed(batch) => {
                 let view = self.timeline.view_at(i64::MAX);
-                self.unclaimed.conclude(batch, view, jobs, shards);
+                self.unclaimed.conclude(batch, view, jobs, shards).await;
             }
             ClusterEvent::Identity(identity) => {
                 if self.upgrade.set(identity) {
@@ -294,9 +295,9 @@ impl Clustering {
             }
             FromGossip::Event(event) => {
                 match &event {
-                    Event::StoodStill { .. } => shards.broadcast(|| ToShard::Pause).await,
+                    Event::StoodStill { .. } => shards.broadcast(|| Message::Pause).await,
                     Event::Founded(_) | Event::Joined(_) => self.upgrade.check(),
-                    Event::GoOn => shards.broadcast(|| ToShard::Resume).await,
+                    Event::GoOn => shards.broadcast(|| Message::Resume).await,
                     Event::Crashed { name, .. } => {
                         (self.serving.all_predecessors().iter()).for_each(|one| one.died(name));
                     }
@@ -312,7 +313,7 @@ impl Clustering {
                 }
                 self.history.record(event);
             }
-            FromGossip::ResumeShard(shard) => shards.send(shard, ToShard::Resume).await,
+            FromGossip::ResumeShard(shard) => shards.send(shard, Message::Resume).await,
             FromGossip::HandOver { from, bytes, taken } => {
                 let _ = taken.send(self.receive_handover(&from, bytes, (shards, jobs)).await);
             }

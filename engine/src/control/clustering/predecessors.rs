@@ -19,13 +19,13 @@ use crate::control::shards::outage::endpoints_down;
 use crate::task;
 use ringscrape_api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
 use ringscrape_runtime::clock;
-use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::internal::{Mailbox, Message};
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 use waits::{Wait, Waits};
 
@@ -61,17 +61,13 @@ pub(super) enum Cause {
 /// same targets, are sent.
 #[derive(Debug, Clone)]
 pub(super) struct Predecessors {
-    shards: Arc<[mpsc::Sender<ToShard>]>,
+    shards: Arc<[Mailbox]>,
     peers: Arc<dyn Peers>,
     waits: Arc<Waits>,
 }
 
 impl Predecessors {
-    pub(super) fn new(
-        storage_path: &Path,
-        shards: Vec<mpsc::Sender<ToShard>>,
-        peers: Arc<dyn Peers>,
-    ) -> Self {
+    pub(super) fn new(storage_path: &Path, shards: Vec<Mailbox>, peers: Arc<dyn Peers>) -> Self {
         Self {
             shards: shards.into(),
             peers,
@@ -127,7 +123,7 @@ impl Predecessors {
         let mut positions = Vec::with_capacity(wait.parts.len());
         for (shard, part) in self.shards.iter().zip(&wait.parts) {
             let (at, position) = oneshot::channel();
-            let message = ToShard::HoldBack {
+            let message = Message::HoldBack {
                 handover: wait.number,
                 targets: part.targets.clone(),
                 from: is_saved.then(|| part.position()),
@@ -416,7 +412,7 @@ impl Predecessors {
         for handover in self.waits.select(is_chosen).iter().map(|wait| wait.number) {
             for shard in &*self.shards {
                 let lacking = lacking.clone();
-                let _ = shard.send(ToShard::Release { handover, lacking }).await;
+                let _ = shard.send(Message::Release { handover, lacking }).await;
             }
             if lacking.is_empty() {
                 self.waits.remove(handover);

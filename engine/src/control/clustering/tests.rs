@@ -10,6 +10,7 @@ use ringscrape_api::cluster::peers;
 use ringscrape_config::Config;
 use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};
+use ringscrape_shard::internal::Mailbox;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeMap;
 use tempfile::TempDir;
@@ -27,7 +28,7 @@ impl LogSource for Log {
 }
 
 /// A simulated shard whose log keeps growing and whose targets have all moved away.
-async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
+async fn run_shard(mut messages: mpsc::Receiver<Message>) {
     let text = "remote_write: [{url: 'http://127.0.0.1/'}]";
     let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
     let mut log = Log(Position::default());
@@ -43,8 +44,8 @@ async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
         log.0.offset += 8;
         queue.poll(&mut log, Now::default(), 1, &mut Vec::new());
         match message {
-            ToShard::LogEnd(answer) => drop(answer.send(log.0)),
-            ToShard::HoldBack {
+            Message::LogEnd(answer) => drop(answer.send(log.0)),
+            Message::HoldBack {
                 handover,
                 targets,
                 at,
@@ -53,8 +54,8 @@ async fn run_shard(mut messages: mpsc::Receiver<ToShard>) {
                 queue.hold(handover, &targets, log.0);
                 let _ = at.send(log.0);
             }
-            ToShard::Release { handover, lacking } if lacking.is_empty() => queue.let_go(handover),
-            ToShard::Lacking(ends, answer) => {
+            Message::Release { handover, lacking } if lacking.is_empty() => queue.let_go(handover),
+            Message::Lacking(ends, answer) => {
                 let lacking = |end: &Position| match queue.has_sent(*end, true, &|_| false) {
                     true => Vec::new(),
                     false => vec!["receiver".to_owned()],
@@ -93,7 +94,7 @@ impl peers::Peers for Link {
 
 struct Node {
     dir: TempDir,
-    shard: mpsc::Sender<ToShard>,
+    shard: Mailbox,
     marks: Marks,
     link: Arc<Link>,
     queries: Option<mpsc::Receiver<Query>>,

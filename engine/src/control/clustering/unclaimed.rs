@@ -140,7 +140,13 @@ impl Unclaimed {
     }
 
     /// Marks the batch's targets as stale, passes them to their owners, or keeps them.
-    pub(super) fn conclude(&mut self, mut batch: Batch, view: &View, jobs: &Jobs, shards: &Shards) {
+    pub(super) async fn conclude(
+        &mut self,
+        mut batch: Batch,
+        view: &View,
+        jobs: &Jobs,
+        shards: &Shards,
+    ) {
         let (mut ended, mut by_owner) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
         let ages = Ages {
             arrived_ms: batch.arrived.elapsed().as_millis() as u64,
@@ -162,7 +168,7 @@ impl Unclaimed {
                 Verdict::Ended | Verdict::Dropped => {}
             }
         }
-        end_series(ended, jobs, shards);
+        end_series(ended, jobs, shards).await;
         for (owner, scrapes) in by_owner {
             match *owner == *self.peers.me {
                 true => self.count_missed(&scrapes, jobs),
@@ -227,7 +233,7 @@ async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
 
 /// Writes staleness markers. A handover from an older release does not say which endpoints get the
 /// series, so they are marked only if all jobs here send to the same endpoints.
-fn end_series(scrapes: Vec<Arc<Scrape>>, jobs: &Jobs, shards: &Shards) {
+async fn end_series(scrapes: Vec<Arc<Scrape>>, jobs: &Jobs, shards: &Shards) {
     if scrapes.is_empty() {
         return;
     }
@@ -240,7 +246,8 @@ fn end_series(scrapes: Vec<Arc<Scrape>>, jobs: &Jobs, shards: &Shards) {
         true => only_route.clone().map(|route| rerouted(&scrape, route)),
         false => Some(scrape),
     };
-    shards.end_series(scrapes.into_iter().filter_map(routed).collect());
+    let scrapes = scrapes.into_iter().filter_map(routed).collect();
+    shards.end_series(scrapes).await;
 }
 
 fn rerouted(scrape: &Scrape, route: Arc<Route>) -> Arc<Scrape> {

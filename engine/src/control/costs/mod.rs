@@ -13,7 +13,7 @@ mod tests;
 
 use ringscrape_cluster::member::{HeavyTarget, JobId, ZoneId};
 use ringscrape_cluster::{PlacementKey, View};
-use ringscrape_shard::mailbox::{CostReport, JobCost};
+use ringscrape_shard::internal::{CostReport, JobCost};
 use ringscrape_target::Target;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

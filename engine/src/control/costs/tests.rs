@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use ringscrape_cluster::View;
 use ringscrape_cluster::member::{HeavyTarget, JobId, JobVersion, Stage, ZoneId};
 use ringscrape_cluster::view::Active;
-use ringscrape_shard::mailbox::{CostReport, JobCost};
+use ringscrape_shard::internal::{CostReport, JobCost};
 use ringscrape_target::Target;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

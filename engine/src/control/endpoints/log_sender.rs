@@ -9,10 +9,9 @@ use ringscrape_config::Endpoint;
 use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
-use ringscrape_shard::internal::Order;
+use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle};
 use ringscrape_shard::log::SyncPolicy;
-use ringscrape_shard::mailbox::{MAILBOX_MESSAGES_MAX, ToShard};
-use ringscrape_shard::{OldShardLog, ShardOptions, ShardThread};
+use ringscrape_shard::{OldShardLog, ShardOptions};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -53,7 +52,7 @@ impl LogSender {
                 connections_max: 1,
                 standstill_ms: 0,
             };
-            let thread = ShardThread::start(options, reports.clone());
+            let thread = ShardHandle::start(options, reports.clone());
             thread.map_err(|reason| RunError::start("a sender", &reason))
         };
         let threads = (0..shard_count).map(start).collect::<Result<_, _>>()?;
@@ -69,7 +68,7 @@ impl LogSender {
     /// # Errors
     /// An endpoint cannot be used.
     pub(crate) async fn connect(&mut self, endpoints: &[Arc<Endpoint>]) -> Result<(), RunError> {
-        let links = (self.endpoints).apply(endpoints, &[], &self.shards.orders(), clock::now_ms());
+        let links = (self.endpoints).apply(endpoints, &[], self.shards.len(), clock::now_ms());
         let links = links.map_err(|error| RunError::start("remote write", &error))?;
         self.shards.link(links).await;
         Ok(())
@@ -89,7 +88,7 @@ impl LogSender {
         let are_sending = |shards: &Vec<ShardFigures>| {
             count > 0 && shards.iter().all(|shard| shard.endpoints.len() == count)
         };
-        let figures = collect(self.shards.ask(ToShard::Figures).await).await;
+        let figures = collect(self.shards.ask(Message::Figures).await).await;
         Ok(figures.filter(are_sending).map(of_endpoints))
     }
 
@@ -108,7 +107,7 @@ pub(in crate::control) async fn stop_with_figures(
     flush_ms: u64,
     stops_early: bool,
 ) -> Result<Vec<EndpointFigures>, RunError> {
-    let asked = shards.ask_by_order(Order::LastFigures);
+    let asked = shards.ask(Message::LastFigures).await;
     shards.stop(flush_ms, stops_early).await?;
     Ok(collect(asked).await.map(of_endpoints).unwrap_or_default())
 }

@@ -4,11 +4,11 @@
 mod forms;
 pub(super) mod log_sender;
 
+use super::shards::ShardLinks;
 use forms::Forms;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::post::{PostError, Poster, ShardRequest};
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::mailbox::{EndpointChannel, EndpointLink};
+use ringscrape_shard::internal::{EndpointChannel, EndpointLink};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Endpoints {
         self.prepare = Some(Box::new(prepare));
     }
 
-    /// Starts a sending task on each of the `shards` for each new or changed endpoint; a replaced
+    /// Makes a sending task for each of the shards for each new or changed endpoint; a replaced
     /// task finishes its requests. Returns each shard's endpoints and channels, or `None` if
     /// nothing has changed. An unusable endpoint in `stored` is logged and skipped.
     ///
@@ -70,9 +70,9 @@ impl Endpoints {
         &mut self,
         file: &[Arc<Endpoint>],
         stored: &[Arc<Endpoint>],
-        shards: &[mpsc::UnboundedSender<Order>],
+        shard_count: usize,
         now_ms: i64,
-    ) -> Result<Option<Vec<Vec<EndpointLink>>>, PostError> {
+    ) -> Result<Option<Vec<ShardLinks>>, PostError> {
         let before = self.in_force.clone();
         let known: HashMap<&str, &Arc<Endpoint>> = before
             .iter()
@@ -102,17 +102,17 @@ impl Endpoints {
         }
         self.has_sent_links = true;
         self.in_force.clear();
-        let mut links: Vec<Vec<EndpointLink>> = shards.iter().map(|_| Vec::new()).collect();
+        let mut links = Vec::from_iter((0..shard_count).map(|_| ShardLinks::default()));
         for (endpoint, poster) in wanted {
             let channels = poster.map(|mut poster| {
                 self.forms.subscribe(&endpoint, &mut poster);
                 if let Some(prepare) = &self.prepare {
                     prepare(&endpoint, &mut poster);
                 }
-                start(poster, shards)
+                share_out(poster, &mut links)
             });
             let mut channels = channels.map(Vec::into_iter);
-            for shard in &mut links {
+            for (shard, _) in &mut links {
                 let channel = channels.as_mut().and_then(Iterator::next);
                 shard.push(EndpointLink {
                     form: self.forms.of(&endpoint),
@@ -162,18 +162,17 @@ pub(super) fn warn_of_replica_label(endpoint: &Endpoint) {
     }
 }
 
-/// Has each shard start a task that sends its requests to an endpoint. The task ends when the shard
+/// Gives each shard a task that sends its requests to an endpoint. The task ends when the shard
 /// has dropped the returned channel to it.
-fn start(poster: Poster, shards: &[mpsc::UnboundedSender<Order>]) -> Vec<EndpointChannel> {
+fn share_out(poster: Poster, shards: &mut [ShardLinks]) -> Vec<EndpointChannel> {
     let (replies, answers): (_, Vec<_>) = shards.iter().map(|_| mpsc::unbounded_channel()).unzip();
     let poster = poster.share(replies);
-    let start = |(shard, answers): (&mpsc::UnboundedSender<Order>, _)| {
+    let give = |((_, posters), answers): (&mut ShardLinks, _)| {
         let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
-        // Ignore the error: a shard that has ended reports that itself.
-        let _ = shard.send(Order::Post(poster.for_shard(received)));
+        posters.push(poster.for_shard(received));
         EndpointChannel { requests, answers }
     };
-    shards.iter().zip(answers).map(start).collect()
+    shards.iter_mut().zip(answers).map(give).collect()
 }
 
 #[cfg(test)]
@@ -191,18 +190,17 @@ mod tests {
         config.remote_write
     }
 
-    fn names(links: &[Vec<EndpointLink>]) -> Vec<(String, bool)> {
+    fn names(links: &[ShardLinks]) -> Vec<(String, bool)> {
         let name = |link: &EndpointLink| (link.endpoint.url.clone(), link.channel.is_some());
-        links[0].iter().map(name).collect()
+        links[0].0.iter().map(name).collect()
     }
 
     #[tokio::test]
     async fn unchanged_endpoints_keep_their_channels_and_stored_ones_linger() {
         let mut all = Endpoints::default();
         let (file, stored) = (endpoints(&["f"]), endpoints(&["a", "b"]));
-        let shards = [mpsc::unbounded_channel().0];
         let mut apply =
-            |stored: &[Arc<Endpoint>], now_ms| all.apply(&file, stored, &shards, now_ms).unwrap();
+            |stored: &[Arc<Endpoint>], now_ms| all.apply(&file, stored, 1, now_ms).unwrap();
         let url = |name: &str, is_new| (format!("http://{name}/"), is_new);
         let first = apply(&stored, 0).unwrap();
         assert_eq!(

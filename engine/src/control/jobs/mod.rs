@@ -21,7 +21,7 @@ use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::{JobId, JobVersion, ZoneId};
 use ringscrape_config::ScrapeConfig;
-use ringscrape_shard::mailbox::ForcedError;
+use ringscrape_shard::internal::ForcedError;
 use ringscrape_target::{Identity, TargetSet};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;

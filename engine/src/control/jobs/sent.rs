@@ -2,7 +2,7 @@
 
 use ahash::{AHashMap, RandomState};
 use hashbrown::HashTable;
-use ringscrape_shard::mailbox::{OwnSlots, Until};
+use ringscrape_shard::internal::{OwnSlots, Until};
 use ringscrape_target::CompactTarget;
 use std::sync::Arc;
 

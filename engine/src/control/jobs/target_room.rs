@@ -4,7 +4,8 @@
 
 use super::update::Update;
 use super::{Jobs, discovered};
-use ringscrape_shard::internal::budget::{self, REMEDY};
+use ringscrape_shard::internal::budget;
+use ringscrape_shard::internal::budget::REMEDY;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -7,7 +7,7 @@ use ringscrape_cluster::PlacementKey;
 use ringscrape_config::{ScrapeConfig, settings_hash};
 use ringscrape_discovery::TargetGroup;
 use ringscrape_model::labels::Labels;
-use ringscrape_shard::mailbox::ForcedError;
+use ringscrape_shard::internal::ForcedError;
 use ringscrape_target::{CompactTarget, Identity, IndexChanges, Keys, Prepared, TargetSet};
 use std::sync::{Arc, LazyLock};
 use tracing::{info, warn};

@@ -11,9 +11,8 @@ use ringscrape_api::cluster::status::count_among;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{Exposition, ProcessFigures};
 use ringscrape_runtime::clock;
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::internal::series_limits::Message;
-use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::internal::Message;
+use ringscrape_shard::internal::series_limits::LimitsMessage;
 use ringscrape_store::StoreFigures;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,11 +39,11 @@ impl Reporter<'_> {
         });
         let condition = clustering.map(|one| one.condition());
         let speeds = self.readings.speeds.clone();
-        let asked = self.shards.ask(ToShard::Figures).await;
+        let asked = self.shards.ask(Message::Figures).await;
         let limits = self
             .shards
-            .ask_by_order(|answer| Order::SeriesLimits(Message::Figures(answer)));
-        let routing = self.shards.ask_by_order(Order::Routing);
+            .ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Figures(answer)));
+        let routing = self.shards.ask_aside(Message::Routing);
         task::spawn(async move {
             if let Some((figures, fleet, lists)) = cluster
                 && let Some(mut figures) = figures.await

@@ -27,8 +27,8 @@ use ringscrape_metrics::shards::sum_by_name;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
 use ringscrape_service::status::{NodeConfig, NodeConfigs};
+use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::Aggregation;
-use ringscrape_shard::mailbox::ToShard;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
@@ -124,7 +124,7 @@ impl Reporter<'_> {
         let (started_ms, targets) = (self.readings.started_ms, self.jobs.active_count() as u64);
         let samples = self.readings.samples.clone();
         let not_done = self.sources.config().not_done.clone();
-        let asked = self.shards.ask(ToShard::Figures).await;
+        let asked = self.shards.ask(Message::Figures).await;
         reply_with(asked, answer, move |shards| {
             let mut view = overview(&shards);
             (view.started_ms, view.targets) = (started_ms, targets);

@@ -3,7 +3,7 @@
 use super::Shards;
 use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_runtime::clock;
-use ringscrape_shard::internal::Order;
+use ringscrape_shard::internal::Message;
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -22,8 +22,9 @@ impl ClockSteps {
             monotonic_ms: clock::monotonic_ms(),
         };
         if let Some(shard) = shards.threads.first() {
+            let (mailbox, message) = (shard.mailbox.clone(), Message::WatchClock(reports, now));
             // Ignore the error: a shard that has ended reports that itself.
-            let _ = shard.orders().send(Order::WatchClock(reports, now));
+            crate::task::spawn(async move { drop(mailbox.send(message).await) });
         }
         Self { steps, count: 0 }
     }

@@ -14,16 +14,12 @@ use old_logs::OldLogProgress;
 use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
+use ringscrape_remote_write::post::ShardPoster;
 use ringscrape_runtime::clock;
-use ringscrape_shard::ShardThread;
-use ringscrape_shard::access::AccessReader;
 use ringscrape_shard::executor::Io;
-use ringscrape_shard::internal::CompactAssignment;
-use ringscrape_shard::internal::Order;
-use ringscrape_shard::internal::aggregating;
-use ringscrape_shard::mailbox::{
-    EndpointLink, FromShard, MAILBOX_MESSAGES_MAX, Removal, ShardIndex, TARGETS_PER_MESSAGE_MAX,
-    ToShard,
+use ringscrape_shard::internal::{
+    AccessLoader, EndpointLink, FromShard, MAILBOX_MESSAGES_MAX, Mailbox, Message, ShardHandle,
+    ShardIndex, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
 };
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
@@ -42,25 +38,22 @@ pub(super) const QUEUED_MAX: usize = 16;
 /// How long a change waits for a shard that has more, before it uses the rest of the mailbox.
 const ROOM_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A part of a change for one shard.
-pub(super) enum Targets {
-    Remove(Vec<Removal>),
-    Add(Vec<CompactAssignment>),
-}
-
 /// The shard threads, and the services that they need from the control thread.
 pub(crate) struct Shards {
-    threads: Vec<ShardThread>,
+    threads: Vec<ShardHandle>,
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     ready: Vec<bool>,
     running: usize,
-    access: AccessReader,
+    access: AccessLoader,
     old_logs: OldLogProgress,
     inspector: Inspector,
     /// When a shard was last sent targets.
     assigned_at: Instant,
     targets_warned_of: u64,
 }
+
+/// One shard's endpoints, and the tasks that it has to start for the new or changed ones.
+pub(super) type ShardLinks = (Vec<EndpointLink>, Vec<ShardPoster>);
 
 /// An input for [`Shards::handle`].
 pub(super) type ShardEvent = (ShardIndex, FromShard);
@@ -75,7 +68,7 @@ pub(super) enum ForCluster {
 
 impl Shards {
     pub(crate) fn new(
-        threads: Vec<ShardThread>,
+        threads: Vec<ShardHandle>,
         reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     ) -> Self {
         Self {
@@ -83,7 +76,7 @@ impl Shards {
             running: threads.len(),
             threads,
             reports,
-            access: AccessReader::default(),
+            access: AccessLoader::default(),
             old_logs: OldLogProgress::default(),
             inspector: Inspector::default(),
             assigned_at: Instant::now(),
@@ -93,8 +86,8 @@ impl Shards {
 
     /// Lets the API and other nodes ask these shards about their targets and series.
     pub(crate) fn inspected(mut self, shows_bodies: bool) -> Self {
-        let orders = self.threads.iter().map(|one| one.orders().clone());
-        let shards = ringscrape_shard::internal::questions::Shards::new(orders);
+        let recipient = |one: &ShardHandle| Box::new(one.questions.clone()) as _;
+        let shards = questions::Shards::new(self.threads.iter().map(recipient));
         self.inspector = Inspector::new(shards, shows_bodies);
         self
     }
@@ -106,25 +99,17 @@ impl Shards {
     pub(super) fn io(&self) -> Io {
         self.threads
             .first()
-            .map(ShardThread::io)
+            .map(ShardHandle::io)
             .unwrap_or_default()
     }
 
-    pub(super) fn mailboxes(&self) -> Vec<mpsc::Sender<ToShard>> {
+    pub(super) fn mailboxes(&self) -> Vec<Mailbox> {
         self.threads.iter().map(|one| one.mailbox.clone()).collect()
     }
 
-    pub(super) fn orders(&self) -> Vec<mpsc::UnboundedSender<Order>> {
-        let threads = self.threads.iter();
-        threads.map(|one| one.orders().clone()).collect()
-    }
-
-    pub(super) fn for_aggregation(&self) -> Vec<aggregating::Mailbox> {
-        let mailbox = |orders: mpsc::UnboundedSender<Order>| -> aggregating::Mailbox {
-            // Ignore the error: a shard that has ended reports that itself.
-            Arc::new(move |message| drop(orders.send(Order::Aggregation(message))))
-        };
-        self.orders().into_iter().map(mailbox).collect()
+    pub(super) fn for_aggregation(&self) -> Vec<Arc<dyn aggregating::Recipient>> {
+        let recipient = |one: &ShardHandle| Arc::new(one.mailbox.downgrade()) as _;
+        self.threads.iter().map(recipient).collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -151,7 +136,10 @@ impl Shards {
         match report {
             FromShard::Ready => self.ready[shard] = true,
             FromShard::Resolve(_) => {}
-            FromShard::Access(key) => self.access.ask(key, self.threads[shard].mailbox.clone()),
+            FromShard::Access(key) => {
+                let mailbox = self.threads[shard].mailbox.clone();
+                self.access.ask(key, mailbox, Message::Access);
+            }
             FromShard::OldLogsSent {
                 endpoint,
                 generation,
@@ -173,49 +161,36 @@ impl Shards {
         Ok(None)
     }
 
-    pub(super) async fn send(&self, shard: ShardIndex, message: ToShard) {
+    pub(super) async fn send(&self, shard: ShardIndex, message: Message) {
         // Ignore the error: a shard that has ended reports that itself.
         let _ = self.threads[shard].mailbox.send(message).await;
     }
 
-    pub(super) async fn broadcast(&self, message: impl Fn() -> ToShard) {
+    pub(super) async fn broadcast(&self, message: impl Fn() -> Message) {
         for shard in 0..self.len() {
             self.send(shard, message()).await;
         }
     }
 
-    /// Sends each shard an `Order`, a message that exists only in a cluster.
-    pub(super) fn order(&self, order: impl Fn() -> Order) {
-        for shard in &self.threads {
-            // Ignore the error: a shard that has ended reports that itself.
-            let _ = shard.orders().send(order());
-        }
-    }
-
-    /// Sends a question to all shards, like [`Shards::ask`], but through their channel for
-    /// cluster-only messages (`Order`).
-    pub(super) fn ask_by_order<T>(
+    /// Like [`Shards::ask`], but does not wait for room, so later messages may arrive first.
+    pub(super) fn ask_aside<T: Send + 'static>(
         &self,
-        question: impl Fn(oneshot::Sender<T>) -> Order,
+        question: fn(oneshot::Sender<T>) -> Message,
     ) -> Vec<oneshot::Receiver<T>> {
-        let ask = |shard: &ShardThread| {
-            let (answer, answered) = oneshot::channel();
-            let _ = shard.orders().send(question(answer));
-            answered
-        };
-        self.threads.iter().map(ask).collect()
+        let threads = self.threads.iter();
+        threads.map(|one| one.questions.ask(question)).collect()
     }
 
     /// Writes staleness markers for the series of these last scrapes.
-    pub(super) fn end_series(&self, scrapes: Vec<Arc<Scrape>>) {
+    pub(super) async fn end_series(&self, scrapes: Vec<Arc<Scrape>>) {
         for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
-            let _ = self.threads[shard].orders().send(Order::EndSeries(scrapes));
+            self.send(shard, Message::EndSeries(scrapes)).await;
         }
     }
 
     /// The messages that give each shard the targets that it has to remove and add. The shards
     /// take turns, so that they work at the same time.
-    pub(super) fn messages(changes: Vec<Change>) -> Vec<(ShardIndex, Targets)> {
+    pub(super) fn messages(changes: Vec<Change>) -> Vec<(ShardIndex, Message)> {
         let mut messages = Vec::new();
         for change in merged(changes) {
             let mut left = Vec::from_iter(
@@ -227,10 +202,10 @@ impl Shards {
                 for (shard, (removed, added)) in left.iter_mut().enumerate() {
                     if removed.len() > 0 {
                         let part = removed.take(TARGETS_PER_MESSAGE_MAX).collect();
-                        messages.push((shard, Targets::Remove(part)));
+                        messages.push((shard, Message::Remove(part)));
                     } else if added.len() > 0 {
                         let part = added.take(TARGETS_PER_MESSAGE_MAX).collect();
-                        messages.push((shard, Targets::Add(part)));
+                        messages.push((shard, Message::Add(part)));
                     }
                 }
             }
@@ -238,18 +213,15 @@ impl Shards {
         messages
     }
 
-    pub(super) async fn assign(&mut self, shard: ShardIndex, targets: Targets) {
+    pub(super) async fn assign(&mut self, shard: ShardIndex, targets: Message) {
         self.assigned_at = Instant::now();
-        match targets {
-            Targets::Remove(removals) => self.send(shard, ToShard::Remove(removals)).await,
-            Targets::Add(assignments) => self.threads[shard].add(assignments).await,
-        }
+        self.send(shard, targets).await;
     }
 
     /// Gives each shard its endpoints, if they have changed.
-    pub(super) async fn link(&self, links: Option<Vec<Vec<EndpointLink>>>) {
-        for (shard, links) in links.into_iter().flatten().enumerate() {
-            self.send(shard, ToShard::Endpoints(links)).await;
+    pub(super) async fn link(&self, links: Option<Vec<ShardLinks>>) {
+        for (shard, (links, posters)) in links.into_iter().flatten().enumerate() {
+            self.send(shard, Message::Endpoints(links, posters)).await;
         }
     }
 
@@ -292,7 +264,7 @@ impl Shards {
         &self,
         job: Option<JobId>,
     ) -> impl Future<Output = Option<Vec<Vec<TargetStatus>>>> + Send + use<> {
-        let mailboxes_read = self.ask(|done| ToShard::StatusesOf(Vec::new(), done)).await;
+        let mailboxes_read = self.ask(|done| Message::StatusesOf(Vec::new(), done)).await;
         let inspector = self.inspector();
         async move {
             collect(mailboxes_read).await?;
@@ -304,7 +276,7 @@ impl Shards {
     /// Sends a question to all shards; [`collect`] waits for the answers.
     pub(super) async fn ask<T>(
         &self,
-        question: impl Fn(oneshot::Sender<T>) -> ToShard,
+        question: impl Fn(oneshot::Sender<T>) -> Message,
     ) -> Vec<oneshot::Receiver<T>> {
         ask_each(&self.mailboxes(), question).await
     }
@@ -317,7 +289,7 @@ impl Shards {
         let mut asked = Vec::new();
         for (shard, keys) in self.by_shard(keys, |key| *key) {
             let (answer, answered) = oneshot::channel();
-            self.send(shard, ToShard::StatusesOf(keys, answer)).await;
+            self.send(shard, Message::StatusesOf(keys, answer)).await;
             asked.push(answered);
         }
         asked
@@ -342,7 +314,7 @@ impl Shards {
     async fn old_log_sent(&mut self, shard: ShardIndex, endpoint: String, generation: u64) {
         let log = (endpoint.clone(), generation);
         if self.old_logs.sent(log, shard, self.threads.len()) {
-            let message = || ToShard::OldLogsSent {
+            let message = || Message::OldLogsSent {
                 endpoint: endpoint.clone(),
                 generation,
             };
@@ -353,7 +325,7 @@ impl Shards {
     /// Passes the last scrapes found in an old log to the shards that now have their targets.
     async fn route_old_scrapes(&self, scrapes: Vec<Arc<Scrape>>) {
         for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
-            self.send(shard, ToShard::OldLogScrapes(scrapes)).await;
+            self.send(shard, Message::OldLogScrapes(scrapes)).await;
         }
     }
 
@@ -361,7 +333,7 @@ impl Shards {
     /// `stops_early` they do not wait for receivers that are down.
     pub(super) async fn stop(mut self, flush_ms: u64, stops_early: bool) -> Result<(), RunError> {
         let deadline_ms = clock::now_ms().saturating_add_unsigned(flush_ms);
-        self.broadcast(|| ToShard::Stop { deadline_ms }).await;
+        self.broadcast(|| Message::Stop { deadline_ms }).await;
         if stops_early {
             crate::task::spawn(outage::cut_flush_short(self.mailboxes()));
         }
@@ -403,14 +375,13 @@ impl Shards {
     }
 }
 
-fn is_busy(mailbox: &mpsc::Sender<ToShard>) -> bool {
+fn is_busy(mailbox: &Mailbox) -> bool {
     MAILBOX_MESSAGES_MAX - mailbox.capacity() > QUEUED_MAX && !mailbox.is_closed()
 }
 
-fn until_not_full(mailbox: &mpsc::Sender<ToShard>) -> Option<impl Future<Output = ()> + use<>> {
-    let is_full = |mailbox: &mpsc::Sender<ToShard>| {
-        mailbox.capacity() < MAILBOX_MESSAGES_MAX / 4 && !mailbox.is_closed()
-    };
+fn until_not_full(mailbox: &Mailbox) -> Option<impl Future<Output = ()> + use<>> {
+    let is_full =
+        |mailbox: &Mailbox| mailbox.capacity() < MAILBOX_MESSAGES_MAX / 4 && !mailbox.is_closed();
     let mailbox = is_full(mailbox).then(|| mailbox.clone())?;
     Some(async move {
         while is_full(&mailbox) {
@@ -420,7 +391,7 @@ fn until_not_full(mailbox: &mpsc::Sender<ToShard>) -> Option<impl Future<Output 
 }
 
 /// Waits until no mailbox is busy. It reserves no places, because questions would wait behind that.
-async fn until_read(mailboxes: Vec<mpsc::Sender<ToShard>>, deadline: Instant) {
+async fn until_read(mailboxes: Vec<Mailbox>, deadline: Instant) {
     // Let the tasks that complete answers run.
     tokio::task::yield_now().await;
     while mailboxes.iter().any(is_busy) && Instant::now() < deadline {
@@ -441,8 +412,8 @@ pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T
 /// Sends a question to all shards, like [`Shards::ask`], for tasks that have only the shards'
 /// mailboxes.
 pub(super) async fn ask_each<T>(
-    mailboxes: &[mpsc::Sender<ToShard>],
-    question: impl Fn(oneshot::Sender<T>) -> ToShard,
+    mailboxes: &[Mailbox],
+    question: impl Fn(oneshot::Sender<T>) -> Message,
 ) -> Vec<oneshot::Receiver<T>> {
     let mut asked = Vec::with_capacity(mailboxes.len());
     for mailbox in mailboxes {
@@ -480,7 +451,7 @@ mod tests {
     async fn waiting_for_a_busy_shard_leaves_room_for_questions_and_has_an_end() {
         let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         for _ in 0..=QUEUED_MAX {
-            mailbox.try_send(ToShard::Resume).unwrap();
+            mailbox.try_send(Message::Resume).unwrap();
         }
         until_read(vec![mailbox.clone()], Instant::now()).await;
         let far = Instant::now() + Duration::from_secs(86_400);
@@ -488,7 +459,7 @@ mod tests {
         for _ in 0..3 {
             let waited = timeout(Duration::from_millis(1), &mut waiting).await;
             assert!(waited.is_err());
-            mailbox.try_send(ToShard::Resume).unwrap();
+            mailbox.try_send(Message::Resume).unwrap();
         }
         while messages.try_recv().is_ok() {}
         waiting.await;
@@ -498,7 +469,7 @@ mod tests {
     async fn a_change_leaves_room_in_the_mailbox_of_a_stalled_shard() {
         let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         while until_not_full(&mailbox).is_none() {
-            mailbox.try_send(ToShard::Resume).unwrap();
+            mailbox.try_send(Message::Resume).unwrap();
         }
         assert!(mailbox.capacity() > QUEUED_MAX);
         let drained = until_not_full(&mailbox).unwrap();

@@ -1,7 +1,7 @@
 //! Tracks when all shards have finished sending a log that was written with a different shard
 //! count.
 
-use ringscrape_shard::mailbox::ShardIndex;
+use ringscrape_shard::internal::ShardIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The progress of sending the logs of earlier shard counts.

@@ -5,9 +5,9 @@ use ringscrape_metrics::ShardFigures;
 use ringscrape_metrics::endpoints::by_identity;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
-use ringscrape_shard::mailbox::ToShard;
+use ringscrape_shard::internal::{Mailbox, Message};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
@@ -17,21 +17,21 @@ const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until all unsent samples are for receivers that are down, then stops the shards at once.
-pub(super) async fn cut_flush_short(shards: Vec<mpsc::Sender<ToShard>>) {
+pub(super) async fn cut_flush_short(shards: Vec<Mailbox>) {
     while !is_waiting_futile(&shards).await {
         sleep(POLL).await;
     }
     info!("not waiting for receivers that are down: their samples are sent later");
     for shard in shards {
-        let _ = shard.send(ToShard::Stop { deadline_ms: 0 }).await;
+        let _ = shard.send(Message::Stop { deadline_ms: 0 }).await;
     }
 }
 
-pub(in crate::control) async fn is_waiting_futile(shards: &[mpsc::Sender<ToShard>]) -> bool {
+pub(in crate::control) async fn is_waiting_futile(shards: &[Mailbox]) -> bool {
     let mut figures = Vec::new();
     for shard in shards {
         let (answer, answered) = oneshot::channel();
-        let _ = shard.send(ToShard::Figures(answer)).await;
+        let _ = shard.send(Message::Figures(answer)).await;
         match timeout(ANSWER_TIMEOUT, answered).await {
             // A shard that has ended does not answer, and has nothing to send.
             Ok(answered) => figures.extend(answered),
@@ -42,13 +42,11 @@ pub(in crate::control) async fn is_waiting_futile(shards: &[mpsc::Sender<ToShard
 }
 
 /// The endpoints whose requests are being retried. `None` if a shard does not answer.
-pub(in crate::control) async fn endpoints_down(
-    shards: &[mpsc::Sender<ToShard>],
-) -> Option<Vec<String>> {
+pub(in crate::control) async fn endpoints_down(shards: &[Mailbox]) -> Option<Vec<String>> {
     let mut figures = Vec::new();
     for shard in shards {
         let (answer, answered) = oneshot::channel();
-        shard.send(ToShard::Figures(answer)).await.ok()?;
+        shard.send(Message::Figures(answer)).await.ok()?;
         figures.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
     }
     let mut endpoints = by_identity(&figures);

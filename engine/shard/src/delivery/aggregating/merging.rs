@@ -197,7 +197,7 @@ impl Merging {
     }
 
     fn send(&self, shard: usize, content: Content) {
-        self.shards[shard](Message(content));
+        self.shards[shard].blocking_send(Message(content));
     }
 }
 

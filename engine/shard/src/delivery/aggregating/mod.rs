@@ -16,6 +16,7 @@ use crate::clock;
 use crate::scraping::Scrapes;
 use crate::targets::Targets;
 use ahash::AHashMap;
+use futures_util::future::BoxFuture;
 use ringscrape_aggregation::{Ending, LastValues};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -35,7 +36,14 @@ const STOP_MS_MAX: i64 = 10_000;
 pub struct Message(Content);
 
 /// Passes a message to one shard. If that has stopped, the next run logs the results.
-pub type Mailbox = Arc<dyn Fn(Message) + Send + Sync>;
+pub trait Recipient: Send + Sync {
+    /// Waits for room in the mailbox.
+    fn send(&self, message: Message) -> BoxFuture<'_, ()>;
+    /// The same, for a thread without a runtime.
+    fn blocking_send(&self, message: Message);
+}
+
+type Mailbox = Arc<dyn Recipient>;
 
 #[derive(Debug)]
 enum Content {

@@ -98,7 +98,12 @@ impl Aggregation {
 
     /// Runs the rules of these endpoints from now on. Call it before the shards get the endpoints
     /// or the jobs' targets.
-    pub fn apply(&mut self, endpoints: &[Arc<Endpoint>], jobs: &[Arc<ScrapeConfig>], now_ms: i64) {
+    pub async fn apply(
+        &mut self,
+        endpoints: &[Arc<Endpoint>],
+        jobs: &[Arc<ScrapeConfig>],
+        now_ms: i64,
+    ) {
         let mut rules = Vec::<Rule>::new();
         for endpoint in endpoints {
             let shaping = endpoint.write_relabel_configs.shaping();
@@ -129,11 +134,12 @@ impl Aggregation {
         self.rules = rules.into();
         let jobs_hash = (jobs.iter()).fold(0, |sum: u64, job| sum.wrapping_add(settings_hash(job)));
         for shard in &self.shards {
-            shard(Message(Content::Rules {
+            let content = Content::Rules {
                 rules: self.rules.clone(),
                 jobs_hash,
                 at_ms: now_ms,
-            }));
+            };
+            shard.send(Message(content)).await;
         }
         if let Some(jobs) = &self.jobs {
             // Ignore the error: a thread that could not be started has been reported.

@@ -31,7 +31,7 @@ pub type Allowances = BTreeMap<Budget, Arc<Allowance>>;
 
 /// A message from the control loop.
 #[derive(Debug)]
-pub enum Message {
+pub enum LimitsMessage {
     /// Begins a round: counts what the targets want.
     Count(oneshot::Sender<Demands>),
     /// Asks for the result of the last count, for another node.
@@ -185,9 +185,14 @@ impl Limits {
     }
 
     /// Errors from sending replies are ignored: the requester may have stopped waiting.
-    pub(crate) fn handle(&mut self, message: Message, targets: &Targets, handovers: &Handovers) {
+    pub(crate) fn handle(
+        &mut self,
+        message: LimitsMessage,
+        targets: &Targets,
+        handovers: &Handovers,
+    ) {
         match message {
-            Message::Count(answer) => {
+            LimitsMessage::Count(answer) => {
                 self.refusing
                     .retain(|key| refusing(targets, *key).is_some());
                 if self.may_have_budgets {
@@ -195,12 +200,12 @@ impl Limits {
                 }
                 drop(answer.send(self.demands.clone()));
             }
-            Message::Counted(answer) => drop(answer.send(self.demands.clone())),
-            Message::Allow(allowances) => {
+            LimitsMessage::Counted(answer) => drop(answer.send(self.demands.clone())),
+            LimitsMessage::Allow(allowances) => {
                 self.allowances = allowances;
                 self.counted = std::mem::take(&mut self.counting);
             }
-            Message::Figures(answer) => drop(answer.send(self.figures(targets))),
+            LimitsMessage::Figures(answer) => drop(answer.send(self.figures(targets))),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::control::trial::view_of;
 use ringscrape_config::Config;
 use ringscrape_discovery::TargetGroup;
 use ringscrape_model::labels::Labels;
-use ringscrape_shard::mailbox::Ending;
+use ringscrape_shard::internal::Ending;
 use ringscrape_wal::definition::{Route, next_id};
 use std::path::Path;
 
