@@ -17,9 +17,8 @@ pub use targets::{client, config, discovery, labels, relabel, target};
 // These are not promised, but the command line of a release needs them to compile.
 #[doc(hidden)]
 pub use {
-    crate::send_log::send_log, ringscrape_api::cluster::fitness::FitnessView,
-    ringscrape_kubernetes::read_monitors_once,
-    ringscrape_shard::internal::budget::set_limit as set_memory_limit,
+    crate::run::set_memory_limit, crate::send_log::send_log,
+    ringscrape_api::cluster::fitness::FitnessView, ringscrape_kubernetes::read_monitors_once,
     ringscrape_shard::internal::trial_scrape as scrape_once, running::run_or_join_ring,
 };
 

@@ -79,6 +79,6 @@ pub use storage::{Storage, StorageError};
 pub mod internal {
     pub use crate::discovery_kinds::register_kinds;
     pub use crate::options::Options;
-    pub use crate::run::run;
+    pub use crate::run::{run, set_memory_limit};
     pub use crate::send_log::send_log;
 }

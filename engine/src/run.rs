@@ -15,7 +15,8 @@ use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::{
-    Folder, FromShard, MAILBOX_MESSAGES_MAX, Message, ShardHandle, ShardIndex, uring_refused_for,
+    Folder, FromShard, MAILBOX_MESSAGES_MAX, Message, ShardHandle, ShardIndex, Shared,
+    uring_refused_for,
 };
 use ringscrape_shard::{OldShardLog, ShardOptions, memory};
 use ringscrape_store::{GossipLinks, StorePlace};
@@ -26,6 +27,11 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
+/// Sets the memory limit of the process, instead of finding it. Only the first call counts.
+pub fn set_memory_limit(bytes: u64) {
+    Shared::of_process().budget.set_limit(bytes);
+}
+
 /// Runs the engine until SIGTERM or SIGINT.
 ///
 /// # Errors
@@ -33,6 +39,7 @@ use tracing::{info, warn};
 pub fn run(mut options: Options) -> Result<(), RunError> {
     memory::give_large_back();
     crate::discovery_kinds::register_kinds();
+    let shared = Shared::of_process();
     let cores = usable_cores();
     let shard_count = options
         .shards
@@ -109,7 +116,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
                 connections_max,
                 standstill_ms,
             };
-            let thread = ShardHandle::start(options, reports.clone());
+            let thread = ShardHandle::start(options, shared.clone(), reports.clone());
             let failed = |reason| RunError::start(&format!("shard {shard}"), &reason);
             shards.push(thread.map_err(failed)?);
         }
@@ -128,7 +135,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             version = env!("CARGO_PKG_VERSION"),
             shards = shard_count,
             io = io.as_str(),
-            memory_limit = %ringscrape_shard::internal::budget::limit(),
+            memory_limit = %shared.budget.limit(),
             api = %format_args!("{scheme}://{address}{}", options.mount.route_prefix()),
             storage = %options.storage_path.display(),
             config = %options.config_file.display(),
@@ -144,7 +151,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
         }
         let threads = Threads {
             network,
-            shards: Shards::new(shards, reported).inspected(options.lifecycle),
+            shards: Shards::new(shards, reported, shared.clone()).inspected(options.lifecycle),
             gossip,
             folder: folder.clone(),
         };

@@ -5,6 +5,7 @@ use crate::options::RunError;
 use crate::task;
 use ringscrape_config::Endpoint;
 use ringscrape_metrics::EndpointFigures;
+use ringscrape_shard::internal::Shared;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +30,7 @@ pub fn send_log(
         .build()
         .map_err(|error| RunError::start("the control thread", &error))?;
     let result = task::block_on(&runtime, async {
-        let mut sender = LogSender::open(storage_path)?;
+        let mut sender = LogSender::open(storage_path, Shared::of_process())?;
         sender.connect(endpoints).await?;
         let (mut finished, mut progress_at) = (0, Instant::now());
         let opened_by = Instant::now() + OPEN_TIMEOUT;

@@ -6,6 +6,7 @@
 #[doc(hidden)]
 pub mod aggregation;
 pub mod cluster;
+mod compat;
 mod discovery;
 pub mod endpoints;
 mod exposition;
@@ -14,9 +15,11 @@ mod process;
 pub mod routing;
 #[doc(hidden)]
 pub mod series_limits;
-pub mod shards;
+#[doc(hidden)]
+pub mod shard_sums;
 pub mod table;
 
+pub use compat::shards;
 pub use exposition::Exposition;
 pub use process::{ProcessFigures, nofile_limits, raise_nofile_limit};
 pub use ringscrape_shard::figures::{EndpointFigures, ShardFigures};

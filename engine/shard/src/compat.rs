@@ -7,6 +7,7 @@ use crate::interface::options::ShardOptions;
 use crate::interface::status::{TargetMetadata, TargetStatus};
 use crate::interface::*;
 use crate::scraping::access::AccessLoader;
+use crate::shared::Shared;
 use crate::thread;
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
@@ -60,7 +61,8 @@ impl ShardThread {
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let (mailbox, inbox) = mpsc::channel(MAILBOX_MESSAGES_MAX);
-        let thread = thread::start(options, Box::new(inbox), reports)?;
+        let shared = Shared::of_process().clone();
+        let thread = thread::start(options, shared, Box::new(inbox), reports)?;
         Ok(Self { mailbox, thread })
     }
 

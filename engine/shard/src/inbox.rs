@@ -96,8 +96,7 @@ pub enum Message {
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
-    /// The endpoints that were down when the previous run ended. Must be sent before
-    /// `Endpoints`.
+    /// The endpoints that were down when the previous run ended. Must be sent before `Endpoints`.
     WereDown(Arc<[String]>),
     /// Other nodes may have sent newer samples of this log's targets. So a record beyond the saved
     /// cursor that a receiver refuses counts as lost, not as resent. Must be sent before
@@ -122,6 +121,17 @@ pub enum Message {
     Aggregation(aggregating::Message),
     /// A message from [`Questions`], with the place that it takes.
     Question(Box<Message>, OwnedSemaphorePermit),
+}
+
+impl Message {
+    /// Whether it counts towards the few that a shard takes between two looks at its scrapes. The
+    /// others come at any time, and must not push a queued `Resume` behind the check for a stall.
+    pub(crate) fn is_paced(&self) -> bool {
+        !matches!(
+            self,
+            Self::Question(..) | Self::Aggregation(_) | Self::SeriesLimits(_) | Self::EndSeries(_)
+        )
+    }
 }
 
 /// Sends the questions that keep coming while a shard is stuck. They wait for one of a few places,

@@ -14,6 +14,7 @@ pub mod log;
 pub mod memory;
 mod scraping;
 mod shard;
+mod shared;
 mod targets;
 mod thread;
 
@@ -33,15 +34,12 @@ pub mod internal {
     pub use crate::inspection::{questions, trial_scrape};
     pub use crate::interface::*;
     pub use crate::log::folder::{Folder, copy_back, is_at};
+    pub use crate::memory::budget::{Budget, Limit, REMEDY, Source};
     pub use crate::memory::heap::quick_heap_bytes;
     pub use crate::scraping::access::AccessLoader;
-    pub use crate::scraping::{malformed, series_limits};
+    pub use crate::scraping::series_limits;
+    pub use crate::shared::Shared;
     pub use crate::targets::cardinality;
     pub use crate::thread::ShardHandle;
     pub use ringscrape_dns::hosts::lookup_sockets_max;
-
-    /// The memory budget.
-    pub mod budget {
-        pub use crate::memory::budget::*;
-    }
 }

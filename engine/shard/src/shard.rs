@@ -20,9 +20,11 @@ use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use crate::log::live::{LogTasks, RECOVERY_POLL_MS};
 use crate::log::shard_dir;
-use crate::memory::{budget, heap};
+use crate::memory::budget::Budget;
+use crate::memory::heap;
 use crate::scraping::ticks::{TICK_MS, Ticks};
 use crate::scraping::{self, Fetcher, Scrapes};
+use crate::shared::Shared;
 use crate::targets::totals::Totals;
 use ringscrape_fetch::FetcherLimits;
 use ringscrape_runtime::task;
@@ -30,11 +32,12 @@ use ringscrape_wal::log::{LogOptions, ShardLog};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// The most messages handled in one iteration of the loop, besides `Question` and `Aggregation`.
+/// The most paced messages handled in one iteration of the loop.
 const MESSAGES_PER_TURN_MAX: usize = 4;
 /// How long shutdown waits for the background read of the targets' last scrapes from the log of
 /// previous runs. Without the wait, the reading thread would log an error because nobody takes its
@@ -50,6 +53,7 @@ const FREED_BYTES_MIN: usize = 1 << 20;
 /// The rooms of one shard, and the state of its loop.
 pub(crate) struct Shard {
     index: ShardIndex,
+    budget: Arc<Budget>,
     inbox: Box<dyn Inbox>,
     /// A message received just before sleeping, to be handled in the next iteration.
     message: Option<Message>,
@@ -80,6 +84,7 @@ impl Shard {
     /// Opens the shard's log and prepares to receive messages.
     pub(crate) fn open(
         options: ShardOptions,
+        shared: Shared,
         inbox: Box<dyn Inbox>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
@@ -90,20 +95,36 @@ impl Shard {
         let fetcher = Fetcher::with_driver(scraping::sockets(options.io)?, limits);
         let sleeper = Sleeper::new().map_err(|error| format!("cannot create a timer: {error}"))?;
         let dir = shard_dir(&options.storage_path, options.shard);
+        // While the disk fails, the unsent records of all shards may take an eighth of the memory.
+        let share = shared.budget.limit().bytes / 8 / options.shard_count.max(1) as u64;
         let log_options = LogOptions {
             retention_bytes_max: Some(options.retention_bytes_max).filter(|max| *max > 0),
             retention_age_ms_max: i64::try_from(options.retention_age_ms_max)
                 .ok()
                 .filter(|max| *max > 0),
-            tail_bytes_max: tail_bytes_max(options.shard_count),
+            tail_bytes_max: share.min(LogOptions::default().tail_bytes_max),
             ..LogOptions::default()
         };
         let (log, log_tasks) = LogTasks::open(dir, options.sync, log_options)?;
         let (index, run_start) = (options.shard, log.borrow().end());
         Ok(Self {
             index,
-            delivery: Delivery::new(&options, run_start, reports.clone()),
-            scrapes: Scrapes::new(index, log.clone(), reports.clone(), options.standstill_ms),
+            budget: shared.budget.clone(),
+            delivery: Delivery::new(
+                &options,
+                run_start,
+                reports.clone(),
+                shared.quotas,
+                shared.notices,
+            ),
+            scrapes: Scrapes::new(
+                index,
+                log.clone(),
+                reports.clone(),
+                options.standstill_ms,
+                shared.budget,
+                shared.malformed,
+            ),
             inbox,
             message: None,
             reports,
@@ -214,8 +235,7 @@ impl Shard {
             let Some(message) = self.message.take().or_else(|| self.inbox.take()) else {
                 return;
             };
-            let is_free = matches!(message, Message::Question(..) | Message::Aggregation(_));
-            counted += usize::from(!is_free);
+            counted += usize::from(message.is_paced());
             self.take(message);
             if counted == MESSAGES_PER_TURN_MAX {
                 return;
@@ -351,7 +371,7 @@ impl Shard {
     fn sweep(&mut self, now_ms: u64) {
         self.sweep_at_ms = now_ms + SWEEP_MS;
         if self.index == 0 {
-            budget::refresh_limit();
+            self.budget.refresh_limit();
         }
         self.sweep_series();
         self.bytes_freed += self.scrapes.sweep(now_ms);
@@ -448,11 +468,4 @@ impl Shard {
         }
         until_ms
     }
-}
-
-/// The most memory for one shard's unsent records, which is reached only while the disk fails. All
-/// shards together get at most an eighth of the memory limit.
-fn tail_bytes_max(shard_count: usize) -> u64 {
-    let share = budget::limit().bytes / 8 / shard_count.max(1) as u64;
-    share.min(LogOptions::default().tail_bytes_max)
 }

@@ -5,6 +5,7 @@ use crate::inbox::{Inbox, Mailbox, Questions};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use crate::shard::Shard;
+use crate::shared::Shared;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -27,10 +28,11 @@ impl ShardHandle {
     /// The thread or its io_uring instance cannot be created.
     pub fn start(
         options: ShardOptions,
+        shared: Shared,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
         let (mailbox, inbox) = mpsc::channel(MAILBOX_MESSAGES_MAX);
-        let thread = start(options, Box::new(inbox), reports)?;
+        let thread = start(options, shared, Box::new(inbox), reports)?;
         Ok(Self {
             questions: Questions::new(&mailbox),
             mailbox,
@@ -51,6 +53,7 @@ impl ShardHandle {
 
 pub(crate) fn start(
     options: ShardOptions,
+    shared: Shared,
     inbox: Box<dyn Inbox>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
 ) -> Result<Thread, String> {
@@ -64,7 +67,7 @@ pub(crate) fn start(
     let main = move || async move {
         let mut exit_reporter = exit_reporter;
         let work = async {
-            let shard = Shard::open(options, inbox, reports)?;
+            let shard = Shard::open(options, shared, inbox, reports)?;
             shard.run().await
         };
         let result = AssertUnwindSafe(work).catch_unwind().await;

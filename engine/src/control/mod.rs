@@ -177,7 +177,7 @@ impl Control {
             sources,
             discovery: Discovery::with_settings(discovered),
             updates,
-            relabelling: Relabelling::new(clustering.is_some()),
+            relabelling: Relabelling::new(clustering.is_some(), shards.shared().budget.clone()),
             clustering,
             jobs: Jobs::new(shards.len()),
             routes: Routes::open(&options.storage_path),
@@ -203,7 +203,7 @@ impl Control {
         let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
-        let stop_serving = (self.web).serve(listeners, &self.options, self.shards.inspector());
+        let stop_serving = (self.web).serve(listeners, &self.options, &self.shards);
         self.start().await?;
         let monitors = self
             .discovery

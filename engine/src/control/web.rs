@@ -1,9 +1,10 @@
 //! Serves the API on the network thread, and passes its queries to the control loop.
 
+use super::shards::Shards;
 use crate::options::Options;
 use crate::server::{self, FiguresNow, Sites};
 use crate::task;
-use ringscrape_api::{ApiOptions, Inspector, MoreQuery, Query, configs};
+use ringscrape_api::{ApiOptions, MoreQuery, Query, configs};
 use ringscrape_runtime::background::Background;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -43,7 +44,7 @@ impl Web {
         &self,
         listeners: Vec<TcpListener>,
         options: &Options,
-        inspector: Inspector,
+        shards: &Shards,
     ) -> impl FnOnce() + use<> {
         let api = ringscrape_api::router_with(
             (self.queries.clone(), Some(self.more_queries.clone())),
@@ -53,13 +54,14 @@ impl Web {
             },
             self.config_changes.clone(),
             self.sites.clone(),
-            inspector.clone(),
+            shards.inspector(),
         );
         let api = options.mount.apply(api);
         let _on_network = self.network.enter();
         let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
         let followed = task::spawn(self.sites.clone().follow());
-        let graphs = task::spawn(inspector.record_history());
+        let budget = shards.shared().budget.clone();
+        let graphs = task::spawn(shards.inspector().record_history(budget));
         let tasks = Vec::from_iter(listeners.into_iter().map(serve).chain([followed, graphs]));
         move || tasks.iter().for_each(|task| task.abort())
     }

@@ -56,7 +56,7 @@ pub fn main() -> ExitCode {
                 tracing::warn!("{note}");
             }
             if let Some(bytes) = arguments.memory_limit_bytes {
-                ringscrape_shard::internal::budget::set_limit(bytes);
+                ringscrape_engine::internal::set_memory_limit(bytes);
             }
             let flags = flag_values::of_run(&matches);
             let options = arguments

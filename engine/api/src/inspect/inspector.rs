@@ -7,6 +7,7 @@ use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use crate::liveness::Liveness;
 use ringscrape_runtime::{clock, task};
+use ringscrape_shard::internal::Budget;
 use ringscrape_shard::internal::cardinality::{By, Question, Stage, Tally};
 use ringscrape_shard::internal::questions::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
 use ringscrape_shard::internal::routing::Summary;
@@ -213,7 +214,7 @@ impl Inspector {
 
     /// Adds a point to the graphs at each multiple of their step, for ever. That also tells the
     /// probes whether the shards answer.
-    pub async fn record_history(self) {
+    pub async fn record_history(self, budget: Arc<Budget>) {
         let mut last = (Instant::now(), 0);
         loop {
             // The margin keeps a timer that is a little early from giving the same time twice.
@@ -227,7 +228,7 @@ impl Inspector {
             let samples: u64 = readings.iter().map(|one| one.samples).sum();
             let (then, before) = std::mem::replace(&mut last, (Instant::now(), samples));
             let rate = samples.saturating_sub(before) as f64 / then.elapsed().as_secs_f64();
-            let memory_bytes = ringscrape_shard::internal::budget::resident_bytes();
+            let memory_bytes = budget.resident_bytes();
             (self.history()).record(at_ms, readings, rate as u64, memory_bytes);
         }
     }

@@ -4,7 +4,7 @@
 pub mod aggregating;
 mod feeder;
 mod filter;
-mod notices;
+pub(crate) mod notices;
 mod old_logs;
 pub(crate) mod receivers;
 pub mod routing;
@@ -16,7 +16,7 @@ use crate::interface::{EndpointLink, FromShard, ShardIndex};
 use crate::log::shard_dir;
 use feeder::{Feeder, reader};
 use filter::RunningRules;
-use notices::report;
+use notices::{Notices, report};
 use old_logs::{Identities, OldShardLogs, Stage};
 use ringscrape_config::StartAt;
 use ringscrape_model::routing::Routing;
@@ -26,6 +26,7 @@ use ringscrape_remote_write::{DropCause, Now, QueueOptions, Request};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::Position;
+use routing::Quotas;
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -48,6 +49,8 @@ pub(crate) struct Delivery {
     shard_count: usize,
     run_start: Position,
     dir: PathBuf,
+    quotas: Arc<Quotas>,
+    notices: Arc<Notices>,
     old_logs: Rc<RefCell<OldShardLogs>>,
     /// The number of missing segments that were skipped by log readers that have since been
     /// dropped.
@@ -72,6 +75,8 @@ impl Delivery {
         options: &ShardOptions,
         run_start: Position,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
+        quotas: Arc<Quotas>,
+        notices: Arc<Notices>,
     ) -> Self {
         Self {
             shard: options.shard,
@@ -79,6 +84,8 @@ impl Delivery {
             run_start,
             dir: shard_dir(&options.storage_path, options.shard),
             old_logs: Rc::new(RefCell::new(OldShardLogs::of(options, reports))),
+            quotas,
+            notices,
             links: None,
             skipped: 0,
             feeders: Vec::new(),
@@ -202,7 +209,8 @@ impl Delivery {
                         isolation_requests_per_s: ISOLATION_REQUESTS_PER_S
                             / self.shard_count as f64,
                     };
-                    let sharing = (routing::seats(&link.endpoint), self.shard_count);
+                    let seats = routing::seats(&self.quotas, &link.endpoint);
+                    let sharing = (seats, self.shard_count);
                     let parts = log.cursors().parts(identity);
                     let mut queue = EndpointQueue::new(options, &parts, sharing, now);
                     if !queue.has_parts() {
@@ -231,7 +239,7 @@ impl Delivery {
             feeder.former = former;
             feeder.backfill_until = log.cursors().backfill_until(identity);
             feeder.set_wanted(&logs);
-            feeder.throttle.configure(&feeder.endpoint);
+            feeder.throttle.configure(&self.quotas, &feeder.endpoint);
             self.feeders.push(feeder);
         }
         log.set_endpoint_caps(self.endpoint_caps());
@@ -332,7 +340,7 @@ impl Delivery {
             let error = feeder.reader.take_error();
             feeder.note_read_error(error.as_ref(), old_logs, now);
             for notice in feeder.queue.take_notices() {
-                report(&feeder.endpoint, self.shard, &notice);
+                report(&self.notices, &feeder.endpoint, self.shard, &notice);
             }
             for event in feeder.queue.take_events() {
                 routing::report(&feeder.endpoint, self.shard, &event);

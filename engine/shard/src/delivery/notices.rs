@@ -17,9 +17,11 @@ const OUTAGE: &str = "outage";
 
 /// What has been logged recently. Shared by all shards, because they send to the same receivers.
 /// Locked only when there is an event to log.
-static LOGGED: Mutex<Logged> = Mutex::new(Logged(BTreeMap::new()));
+#[derive(Default)]
+pub(crate) struct Notices(Mutex<Logged>);
 
 /// The rate-limiting state, keyed by endpoint identity.
+#[derive(Default)]
 struct Logged(BTreeMap<String, LoggedOfEndpoint>);
 
 #[derive(Default)]
@@ -74,8 +76,8 @@ impl Logged {
 }
 
 /// Logs an event of an endpoint's queue, unless the same cause was logged recently.
-pub(super) fn report(endpoint: &Endpoint, shard: usize, notice: &Notice) {
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+pub(super) fn report(notices: &Notices, endpoint: &Endpoint, shard: usize, notice: &Notice) {
+    let mut logged = notices.0.lock().unwrap_or_else(PoisonError::into_inner);
     if !logged.admit(&endpoint.identity, shard, notice, clock::monotonic_ms()) {
         return;
     }

@@ -1,9 +1,10 @@
 //! Keeps one shard's account with the memory budget, and words the errors of scrapes that it fails.
 
-use super::budget::{self, Claim, Limit, Owner, REMEDY};
+use super::budget::{Budget, Claim, Limit, Owner, REMEDY};
 use ringscrape_fetch::FetchError;
 use ringscrape_scrape::{Need, Outcome, Stats};
 use ringscrape_target::CompactTarget;
+use std::sync::Arc;
 use tracing::warn;
 
 /// The `result` of a scrape that fails for lack of memory.
@@ -30,11 +31,12 @@ const QUIET_NS: u64 = 60_000_000_000;
 #[derive(Debug)]
 pub(crate) struct Account {
     shard: usize,
+    budget: Arc<Budget>,
     limit: Limit,
     unasked_bytes: u64,
     /// The next target that holds this much fails. `u64::MAX` unless the budget is full.
     pub(crate) fails_from_bytes: u64,
-    /// The last value of `budget::refusals` that was acted on.
+    /// The last value of `Budget::refusals` that was acted on.
     refusals: u64,
     room_bytes: u64,
     measure_at_ms: u64,
@@ -48,10 +50,11 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    pub(crate) fn new(shard: usize) -> Self {
+    pub(crate) fn new(shard: usize, budget: Arc<Budget>) -> Self {
         Self {
             shard,
-            limit: budget::limit(),
+            limit: budget.limit(),
+            budget,
             unasked_bytes: UNASKED_BYTES_MIN,
             fails_from_bytes: u64::MAX,
             refusals: 0,
@@ -77,26 +80,33 @@ impl Account {
         if cause == CAUSE {
             (*held, *usual) = (0, 0);
             self.has_failed = true;
-        } else if let lines @ 1.. = u64::from(outcome.stats.samples_scraped) {
+            return true;
+        }
+        if let lines @ 1.. = u64::from(outcome.stats.samples_scraped) {
             *held = body_bytes + lines * SERIES_BYTES;
             if outcome.error.is_none() {
                 *usual = usual_bytes(&outcome.stats, needed_bytes, *held);
             }
         }
-        cause == CAUSE
+        false
     }
 
     /// Whether the running scrape of the target at `index` may have what it needs.
     #[inline]
     pub(crate) fn covers(&self, claim: &mut Claim, index: usize, need: Need) -> bool {
         let shard = self.shard;
-        claim.covers(need, Owner { shard, index }, self.unasked_bytes)
+        claim.covers(
+            &self.budget,
+            need,
+            Owner { shard, index },
+            self.unasked_bytes,
+        )
     }
 
     /// The targets whose running scrapes have to fail, if a claim was refused since the last call.
     pub(crate) fn take_refused(&mut self) -> Option<Vec<usize>> {
-        let before = std::mem::replace(&mut self.refusals, budget::refusals());
-        (before != self.refusals).then(|| budget::refused_in(self.shard))
+        let before = std::mem::replace(&mut self.refusals, self.budget.refusals());
+        (before != self.refusals).then(|| self.budget.ledger().refused_in(self.shard))
     }
 
     /// `Some` if it is time for `measure`. It says whether unused series must be freed first.
@@ -117,7 +127,7 @@ impl Account {
             self.measure_at_ms = now_ms + MEASURE_MS;
         }
         let was_full = self.room_bytes == 0;
-        (self.limit, self.room_bytes) = (budget::limit(), budget::room_bytes());
+        (self.limit, self.room_bytes) = (self.budget.limit(), self.budget.room_bytes());
         let is_full = self.room_bytes == 0;
         let share = self.limit.bytes / UNASKED_ONE_IN;
         self.unasked_bytes = match is_full {
@@ -125,10 +135,11 @@ impl Account {
             false => share.clamp(UNASKED_BYTES_MIN, UNASKED_BYTES_MAX),
         };
         if !is_full {
-            budget::fails_from_bytes(self.shard, 0);
+            self.budget.ledger().fails_from_bytes(self.shard, 0);
             self.fails_from_bytes = u64::MAX;
         } else if is_time {
-            let from_bytes = budget::fails_from_bytes(self.shard, held_bytes.max().unwrap_or(0));
+            let largest_bytes = held_bytes.max().unwrap_or(0);
+            let from_bytes = (self.budget.ledger()).fails_from_bytes(self.shard, largest_bytes);
             // Fail a target only if sweeping has not helped.
             self.fails_from_bytes = if was_full { from_bytes } else { u64::MAX };
         }

@@ -100,7 +100,7 @@ pub fn quick_heap_bytes() -> Option<usize> {
     large_heap_bytes().or_else(heap_bytes)
 }
 
-fn page_bytes() -> usize {
+pub(super) fn page_bytes() -> usize {
     // SAFETY: `sysconf` takes only an integer.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4 << 10)
 }

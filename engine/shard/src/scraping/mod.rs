@@ -12,7 +12,7 @@ mod handovers;
 mod history;
 mod host_cache;
 mod lifecycle;
-pub mod malformed;
+pub(crate) mod malformed;
 mod moves;
 mod resolver;
 mod scrape;
@@ -28,6 +28,7 @@ use crate::interface::status::Health;
 use crate::interface::{Condition, CostReport, FromShard, ShardIndex};
 use crate::log::live::{LogTasks, RESTORE_AGE_MS_MAX};
 use crate::memory::account::Account;
+use crate::memory::budget::Budget;
 use crate::memory::heap;
 use crate::targets::Targets;
 use crate::targets::cardinality::changes::Changes;
@@ -35,6 +36,7 @@ use crate::targets::recent::ErrorBodies;
 use crate::targets::schedule::{Due, Wheel};
 use failure_log::FailureLog;
 use handovers::Handovers;
+use malformed::MalformedLines;
 use moves::Moves;
 use resolver::Resolver;
 use ringscrape_cluster::now::{ClockWatch, SetBack};
@@ -45,6 +47,7 @@ use series_limits::Limits;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::info;
 
@@ -56,6 +59,7 @@ pub(crate) struct Scrapes {
     targets: Targets,
     tables: Tables,
     account: Account,
+    malformed: Arc<MalformedLines>,
     limits: Limits,
     wheel: Wheel,
     log: Rc<RefCell<ShardLog>>,
@@ -91,13 +95,16 @@ impl Scrapes {
         log: Rc<RefCell<ShardLog>>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
         standstill_ms: u64,
+        budget: Arc<Budget>,
+        malformed: Arc<MalformedLines>,
     ) -> Self {
         let now = now();
         let tables = Tables::with_pool(log.borrow().pool().clone()).sharing_families();
         Self {
             targets: Targets::default(),
             tables,
-            account: Account::new(shard),
+            account: Account::new(shard, budget),
+            malformed,
             limits: Limits::default(),
             wheel: Wheel::new(now.monotonic_ns / 1_000_000),
             log,

@@ -1,6 +1,6 @@
 //! Starts the scrapes that are due, reads their bodies and appends the results to the log.
 
-use super::{Fetcher, Scrapes, error_text, malformed};
+use super::{Fetcher, Scrapes, error_text};
 use crate::clock;
 use crate::interface::HostPort;
 use crate::interface::status::Health;
@@ -344,6 +344,9 @@ impl Scrapes {
             self.figures.connections_opened += u64::from(!stats.connection_reused);
         }
         let paid = self.limits.before(entry);
+        if let Some(lines) = running.reader.as_deref().and_then(BodyReader::malformed) {
+            self.malformed.note(&entry.target, lines);
+        }
         let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
         self.limits
             .after(entry, paid, &outcome, self.now.monotonic_ns);
@@ -496,9 +499,6 @@ fn outcome(
 ) -> (Outcome, &'static str) {
     let is_stored = entry.target.scrape_config.rules.is_stored();
     let is_cut = reader.as_deref().is_some_and(BodyReader::is_past_limit);
-    if let Some(lines) = reader.as_deref().and_then(BodyReader::malformed) {
-        malformed::note(&entry.target, lines);
-    }
     let outcome = match (result, reader) {
         (Err(_), Some(reader)) if is_cut => reader.finish(tables, entry.state(), &report),
         (Ok(_), Some(reader)) => reader.finish(tables, entry.state(), &report),

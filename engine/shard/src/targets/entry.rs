@@ -106,7 +106,7 @@ impl DerefMut for TargetEntry {
 /// ```
 ///
 /// A new assignment leads from every state to `Assigned` or `Ending`. A removal leads from every
-/// state to `Removed`, or drops the target at once if it moves. `lifecycle.rs` has the transitions.
+/// state to `Removed`, or drops the target at once if it moves. `scraping` has the transitions.
 #[derive(Debug)]
 pub(crate) enum Lifecycle {
     /// Scraped at every scheduled time, with no end planned.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use ringscrape_api::cluster::peers::{Answer, Question};
 use ringscrape_config::{Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
-use ringscrape_shard::internal::Message;
+use ringscrape_shard::internal::{Message, Shared};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,6 +42,7 @@ pub(super) struct Adopted {
     pub(super) dir: AdoptedDir,
     peers: Arc<GossipPeers>,
     links: Links,
+    shared: Shared,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
     is_closed: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
@@ -93,11 +94,17 @@ pub(super) async fn on_disk<T: Send + 'static>(
 const STOPPING: &str = "it is stopping";
 
 impl Adopted {
-    pub(super) fn new(storage_path: &Path, peers: Arc<GossipPeers>, links: Links) -> Self {
+    pub(super) fn new(
+        storage_path: &Path,
+        peers: Arc<GossipPeers>,
+        links: Links,
+        shared: Shared,
+    ) -> Self {
         Self {
             dir: AdoptedDir::new(storage_path),
             peers,
             links,
+            shared,
             endpoints: watch::Sender::default(),
             is_closed: watch::Sender::default(),
             table: Arc::default(),
@@ -242,7 +249,7 @@ impl Adopted {
 
     async fn start(&self, manifest: Arc<Manifest>) -> Result<Predecessors, String> {
         let path = self.dir.path_of(&manifest.log);
-        let mut sender = LogSender::open(&path).map_err(|error| error.to_string())?;
+        let mut sender = LogSender::open(&path, &self.shared).map_err(|error| error.to_string())?;
         sender.shards.broadcast(|| Message::TrustCursors).await;
         let links = self.links.clone();
         (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));

@@ -150,7 +150,7 @@ impl Clustering {
             marks,
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
-                adopted: Adopted::new(storage_path, peers, links.clone()),
+                adopted: Adopted::new(storage_path, peers, links.clone(), shards.shared().clone()),
                 notices: Default::default(),
                 moved_logs: moved_logs::read(storage_path).into(),
                 links,

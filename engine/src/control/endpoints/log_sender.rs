@@ -9,7 +9,7 @@ use ringscrape_config::Endpoint;
 use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
-use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle};
+use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle, Shared};
 use ringscrape_shard::log::SyncPolicy;
 use ringscrape_shard::{OldShardLog, ShardOptions};
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ impl LogSender {
     ///
     /// # Errors
     /// It holds no log or is in use, or a thread cannot be started.
-    pub(crate) fn open(path: &Path) -> Result<Self, RunError> {
+    pub(crate) fn open(path: &Path, shared: &Shared) -> Result<Self, RunError> {
         let shard_count = Storage::shard_count(path)?;
         let storage = Storage::lock(path)?;
         let former: Arc<[OldShardLog]> = storage.former_logs(shard_count, true)?.into();
@@ -52,12 +52,12 @@ impl LogSender {
                 connections_max: 1,
                 standstill_ms: 0,
             };
-            let thread = ShardHandle::start(options, reports.clone());
+            let thread = ShardHandle::start(options, shared.clone(), reports.clone());
             thread.map_err(|reason| RunError::start("a sender", &reason))
         };
         let threads = (0..shard_count).map(start).collect::<Result<_, _>>()?;
         Ok(Self {
-            shards: Shards::new(threads, reported),
+            shards: Shards::new(threads, reported, shared.clone()),
             endpoints: Endpoints::new(path),
             _lock: storage,
         })

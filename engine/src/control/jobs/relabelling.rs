@@ -4,14 +4,16 @@
 //! control loop goes on with its other events.
 
 use super::job::{Change, Relabelled};
-use super::target_room::{self, TargetRoom};
+use super::target_room::TargetRoom;
 use super::update::Update;
 use super::version::Basis;
 use super::{Jobs, discovered};
 use crate::control::sources::Loaded;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::Budget;
 use ringscrape_target::TargetSet;
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -65,10 +67,17 @@ enum Done {
 type Work = (Update, Vec<(u64, Basis)>);
 
 impl Relabelling {
-    pub(in crate::control) fn new(is_clustered: bool) -> Self {
+    pub(in crate::control) fn new(is_clustered: bool, budget: Arc<Budget>) -> Self {
         Self {
-            room: TargetRoom::new(is_clustered),
-            ..Self::default()
+            room: TargetRoom::new(is_clustered, budget),
+            waiting: HashMap::new(),
+            order: VecDeque::new(),
+            running: HashSet::new(),
+            tasks: JoinSet::new(),
+            updated: Vec::new(),
+            reloads: VecDeque::new(),
+            reload: ReloadState::Waiting,
+            has_news: false,
         }
     }
 
@@ -173,7 +182,7 @@ impl Relabelling {
     /// Takes a job's waiting update, if the job exists and its new targets fit into memory.
     fn admit(&mut self, name: &str, jobs: &mut Jobs) -> Option<Work> {
         let update = self.waiting.remove(name)?;
-        let update = self.room.admit(update, jobs, &target_room::room_bytes)?;
+        let update = self.room.admit(update, jobs, &self.room.room_bytes())?;
         let Some(job) = jobs.named(name) else {
             self.room.release(name);
             return None;

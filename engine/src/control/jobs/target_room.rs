@@ -4,9 +4,9 @@
 
 use super::update::Update;
 use super::{Jobs, discovered};
-use ringscrape_shard::internal::budget;
-use ringscrape_shard::internal::budget::REMEDY;
+use ringscrape_shard::internal::{Budget, REMEDY};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{error, info};
@@ -22,6 +22,7 @@ const RETRY: Duration = Duration::from_secs(10);
 /// The updates that are held back, by job.
 #[derive(Default)]
 pub(super) struct TargetRoom {
+    budget: Arc<Budget>,
     /// In a cluster, it is not known in advance how many of the targets this node will scrape.
     is_clustered: bool,
     refused: BTreeMap<String, Refused>,
@@ -38,10 +39,25 @@ struct Refused {
 }
 
 impl TargetRoom {
-    pub(super) fn new(is_clustered: bool) -> Self {
+    pub(super) fn new(is_clustered: bool, budget: Arc<Budget>) -> Self {
         Self {
+            budget,
             is_clustered,
-            ..Self::default()
+            refused: BTreeMap::new(),
+            granted: BTreeMap::new(),
+            retry_at: None,
+        }
+    }
+
+    /// The memory left for new targets. Targets take most of theirs only at their first scrape, so
+    /// resident memory alone would miss those that were just added.
+    pub(super) fn room_bytes(&self) -> impl Fn(&Jobs) -> u64 + use<> {
+        let budget = self.budget.clone();
+        move |jobs| {
+            let active_bytes = jobs.active_count() as u64 * (KNOWN_BYTES + SCRAPED_BYTES);
+            budget
+                .target_room_bytes()
+                .min(budget.full_bytes().saturating_sub(active_bytes))
         }
     }
 
@@ -64,7 +80,7 @@ impl TargetRoom {
                     new_targets = added,
                     "memory limit of {} reached: the job's new targets need {} MiB and are not \
                      scraped; discover fewer, drop some with `relabel_configs`, or {REMEDY}",
-                    budget::limit(),
+                    self.budget.limit(),
                     need_bytes.div_ceil(1 << 20),
                 );
             }
@@ -77,7 +93,8 @@ impl TargetRoom {
             }
             self.granted.insert(job, need_bytes);
         }
-        budget::set_targets_refused(self.refused.values().map(|one| one.added as u64).sum());
+        let refused = self.refused.values().map(|one| one.added as u64);
+        self.budget.set_targets_refused(refused.sum());
         update
     }
 
@@ -122,13 +139,6 @@ impl TargetRoom {
     }
 }
 
-/// The memory left for new targets. Targets take most of theirs only at their first scrape, so
-/// resident memory alone would miss those that were just added.
-pub(super) fn room_bytes(jobs: &Jobs) -> u64 {
-    let active_bytes = jobs.active_count() as u64 * (KNOWN_BYTES + SCRAPED_BYTES);
-    budget::target_room_bytes().min(budget::full_bytes().saturating_sub(active_bytes))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{configured, found};
@@ -147,7 +157,7 @@ mod tests {
 
     #[test]
     fn an_update_waits_until_its_new_targets_fit() {
-        let (mut jobs, mut room) = (jobs(""), TargetRoom::new(false));
+        let (mut jobs, mut room) = (jobs(""), TargetRoom::new(false, Arc::default()));
         jobs.update(found("j", 500), 0);
         assert!(room.admit(found("j", 500), &mut jobs, &|_| 0).is_some());
         assert!(
@@ -168,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_held_update_never_follows_a_newer_one() {
-        let (mut jobs, mut room) = (jobs(""), TargetRoom::new(false));
+        let (mut jobs, mut room) = (jobs(""), TargetRoom::new(false, Arc::default()));
         assert!(room.admit(found("j", 10), &mut jobs, &|_| 0).is_none());
         room.outdate("j");
         assert!(room.take_due(room.retry_at.unwrap()).is_empty());
@@ -177,7 +187,7 @@ mod tests {
     #[test]
     fn dropped_targets_and_those_of_other_nodes_need_less() {
         let fits = |rules, is_clustered| {
-            let mut room = TargetRoom::new(is_clustered);
+            let mut room = TargetRoom::new(is_clustered, Arc::default());
             room.admit(found("j", 1_000), &mut jobs(rules), &|_| 1 << 20)
                 .is_some()
         };

@@ -38,6 +38,7 @@ impl Reporter<'_> {
             )
         });
         let condition = clustering.map(|one| one.condition());
+        let shared = self.shards.shared().clone();
         let speeds = self.readings.speeds.clone();
         let asked = self.shards.ask(Message::Figures).await;
         let limits = self
@@ -62,7 +63,7 @@ impl Reporter<'_> {
             {
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
-                ringscrape_metrics::shards::write(&mut out, &shards);
+                ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
                 if let (Some(condition), Some(first)) = (condition, shards.first_mut()) {
                     condition.write(&mut out);
                     first.endpoints.extend(condition.adopted);

@@ -23,7 +23,7 @@ use ringscrape_cluster::member::JobId;
 use ringscrape_discovery::Discovery;
 use ringscrape_metrics::ShardFigures;
 use ringscrape_metrics::endpoints::{EndpointParts, Speeds, by_identity};
-use ringscrape_metrics::shards::sum_by_name;
+use ringscrape_metrics::shard_sums::sum_by_name;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
 use ringscrape_service::status::{NodeConfig, NodeConfigs};

@@ -19,7 +19,7 @@ use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::{
     AccessLoader, EndpointLink, FromShard, MAILBOX_MESSAGES_MAX, Mailbox, Message, ShardHandle,
-    ShardIndex, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
+    ShardIndex, Shared, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
 };
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
@@ -40,6 +40,7 @@ const ROOM_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The shard threads, and the services that they need from the control thread.
 pub(crate) struct Shards {
+    shared: Shared,
     threads: Vec<ShardHandle>,
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     ready: Vec<bool>,
@@ -70,8 +71,10 @@ impl Shards {
     pub(crate) fn new(
         threads: Vec<ShardHandle>,
         reports: mpsc::Receiver<(ShardIndex, FromShard)>,
+        shared: Shared,
     ) -> Self {
         Self {
+            shared,
             ready: vec![false; threads.len()],
             running: threads.len(),
             threads,
@@ -90,6 +93,10 @@ impl Shards {
         let shards = questions::Shards::new(self.threads.iter().map(recipient));
         self.inspector = Inspector::new(shards, shows_bodies);
         self
+    }
+
+    pub(super) fn shared(&self) -> &Shared {
+        &self.shared
     }
 
     pub(super) fn inspector(&self) -> Inspector {

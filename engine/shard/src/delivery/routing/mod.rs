@@ -21,8 +21,12 @@ const SEPARATOR: char = '\0';
 /// Values that the shards share, also with those that send an adopted log.
 type Registry<K, V> = Mutex<Vec<(K, Weak<V>)>>;
 
-static RATES: Registry<(String, RateLimit), Rate> = Mutex::new(Vec::new());
-static SEATS: Registry<String, Seats> = Mutex::new(Vec::new());
+/// What the endpoints have used of their rate limits, and of their limits on tenants.
+#[derive(Default)]
+pub(crate) struct Quotas {
+    rates: Registry<(String, RateLimit), Rate>,
+    seats: Registry<String, Seats>,
+}
 
 /// Keeps one shard's requests to an endpoint within `rate_limit`.
 #[derive(Debug, Default)]
@@ -45,20 +49,21 @@ fn shared<K: PartialEq, V: Default>(registry: &Registry<K, V>, key: K) -> Arc<V>
 }
 
 /// The endpoint's tenants in the whole process.
-pub(crate) fn seats(endpoint: &Endpoint) -> Arc<Seats> {
+pub(crate) fn seats(quotas: &Quotas, endpoint: &Endpoint) -> Arc<Seats> {
     match endpoint.routing().tenants {
-        Some(_) => shared(&SEATS, endpoint.identity.clone()),
+        Some(_) => shared(&quotas.seats, endpoint.identity.clone()),
         None => Arc::default(),
     }
 }
 
 impl Throttle {
-    pub(crate) fn configure(&mut self, endpoint: &Endpoint) {
+    pub(crate) fn configure(&mut self, quotas: &Quotas, endpoint: &Endpoint) {
         let limit = endpoint.routing().rate_limit;
         if limit != self.limit.as_ref().map(|(limit, _)| *limit) {
             self.free_at_ms = 0;
         }
-        self.limit = limit.map(|limit| (limit, shared(&RATES, (endpoint.identity.clone(), limit))));
+        let rate = |limit| shared(&quotas.rates, (endpoint.identity.clone(), limit));
+        self.limit = limit.map(|limit| (limit, rate(limit)));
     }
 
     /// How many of `free` requests may be sent now.

@@ -53,7 +53,7 @@ struct Entry {
 
 /// The claims of all shards.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     pub(super) limit: Limit,
     /// How many claims have been refused.
     pub(super) refusals: u64,
@@ -192,7 +192,8 @@ impl Ledger {
         self.claims.remove(&owner);
     }
 
-    pub(super) fn refused_in(&self, shard: usize) -> Vec<usize> {
+    /// The indices of a shard's targets whose running scrapes have to fail.
+    pub(crate) fn refused_in(&self, shard: usize) -> Vec<usize> {
         let claims = self.claims.iter();
         claims
             .filter(|(owner, claim)| owner.shard == shard && claim.state == State::Refused)
@@ -200,7 +201,9 @@ impl Ledger {
             .collect()
     }
 
-    pub(super) fn fails_from_bytes(&mut self, shard: usize, largest_bytes: u64) -> u64 {
+    /// Records the size of a shard's largest target, and returns the size from which a target has
+    /// to fail to make room.
+    pub(crate) fn fails_from_bytes(&mut self, shard: usize, largest_bytes: u64) -> u64 {
         self.largest.insert(shard, largest_bytes);
         let least = self.limit.bytes / HOLDER_ONE_IN;
         self.largest.values().copied().fold(least, u64::max)

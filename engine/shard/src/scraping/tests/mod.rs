@@ -40,7 +40,14 @@ impl Shard {
         let (sender, reports) = mpsc::channel(2);
         let log = Rc::new(RefCell::new(ShardLog::new(LogOptions::default(), 1)));
         Self {
-            scrapes: Scrapes::new(0, log, sender, standstill_ms),
+            scrapes: Scrapes::new(
+                0,
+                log,
+                sender,
+                standstill_ms,
+                Arc::default(),
+                Arc::default(),
+            ),
             fetcher: Fetcher::with_driver(
                 Sockets::Epoll(Epoll::new().unwrap()),
                 FetcherLimits::default(),

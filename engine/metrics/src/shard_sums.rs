@@ -2,7 +2,7 @@
 
 use crate::table::*;
 use crate::{Exposition, Latency, ShardFigures};
-use ringscrape_shard::internal::{budget, malformed, quick_heap_bytes};
+use ringscrape_shard::internal::{Shared, quick_heap_bytes};
 use ringscrape_shard::intervals::Intervals;
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::error::DamageKind;
@@ -75,14 +75,14 @@ static SUMS: &[Sum] = &[
 ];
 
 /// Writes all shard metrics except the per-endpoint ones.
-pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
+pub fn write(out: &mut Exposition, shards: &[ShardFigures], shared: &Shared) {
     let sum = |value: &dyn Fn(&ShardFigures) -> u64| shards.iter().map(value).sum::<u64>() as f64;
     for (metric, label, value) in SUMS {
         let label = metric.labels.first().map(|name| (*name, *label));
         out.sample(metric, label.as_slice(), sum(value));
     }
     let cause = [("cause", "malformed_line")];
-    out.sample(&SAMPLES_DROPPED, &cause, malformed::lines() as f64);
+    out.sample(&SAMPLES_DROPPED, &cause, shared.malformed.count() as f64);
     for (index, kind) in DamageKind::ALL.into_iter().enumerate() {
         let count = sum(&|s| s.log.damage[index]);
         out.sample(&WAL_DAMAGE_BY_CAUSE, &[("cause", kind.name())], count);
@@ -99,14 +99,14 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures]) {
     }
     let program = crate::process::program_bytes();
     out.sample(&TABLE_BYTES, &[("purpose", "program")], program as f64);
-    let limit = budget::limit();
+    let limit = shared.budget.limit();
     let source = [("source", limit.source.name())];
     out.sample(&MEMORY_LIMIT, &source, limit.bytes as f64);
-    out.sample(&MEMORY_CLAIMED, &[], budget::claimed_bytes() as f64);
+    out.sample(&MEMORY_CLAIMED, &[], shared.budget.claimed_bytes() as f64);
     out.sample(
         &MEMORY_REFUSED_TARGETS,
         &[],
-        budget::targets_refused() as f64,
+        shared.budget.targets_refused() as f64,
     );
     out.sample(&WAL_SYNC_SECONDS, &[], sum(&|s| s.log.sync_us) / 1e6);
     let newest_ms = shards.iter().map(|s| s.highest_timestamp_ms).max();

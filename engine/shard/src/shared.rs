@@ -1,0 +1,26 @@
+//! Holds what all shards of a process have in common, also those that send an adopted log.
+
+use crate::delivery::notices::Notices;
+use crate::delivery::routing::Quotas;
+use crate::memory::budget::Budget;
+use crate::scraping::malformed::MalformedLines;
+use std::sync::{Arc, LazyLock};
+
+/// The state that shards share. Clones refer to the same state.
+#[derive(Clone, Default)]
+pub struct Shared {
+    /// The memory budget.
+    pub budget: Arc<Budget>,
+    /// The lines that `lenient_parsing` has skipped.
+    pub malformed: Arc<MalformedLines>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) notices: Arc<Notices>,
+}
+
+impl Shared {
+    /// The value for entry points whose released signatures cannot take one. They pass it on.
+    pub fn of_process() -> &'static Self {
+        static SHARED: LazyLock<Shared> = LazyLock::new(Shared::default);
+        &SHARED
+    }
+}
