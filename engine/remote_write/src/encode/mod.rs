@@ -7,6 +7,7 @@
 //!
 //! Each sample costs a few short copies. The only allocation is the growth of `out`.
 
+pub(crate) mod canary;
 pub(crate) mod derive;
 mod generations;
 pub(crate) mod histograms;

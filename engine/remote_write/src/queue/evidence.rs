@@ -95,14 +95,25 @@ pub(crate) struct Refused<'a> {
     pub(crate) samples: u32,
     /// Its uncompressed size.
     pub(crate) bytes: usize,
-    /// Whether its samples could be too old for a receiver.
-    pub(crate) is_old: bool,
+    /// Whether its samples are old, and the error speaks of age.
+    pub(crate) is_too_old: bool,
     /// Whether an empty request is enough to confirm a proven kind.
     pub(crate) is_expected: bool,
     /// What the receiver had taken when it began.
     pub(crate) taken: Taken,
     /// The time of the response.
     pub(crate) at: u64,
+}
+
+impl Refused<'_> {
+    /// Whether the error looks like a limit that no sample is to blame for. Words are only a hint,
+    /// because the text may quote a refused series.
+    pub(crate) fn is_limit(&self) -> bool {
+        let text = self.result.text().to_ascii_lowercase();
+        text.contains("rate limit")
+            || text.contains("too many requests")
+            || (self.result.status() == Some(413) && self.bytes <= SMALL_BYTES)
+    }
 }
 
 /// What a refusal shows.
@@ -133,8 +144,8 @@ pub(crate) struct Evidence {
     taken: Taken,
     /// The refusals since the receiver last took a request.
     in_a_row: u32,
-    /// The latest error with words that was given for samples which had never been sent.
-    of_new_samples: Option<ErrorKind>,
+    /// When the latest canary began, if it was accepted.
+    canary: Option<u64>,
 }
 
 impl Evidence {
@@ -169,13 +180,21 @@ impl Evidence {
         false
     }
 
-    pub(crate) fn note_new_samples_refused(&mut self, result: &SendResult) {
-        self.of_new_samples = Some(ErrorKind::of(result)).filter(ErrorKind::has_words);
+    /// Notes when an accepted canary began, or `None` for a refused one.
+    pub(crate) fn note_canary(&mut self, at: Option<u64>) {
+        self.canary = at;
+        if let Some(at) = at {
+            self.note_samples_taken(at);
+        }
     }
 
-    /// Whether this error could mean that the receiver has the samples already.
-    pub(crate) fn may_mean_duplicate(&self, result: &SendResult) -> bool {
-        result.status() != Some(413) && self.of_new_samples != Some(ErrorKind::of(result))
+    pub(crate) fn takes_canary(&self) -> bool {
+        self.canary.is_some()
+    }
+
+    /// Whether the canary is the latest sample that the receiver has taken.
+    pub(crate) fn is_canary_latest(&self) -> bool {
+        self.canary.is_some() && self.canary == self.taken.samples
     }
 
     /// Whether the receiver has taken any sample since the first refusal in this history.
@@ -223,8 +242,7 @@ impl Evidence {
         let (kind, taken) = (ErrorKind::of(refused.result), refused.taken);
         self.in_a_row = self.in_a_row.saturating_add(1);
         let meaning = self.meaning(&kind);
-        let is_limit = speaks_of_rate(refused.result)
-            || (refused.result.status() == Some(413) && refused.bytes <= SMALL_BYTES);
+        let is_limit = refused.is_limit();
         let is_passing =
             is_limit || matches!(meaning, Some(Meaning::Passing(until_ms)) if now_ms < until_ms);
         let before = history.latest.take().filter(|before| before.kind == kind);
@@ -234,7 +252,7 @@ impl Evidence {
         let shown = before
             .filter(|before| before.samples == 1)
             .and_then(|before| {
-                let by_empty = refused.is_old && !is_limit && taken.any >= Some(before.at);
+                let by_empty = refused.is_too_old && !is_limit && taken.any >= Some(before.at);
                 let by_samples =
                     (taken.samples >= Some(before.at)).then_some(Meaning::AboutSamples);
                 by_samples.or(by_empty.then_some(Meaning::AboutOldSamples))
@@ -247,7 +265,7 @@ impl Evidence {
         }
         let is_proven = match self.meaning(&kind) {
             Some(Meaning::AboutSamples) => true,
-            Some(Meaning::AboutOldSamples) => refused.is_old,
+            Some(Meaning::AboutOldSamples) => refused.is_too_old,
             Some(Meaning::Passing(_)) | None => false,
         };
         let first_at = *history.first_at.get_or_insert(refused.at);
@@ -282,8 +300,25 @@ impl Evidence {
     }
 }
 
-/// This is only a hint, because the text may quote a refused series.
-fn speaks_of_rate(result: &SendResult) -> bool {
+/// Whether the text, before any series that it quotes, says that something is too old.
+pub(crate) fn speaks_of_age(result: &SendResult) -> bool {
     let text = result.text().to_ascii_lowercase();
-    text.contains("rate limit") || text.contains("too many requests")
+    let own = text.split('=').next().unwrap_or_default();
+    let hints = [
+        "beyond retention",
+        " older than",
+        " in the past",
+        " age limit",
+    ];
+    hints.iter().any(|hint| own.contains(hint))
+}
+
+/// Whether the text says more than the status does, so that an outage would have other words.
+pub(crate) fn has_own_words(result: &SendResult) -> bool {
+    let words = ErrorKind::of(result).1.to_ascii_lowercase();
+    let status = result
+        .status()
+        .and_then(|code| http::StatusCode::from_u16(code).ok());
+    let phrase = status.and_then(|status| status.canonical_reason());
+    !words.is_empty() && phrase.is_none_or(|phrase| !words.contains(&phrase.to_ascii_lowercase()))
 }

@@ -133,3 +133,18 @@ fn a_scrape_that_is_too_old_takes_no_newer_ones_along() {
         assert_eq!(stored, (SCRAPES - 1) * 4 * targets as usize, "{case:?}");
     }
 }
+
+#[test]
+fn a_record_that_arrived_in_part_is_completed_although_repeats_are_refused() {
+    for (has_up, arrived) in [(true, ["2", "3"]), (false, ["0", "3"])] {
+        let mut one = Case::new(1, has_up, Doubt::Restart, false);
+        let oldest_ms = one.bench.log.entries[0].scrape.timestamp_ms;
+        let (_, stored) = one.run(|series| {
+            let is_repeat =
+                series.samples[0].1 == oldest_ms && arrived.contains(&&*series.labels[1].1);
+            is_repeat.then_some("duplicate sample for timestamp")
+        });
+        assert_eq!(stored, SCRAPES * 4 - 2);
+        assert_eq!(one.bench.queue.stats().samples_resent, 2);
+    }
+}

@@ -1,10 +1,14 @@
 //! Tests that samples are dropped when the receiver refuses them for what they are, and only then.
 
 use super::bench::{Bench, name, small, source, status, written};
-use super::decode::TimeSeries;
+use super::decode::{TimeSeries, decode_body};
 use super::model::endpoint;
 use crate::DropCause;
+use crate::encode::canary;
+use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_wal::scrape::STALE_NAN_BITS;
+use std::collections::HashMap;
 
 #[test]
 fn a_refusal_that_every_request_gets_drops_nothing_and_causes_no_flood() {
@@ -110,7 +114,12 @@ fn after_too_long_an_outage(text: &str) -> (u64, u64) {
 
 #[test]
 fn samples_that_are_too_old_go_and_take_no_newer_ones_along() {
-    for text in ["out of bounds", "outside of the retention"] {
+    for text in [
+        "out of bounds",
+        "outside of the retention",
+        "points beyond retention policy",
+        "",
+    ] {
         let (sent, took_ms) = after_too_long_an_outage(text);
         assert_eq!(sent, 70 * 300, "{text}");
         assert!(took_ms < 60_000, "{text}: {took_ms}");
@@ -129,4 +138,84 @@ fn cortex_has_stored_the_rest_although_its_headers_count_nothing() {
     );
     assert_eq!(bench.dropped(DropCause::SeriesLimit), 1);
     assert_eq!(bench.dropped(DropCause::BudgetSpent), 9);
+}
+
+#[test]
+fn a_receiver_that_takes_only_empty_requests_for_an_hour_costs_nothing_and_nothing_overtakes() {
+    for text in ["", "Bad Request", "too many HA clusters"] {
+        for down_ms in [0, 1_800_000] {
+            let (mut bench, target) = (Bench::with_search(endpoint(), 100.0), source(1, 20));
+            let (up_ms, mut firsts) = (bench.now_ms + down_ms, HashMap::new());
+            for _ in 0..240 {
+                bench.scrape(&target);
+                let is_down = bench.now_ms < up_ms;
+                bench.run_for(15_000, |request| {
+                    // Any of these requests could be the first one after the outage.
+                    if let [one] = &decode_body(&request.body).series[..]
+                        && name(one) != canary::NAME
+                    {
+                        firsts.insert(one.samples[0].1, one.labels.clone());
+                    }
+                    match request.samples {
+                        _ if is_down => status(503, ""),
+                        0 => status(204, ""),
+                        _ => status(400, text),
+                    }
+                });
+            }
+            assert_eq!(firsts.len(), 1, "{text}: {firsts:?}");
+            bench.run(|_| status(204, ""));
+            assert_eq!(bench.sent_and_failed(), (4_800, 0), "{text}");
+        }
+    }
+}
+
+#[test]
+fn an_outage_without_words_costs_a_target_with_a_refused_series_nothing_else() {
+    for text in ["", "<html><head><title>400 Bad Request</title>"] {
+        let (mut bench, target) = (Bench::with_search(small(), 100.0), source(1, 10));
+        let usual = |all: &[TimeSeries]| match all.iter().any(|one| name(one) == "m3") {
+            true => status(400, text),
+            false => status(204, ""),
+        };
+        for round in 0..20 {
+            bench.scrape(&target);
+            bench.run_for(15_000, |request| match round > 2 && request.samples > 0 {
+                true => status(400, text),
+                false => usual(&decode_body(&request.body).series),
+            });
+        }
+        bench.run(usual);
+        assert_eq!(bench.sent_and_failed(), (180, 20), "{text}");
+    }
+}
+
+#[test]
+fn the_canary_shows_that_all_samples_at_hand_are_invalid() {
+    for protobuf_message in [ProtobufMessage::Version1, ProtobufMessage::Version2] {
+        let mut bench = Bench::with_search(
+            Endpoint {
+                external_labels: Labels::single("Site", "a"),
+                protobuf_message,
+                ..small()
+            },
+            100.0,
+        );
+        bench.scrape(&source(1, 10));
+        bench.run_for(120_000, |request| {
+            match &decode_body(&request.body).series[..] {
+                [one] if one.samples[0].0 == STALE_NAN_BITS => {
+                    let labels = [("Site", "a"), ("__name__", canary::NAME)];
+                    assert_eq!(
+                        one.labels,
+                        labels.map(|(name, value)| (name.into(), value.into()))
+                    );
+                    written(204, "", 1)
+                }
+                _ => written(400, "no such label is allowed", 0),
+            }
+        });
+        assert!(bench.is_done());
+        assert_eq!(bench.sent_and_failed(), (0, 10));
+    }
 }

@@ -147,7 +147,9 @@ fn run(case: &Case, seed: u64) -> (u64, QueueStats) {
             bench.scrape(&sources[(since_ms / gap_ms % TARGETS) as usize]);
         }
         for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
-            let samples = Vec::from_iter(decode_body(&request.body).series.iter().map(place));
+            let mut series = decode_body(&request.body).series;
+            series.retain(|one| name(one) != crate::encode::canary::NAME);
+            let samples = Vec::from_iter(series.iter().map(place));
             let answer = match case.outage_rounds.contains(&round) {
                 true => SendResult::Unreached("connection refused".to_owned()),
                 false => receiver.answer(case, &samples),

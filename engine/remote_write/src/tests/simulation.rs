@@ -46,6 +46,11 @@ impl Receiver {
         }
         let mut new = Stored::new();
         for series in request {
+            // A log may end with poisoned samples, for which there is no other witness.
+            if series.labels[0].1 == crate::encode::canary::NAME && !self.poisoned.is_empty() {
+                assert_eq!(series.samples[0].0, ringscrape_wal::scrape::STALE_NAN_BITS);
+                continue;
+            }
             if self.poisoned.contains(&series.labels) {
                 return (400, "label value too long");
             }

@@ -104,22 +104,12 @@ impl Sender {
             batch.accepted_again.clear();
         }
         let asked_after = match batch.question.take() {
-            Some((Question::Empty, refusal)) => {
-                return self.on_empty_result((sequence, id.0), result, &refusal, now);
-            }
-            Some((Question::Newer(place), refusal)) => {
-                match self.on_newer_result((sequence, place), result, &refusal, now) {
-                    true => None,
-                    false => return,
-                }
+            Some((question @ (Question::Empty | Question::Canary(_)), refusal)) => {
+                return self.on_stand_in_result((sequence, id.0), question, result, &refusal, now);
             }
             question => question.map(|(_, failure)| failure),
         };
         self.stats.latency.record(elapsed_us);
-        let payload = &self.lane.window.get(sequence).payloads[0];
-        if class == 4 && !payload.history.is_refused() && self.repeat_of(payload) == Repeat::No {
-            self.lane.evidence.note_new_samples_refused(result);
-        }
         let message = self.form().message;
         let reading = self.negotiate(sequence, result, now);
         if (message, self.form().message) == (Message::V2, Message::V1) {

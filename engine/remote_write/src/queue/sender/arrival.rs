@@ -134,6 +134,10 @@ impl Sender {
         if !has_rest {
             return;
         }
+        // A duplicate shows only that this sample has arrived. Its record may have gone in parts.
+        if test.scope == Scope::Record && result.text().contains("duplicate sample") {
+            return self.test_accepted(sequence, test);
+        }
         let rest = &self.lane.window.get(sequence).payloads[0];
         match (test.scope, test.refused) {
             (Scope::Record, _) if is_believed => self.drop_resent(sequence, result, now),

@@ -21,6 +21,8 @@ const SHRINK_MS: u64 = 5_000;
 const BRIEF_MS: u64 = 1_000;
 /// After this long without progress, what was learned of the receiver is doubted.
 const STALL_MS: u64 = 10_000;
+/// Within this time another scrape usually brings a witness.
+const NEXT_SCRAPE_MS: u64 = 75_000;
 /// For this long, a 401 or the like may be a passing fault.
 const PASSING_FAULT_MS: u64 = 5 * 60_000;
 /// The longest pause after a failure to connect, which puts no load on a receiver that is down.
@@ -38,8 +40,8 @@ pub(super) struct Outage {
     other_form_ms: u64,
     /// The time of the latest retry that was scheduled.
     retry_ms: u64,
-    /// When a witness may next overtake an older sample.
-    overtaking_ms: u64,
+    /// When the canary may next be sent.
+    canary_ms: u64,
 }
 
 impl Outage {
@@ -47,12 +49,13 @@ impl Outage {
         self.is_stall
     }
 
-    pub(super) fn allows_overtaking(&self, now: Now) -> bool {
-        now.monotonic_ms >= self.overtaking_ms
+    pub(super) fn allows_canary(&self, is_urgent: bool, now: Now) -> bool {
+        now.monotonic_ms >= self.canary_ms
+            && (is_urgent || now.monotonic_ms >= self.since_ms + NEXT_SCRAPE_MS)
     }
 
-    pub(super) fn postpone_overtaking(&mut self, now: Now) {
-        self.overtaking_ms = now.monotonic_ms + now.monotonic_ms.saturating_sub(self.since_ms) / 2;
+    pub(super) fn postpone_canary(&mut self, now: Now) {
+        self.canary_ms = now.monotonic_ms + now.monotonic_ms.saturating_sub(self.since_ms) / 2;
     }
 }
 
@@ -183,7 +186,7 @@ impl Sender {
             is_stall: false,
             other_form_ms: now_ms,
             retry_ms: now_ms,
-            overtaking_ms: now_ms + STALL_MS / 2,
+            canary_ms: now_ms + STALL_MS / 2,
         });
         let is_passing = now_ms < outage.since_ms + PASSING_FAULT_MS;
         let asked_ms = match action {

@@ -4,7 +4,8 @@ use super::Sender;
 use super::window::{Closed, Kind, Question, State};
 use super::witness::QUIET_MS;
 use crate::compress::request::{Compression, Form, Message};
-use crate::compress::v2::rewrite::fit_first_version;
+use crate::compress::v2::rewrite::{as_second_version, fit_first_version};
+use crate::encode::canary;
 use crate::encode::metadata::Metadata;
 use crate::queue::batch::Payload;
 use crate::queue::stats::DropCause;
@@ -198,13 +199,21 @@ impl Sender {
             self.fit_payload(sequence);
         }
         let (batch, compressor) = (self.lane.window.get_mut(sequence), &mut self.compressor);
-        let place = match question {
-            Some(Question::Newer(place)) => place,
-            _ => 0,
-        };
-        let payload = &batch.payloads[place];
+        let payload = &batch.payloads[0];
         let (body, form, samples) = match question {
-            None | Some(Question::Newer(_)) => (payload.body.clone(), payload.form, payload.series),
+            None => (payload.body.clone(), payload.form, payload.series),
+            Some(Question::Canary(timestamp_ms)) => {
+                let external = &self.endpoint.external_labels;
+                let mut raw = canary::request(&payload.first_labels(), external, timestamp_ms);
+                if payload.form.message == Message::V2 {
+                    raw = as_second_version(&raw);
+                }
+                (
+                    compressor.compress_message(&raw, payload.form),
+                    payload.form,
+                    1,
+                )
+            }
             Some(Question::Empty) => (
                 compressor.compress(&[], payload.form.compression),
                 payload.form,

@@ -47,8 +47,8 @@ pub(super) enum Question {
     Form(Form),
     /// Does a request without samples pass?
     Empty,
-    /// Does the payload at this place pass, a newer sample of the first one's series?
-    Newer(usize),
+    /// Does the canary pass, with this timestamp?
+    Canary(i64),
 }
 
 /// A closed batch whose samples are not all acknowledged or dropped yet.

@@ -3,15 +3,14 @@
 //! That is a *witness*: one other sample of the batch, which goes ahead alone. An empty request
 //! says less, because a receiver can refuse all samples and still take that.
 //!
-//! A receiver may also refuse all samples because it has them already. Only a newer sample shows
-//! that, and if an outage ends at that very moment, it costs the older ones of its series. So it is
-//! the last resort, if an empty request passes and new samples have not got the same words.
+//! But all samples at hand may be too old, invalid or stored already. A newer one must not go
+//! ahead, because that would cost the older ones of its series. So the last resort is the `canary`.
 
 use super::Sender;
 use super::window::{Kind, Question, State};
 use crate::queue::Now;
-use crate::queue::batch::{RecordSlice, Repeat};
-use crate::queue::evidence::{Refused, Verdict};
+use crate::queue::batch::RecordSlice;
+use crate::queue::evidence::{Refused, Verdict, has_own_words, speaks_of_age};
 use crate::queue::retry::{Action, SendResult};
 use ahash::{AHashMap, AHashSet};
 use std::iter::repeat_n;
@@ -19,6 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// After this many refusals in a row, a search waits for a sign that anything is accepted.
 const REFUSALS_IN_A_ROW_MAX: u32 = 6;
+/// Witnesses have their turn before the canary, which leaves a series at the receiver.
+const REFUSALS_BEFORE_CANARY: u32 = 2 * REFUSALS_IN_A_ROW_MAX;
 /// How often a request is repeated whole if its error has passed before.
 const PASSING_ATTEMPTS: u32 = 9;
 /// No further batch is set aside for want of evidence if this many are.
@@ -45,16 +46,19 @@ impl Sender {
         let batch = lane.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
         let has_refusals = |slice: &RecordSlice| lane.refusals.has_target(slice.target);
+        let is_too_old = payload.is_old(now) && speaks_of_age(result);
         let refused = Refused {
             result,
             samples: payload.series,
             bytes: payload.raw_len,
-            is_old: payload.is_old(now),
-            is_expected: payload.is_old(now) || payload.slices.iter().all(has_refusals),
+            is_too_old,
+            is_expected: is_too_old
+                || (has_own_words(result) && payload.slices.iter().all(has_refusals)),
             taken: batch.taken,
             at: self.ids.count(),
         };
         let has_empty_passed = payload.history.is_followed_by(batch.taken);
+        let has_canary_passed = has_empty_passed && lane.evidence.is_canary_latest();
         let verdict = (lane.evidence).judge(&refused, &mut payload.history, now.monotonic_ms);
         let is_stuck =
             payload.series == 1 || lane.evidence.refusals_in_a_row() >= REFUSALS_IN_A_ROW_MAX;
@@ -67,20 +71,16 @@ impl Sender {
                 self.retry_aloud(sequence, result, now);
                 return None;
             }
-            _ if is_stuck => refused.is_old && is_stall && payload.series == 1,
+            _ if is_stuck => is_too_old && is_stall && payload.series == 1,
             _ => return Some(false),
         };
         payload.note_refused(result);
-        let may_overtake = payload.series == 1
-            && lane.evidence.may_mean_duplicate(result)
-            && lane
-                .outage
-                .as_ref()
-                .is_some_and(|it| it.allows_overtaking(now));
+        // If a canary has not settled the matter, the next round comes after a pause.
+        let is_canary_due =
+            !(has_canary_passed || refused.is_limit()) && self.needs_canary(sequence, now);
         let question = match needs_no_witness && !has_empty_passed {
             true => Some(Question::Empty),
-            false if may_overtake => self.overtaking_question(sequence, has_empty_passed, now),
-            false => None,
+            false => is_canary_due.then_some(Question::Canary(now.unix_ms)),
         };
         match question {
             Some(question) => {
@@ -109,72 +109,46 @@ impl Sender {
         lane.alone.is_some_and(|alone| alone != sequence)
     }
 
-    /// The next step towards sending a newer sample of the first payload's series, if there is one.
-    fn overtaking_question(
-        &mut self,
-        sequence: u64,
-        has_empty_passed: bool,
-        now: Now,
-    ) -> Option<Question> {
-        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
-        let series = payloads[0].first_labels();
-        let mut new = (payloads.iter().enumerate()).filter(|(_, one)| {
-            !one.history.is_refused() && one.repeat == Repeat::No && !one.may_have_arrived
-        });
-        let (place, [newer, rest]) = new.find_map(|(place, one)| {
-            let mut wanted = Some(&series[..]);
-            let parts = one.split(&mut self.compressor, |_, labels| {
-                wanted.take_if(|it| *it == labels).is_some()
-            });
-            parts[0].is_some().then_some((place, parts))
-        })?;
-        if !has_empty_passed {
-            return Some(Question::Empty);
+    /// Whether no witness has settled the batch's refusal in time, or the receiver has the canary's
+    /// series anyway.
+    fn needs_canary(&self, sequence: u64, now: Now) -> bool {
+        if self.lane.evidence.takes_canary() {
+            return true;
         }
-        self.lane.outage.as_mut()?.postpone_overtaking(now);
-        let form = payloads[0].form;
-        payloads[place] = newer?;
-        payloads[place].transform(form, &mut self.compressor);
-        if let Some(rest) = rest {
-            payloads.insert(place + 1, rest);
-        }
-        Some(Question::Newer(place))
+        let payloads = &self.lane.window.get(sequence).payloads;
+        let is_urgent =
+            payloads[0].is_old(now) || payloads.iter().any(|one| !one.history.is_refused());
+        payloads[0].series == 1
+            && self.lane.evidence.refusals_in_a_row() >= REFUSALS_BEFORE_CANARY
+            && (self.lane.outage.as_ref()).is_some_and(|it| it.allows_canary(is_urgent, now))
     }
 
-    /// Handles the response to the newer sample at `place`. If it was accepted, makes it the first
-    /// payload and returns true.
-    pub(super) fn on_newer_result(
-        &mut self,
-        (sequence, place): (u64, usize),
-        result: &SendResult,
-        refusal: &SendResult,
-        now: Now,
-    ) -> bool {
-        let is_accepted = self.action(result) == Action::Done;
-        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
-        if is_accepted {
-            payloads.make_contiguous()[..=place].rotate_right(1);
-        } else {
-            payloads[place].repeat = Repeat::Same;
-            self.send_witness(sequence, refusal, now);
-        }
-        is_accepted
-    }
-
-    /// Handles the response to the empty request `id`, which was sent because of `refusal`.
-    pub(super) fn on_empty_result(
+    /// Handles the response to request `id`, the empty one or the canary, which stood in for a
+    /// witness of `refusal`.
+    pub(super) fn on_stand_in_result(
         &mut self,
         (sequence, id): (u64, u64),
+        question: Question,
         result: &SendResult,
         refusal: &SendResult,
         now: Now,
     ) {
-        match self.action(result) {
-            Action::Done => self.lane.evidence.note_empty_taken(id),
-            Action::Retry { .. } => self.retry_aloud(sequence, result, now),
+        let needs_canary = self.needs_canary(sequence, now);
+        let (action, lane) = (self.action(result), &mut self.lane);
+        match (action, question) {
+            (Action::Done, Question::Empty) => lane.evidence.note_empty_taken(id),
+            (Action::Done, _) => lane.evidence.note_canary(Some(id)),
+            (Action::Retry { .. }, _) => self.retry_aloud(sequence, result, now),
+            // Some receivers take no empty request.
+            (_, Question::Empty) if needs_canary => {
+                lane.window.get_mut(sequence).question =
+                    Some((Question::Canary(now.unix_ms), refusal.clone()));
+            }
+            (_, Question::Empty) => self.send_witness(sequence, refusal, now),
             _ => {
-                if let Some(outage) = &mut self.lane.outage {
-                    outage.postpone_overtaking(now);
+                lane.evidence.note_canary(None);
+                if let Some(outage) = &mut lane.outage {
+                    outage.postpone_canary(now);
                 }
                 self.send_witness(sequence, refusal, now);
             }

@@ -159,7 +159,10 @@ fn for_seeds(every: usize, check: impl Fn(World) -> Result<(), String> + Sync) {
     };
     let seeds = match number("RINGSCRAPE_TEST_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("RINGSCRAPE_TEST_SENDER_SEEDS").unwrap_or(500),
+        None => {
+            let first = number("RINGSCRAPE_TEST_SENDER_FIRST").unwrap_or(0);
+            first..first + number("RINGSCRAPE_TEST_SENDER_SEEDS").unwrap_or(500)
+        }
     };
     let complaint = |seed| {
         check(World::new(seed))

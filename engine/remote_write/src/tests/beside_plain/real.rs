@@ -1,6 +1,6 @@
 //! Connects the real queues, concurrency limit and renewal of connections, as shards and `post` do.
 
-use super::receiver::{Network, Post, TIMEOUT_MS};
+use super::receiver::{CANARY, Network, Post, TIMEOUT_MS};
 use super::{Sample, Sender, World, scrape_of};
 use crate::compress::request::uncompress;
 use crate::compress::v2::rewrite::as_first_version;
@@ -208,7 +208,12 @@ fn samples_of(request: &Request) -> Vec<Sample> {
     for (whole, labels) in SeriesWalk::new(&raw) {
         let mut fields = &raw[labels.end..whole.end];
         while let [_, len, _, rest @ ..] = fields {
-            samples.push(f64::from_le_bytes(*rest.first_chunk().unwrap()) as Sample);
+            let value = f64::from_le_bytes(*rest.first_chunk().unwrap());
+            samples.push(if value.is_nan() {
+                CANARY
+            } else {
+                value as Sample
+            });
             fields = &fields[2 + usize::from(*len)..];
         }
     }

@@ -8,6 +8,8 @@ use crate::{Compression, Message, SendResult};
 use std::ops::Range;
 
 pub(super) const TIMEOUT_MS: u64 = 30_000;
+/// The sample that belongs to no scrape.
+pub(super) const CANARY: Sample = Sample::MAX;
 const STATUSES: [u16; 12] = [400, 401, 403, 404, 409, 413, 422, 429, 500, 502, 503, 504];
 
 /// An error with any status, and no text that gives its cause away.
@@ -246,6 +248,9 @@ impl<'a> Network<'a> {
     }
 
     fn store(&mut self, samples: &[Sample]) -> Result<(), &'static str> {
+        if samples == [CANARY] {
+            return Ok(());
+        }
         for sample in samples {
             let series = sample % self.world.series;
             if self.world.invalid == Some(series) {
