@@ -1,29 +1,27 @@
 //! Checks that apply only to configuration files. Configurations in the scraping service's store
 //! are exempt, so that those stored earlier keep running.
 
+use super::features::Features;
 use super::remote_write::MAX_SHARDS_DEFAULT;
-use super::section::Problems;
 use super::units::parse_count;
 use super::yaml::{At, Node, Value};
 use std::path::Path;
 
-/// Refuses URLs under `root` that contain an unexpanded variable.
-pub(crate) fn check(root: &Node, problems: &Problems) {
-    for job in items(root, "scrape_configs") {
-        check_urls(job, problems);
-        for source in items(job, "http_sd_configs") {
-            check_urls(source, problems);
-        }
-    }
-    for endpoint in items(root, "remote_write") {
-        check_urls(endpoint, problems);
-    }
-}
-
 /// Returns a message for each setting that Prometheus rejects but ringscrape ignores. These are
 /// warnings, not errors, so that files which an earlier ringscrape release accepts still load.
-pub(crate) fn ignored_settings(path: &Path, root: &Node) -> Vec<String> {
+pub(crate) fn ignored_settings(path: &Path, root: &Node, features: Features) -> Vec<String> {
     let mut found = Vec::new();
+    if !features.expands_env {
+        for job in items(root, "scrape_configs") {
+            check_urls(job, &mut found);
+            for source in items(job, "http_sd_configs") {
+                check_urls(source, &mut found);
+            }
+        }
+        for endpoint in items(root, "remote_write") {
+            check_urls(endpoint, &mut found);
+        }
+    }
     for job in items(root, "scrape_configs") {
         for group in items(job, "static_configs") {
             if matches!(group.value, Value::Null) {
@@ -42,19 +40,20 @@ pub(crate) fn ignored_settings(path: &Path, root: &Node) -> Vec<String> {
     found.into_iter().map(with_place).collect()
 }
 
-fn check_urls(client: &Node, problems: &Problems) {
+fn check_urls(client: &Node, found: &mut Vec<(At, String)>) {
     for key in ["url", "proxy_url", "token_url"] {
         if let Some(node) = client.child(key)
             && matches!(&node.value, Value::Text(url) if url.contains("${"))
         {
             // The URL is not shown: it may hold a password.
-            let message =
-                format!("`{key}` holds a `${{VAR}}`: give --config.expand-env to replace it");
-            problems.add(node.at, message);
+            let message = format!(
+                "`{key}` holds a `${{VAR}}`, which stays as it is without --config.expand-env"
+            );
+            found.push((node.at, message));
         }
     }
     if let Some(oauth2) = client.child("oauth2") {
-        check_urls(oauth2, problems);
+        check_urls(oauth2, found);
     }
 }
 

@@ -80,13 +80,10 @@ impl Config {
         let document = Document::parse(path, text, features, &variables::of_process)?;
         let (root, problems) = (&document.root, &document.problems);
         let fields = Fields::new(root, &JOB_FILE, problems);
-        if !features.expands_env {
-            file_checks::check(root, problems);
-        }
         let folder = path.parent().unwrap_or(Path::new(""));
         let jobs = scrape::read(&fields, &self.defaults, folder, &self.scrape_configs);
         self.not_done
-            .extend(file_checks::ignored_settings(path, root));
+            .extend(file_checks::ignored_settings(path, root, features));
         let of_file = Arc::make_mut(&mut self.defaults.of_file);
         of_file.notes.extend(document.notes());
         document.finish()?;

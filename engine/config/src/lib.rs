@@ -174,13 +174,10 @@ impl Config {
         });
         let root = translated.as_ref().map_or(&document.root, |one| &one.root);
         let file = Fields::new(root, &global::FILE, problems);
-        if !features.expands_env {
-            file_checks::check(root, problems);
-        }
         let folder = path.parent().unwrap_or(Path::new(""));
         let mut global = global::read(&file, folder, variable, features);
         let mut not_done = server::not_done(&file, global.naming.validation);
-        not_done.extend(file_checks::ignored_settings(path, root));
+        not_done.extend(file_checks::ignored_settings(path, root, features));
         not_done.extend(translated.iter().flat_map(|one| one.not_done.clone()));
         let scraping_service = service::read(&file, folder);
         let mut notes = document.notes();

@@ -77,6 +77,18 @@ fn a_reference_needs_no_quotes_in_brackets() {
 }
 
 #[test]
+fn a_reference_in_a_url_gets_a_warning_and_only_strict_refuses_it() {
+    let text = "scrape_configs:\n- job_name: a\n  \
+                http_sd_configs: [{url: 'http://127.0.0.1:9/${PATH}'}]\n\
+                remote_write:\n- {url: 'http://${HOST}/w'}";
+    let config = read(text, false).unwrap();
+    let warning = "`url` holds a `${VAR}`, which stays as it is without --config.expand-env";
+    let warnings = ["3:27", "5:9"].map(|place| format!("{warning} (c.yml:{place})"));
+    assert_eq!(config.not_done, warnings);
+    assert!(config.strictly(Path::new("c.yml")).is_err());
+}
+
+#[test]
 fn two_dollars_are_one_in_the_file_of_grafana_agent() {
     let text = "metrics: {configs: [{name: a, scrape_configs: [{job_name: '$$1 $${2}'}]}]}";
     assert_eq!(
