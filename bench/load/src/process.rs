@@ -27,6 +27,8 @@ pub(crate) struct Usage {
     pub(crate) system_seconds: f64,
     /// Resident memory now, in bytes.
     pub(crate) resident_bytes: u64,
+    /// The part of it that no file backs, and that the kernel therefore cannot take back.
+    pub(crate) anonymous_bytes: u64,
     /// Bytes written to storage. Writes to tmpfs are not counted.
     pub(crate) write_bytes: u64,
 }
@@ -195,6 +197,7 @@ fn usage(stat: &str, status: &str, io: &str) -> Usage {
         user_seconds: seconds(11),
         system_seconds: seconds(12),
         resident_bytes: named(status, "VmRSS:") * 1024,
+        anonymous_bytes: named(status, "RssAnon:") * 1024,
         write_bytes: named(io, "write_bytes:"),
     }
 }
@@ -222,13 +225,14 @@ mod tests {
         let stat = "42 (a) b) c) S 1 42 42 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 3 0 1 1 1";
         let read = usage(
             stat,
-            "VmPeak:\t1 kB\nVmRSS:\t  2048 kB\n",
+            "VmPeak:\t1 kB\nVmRSS:\t  2048 kB\nRssAnon:\t1024 kB\n",
             "wchar: 9\nwrite_bytes: 4096\n",
         );
         let ticks = sys::ticks_per_second();
         assert_eq!(read.user_seconds, 250.0 / ticks);
         assert_eq!(read.system_seconds, 50.0 / ticks);
         assert_eq!((read.resident_bytes, read.write_bytes), (2 << 20, 4096));
+        assert_eq!(read.anonymous_bytes, 1 << 20);
         assert_eq!(usage("", "", ""), Usage::default());
     }
 

@@ -13,6 +13,8 @@ pub(super) struct Run {
     /// For each window, the share of the CPU time that threads other than shards used. Empty for
     /// an agent without shards.
     pub(super) outside_shards: Vec<f64>,
+    /// The anonymous memory at the end of each window.
+    pub(super) anonymous_bytes: Vec<f64>,
     pub(super) cold: ColdStart,
     pub(super) received: SinkReport,
     pub(super) jitter: Spread,
@@ -222,10 +224,32 @@ impl Measured {
     }
 }
 
-/// The median of `Run::outside_shards`.
-pub(super) fn outside_shards(runs: &[Run]) -> Option<f64> {
-    let shares = Vec::from_iter(runs.iter().flat_map(|run| run.outside_shards.clone()));
-    (!shares.is_empty()).then(|| median(shares))
+/// All that is reported of one agent. `Measured` is the part that the library's callers get.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Figures {
+    #[serde(flatten)]
+    pub(super) measured: Measured,
+    /// The median of `Run::outside_shards`.
+    pub(super) outside_shards: Option<f64>,
+    pub(super) anonymous_mib: f64,
+    pub(super) anonymous_bytes_per_series: f64,
+}
+
+impl Figures {
+    pub(super) fn of(measured: Measured, runs: &[Run], series: u64) -> Self {
+        let shares = Vec::from_iter(runs.iter().flat_map(|run| run.outside_shards.clone()));
+        let anonymous_bytes = median(
+            runs.iter()
+                .flat_map(|run| run.anonymous_bytes.clone())
+                .collect(),
+        );
+        Self {
+            measured,
+            outside_shards: (!shares.is_empty()).then(|| median(shares)),
+            anonymous_mib: anonymous_bytes / f64::from(1 << 20),
+            anonymous_bytes_per_series: anonymous_bytes / series.max(1) as f64,
+        }
+    }
 }
 
 fn complaint(run: &Run) -> Option<String> {

@@ -260,9 +260,11 @@ pub(super) fn run(
     let begin = Instant::now();
     let length = Duration::from_secs(args.window_seconds.into());
     let (mut windows, mut outside_shards) = (Vec::new(), Vec::new());
+    let mut anonymous_bytes = Vec::new();
     for _ in 0..args.windows {
         let threads = bench.process.cpu_of_all_and_shards();
         windows.push(bench.window(length)?);
+        anonymous_bytes.push(bench.process.usage().anonymous_bytes as f64);
         let threads = threads.zip(bench.process.cpu_of_all_and_shards());
         let share = threads
             .filter(|(before, now)| now.0 > before.0)
@@ -289,6 +291,7 @@ pub(super) fn run(
     Ok(Run {
         windows,
         outside_shards,
+        anonymous_bytes,
         cold,
         received,
         jitter: slots.jitter,

@@ -34,6 +34,7 @@ use crate::{output, sys};
 #[doc(hidden)]
 pub use args::Arguments;
 pub use args::CompareArgs;
+use figures::Figures;
 pub use figures::{ColdStart, Measured, Window};
 pub use machine::Machine;
 pub use scenario::Scenario;
@@ -136,7 +137,7 @@ pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
         let table = table::markdown(&planned.name, &planned.fleet, args.rounds, &results);
         output::print(&table)?;
         tables.push_str(&table);
-        is_verified &= results.iter().all(|(agent, _)| agent.verified);
+        is_verified &= results.iter().all(|agent| agent.measured.verified);
         scenarios.push(reported(&planned, &arguments, &results));
         // Write after each scenario, so that a later failure loses no results.
         if let Some(path) = &args.markdown {
@@ -157,11 +158,7 @@ pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
 }
 
 /// The [`Measurements`] of one load as JSON, with the keys that this type has no field for.
-fn reported(
-    planned: &Planned,
-    arguments: &Arguments,
-    results: &[(Measured, Option<f64>)],
-) -> Value {
+fn reported(planned: &Planned, arguments: &Arguments, results: &[Figures]) -> Value {
     let (fleet, args) = (&planned.fleet, &arguments.common);
     let mut load = json!(Measurements {
         scenario: planned.name.clone(),
@@ -172,7 +169,7 @@ fn reported(
         rounds: args.rounds,
         windows: args.windows,
         window_seconds: args.window_seconds,
-        agents: results.iter().map(|(agent, _)| agent.clone()).collect(),
+        agents: Vec::new(),
     });
     let programs = planned
         .bodies
@@ -180,9 +177,7 @@ fn reported(
         .flat_map(|all| &all.recording.programs);
     load["programs"] = programs.map(|program| program.name.clone()).collect();
     load["side_by_side"] = arguments.side_by_side.into();
-    for (index, (_, share)) in results.iter().enumerate() {
-        load["agents"][index]["outside_shards"] = json!(share);
-    }
+    load["agents"] = json!(results);
     load
 }
 
@@ -192,7 +187,7 @@ fn compare(
     agents: &[Agent],
     arguments: &Arguments,
     work_dir: &WorkDir,
-) -> Result<Vec<(Measured, Option<f64>)>, Error> {
+) -> Result<Vec<Figures>, Error> {
     let (fleet, args) = (&planned.fleet, &arguments.common);
     let mut runs: Vec<Vec<Run>> = agents.iter().map(|_| Vec::new()).collect();
     let at_once = if arguments.side_by_side {
@@ -237,7 +232,7 @@ fn compare(
             command: agent.command(),
             ..Measured::of(&agent.name, runs, series)
         };
-        (measured, figures::outside_shards(runs))
+        Figures::of(measured, runs, series)
     });
     Ok(results.collect())
 }
@@ -250,9 +245,14 @@ mod tests {
     fn a_report_has_more_keys_than_its_public_type_and_is_read_as_that() {
         let arguments = Arguments::from(CompareArgs::default());
         let planned = Scenario::Churn.plan(&arguments.common);
-        let results = [Some(0.5), None].map(|share| (Measured::default(), share));
+        let results = [Some(0.5), None].map(|outside_shards| Figures {
+            outside_shards,
+            anonymous_mib: 2.0,
+            ..Figures::default()
+        });
         let load = reported(&planned, &arguments, &results);
         assert_eq!(load["agents"][0]["outside_shards"], 0.5);
+        assert_eq!(load["agents"][1]["anonymous_mib"], 2.0);
         assert_eq!(
             (&load["programs"], &load["side_by_side"]),
             (&json!([]), &json!(false))

@@ -1,17 +1,18 @@
 //! Formats the results of several agents as a Markdown table, with their ratios to the first agent.
 
-use super::figures::Measured;
+use super::figures::Figures;
 use crate::fleet::{FleetArgs, Spread};
 use crate::output::{table_head, table_row};
 
-/// The table of one scenario. Each agent comes with its `figures::outside_shards`.
-pub(super) fn markdown(
-    name: &str,
-    fleet: &FleetArgs,
-    rounds: u32,
-    agents: &[(Measured, Option<f64>)],
-) -> String {
-    let Some(((first, _), others)) = agents.split_first() else {
+/// The table of one scenario.
+pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Figures]) -> String {
+    let Some((
+        Figures {
+            measured: first, ..
+        },
+        others,
+    )) = agents.split_first()
+    else {
         return String::new();
     };
     let mut out = format!(
@@ -22,10 +23,10 @@ pub(super) fn markdown(
         fleet.scrape_interval,
         first.windows.len()
     );
-    let names = agents.iter().map(|(agent, _)| agent.name.clone());
+    let names = agents.iter().map(|agent| agent.measured.name.clone());
     let ratios = others
         .iter()
-        .map(|(m, _)| format!("{} / {}", m.name, first.name));
+        .map(|other| format!("{} / {}", other.measured.name, first.name));
     out += &table_head(names.chain(ratios).collect());
     let columns: Vec<Vec<Cell>> = agents.iter().map(column).collect();
     for (row, (title, _, base)) in columns[0].iter().enumerate() {
@@ -39,7 +40,8 @@ pub(super) fn markdown(
 /// The row's title, the cell's text, and the number to compute ratios from, or NaN.
 type Cell = (&'static str, String, f64);
 
-fn column((m, outside_shards): &(Measured, Option<f64>)) -> Vec<Cell> {
+fn column(all: &Figures) -> Vec<Cell> {
+    let m = &all.measured;
     let text = |title, text: String| (title, text, f64::NAN);
     let number = |title, decimals: usize, value: f64| (title, format!("{value:.decimals$}"), value);
     let pair = |decimals: usize, a: f64, b: f64| format!("{a:.decimals$} / {b:.decimals$}");
@@ -62,7 +64,14 @@ fn column((m, outside_shards): &(Measured, Option<f64>)) -> Vec<Cell> {
         number("… system", 3, m.system_seconds_per_million),
         text(
             "… share of threads other than shards",
-            outside_shards.map_or(String::new(), |share| format!("{:.1} %", share * 100.0)),
+            all.outside_shards
+                .map_or(String::new(), |share| format!("{:.1} %", share * 100.0)),
+        ),
+        text("anonymous MiB", format!("{:.1}", all.anonymous_mib)),
+        number(
+            "anonymous bytes per series",
+            0,
+            all.anonymous_bytes_per_series,
         ),
         text("resident MiB", format!("{:.1}", m.resident_mib)),
         number("resident bytes per series", 0, m.resident_bytes_per_series),
@@ -116,8 +125,8 @@ mod tests {
 
     #[test]
     fn every_row_has_a_cell_for_each_agent_and_ratio() {
-        let mut agents = vec![(Measured::default(), None); 2];
-        agents[1].0.reason = "a|b".into();
+        let mut agents = [Figures::default(), Figures::default()];
+        agents[1].measured.reason = "a|b".into();
         let text = markdown("x", &FleetArgs::default(), 2, &agents);
         let rows: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
         assert_eq!(rows.len(), column(&agents[0]).len() + 2);

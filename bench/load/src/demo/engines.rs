@@ -115,6 +115,7 @@ impl Engines {
             let usage = engine.process.usage();
             sum.user_seconds += usage.user_seconds;
             sum.system_seconds += usage.system_seconds;
+            sum.anonymous_bytes += usage.anonymous_bytes;
             sum.resident_bytes += usage.resident_bytes;
             sum.write_bytes += usage.write_bytes;
         }
