@@ -3,8 +3,6 @@
 //! Only this workspace's crates get the profile. The compiler optimises code that the training does
 //! not reach for size, which would slow down libraries such as those for TLS and JSON.
 
-mod order;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -34,7 +32,6 @@ const LISTS: &str = "load listed --targets 200000 --source file --source kuberne
 /// Intel's cores from Skylake to Cascade Lake decode a jump anew each time if it touches a multiple
 /// of 32 bytes. The padding that avoids this is ignored for other architectures.
 const RUSTC_WRAPPER: &str = r#"#!/bin/sh
-if [ "$CARGO_BIN_NAME" = ringscrape ]; then export LLD_REPRODUCE="$GUIDED_LINK_INPUTS"; fi
 exec "$@" "$GUIDED_FLAG" -Cllvm-args=-x86-branches-within-32B-boundaries
 "#;
 /// Pads the jumps of the compression libraries in the same way, if the assembler can.
@@ -60,7 +57,7 @@ fn build_all(root: &Path) -> Result<(), String> {
     let counting = build(root, &flag, &folder.join("counting"))?;
     write_containers(&folder.join("containers"))?;
     for load in LOADS {
-        compare(&counting, TRAINING.split_whitespace(), load)?;
+        compare(&counting, load)?;
     }
     checked(Command::new(&counting).args(LISTS.split_whitespace()))?;
     checked(
@@ -71,7 +68,6 @@ fn build_all(root: &Path) -> Result<(), String> {
     )?;
     let flag = format!("-Cprofile-use={}", merged.display());
     let program = build(root, &flag, &folder.join("ringscrape"))?;
-    order::apply(&program)?;
     run::say(&program.display().to_string());
     Ok(())
 }
@@ -98,20 +94,16 @@ fn write_containers(folder: &Path) -> Result<(), String> {
         .map_err(|error| about(folder, &error))
 }
 
-/// Runs `load compare` with these arguments and those in `load`. An agent that counts or is traced
-/// is slow, so its scrapes may time out. The comparison then fails, which does not matter if it has
-/// reported on every scenario.
-fn compare<'a>(
-    program: &Path,
-    arguments: impl IntoIterator<Item = &'a str>,
-    load: &str,
-) -> Result<(), String> {
+/// Runs `load compare` with the arguments in `load`. An agent that counts is slow, so its scrapes
+/// may time out. The comparison then fails, which does not matter if it has reported on every
+/// scenario.
+fn compare(program: &Path, load: &str) -> Result<(), String> {
     let report = program.with_file_name("training.json");
     let _ = fs::remove_file(&report);
     let mut command = Command::new(program);
     command.current_dir(report.with_file_name(""));
     command.args(["load", "compare", "--warmup=2s", "--windows=1"]);
-    command.args(arguments);
+    command.args(TRAINING.split_whitespace());
     command.args(load.split_whitespace());
     let result = checked(command.arg("--report").arg(&report));
     let text = fs::read_to_string(&report).unwrap_or_default();
@@ -135,7 +127,6 @@ fn build(root: &Path, flag: &str, to: &Path) -> Result<PathBuf, String> {
     cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
     cargo.env("CC", script(to.with_file_name("cc-wrapper"), CC_WRAPPER)?);
     cargo.env("GUIDED_CC", std::env::var_os("CC").unwrap_or("cc".into()));
-    cargo.env("GUIDED_LINK_INPUTS", order::link_inputs(to));
     checked(cargo.env("GUIDED_FLAG", flag))?;
     let built = run::target_dir(root).join("release/ringscrape");
     fs::copy(built, to).map_err(|error| about(to, &error))?;
