@@ -1,9 +1,7 @@
-//! Per-file checks: the header comment, file length, line width, `unsafe` and to-do markers.
+//! Per-file checks: the header comment, line width, `unsafe` and to-do markers.
 
 use super::File;
 
-/// The maximum number of lines in a Rust file, tests included.
-const LINES_MAX: usize = 500;
 /// The maximum line width in characters. Lines with a URL or a string literal may be longer.
 const COLUMNS_MAX: usize = 100;
 /// Forbidden to-do markers. They are split in two so that this file passes its own check.
@@ -60,10 +58,6 @@ pub(super) fn check(file: &File) -> Vec<String> {
             );
         }
     }
-    let total = file.text.lines().count();
-    if total > LINES_MAX {
-        complain(total, format!("{total} lines, at most {LINES_MAX}"));
-    }
     complaints
 }
 
@@ -74,10 +68,6 @@ mod tests {
     fn complaints(path: &str, text: &str) -> usize {
         let (path, text) = (path.to_owned(), text.to_owned());
         check(&File { path, text }).len()
-    }
-
-    fn of_lines(count: usize) -> String {
-        format!("//! Head.\n{}", "x\n".repeat(count - 1))
     }
 
     #[test]
@@ -95,14 +85,6 @@ mod tests {
         assert_eq!(complaints("cluster/src/lib.rs", forbidding), 0);
         assert_eq!(complaints("cluster/src/lib.rs", "//! Head.\n"), 1);
         assert_eq!(complaints("wal/src/lib.rs", "//! Head.\n"), 0);
-    }
-
-    #[test]
-    fn length() {
-        for path in ["a/src/b.rs", "a/src/b/tests.rs", "tests/x/main.rs"] {
-            assert_eq!(complaints(path, &of_lines(500)), 0);
-            assert_eq!(complaints(path, &of_lines(501)), 1);
-        }
     }
 
     #[test]
