@@ -1,7 +1,7 @@
 //! Tests that the aggregates of a changing cluster add up to the raw series in a real Prometheus.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -187,10 +187,10 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
 }
 
 #[test]
-#[ignore = "needs a build of the last release"]
-fn targets_move_to_and_from_a_node_of_the_last_release() {
-    let Some(released) = std::env::var_os("RINGSCRAPE_TEST_RELEASED").map(PathBuf::from) else {
-        return debian::skip("RINGSCRAPE_TEST_RELEASED does not name a build of the last release");
+#[ignore = "needs a build of that release"]
+fn targets_move_to_and_from_a_node_of_0b7c0af() {
+    let Some(released) = debian::released("0b7c0af") else {
+        return;
     };
     let _lock = CpuLock::shared();
     let (dir, recorder) = (temp_dir(), Recorder::start());

@@ -2,7 +2,6 @@
 //! samples.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -226,10 +225,10 @@ fn counts_equal_those_of_a_prometheus_that_receives_the_samples() {
 }
 
 #[test]
-#[ignore = "needs a build of the last release"]
-fn a_node_of_the_last_release_is_named_as_missing() {
-    let Some(released) = std::env::var_os("RINGSCRAPE_TEST_RELEASED").map(PathBuf::from) else {
-        return debian::skip("RINGSCRAPE_TEST_RELEASED does not name a build of the last release");
+#[ignore = "needs a build of that release"]
+fn a_node_of_0b7c0af_is_named_as_missing() {
+    let Some(released) = debian::released("0b7c0af") else {
+        return;
     };
     let (_lock, exporter, dir) = (CpuLock::shared(), Exporter::counting(), temp_dir());
     let targets = exporter.static_configs(40, "instance");

@@ -81,7 +81,9 @@ fn nodes_find_each_other_by_names() {
     };
     let lan = match Lan::new(5) {
         Ok(lan) => Arc::new(lan),
-        Err(error) => return debian::skip(&format!("no network namespaces here: {error}")),
+        Err(error) => {
+            return eprintln!("skipped by the kernel: no network namespaces here: {error}");
+        }
     };
     let dir = temp_dir();
     let mut server = Server {

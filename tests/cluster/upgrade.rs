@@ -1,6 +1,4 @@
-//! Tests that a cluster of the last release is upgraded, and downgraded again, node by node.
-
-use std::path::PathBuf;
+//! Tests that a cluster of an earlier release is upgraded, and downgraded again, node by node.
 
 use ringscrape_tests::debian;
 use ringscrape_tests::node;
@@ -10,13 +8,23 @@ use crate::Testbed;
 use crate::planned::SIZE;
 
 #[test]
-#[ignore = "needs a build of the last release"]
-fn an_upgrade_and_its_rollback_miss_and_double_nothing() {
-    let Some(released) = std::env::var_os("RINGSCRAPE_TEST_RELEASED").map(PathBuf::from) else {
-        return debian::skip("RINGSCRAPE_TEST_RELEASED does not name a build of the last release");
+#[ignore = "needs a build of that release"]
+fn an_upgrade_from_0b7c0af_and_its_rollback_miss_and_double_nothing() {
+    upgrade_and_roll_back("0b7c0af");
+}
+
+#[test]
+#[ignore = "needs a build of that release"]
+fn an_upgrade_from_f3ba5ddf_and_its_rollback_miss_and_double_nothing() {
+    upgrade_and_roll_back("f3ba5ddf");
+}
+
+fn upgrade_and_roll_back(commit: &str) {
+    let Some(released) = debian::released(commit) else {
+        return;
     };
     let testbed = Testbed::new(SIZE, &Place::Loopback);
-    // With a parameter in its URL, each target gets another key by the upgrade.
+    // With a parameter in its URL, each target gets another key by an upgrade from 0b7c0af.
     let config = testbed.config("    params: {module: [a]}\n");
     let mut nodes = node::on_loopback(testbed.path(), &["a", "b", "c"], &config, &[]);
     let peers = node::addresses(&nodes);
@@ -34,7 +42,7 @@ fn an_upgrade_and_its_rollback_miss_and_double_nothing() {
             testbed.wait_shared(&nodes, 2);
             testbed.assert_exactly_once(&format!("{} was {step}", nodes[index].name));
         }
-        if program.is_none() {
+        if program.is_none() && commit == "0b7c0af" {
             nodes[0].process().wait_for_log("all nodes are upgraded");
         }
         testbed.assert_received(&format!("all were {step}"));

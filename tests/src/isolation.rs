@@ -21,9 +21,9 @@ pub fn isolated(test: fn()) {
         return test();
     }
     let mut probe = Command::new("unshare");
-    probe.args(["--net", "--cgroup", "ip", "link", "set", "lo", "up"]);
+    probe.args(["--net", "--cgroup", "true"]);
     if !probe.status().is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: this test needs `ip` and the right to make namespaces");
+        return eprintln!("skipped by the kernel: this test needs the right to make namespaces");
     }
     let folder = temp_dir();
     let thread = std::thread::current();
@@ -43,6 +43,9 @@ pub fn isolated(test: fn()) {
         output.status.success() && printed.contains(" 1 passed"),
         "{printed}"
     );
+    for line in printed.lines().filter(|line| line.starts_with("skipped")) {
+        eprintln!("{line}");
+    }
 }
 
 /// Runs `script` and returns its output.

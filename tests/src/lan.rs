@@ -92,7 +92,8 @@ impl Lan {
     /// Creates `hosts` connected namespaces. If that fails, prints why the test is skipped and
     /// returns `None`.
     pub fn or_skip(hosts: usize) -> Option<Arc<Self>> {
-        let skip = |error| eprintln!("skipped: no network namespaces here: {error}");
+        crate::debian::program("ip", "iproute2")?;
+        let skip = |error| eprintln!("skipped by the kernel: no network namespaces here: {error}");
         Self::new(hosts).map(Arc::new).map_err(skip).ok()
     }
 

@@ -152,7 +152,7 @@ impl Drop for Group {
 fn there_are_as_many_shards_as_the_quota_of_cpu_time_has_whole_cores() {
     let Some(engine) = ringscrape() else { return };
     let Some(group) = Group::new() else {
-        eprintln!("skipped: no control group with a quota can be made here");
+        eprintln!("skipped by the kernel: no control group with a quota can be made here");
         return;
     };
     let recorder = Recorder::start();

@@ -53,7 +53,9 @@ fn the_probes_fail_while_a_shard_is_stuck() {
     assert_eq!(engine.get("/metrics").unwrap().status, 200);
     let frozen = match Frozen::shard_of(engine.process.id()) {
         Ok(frozen) => frozen,
-        Err(error) => return eprintln!("skipped: ptrace is not allowed here: {error}"),
+        Err(error) => {
+            return eprintln!("skipped by the kernel: ptrace is not allowed here: {error}");
+        }
     };
     for probe in wait_for(503) {
         assert!(probe.text().starts_with("a shard does not answer"));

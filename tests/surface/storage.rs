@@ -38,8 +38,7 @@ impl SmallDisk {
             return Some(Self(at.to_owned()));
         }
         let error = std::io::Error::last_os_error();
-        // Skip even under CI=true: a container may well lack this permission.
-        eprintln!("skipped: cannot mount a small file system: {error}");
+        eprintln!("skipped by the kernel: cannot mount a small file system: {error}");
         None
     }
 

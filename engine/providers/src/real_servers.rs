@@ -26,11 +26,11 @@ pub(crate) fn isolated(test: fn()) {
         ]);
         command
     };
-    if !unshared("ip link set lo up")
+    if !unshared("true")
         .status()
         .is_ok_and(|status| status.success())
     {
-        return eprintln!("skipped: this test needs `ip` and the right to make namespaces");
+        return eprintln!("skipped by the kernel: this test needs the right to make namespaces");
     }
     let script = r#"ip link set lo up
         "$0" --exact --include-ignored "$1" || { tail -n 20 *.log; exit 1; }"#;

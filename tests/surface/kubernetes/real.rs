@@ -103,7 +103,7 @@ fn check_in_cluster(dir: &Path, port: u16, proxy: &ApiServer) {
         .is_ok_and(|status| status.success())
     {
         return eprintln!(
-            "skipped: in-cluster credentials need the right to make mount namespaces"
+            "skipped by the kernel: in-cluster credentials need the right to make mount namespaces"
         );
     }
     let script = "d=/var/run/secrets/kubernetes.io/serviceaccount; mount -t tmpfs none /var/run && \

@@ -5,12 +5,27 @@ use std::time::Duration;
 /// How many characters of a panic message the closing lines show.
 const CAUSE_CHARS: usize = 300;
 
+/// What a test prints before its reason if it cannot run.
+const SKIPPED: &str = "skipped: ";
+/// The same, if no installation could make it run.
+const FORBIDDEN: &str = "skipped by the kernel: ";
+
+/// A test or step that could not run.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Skip {
+    pub(crate) name: String,
+    pub(crate) reason: String,
+    /// Whether the kernel lacks or forbids what it needs.
+    pub(crate) is_forbidden: bool,
+}
+
 /// Test results collected from libtest's output.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) passed: usize,
     pub(crate) ignored: usize,
     pub(crate) failed: Vec<String>,
+    pub(crate) skipped: Vec<Skip>,
     /// The name and duration of each test for which libtest printed a time.
     pub(crate) took: Vec<(String, Duration)>,
     /// How many failed tests of the current test binary have been identified by name in its output.
@@ -20,6 +35,35 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
+    /// Parses the output of libtest with `--show-output`. Also returns it without what the tests
+    /// that did not fail have printed.
+    pub(crate) fn read(output: &str) -> (Self, String) {
+        let (mut counts, mut rest) = (Self::default(), String::new());
+        let (mut is_shown, mut test) = (false, None);
+        for line in output.lines() {
+            // This title comes before the tests' output, and again before the list of their names.
+            if line == "successes:" {
+                is_shown = !is_shown;
+            } else if !is_shown {
+                counts.take(line);
+                rest.extend([line, "\n"]);
+            } else if let Some(title) = line.strip_suffix(" stdout ----") {
+                test = title.strip_prefix("---- ");
+            } else if let Some(reason) = line.strip_prefix(SKIPPED).or(line.strip_prefix(FORBIDDEN))
+                && let Some(name) = test.take()
+            {
+                counts.skipped.push(Skip {
+                    name: format!("test {name}"),
+                    reason: reason.to_owned(),
+                    is_forbidden: line.starts_with(FORBIDDEN),
+                });
+            }
+        }
+        counts.passed = counts.passed.saturating_sub(counts.skipped.len());
+        counts.add_causes(&rest);
+        (counts, rest)
+    }
+
     /// Parses the next line of libtest's output.
     pub(crate) fn take(&mut self, line: &str) {
         if let Some((name, result)) = line
@@ -61,7 +105,7 @@ impl Counts {
 
     /// Adds the place and message of its panic in `output` to each failed test. CI services often
     /// show only the end of a long log.
-    pub(crate) fn add_causes(&mut self, output: &str) {
+    fn add_causes(&mut self, output: &str) {
         for failure in &mut self.failed {
             let name = failure.strip_prefix("test ");
             if let Some(cause) = name.and_then(|name| panic_of(name, output)) {

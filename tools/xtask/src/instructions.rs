@@ -28,7 +28,7 @@ const COUNTED: &str = "workloads::counted";
 pub(crate) enum Purpose {
     /// Compare the counts with the budget. Fails if valgrind is missing.
     Compare,
-    /// Compare the counts with the budget. If valgrind is missing, only print a note.
+    /// Compare the counts with the budget. If valgrind is missing, the step is skipped.
     CompareIfInstalled,
     /// Write the counts to the budget file.
     Update,
@@ -39,9 +39,7 @@ pub(crate) fn run(root: &Path, purpose: Purpose, report: &mut Report) {
     if run::output(Command::new("valgrind").arg("--version")).is_err() {
         let text = "valgrind is missing (Debian: apt-get install valgrind)";
         match purpose {
-            Purpose::CompareIfInstalled => {
-                report.note(&format!("instructions not counted: {text}"))
-            }
+            Purpose::CompareIfInstalled => report.skip("instructions", text),
             _ => report.step("instructions", &[text.to_owned()]),
         }
         return;

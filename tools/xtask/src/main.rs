@@ -39,7 +39,8 @@ Commands:
                    instruction counts, advisories, the public items, and more random cases
   tidy             check the rules of this repository that no other tool checks
   deny             check the licences and security advisories of dependencies, with cargo-deny
-  public-items     compare the crates' public items with the last release, with cargo-semver-checks
+  public-items     compare the crates' public items with the last release, with cargo-semver-checks,
+                   and compile the command line of each release against them
   fuzz [SECONDS]   run each fuzz target (default: 20 seconds each)
   cost             write the README's cost section and chart from the newest bench/records
   instructions [--update]
@@ -86,6 +87,9 @@ fn main() -> ExitCode {
             Err(_) => return usage(),
         },
         _ => return usage(),
+    }
+    if std::env::var("CI").as_deref() == Ok("true") {
+        report.fail_skips();
     }
     report.print();
     if report.failed() == 0 {

@@ -49,13 +49,11 @@ const NEEDED_DEEP: &[(&str, &str)] = &[
 ];
 
 /// The conda-forge packages of the servers that the `--deep` tests need and Debian does not have.
-const CONDA_PACKAGES: [&str; 9] = [
+const CONDA_PACKAGES: [&str; 8] = [
     "kubernetes-server=1.34",
     "kubernetes-client=1.34",
     "kubernetes-helm",
     "coredns",
-    // Debian's Prometheus is built without Kubernetes discovery.
-    "prometheus=2.34",
     "consul",
     "nomad",
     "python=3.12",
@@ -85,8 +83,18 @@ pub(crate) fn install_servers(folder: &Path, report: &mut Report) {
     report.step("servers", &complaints);
 }
 
+/// Puts Prometheus 3 and a current vmagent into `folder`, unless it exists.
+pub(crate) fn fetch_peers(root: &Path, folder: &Path, report: &mut Report) {
+    let mut fetch = Command::new(root.join("tools/xtask/fetch-peers"));
+    if !folder.exists()
+        && let Some(complaint) = run::shown(fetch.arg(folder)).first()
+    {
+        report.skip("fetching Prometheus 3 and vmagent", complaint);
+    }
+}
+
 /// Installs missing Debian packages. A package that cannot be installed only produces a note,
-/// because each test reports its own skip (or fails, with `CI=true`).
+/// because each test reports its own skip.
 pub(crate) fn run(report: &mut Report) {
     install(NEEDED, report);
 }

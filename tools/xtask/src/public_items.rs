@@ -1,12 +1,13 @@
 //! Compares the crates' public items with those of the last release, with cargo-semver-checks.
 //!
 //! The tool runs twice: from the release to the current code to find breaking changes, and in the
-//! opposite direction to find added items.
+//! opposite direction to find added items. It sees no changed types, so the command line of each
+//! release is also compiled against the crates.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::released::{self, RELEASE};
+use crate::released;
 use crate::report::Report;
 use crate::run;
 use crate::tools::Tool;
@@ -22,22 +23,6 @@ const UNCHECKED: [&str; 3] = [
     "ringscrape_simulator",
     "ringscrape_tests",
 ];
-/// Public paths of the last release that now re-export an item of another crate, which
-/// cargo-semver-checks mistakes for a removal. `engine/tests/released_paths.rs` checks that they
-/// still exist.
-const MOVED: [&str; 8] = [
-    "ringscrape_cluster::TargetKey",
-    "ringscrape_cluster::key::TargetKey",
-    "ringscrape_exposition::protobuf::put_varint",
-    "ringscrape_exposition::protobuf::varint_len",
-    "ringscrape_remote_write::retry::Backoff",
-    "ringscrape_wal::definition::FamilyKind",
-    "REPLICAS_MAX",
-    "TOKENS_PER_WEIGHT",
-];
-/// Text that identifies a cargo-semver-checks result about a `compat` module. Items in those
-/// modules are not new: they replace re-exports of the last release, which the tool did not see.
-const COMPAT: &str = "in file engine/src/compat/";
 /// Items that were made public on purpose since the last release, as cargo-semver-checks names
 /// them.
 const ADDED: [&str; 0] = [];
@@ -58,15 +43,22 @@ impl Finding {
 }
 
 pub(crate) fn run(root: &Path, report: &mut Report) {
-    let complaints = compare(root).unwrap_or_else(|error| vec![error]);
+    let folder = run::target_dir(root).join("public-items");
+    let complaints = compare(root, &folder).unwrap_or_else(|error| vec![error]);
     report.step("public items", &complaints);
+    for commit in released::commits() {
+        let error = released::check_command_line(root, commit, &folder).err();
+        report.step(&format!("command line of {commit}"), error.as_slice());
+    }
 }
 
-fn compare(root: &Path) -> Result<Vec<String>, String> {
+fn compare(root: &Path, folder: &Path) -> Result<Vec<String>, String> {
     let tool = SEMVER_CHECKS.find(root)?;
-    let folder = run::target_dir(root).join("public-items");
-    let released = released_json(root, &folder)?;
-    let current = document(root, &folder)?;
+    let commit = released::commits()
+        .next_back()
+        .ok_or("there is no release")?;
+    let released = released_json(root, commit, folder)?;
+    let current = document(root, folder)?;
     let files = std::fs::read_dir(&released).map_err(|error| error.to_string())?;
     let (mut complaints, mut compared) = (Vec::new(), 0);
     for file in files.flatten() {
@@ -82,14 +74,13 @@ fn compare(root: &Path) -> Result<Vec<String>, String> {
             let broken = findings(&tool, &old, &new);
             (broken, added.join().expect("BUG: `findings` panicked"))
         });
-        for finding in broken?.iter().filter(|one| !one.misses_one_of(&MOVED)) {
-            let Finding { lint, item } = finding;
-            complaints.push(format!("{package} breaks {RELEASE}: {lint}: {item}"));
+        for Finding { lint, item } in broken? {
+            complaints.push(format!("{package} breaks {commit}: {lint}: {item}"));
         }
         for finding in added?.iter().filter(|one| one.lint.ends_with("_missing")) {
-            if !finding.misses_one_of(&ADDED) && !finding.item.contains(COMPAT) {
+            if !finding.misses_one_of(&ADDED) {
                 complaints.push(format!(
-                    "{package} has a new public item: make it private or #[doc(hidden)], or list \
+                    "{package} has a new public item: make it private or internal, or list \
                      it in {}: {}",
                     file!(),
                     finding.item
@@ -103,13 +94,13 @@ fn compare(root: &Path) -> Result<Vec<String>, String> {
     Ok(complaints)
 }
 
-/// Returns the folder with the last release's rustdoc JSON, which is generated on first use.
-fn released_json(root: &Path, folder: &Path) -> Result<PathBuf, String> {
-    let json = folder.join(RELEASE);
+/// Returns the folder with a release's rustdoc JSON, which is generated on first use.
+fn released_json(root: &Path, commit: &str, folder: &Path) -> Result<PathBuf, String> {
+    let json = folder.join(commit);
     if json.exists() {
         return Ok(json);
     }
-    let source = released::source(root, folder)?;
+    let source = released::source(root, commit, folder)?;
     let built = document(&source, folder)?;
     std::fs::rename(built, &json).map_err(|error| error.to_string())?;
     // Remove the release's build output, so that cargo does not later mistake it for a build of the
@@ -177,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_moved_items_may_be_missing() {
+    fn only_listed_items_may_be_missing() {
         let output = "\n--- failure function_missing: pub fn removed or renamed ---\n\n\
             Description:\nA publicly-visible function cannot be imported by its prior path.\n\n\
             Failed in:\n  \
@@ -186,7 +177,11 @@ mod tests {
             --- failure struct_marked_non_exhaustive: struct marked #[non_exhaustive] ---\n\n\
             Failed in:\n  struct ringscrape_cluster::TargetKey in key.rs:9\n";
         let found = parse(output);
-        let excused: Vec<bool> = found.iter().map(|one| one.misses_one_of(&MOVED)).collect();
+        let listed = [
+            "ringscrape_cluster::TargetKey",
+            "ringscrape_exposition::protobuf::put_varint",
+        ];
+        let excused: Vec<bool> = found.iter().map(|one| one.misses_one_of(&listed)).collect();
         assert_eq!(excused, [true, false, false]);
         assert_eq!(found[2].lint, "struct_marked_non_exhaustive");
     }

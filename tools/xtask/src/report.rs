@@ -1,8 +1,8 @@
-//! Collects the results of steps and tests, and prints their durations and `N passed, N failed`.
+//! Collects the results of steps and tests, and prints their durations and totals.
 
 use std::time::{Duration, Instant};
 
-use crate::counts::Counts;
+use crate::counts::{Counts, Skip};
 use crate::run::say;
 
 /// How many entries the lists of slowest steps and tests show.
@@ -15,6 +15,7 @@ pub(crate) struct Report {
     /// Tests that were left out because of `#[ignore]`.
     pub(crate) ignored: usize,
     failures: Vec<String>,
+    skipped: Vec<Skip>,
     notes: Vec<String>,
     /// The duration of each step and test suite.
     took: Vec<(String, Duration)>,
@@ -43,8 +44,31 @@ impl Report {
         self.ignored += counts.ignored;
         let named = |test: String| format!("{name}: {test}");
         self.failures.extend(counts.failed.into_iter().map(named));
+        self.skipped
+            .extend(counts.skipped.into_iter().map(|skip| Skip {
+                name: named(skip.name),
+                ..skip
+            }));
         let timed = |(test, took): (String, Duration)| (format!("{name}: {test}"), took);
         self.tests_took.extend(counts.took.into_iter().map(timed));
+    }
+
+    /// Records a step that lacks a program.
+    pub(crate) fn skip(&mut self, name: &str, reason: &str) {
+        let (name, reason) = (name.to_owned(), reason.to_owned());
+        self.skipped.push(Skip {
+            name,
+            reason,
+            is_forbidden: false,
+        });
+    }
+
+    /// Makes a failure of each skip that the kernel has not caused.
+    pub(crate) fn fail_skips(&mut self) {
+        for Skip { name, reason, .. } in self.skipped.extract_if(.., |skip| !skip.is_forbidden) {
+            self.failures
+                .push(format!("{name} must run with CI=true: {reason}"));
+        }
     }
 
     /// Adds an informational note to the summary. It does not count as a failure.
@@ -70,6 +94,7 @@ impl Report {
         self.passed += other.passed;
         self.ignored += other.ignored;
         self.failures.extend(other.failures);
+        self.skipped.extend(other.skipped);
         self.notes.extend(other.notes);
         self.took.extend(other.took);
         self.tests_took.extend(other.tests_took);
@@ -88,6 +113,9 @@ impl Report {
         for note in &self.notes {
             say(&format!("note: {note}"));
         }
+        for Skip { name, reason, .. } in &self.skipped {
+            say(&format!("skipped: {name}: {reason}"));
+        }
         for failure in &self.failures {
             say(&format!("failed: {failure}"));
         }
@@ -95,7 +123,8 @@ impl Report {
     }
 
     fn last_line(&self) -> String {
-        format!("{} passed, {} failed", self.passed, self.failures.len())
+        let (passed, failed, skipped) = (self.passed, self.failed(), self.skipped.len());
+        format!("{passed} passed, {failed} failed, {skipped} skipped")
     }
 }
 
@@ -133,9 +162,29 @@ mod tests {
         let mut beside = Report::default();
         beside.suite("c", counts);
         report.merge(beside);
-        assert_eq!(report.last_line(), "4 passed, 2 failed");
+        assert_eq!(report.last_line(), "4 passed, 2 failed, 0 skipped");
         assert_eq!(report.failures[1], "c: test d");
         assert_eq!(report.failed(), 2);
+    }
+
+    #[test]
+    fn a_skipped_test_has_not_passed_and_fails_in_ci_unless_the_kernel_forbids_it() {
+        let (counts, rest) = Counts::read(
+            "successes:\n\n---- a stdout ----\nskipped: no etcd\nskipped: no curl\n\n\
+             ---- b stdout ----\nskipped by the kernel: no ptrace\n\n\
+             ---- c stdout ----\ntest result: ok. 1 passed; 0 failed\n\n\
+             successes:\n    a\n    b\n    c\n\ntest result: ok. 3 passed; 0 failed; 0 ignored",
+        );
+        assert!(!rest.contains("stdout"));
+        let mut report = Report::default();
+        report.suite("s", counts);
+        assert_eq!(report.last_line(), "1 passed, 0 failed, 2 skipped");
+        report.fail_skips();
+        assert_eq!(report.last_line(), "1 passed, 1 failed, 1 skipped");
+        assert_eq!(
+            report.failures,
+            ["s: test a must run with CI=true: no etcd"]
+        );
     }
 
     #[test]

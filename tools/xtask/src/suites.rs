@@ -141,7 +141,7 @@ impl Suite {
             // libtest's `--report-time` flag is unstable, and `RUSTC_BOOTSTRAP` allows it on stable
             // Rust.
             command.env("RUSTC_BOOTSTRAP", "1");
-            command.args(["-Zunstable-options", "--report-time"]);
+            command.args(["-Zunstable-options", "--report-time", "--show-output"]);
             if environment.includes_ignored {
                 command.arg("--include-ignored");
                 command.args(HEAVY.map(|name| format!("--skip={name}")));
@@ -190,9 +190,7 @@ pub(crate) fn build(command: &mut Command, mut take: impl FnMut(Built, u32)) -> 
 pub(crate) fn run(name: &str, command: &mut Command, limit: Duration, report: &mut Report) {
     let began = Instant::now();
     let (output, ending) = bounded::run(name, command, limit);
-    let mut counts = Counts::default();
-    output.lines().for_each(|line| counts.take(line));
-    counts.add_causes(&output);
+    let (mut counts, output) = Counts::read(&output);
     if ending == Ending::TimedOut {
         counts.fail_unfinished();
     }

@@ -47,6 +47,11 @@ const DEEP: [(&str, &str); 5] = [
     ("RINGSCRAPE_POWER_CASES", "600"),
     ("RINGSCRAPE_TEST_OUTAGE_S", "120"),
 ];
+/// The variables that name the current programs with which `--deep` compares ringscrape.
+const PEERS: [(&str, &str); 2] = [
+    ("RINGSCRAPE_TEST_PROMETHEUS", "prometheus"),
+    ("RINGSCRAPE_TEST_VMAGENT", "vmagent"),
+];
 /// The timeout of one suite, so that a hung test is reported by name instead of blocking the run.
 /// The slowest suite takes about 8 minutes.
 const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
@@ -61,6 +66,7 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
         components(report);
         if extent == Extent::Deep {
             packages::install_servers(&servers(root), report);
+            packages::fetch_peers(root, &peers(root), report);
         }
     });
     report.timed("format, tidy, licences", |report| {
@@ -73,8 +79,8 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
         }
     });
     if extent == Extent::Deep {
-        report.timed("last release", |report| {
-            report.step("last release", &Vec::from_iter(released::build(root).err()));
+        report.timed("releases", |report| {
+            report.step("releases", &Vec::from_iter(released::build(root).err()));
         });
     }
     tests(root, extent, report);
@@ -158,7 +164,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
 fn heavy(root: &Path, report: &mut Report) {
     let mut command = cargo(root, &["test", "--workspace"]);
     command.args(["--test=surface", "--", "--ignored", "--test-threads=1"]);
-    command.args(suites::HEAVY);
+    command.arg("--show-output").args(suites::HEAVY);
     command.envs(environment(root, Extent::Deep).variables);
     let folder = programs(root).join("image");
     match image::pack(root, &programs(root).join(PROGRAM), &folder) {
@@ -176,6 +182,7 @@ fn over_epoll(root: &Path, limit: Duration, report: &mut Report) {
             "--test=crash",
             "--test=surface",
             "--",
+            "--show-output",
             &suites::test_threads(),
         ])
         .env("RINGSCRAPE_BIN", programs(root).join(PROGRAM))
@@ -246,7 +253,11 @@ fn environment(root: &Path, extent: Extent) -> Environment {
         path.push(":");
         path.push(servers(root).join("bin"));
         all.push(("PATH", path));
-        all.push(("RINGSCRAPE_TEST_RELEASED", released::program(root).into()));
+        all.push(("RINGSCRAPE_TEST_RELEASES", released::programs(root).into()));
+        for (name, program) in PEERS.iter().filter(is_unset) {
+            let program = peers(root).join(program);
+            all.extend(program.exists().then(|| (*name, program.into())));
+        }
     }
     Environment {
         variables: all,
@@ -261,6 +272,11 @@ fn environment(root: &Path, extent: Extent) -> Environment {
 /// The folder of the servers that only `--deep` uses.
 fn servers(root: &Path) -> PathBuf {
     run::target_dir(root).join("servers")
+}
+
+/// The folder of the `PEERS`.
+fn peers(root: &Path) -> PathBuf {
+    run::target_dir(root).join("peers")
 }
 
 /// Installs rustfmt and clippy with rustup if they are missing.

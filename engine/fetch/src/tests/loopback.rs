@@ -264,7 +264,7 @@ fn ipv6<D: Loopback>() {
         assert!(requests[0].contains("\r\nHost: [::1]:"), "{}", requests[0]);
     };
     let Ok(server) = Server::at("[::1]:0", script) else {
-        println!("skipped: no IPv6 on loopback here");
+        println!("skipped by the kernel: no IPv6 on loopback here");
         return;
     };
     let mut client = Client::<D>::new();

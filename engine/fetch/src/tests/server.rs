@@ -97,7 +97,10 @@ pub(crate) trait Loopback: Driver + Sized {
         match Self::make() {
             Ok(_) => true,
             Err(error) => {
-                println!("skipped: {}: {error}", std::any::type_name::<Self>());
+                println!(
+                    "skipped by the kernel: {}: {error}",
+                    std::any::type_name::<Self>()
+                );
                 false
             }
         }

@@ -29,8 +29,7 @@ pub(super) enum Kind {
 }
 
 impl Server {
-    /// Starts a server and waits until it responds. A missing program skips the test, or fails it
-    /// with `CI=true`.
+    /// Starts a server and waits until it responds. A missing program skips the test.
     pub(super) fn start(kind: Kind) -> Option<Self> {
         let programs: &[&str] = match kind {
             Kind::Etcd => &["etcd"],
@@ -40,10 +39,6 @@ impl Server {
         let path = std::env::var_os("PATH").unwrap_or_default();
         for program in programs {
             if !std::env::split_paths(&path).any(|folder| folder.join(program).is_file()) {
-                assert!(
-                    std::env::var("CI").as_deref() != Ok("true"),
-                    "{program} is not installed"
-                );
                 eprintln!("skipped: {program} is not installed");
                 return None;
             }
