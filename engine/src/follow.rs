@@ -37,7 +37,7 @@ fn hash(file: &Path, features: Features) -> Option<u64> {
     let text = text::decode(&bytes).ok()?;
     if let Ok(config) = Config::parse_with(file, &text, features, &environment_variable) {
         for endpoint in &config.remote_write {
-            endpoint.write_relabel_configs.shaping().hash(&mut hash);
+            endpoint.shaping().hash(&mut hash);
         }
         let patterns = config.scrape_config_files.iter();
         for path in patterns.flat_map(|pattern| files_matching(pattern)) {

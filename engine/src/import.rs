@@ -5,8 +5,8 @@
 
 use crate::task;
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::post::{PostError, Poster, PosterReply, ShardRequest};
-use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::internal::{LogSource, Next, Outgoing};
+use ringscrape_remote_write::post::{PostError, Poster, PosterReply};
 use ringscrape_remote_write::{Notice, Now, QueueOptions, QueueStats, ShardQueue};
 use ringscrape_runtime::clock;
 use ringscrape_wal::error::ReadError;
@@ -76,7 +76,7 @@ async fn send_all(
     let poster = Poster::new(endpoint, env!("CARGO_PKG_VERSION"))?;
     let (requests, received) = mpsc::channel(REQUESTS_WAITING_MAX);
     let (answers, mut answered) = mpsc::unbounded_channel();
-    let network = task::spawn(poster.run(received, vec![answers]));
+    let network = task::spawn(poster.share(vec![answers]).for_shard(0, received).run());
     // A position after every possible scrape.
     let everything = Position {
         segment: u64::MAX / 2,
@@ -104,10 +104,9 @@ async fn send_all(
             return Err(error.into());
         }
         for request in polled_requests.drain(..) {
-            let request = ShardRequest {
-                shard: 0,
+            let request = Outgoing {
+                tenant: None,
                 request,
-                backlog_samples: 1,
             };
             requests
                 .send(request)

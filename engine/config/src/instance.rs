@@ -196,7 +196,11 @@ pub fn name_config_budget(job: &mut ScrapeConfig, name: &str) {
     let mut limits = job.rules.series_limits();
     if let Some(budget) = &mut limits.config {
         budget.id = super::series_limits::budget_id("config", name);
-        job.rules = Arc::new((*job.rules).clone().with_series_limits(limits));
+        job.rules = Arc::new(
+            (*job.rules)
+                .clone()
+                .with_settings(|own| own.series_limits = limits),
+        );
     }
 }
 

@@ -199,8 +199,7 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
             fields,
             "write_relabel_configs",
             global.naming.validation,
-        )
-        .with_shaping(super::shaping::read(fields, global, folder)),
+        ),
         external_labels: global.external_labels.clone(),
         protobuf_message: match fields.text("protobuf_message") {
             Some("") => ProtobufMessage::default(),
@@ -222,6 +221,10 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
         url,
         headers,
     }
+    .with_settings(|own| {
+        let shaping = super::shaping::read(fields, global, folder);
+        own.shaping = (shaping != Default::default()).then(|| Arc::new(shaping));
+    })
 }
 
 /// Lets unnamed endpoints keep their positions in the write-ahead log when their URLs change. If a

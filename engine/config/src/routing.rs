@@ -164,7 +164,7 @@ pub(crate) fn endpoints(
         *max = (*max).min(limit.samples_per_s.try_into().unwrap_or(u32::MAX));
     }
     let is_spread = routing.spread.is_some();
-    entry.write_relabel_configs = entry.write_relabel_configs.with_routing(routing);
+    entry = entry.with_settings(|own| own.routing = routing);
     if !is_spread {
         return vec![entry];
     }

@@ -12,6 +12,7 @@ use super::{
     series_limits,
 };
 use ahash::AHashMap;
+use ringscrape_model::own_settings::JobSettings;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -205,7 +206,12 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let series_limits = series_limits.of_job(name, global.is_stored);
     let options = job_options::of_job(&global.job_options, &global.external_labels, fields);
     let checks_addresses = relabel_configs.is_empty() && !options.lenient_targets;
-    let rules = rules(fields, global, naming, limits).with_options(options);
+    let rules = rules(fields, global, naming, limits).with_settings(|own| {
+        *own = JobSettings {
+            options,
+            series_limits,
+        }
+    });
     ScrapeConfig {
         job_name: name.to_owned(),
         scrape_interval_ms,
@@ -213,7 +219,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         metrics_path: fields.text("metrics_path").unwrap_or("/metrics").to_owned(),
         scheme: scheme.unwrap_or("http").to_owned(),
         params: params(fields),
-        rules: Arc::new(rules.with_series_limits(series_limits)),
+        rules: Arc::new(rules),
         http_client: clients.allowing(&global.allowed_files).client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,

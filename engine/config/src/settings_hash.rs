@@ -101,7 +101,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
         hash.text("max_disk_usage");
         hash.number(queue.disk_usage_bytes_max);
     }
-    if let Some(shaping) = endpoint.write_relabel_configs.shaping() {
+    if let Some(shaping) = endpoint.shaping() {
         hash.text("shaping");
         hash.number(shaping.downsampling_ms);
         hash.list(&shaping.rules, |hash, rule| hash.number(rule.fingerprint));

@@ -400,7 +400,7 @@ mod tests {
         let folder = format!("{}/", dir.path().display());
         let config = Config::load(dir.path().join("main.yml"));
         let config = config.map_err(|error| error.to_string().replace(&folder, ""))?;
-        let shaping = config.remote_write[0].write_relabel_configs.shaping();
+        let shaping = config.remote_write[0].shaping();
         Ok(shaping.map(|shaping| Shaping::clone(shaping)))
     }
 

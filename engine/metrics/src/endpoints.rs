@@ -2,10 +2,11 @@
 
 use crate::table::*;
 use crate::{EndpointFigures, Exposition, ShardFigures};
-use ringscrape_remote_write::progress::seconds_left;
-use ringscrape_remote_write::stats::LATENCY_BUCKETS_S;
-use ringscrape_remote_write::{Compression, DropCause, LastAnswer, Message};
+use ringscrape_remote_write::internal::{Dropped, LATENCY_BUCKETS_S, seconds_left};
+use ringscrape_remote_write::{Compression, LastAnswer, Message};
 use std::collections::BTreeMap;
+
+pub use crate::compat::write_endpoints as write;
 
 /// The fraction of its backlog that an endpoint should clear each second, as in Prometheus.
 const CATCH_UP_PER_S: f64 = 0.05;
@@ -84,8 +85,16 @@ impl Speed {
     }
 }
 
-/// Writes the metrics of all endpoints.
-pub fn write(out: &mut Exposition, shards: &[ShardFigures], speeds: &mut Speeds) {
+/// Writes the metrics of all endpoints. `dropped` has each queue's endpoint and losses.
+#[doc(hidden)]
+pub fn write_all<'a>(
+    out: &mut Exposition,
+    shards: &[ShardFigures],
+    dropped: impl Iterator<Item = (&'a str, Dropped)>,
+    speeds: &mut Speeds,
+) {
+    let mut sums = BTreeMap::<_, Dropped>::new();
+    dropped.for_each(|(name, own)| sums.entry(name).or_default().add(&own));
     let endpoints = by_identity(shards);
     speeds
         .0
@@ -93,6 +102,17 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures], speeds: &mut Speeds)
     for (name, parts) in endpoints {
         let labels = [("remote_name", name), ("url", &*parts.0[0].url)];
         totals(out, &labels, &parts);
+        for (cause, samples) in sums.get(name).into_iter().flat_map(Dropped::each) {
+            let metric = match cause.group().is_failure() {
+                true => &RW_REFUSED,
+                false => &RW_DROPPED,
+            };
+            out.sample(
+                metric,
+                &[labels[0], labels[1], ("cause", cause.name())],
+                samples as f64,
+            );
+        }
         breakdowns(out, labels, &parts);
         let desired = desired_requests(&parts, speeds.0.entry(name.to_owned()).or_default());
         out.sample(&RW_SHARDS_DESIRED, &labels, desired);
@@ -159,16 +179,6 @@ fn breakdowns(out: &mut Exposition, [name, url]: [(&str, &str); 2], parts: &Endp
                 parts.sum(value) as f64,
             );
         };
-    for cause in DropCause::ALL {
-        let metric = if cause.is_failure() {
-            &RW_REFUSED
-        } else {
-            &RW_DROPPED
-        };
-        sum(metric, cause.name(), &|p| {
-            p.stats.samples_dropped[cause as usize]
-        });
-    }
     for (class, result) in (0..).zip(["network", "1xx", "2xx", "3xx", "4xx", "5xx"]) {
         sum(&RW_REQUESTS, result, &|p| p.stats.requests[class]);
     }

@@ -1,6 +1,7 @@
 //! Defines the types that all crates of the engine share: labels, relabelling rules and settings.
 
 pub mod cloud;
+mod compat;
 mod expression;
 pub mod http_client;
 #[doc(hidden)]
@@ -8,6 +9,8 @@ pub mod job_options;
 pub mod labels;
 pub mod names;
 pub mod networks;
+#[doc(hidden)]
+pub mod own_settings;
 pub mod relabel;
 #[doc(hidden)]
 pub mod routing;

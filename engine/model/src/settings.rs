@@ -1,13 +1,10 @@
 //! Defines the validated settings for scraping a target and for sending to a receiver.
 
 use crate::http_client::{HttpClientConfig, without_user};
-use crate::job_options::JobOptions;
 use crate::labels::Labels;
 use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
 use crate::relabel::Rules;
-use crate::routing::Routing;
-use crate::series_limits::SeriesLimits;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -72,34 +69,6 @@ impl ScrapeRules {
     /// author must not see the contents of responses.
     pub fn is_stored(&self) -> bool {
         self.networks.is_some()
-    }
-}
-
-#[doc(hidden)]
-impl ScrapeRules {
-    /// The limits on a target's series. This type is released and can get no field, so they are
-    /// stored with the rules after which they apply.
-    pub fn series_limits(&self) -> SeriesLimits {
-        self.metric_relabel_configs.series_limits()
-    }
-
-    /// The job's settings that Prometheus does not have. They are stored like the limits.
-    pub fn options(&self) -> &JobOptions {
-        self.metric_relabel_configs.job_options()
-    }
-
-    /// Replaces [`ScrapeRules::options`].
-    #[must_use]
-    pub fn with_options(mut self, options: JobOptions) -> Self {
-        self.metric_relabel_configs = self.metric_relabel_configs.with_job_options(options);
-        self
-    }
-
-    /// Replaces [`ScrapeRules::series_limits`].
-    #[must_use]
-    pub fn with_series_limits(mut self, limits: SeriesLimits) -> Self {
-        self.metric_relabel_configs = self.metric_relabel_configs.with_series_limits(limits);
-        self
     }
 }
 
@@ -279,19 +248,6 @@ pub struct QueueConfig {
 }
 
 impl Endpoint {
-    /// Where the samples go and how fast. This type is released and can get no field, so that is
-    /// stored with `write_relabel_configs`.
-    #[doc(hidden)]
-    pub fn routing(&self) -> &Routing {
-        static NONE: Routing = Routing {
-            tenants: None,
-            spread: None,
-            rate_limit: None,
-            fresh_first_window_ms: None,
-        };
-        (self.write_relabel_configs.routing.as_deref()).unwrap_or(&NONE)
-    }
-
     /// The URL as it may be shown: without user name, password and query.
     pub fn display_url(&self) -> String {
         let Ok(mut url) = self.url.parse().map(without_user) else {

@@ -3,6 +3,9 @@
 
 #![allow(deprecated)]
 
+use crate::queue::causes::Cause;
+use ringscrape_wal::scrape::Position;
+
 /// Reads an endpoint's records from one shard's log, from memory if possible and otherwise from the
 /// segment files.
 pub mod from_log {
@@ -66,10 +69,7 @@ pub mod edits {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Unfit;
 
-    /// Has no effect on a request.
-    #[deprecated(note = "`request::OpenRequest` keeps the matches of blocks by itself")]
-    #[derive(Debug)]
-    pub struct Edits(());
+    pub use crate::compress::template::Edits;
 
     /// The argument of `Edits::new`.
     #[deprecated(note = "`request::OpenRequest` keeps the matches of blocks by itself")]
@@ -129,3 +129,13 @@ pub mod pace {
 }
 
 pub mod permits;
+pub(crate) mod posting;
+
+impl crate::ShardQueue {
+    /// Adds `samples` to the count of dropped samples, because the log's records before `until`
+    /// were deleted before they were sent. Batches that begin before `until` and wait for a retry
+    /// are dropped too; those in flight may still arrive.
+    pub fn lose(&mut self, until: Position, cause: crate::DropCause, samples: u64) {
+        self.lose_by(until, Cause::of(cause), samples);
+    }
+}

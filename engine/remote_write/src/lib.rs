@@ -25,9 +25,23 @@ mod compat;
 mod tests;
 
 pub use compat::*;
-#[doc(hidden)]
-pub use compress::fuzz;
 pub use compress::request::{Compression, Message};
 pub use queue::retry::SendResult;
 pub use queue::stats::{DropCause, LastAnswer, QueueStats};
 pub use queue::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId, ShardQueue};
+
+/// What the engine's other crates use. None of these paths is promised to other programs.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::compress::{fuzz, request::Form};
+    pub use crate::post::route::{Posting, Route};
+    pub use crate::post::shared::{ShardPoster, SharedPoster};
+    pub use crate::queue::causes::{Cause, Dropped};
+    pub use crate::queue::outgoing::Outgoing;
+    pub use crate::queue::progress::{Left, Progress, left, seconds_left};
+    pub use crate::queue::retry::{Action, Written, decide};
+    pub use crate::queue::routed::*;
+    pub use crate::queue::stats::LATENCY_BUCKETS_S;
+    pub use crate::read::from_log::EndpointReader;
+    pub use crate::read::source::{LogSource, Next};
+}

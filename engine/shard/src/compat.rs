@@ -9,6 +9,9 @@ use crate::interface::*;
 use crate::scraping::access::AccessLoader;
 use crate::shared::Shared;
 use crate::thread;
+use ringscrape_config::Endpoint;
+use ringscrape_remote_write::internal::{Form, Outgoing};
+use ringscrape_remote_write::post::{self, ShardRequest};
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -17,11 +20,11 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The messages that the control thread and the shards exchange through bounded channels.
 pub mod mailbox {
-    pub use super::{Assignment, ToShard};
+    pub use super::{Assignment, EndpointChannel, EndpointLink, ToShard};
     pub use crate::interface::{
-        AccessAnswer, Addresses, ClientKey, CostReport, Ending, EndpointChannel, EndpointLink,
-        ForcedError, FromShard, HANDOVERS_PER_MESSAGE_MAX, HostPort, JobCost, MAILBOX_MESSAGES_MAX,
-        OwnSlots, Removal, ShardIndex, TARGETS_PER_MESSAGE_MAX, Until,
+        AccessAnswer, Addresses, ClientKey, CostReport, Ending, ForcedError, FromShard,
+        HANDOVERS_PER_MESSAGE_MAX, HostPort, JobCost, MAILBOX_MESSAGES_MAX, OwnSlots, Removal,
+        ShardIndex, TARGETS_PER_MESSAGE_MAX, Until,
     };
 }
 
@@ -161,7 +164,9 @@ impl From<ToShard> for Message {
     fn from(message: ToShard) -> Self {
         match message {
             ToShard::Add(targets) => Self::Add(targets.into_iter().map(Into::into).collect()),
-            ToShard::Endpoints(links) => Self::Endpoints(links, Vec::new()),
+            ToShard::Endpoints(links) => {
+                Self::Endpoints(links.into_iter().map(Into::into).collect(), Vec::new())
+            }
             // Adding no targets does nothing.
             ToShard::Resolved(..) => Self::Add(Vec::new()),
             ToShard::Remove(removals) => Self::Remove(removals),
@@ -199,6 +204,54 @@ impl From<ToShard> for Message {
             ToShard::Remaining(answer) => Self::Remaining(answer),
             ToShard::Stop { deadline_ms } => Self::Stop { deadline_ms },
         }
+    }
+}
+
+/// An endpoint and a shard's channels to the task that posts its requests.
+#[derive(Debug)]
+pub struct EndpointLink {
+    /// The endpoint's settings.
+    pub endpoint: Arc<Endpoint>,
+    /// New channels, or `None` to keep the current ones.
+    pub channel: Option<EndpointChannel>,
+    /// The protocol version and compression that the receiver accepted in the previous run.
+    pub form: Option<Form>,
+}
+
+/// The channels between one shard and the task that posts its requests to one endpoint.
+#[derive(Debug)]
+pub struct EndpointChannel {
+    /// Requests to send. The shard keeps those that do not fit.
+    pub requests: mpsc::Sender<ShardRequest>,
+    /// At most one response per request, and updates of how many requests the shard may have in
+    /// flight.
+    pub answers: mpsc::UnboundedReceiver<post::PosterReply>,
+}
+
+impl From<EndpointLink> for Link {
+    fn from(link: EndpointLink) -> Self {
+        Self {
+            endpoint: link.endpoint,
+            channel: link.channel.map(|channel| Channel {
+                requests: Box::new(channel.requests),
+                answers: channel.answers,
+            }),
+            form: link.form,
+        }
+    }
+}
+
+impl Requests for mpsc::Sender<ShardRequest> {
+    fn offer(&self, shard: ShardIndex, request: Outgoing) -> Option<Outgoing> {
+        let Ok(room) = self.try_reserve() else {
+            return Some(request);
+        };
+        room.send(ShardRequest {
+            shard,
+            request: request.framed(),
+            backlog_samples: 0,
+        });
+        None
     }
 }
 
@@ -266,7 +319,7 @@ mod tests {
 
     /// A target whose scrapes fail without a request.
     fn assignment() -> Assignment {
-        let text = "scrape_configs: [{job_name: j}]";
+        let text = "scrape_configs: [{job_name: j, scrape_interval: 1s}]";
         let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
         let group = TargetGroup {
             source: String::new(),
@@ -314,6 +367,37 @@ mod tests {
         }
         assert_clean_run(reports);
         assert_eq!(shard.io(), Io::Epoll);
+        shard.join();
+    }
+
+    #[test]
+    fn a_released_channel_gets_the_requests_with_their_tenant_in_front() {
+        let dir = tempfile::tempdir().unwrap();
+        let (shard, _reports) = start(dir.path());
+        let send = |message| shard.mailbox.blocking_send(message).unwrap();
+        let text = "remote_write: [{name: e, url: 'http://127.0.0.1:1', tenant: {label: job}}]";
+        let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
+        let (requests, mut received) = mpsc::channel(1);
+        let (_replies, answers) = mpsc::unbounded_channel();
+        send(ToShard::Endpoints(vec![EndpointLink {
+            endpoint: config.remote_write[0].clone(),
+            channel: Some(EndpointChannel { requests, answers }),
+            form: None,
+        }]));
+        let route = super::Route::new(["e"]);
+        send(ToShard::Add(vec![Assignment {
+            route,
+            ..assignment()
+        }]));
+        assert!(
+            received
+                .blocking_recv()
+                .unwrap()
+                .request
+                .body
+                .starts_with(b"\x01j")
+        );
+        send(ToShard::Stop { deadline_ms: 0 });
         shard.join();
     }
 

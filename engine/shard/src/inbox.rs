@@ -10,14 +10,12 @@ use crate::delivery::{aggregating, routing};
 use crate::inspection::{Task, questions};
 use crate::interface::figures::ShardFigures;
 use crate::interface::status::{TargetMetadata, TargetStatus};
-use crate::interface::{
-    AccessAnswer, CompactAssignment, Condition, CostReport, EndpointLink, Removal,
-};
+use crate::interface::{AccessAnswer, CompactAssignment, Condition, CostReport, Link, Removal};
 use crate::log::folder::Folder;
 use crate::scraping::series_limits;
 use futures_util::future::BoxFuture;
 use ringscrape_cluster::now::{Now, SetBack};
-use ringscrape_remote_write::post::ShardPoster;
+use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::task;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
@@ -73,7 +71,7 @@ pub enum Message {
     /// still made if its interval has not ended yet.
     Resume,
     /// The configured endpoints, and the tasks that post the requests of new or changed ones.
-    Endpoints(Vec<EndpointLink>, Vec<ShardPoster>),
+    Endpoints(Vec<Link>, Vec<ShardPoster>),
     /// Answer to `FromShard::Access`.
     Access(AccessAnswer),
     /// Asks for the shard's counters and gauges, for `/metrics`.

@@ -26,7 +26,7 @@ fn ms(seconds: i64) -> i64 {
 fn shaping(keys: &str) -> Arc<Shaping> {
     let text = format!("remote_write: [{{url: 'http://a/', {keys}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).expect("a valid file");
-    let shaping = config.remote_write[0].write_relabel_configs.shaping();
+    let shaping = config.remote_write[0].shaping();
     shaping.expect("the keys are set").clone()
 }
 

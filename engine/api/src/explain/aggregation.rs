@@ -66,7 +66,7 @@ fn results(view: &RuleView, group: &LabelsBuilder) -> Vec<Labels> {
 
 /// The state and reason of a series that the endpoint does not get raw.
 pub(super) fn withheld(receiver: &Receiver, is_matched: bool) -> Option<(&'static str, String)> {
-    let shaping = receiver.endpoint.write_relabel_configs.shaping()?;
+    let shaping = receiver.endpoint.shaping()?;
     let (state, reason) = match is_matched {
         true => ("aggregated", "only its results are sent"),
         false => (
@@ -79,7 +79,7 @@ pub(super) fn withheld(receiver: &Receiver, is_matched: bool) -> Option<(&'stati
 
 /// What to add to the reason of a series that is sent.
 pub(super) fn downsampling(receiver: &Receiver) -> String {
-    match receiver.endpoint.write_relabel_configs.shaping() {
+    match receiver.endpoint.shaping() {
         Some(shaping) if shaping.downsampling_ms > 0 => {
             let interval = format_duration(shaping.downsampling_ms);
             format!("; one scrape per {interval}, by `downsampling_interval`")

@@ -4,6 +4,7 @@ use crate::cluster::Selector;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::{Action, Rules, Verdict};
+use ringscrape_model::settings::ScrapeRules;
 use ringscrape_target::CompactTarget;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -69,8 +70,7 @@ impl SeriesSelector {
         for target in targets {
             let changed: &Vec<bool> = changed.entry(target.job).or_insert_with(|| {
                 let rules = &target.scrape_config.rules;
-                let is_changed =
-                    |name| rules.honor_labels || may_change(&rules.metric_relabel_configs, name);
+                let is_changed = |name| rules.honor_labels || job_may_change(rules, name);
                 self.matchers
                     .iter()
                     .map(|(name, _)| is_changed(name.as_str()))
@@ -105,6 +105,14 @@ impl SeriesSelector {
     }
 }
 
+/// Whether a job's rules or options may set or remove the label `name`.
+pub(super) fn job_may_change(job: &ScrapeRules, name: &str) -> bool {
+    let options = &job.options().series;
+    options.changes(name)
+        || (options.rename_conflicts && name.starts_with("exported_"))
+        || may_change(&job.metric_relabel_configs, name)
+}
+
 /// Whether a rule may set or remove the label `name`.
 pub(super) fn may_change(rules: &Rules, name: &str) -> bool {
     let removes = |index| {
@@ -113,10 +121,6 @@ pub(super) fn may_change(rules: &Rules, name: &str) -> bool {
         let alone = rules.each().nth(index);
         alone.is_some_and(|rule| rule.apply(&mut labels) == Verdict::Drop || labels.is_empty())
     };
-    let options = &rules.job_options().series;
-    if options.changes(name) || (options.rename_conflicts && name.starts_with("exported_")) {
-        return true;
-    }
     let mut numbered = rules.configs().zip(rules.extensions()).enumerate();
     numbered.any(|(index, (rule, extension))| match rule.action {
         Action::LabelMap => true,

@@ -2,7 +2,7 @@
 //! result.
 
 use super::aggregation;
-use super::selector::{SeriesSelector, may_change};
+use super::selector::{SeriesSelector, job_may_change, may_change};
 use crate::discovered::step;
 use crate::json::labels_object;
 use ringscrape_config::format_duration;
@@ -122,8 +122,9 @@ impl Tracer {
         let endpoints = || self.receivers.iter().map(|one| &one.endpoint);
         self.selector.only(|name| {
             let of_endpoints = endpoints().map(|one| &one.write_relabel_configs);
-            let mut rules = of_endpoints.chain([self.own_rules()]).chain(&self.tried);
+            let mut rules = of_endpoints.chain(&self.tried);
             (self.is_shown(name) || self.own_rules().is_empty())
+                && !job_may_change(&self.target.scrape_config.rules, name)
                 && !rules.any(|rules| may_change(rules, name))
                 && endpoints().all(|one| one.external_labels.get(name).is_empty())
         })
@@ -138,7 +139,7 @@ impl Tracer {
         let (mut before, mut after) = (Results::default(), Results::default());
         let (mut shown, mut shown_bytes) = (HashSet::new(), 0);
         let of_shown = self.selector.only(|name| self.is_shown(name));
-        let options = &self.own_rules().job_options().series;
+        let options = &self.target.scrape_config.rules.options().series;
         for (done, (input, fate)) in series.iter().enumerate() {
             if !has_time() {
                 found

@@ -24,7 +24,7 @@ pub(super) struct RuleRow {
 impl RuleRow {
     pub(super) fn of(view: &RuleView) -> Self {
         let (rule, figures) = (&view.naming.rule, &view.figures);
-        let shaping = view.endpoint.write_relabel_configs.shaping();
+        let shaping = view.endpoint.shaping();
         let is_kept = shaping.is_some_and(|shaping| shaping.keep_input);
         let selectors = rule.selectors.iter().map(|own| own.as_str().to_owned());
         let names = rule.outputs.iter().map(|own| rule.result_name("…", *own));

@@ -26,14 +26,14 @@ pub use {
     limit::{Excess, Limit},
 };
 
-use crate::job_options::JobOptions;
 use crate::labels::LabelsBuilder;
 use crate::names::Validation;
-use crate::routing::Routing;
-use crate::series_limits::SeriesLimits;
 use limit::Room;
 use rule::Rule;
+use std::any::Any;
+use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 /// Relabelling rules in configuration order. Cheap to clone. Equal configurations compare equal, so
@@ -42,16 +42,25 @@ use std::sync::Arc;
 pub struct Rules {
     /// The compiled rules, or `None` if there are none.
     inner: Option<Arc<Inner>>,
-    /// See [`Rules::room_halvings`].
-    room_halvings: u32,
-    /// See [`Rules::series_limits`].
-    series_limits: Option<Arc<SeriesLimits>>,
-    /// See [`Rules::shaping`].
-    shaping: Option<Arc<shaping::Shaping>>,
-    /// See [`Rules::job_options`].
-    job_options: Option<Arc<JobOptions>>,
-    /// See [`Rules::with_routing`].
-    pub(crate) routing: Option<Arc<Routing>>,
+    /// What `compat` has attached. The rules never read it, but it counts in comparisons.
+    pub(crate) attached: Option<Arc<dyn Attachment>>,
+}
+
+/// Any value that can be compared.
+pub(crate) trait Attachment: Any + Debug + Send + Sync + RefUnwindSafe {
+    fn equals(&self, other: &dyn Any) -> bool;
+}
+
+impl<T: Any + Debug + Send + Sync + RefUnwindSafe + Eq> Attachment for T {
+    fn equals(&self, other: &dyn Any) -> bool {
+        other.downcast_ref() == Some(self)
+    }
+}
+
+impl PartialEq for dyn Attachment {
+    fn eq(&self, other: &Self) -> bool {
+        self.equals(other)
+    }
 }
 
 #[derive(Debug)]
@@ -109,17 +118,8 @@ impl Rules {
         let hash = hasher.finish();
         Self {
             inner: (!rules.is_empty()).then(|| Arc::new(Inner { hash, rules })),
-            room_halvings: 0,
-            series_limits: None,
-            shaping: None,
-            job_options: None,
-            routing: None,
+            attached: None,
         }
-    }
-
-    /// For `metric_relabel_configs`: the limits on the series that they keep.
-    pub(crate) fn series_limits(&self) -> SeriesLimits {
-        self.series_limits.as_deref().copied().unwrap_or_default()
     }
 
     /// Applies all rules in order, each seeing the result of the one before. After `Drop` the
@@ -208,49 +208,6 @@ impl Rules {
         rules.collect::<Result<_, _>>().map(Self::of)
     }
 
-    /// For `relabel_configs`: how often their job's room for large targets is halved, because its
-    /// configuration has many jobs.
-    pub fn room_halvings(&self) -> u32 {
-        self.room_halvings
-    }
-
-    /// Sets [`Rules::room_halvings`].
-    pub fn set_room_halvings(&mut self, halvings: u32) {
-        self.room_halvings = halvings;
-    }
-
-    /// The same rules with other limits on the series that they keep.
-    #[must_use]
-    pub fn with_series_limits(&self, limits: SeriesLimits) -> Self {
-        Self {
-            series_limits: limits.any().then(|| Arc::new(limits)),
-            ..self.clone()
-        }
-    }
-
-    /// For `metric_relabel_configs`: the options of their job.
-    pub fn job_options(&self) -> &JobOptions {
-        self.job_options.as_deref().unwrap_or(JobOptions::NONE)
-    }
-
-    /// The same rules with other [`Rules::job_options`].
-    #[must_use]
-    pub fn with_job_options(self, options: JobOptions) -> Self {
-        Self {
-            job_options: (options != *JobOptions::NONE).then(|| Arc::new(options)),
-            ..self
-        }
-    }
-
-    /// For `write_relabel_configs`: the same rules, with the settings that say where the series go.
-    #[must_use]
-    pub fn with_routing(&self, routing: Routing) -> Self {
-        Self {
-            routing: (routing != Routing::default()).then(|| Arc::new(routing)),
-            ..self.clone()
-        }
-    }
-
     /// Each rule by itself, without compiling it again.
     pub fn each(&self) -> impl Iterator<Item = Self> {
         self.rules().iter().map(|rule| Self::of(vec![rule.clone()]))
@@ -296,13 +253,7 @@ impl Rules {
 
 impl PartialEq for Rules {
     fn eq(&self, other: &Self) -> bool {
-        if self.room_halvings != other.room_halvings || self.series_limits != other.series_limits {
-            return false;
-        }
-        if self.shaping != other.shaping {
-            return false;
-        }
-        if self.job_options != other.job_options || self.routing != other.routing {
+        if self.attached.as_deref() != other.attached.as_deref() {
             return false;
         }
         match (&self.inner, &other.inner) {
@@ -324,6 +275,5 @@ impl Eq for Rules {}
 impl Hash for Rules {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.inner.as_ref().map_or(0, |inner| inner.hash));
-        self.routing.hash(state);
     }
 }

@@ -24,21 +24,6 @@ pub struct Shaping {
     pub node_label: String,
 }
 
-#[doc(hidden)]
-impl Rules {
-    /// For `write_relabel_configs`: the endpoint's downsampling and aggregation, if it has any.
-    pub fn shaping(&self) -> Option<&Arc<Shaping>> {
-        self.shaping.as_ref()
-    }
-
-    /// The same rules with other downsampling and aggregation.
-    #[must_use]
-    pub fn with_shaping(mut self, shaping: Shaping) -> Self {
-        self.shaping = (shaping != Shaping::default()).then(|| Arc::new(shaping));
-        self
-    }
-}
-
 impl Shaping {
     /// Whether a series that a rule matches, or that none does, is sent as it is.
     pub fn sends_raw(&self, is_matched: bool) -> bool {

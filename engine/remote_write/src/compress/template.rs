@@ -3,7 +3,6 @@
 #![allow(deprecated)]
 
 use super::precoded::pack::Pack;
-use crate::compat::edits::Edits;
 use crate::encode::references::References;
 use ringscrape_wal::definition::Block;
 use std::sync::Arc;
@@ -33,3 +32,8 @@ pub struct Uses {
     /// Whether it reads `Template::references`, as remote write 2.0 does.
     pub references: bool,
 }
+
+/// Has no effect on a request.
+#[deprecated(note = "`request::OpenRequest` keeps the matches of blocks by itself")]
+#[derive(Debug)]
+pub struct Edits(pub(crate) ());

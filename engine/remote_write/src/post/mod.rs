@@ -16,14 +16,13 @@ mod failed;
 mod limit;
 pub(crate) mod pace;
 pub(crate) mod renewal;
-#[doc(hidden)]
-pub mod route;
+pub(crate) mod route;
 pub(crate) mod shared;
 
 use crate::compress::request::{Compression, Form, Message};
 use crate::queue::Request;
 use crate::queue::RequestId;
-use crate::queue::envelope;
+use crate::queue::outgoing::Outgoing;
 use crate::queue::retry::{SendResult, Written, retry_after_ms};
 use http::header::{
     CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
@@ -33,31 +32,18 @@ use renewal::Renewal;
 use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::Endpoint;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 use url::Url;
 
-#[doc(hidden)]
-pub use shared::{ShardPoster, SharedPoster};
+pub use crate::compat::posting::ShardRequest;
 
 /// The most bytes of a response body that are read.
 const ANSWER_BYTES_MAX: usize = 8 << 10;
 /// `Content-Type` of a 2.0 message.
 const CONTENT_TYPE_V2: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
-
-/// A request from a shard.
-#[derive(Debug)]
-pub struct ShardRequest {
-    /// Index of the shard.
-    pub shard: usize,
-    /// The request to send.
-    pub request: Request,
-    /// Has no effect, because any shard may use the whole limit on requests in flight.
-    pub backlog_samples: u64,
-}
 
 /// A message to a shard from the task that sends an endpoint's requests.
 #[derive(Debug)]
@@ -132,7 +118,7 @@ struct Call {
     timeout: Duration,
     /// The URL to show in logs, set only with `failed_request_logging`.
     logged_as: Option<String>,
-    /// Set with `tenant`. Each body then begins with the value, see `envelope`.
+    /// Set with `tenant`.
     tenant_header: Option<HeaderName>,
     began: Instant,
     renewal: Mutex<Renewal>,
@@ -218,32 +204,17 @@ impl Poster {
     ) {
         self.reporter = Some(FormReporter { key, last, to });
     }
-
-    /// Posts the requests of all shards on the calling runtime, until all senders of `requests` are
-    /// dropped and every request has completed.
-    ///
-    /// `shards[i]` receives the results of shard `i`. Requests that exceed the limit on requests in
-    /// flight wait here in order. If the future is cancelled, it is unknown whether the requests in
-    /// flight arrived.
-    pub fn run(
-        self,
-        requests: mpsc::Receiver<ShardRequest>,
-        shards: Vec<mpsc::UnboundedSender<PosterReply>>,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(self.share(shards).for_shard(requests).post_all(false))
-    }
 }
 
 impl Call {
-    async fn post(&self, mut request: Request) -> SendResult {
+    async fn post(&self, Outgoing { tenant, request }: Outgoing) -> SendResult {
         let mut headers = self.headers.clone();
         // Only the empty request that tests the connection has no tenant.
         if let Some(name) = &self.tenant_header
-            && let Some((tenant, body)) = envelope::unwrap(&request.body)
+            && let Some(tenant) = &tenant
             && let Ok(value) = HeaderValue::from_str(tenant)
         {
             headers.insert(name, value);
-            request.body = body;
         }
         let started_ms = self.began.elapsed().as_millis() as u64;
         let result = self.exchange(&request, headers).await;

@@ -1,7 +1,7 @@
 //! Lets the engine choose how each request reaches the receiver, such as through another node.
 
 use super::{Call, Poster};
-use crate::queue::Request;
+use crate::queue::outgoing::Outgoing;
 use crate::queue::retry::SendResult;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,24 +12,23 @@ pub type Posting = Pin<Box<dyn Future<Output = SendResult> + Send>>;
 /// A way of delivering requests to the receiver: directly, or through another node.
 pub trait Route: std::fmt::Debug + Send + Sync {
     /// Posts one request, without retries.
-    fn post(self: Arc<Self>, request: Request) -> Posting;
+    fn post(self: Arc<Self>, request: Outgoing) -> Posting;
 }
 
 impl Route for Call {
-    fn post(self: Arc<Self>, request: Request) -> Posting {
+    fn post(self: Arc<Self>, request: Outgoing) -> Posting {
         Box::pin(async move { Call::post(&self, request).await })
     }
 }
 
+#[doc(hidden)]
 impl Poster {
     /// The route from this process straight to the receiver.
-    #[doc(hidden)]
     pub fn direct_route(&self) -> Arc<dyn Route> {
         self.call.clone()
     }
 
     /// Makes all requests take `route`.
-    #[doc(hidden)]
     pub fn set_route(&mut self, route: Arc<dyn Route>) {
         self.route = Some(route);
     }

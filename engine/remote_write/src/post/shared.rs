@@ -3,8 +3,9 @@
 use super::limit::Limit;
 use super::pace::Load;
 use super::route::Route;
-use super::{FormReporter, Poster, PosterReply, ShardRequest};
+use super::{FormReporter, Poster, PosterReply};
 use crate::queue::RequestId;
+use crate::queue::outgoing::Outgoing;
 use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult, decide};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -31,13 +32,14 @@ struct Shared {
 /// Posts the requests that arrive through one channel.
 #[derive(Debug)]
 pub struct ShardPoster {
-    shared: Arc<Shared>,
-    requests: mpsc::Receiver<ShardRequest>,
+    poster: SharedPoster,
+    shard: usize,
+    requests: mpsc::Receiver<Outgoing>,
 }
 
+#[doc(hidden)]
 impl Poster {
     /// Prepares to post on several threads. `shards[i]` receives the results of shard `i`.
-    #[doc(hidden)]
     pub fn share(self, shards: Vec<mpsc::UnboundedSender<PosterReply>>) -> SharedPoster {
         SharedPoster(Arc::new(Shared {
             has_tenants: self.call.tenant_header.is_some(),
@@ -51,9 +53,34 @@ impl Poster {
 
 impl SharedPoster {
     /// The poster of these requests, to be run on the thread that makes them.
-    pub fn for_shard(&self, requests: mpsc::Receiver<ShardRequest>) -> ShardPoster {
-        let shared = self.0.clone();
-        ShardPoster { shared, requests }
+    pub fn for_shard(&self, shard: usize, requests: mpsc::Receiver<Outgoing>) -> ShardPoster {
+        let poster = self.clone();
+        ShardPoster {
+            poster,
+            shard,
+            requests,
+        }
+    }
+
+    pub(crate) fn has_tenants(&self) -> bool {
+        self.0.has_tenants
+    }
+
+    /// Posts the `requests`, each of which `open` turns into its shard and its content.
+    pub(crate) async fn post_all<T>(
+        self,
+        mut requests: mpsc::Receiver<T>,
+        open: impl Fn(T) -> (usize, Outgoing),
+        gives_back: bool,
+    ) {
+        let mut running = JoinSet::new();
+        let (replace, is_replaced) = watch::channel(false);
+        while let Some(next) = requests.recv().await {
+            while running.try_join_next().is_some() {}
+            running.spawn(post(self.0.clone(), open(next), is_replaced.clone()));
+        }
+        replace.send_replace(gives_back);
+        while running.join_next().await.is_some() {}
     }
 }
 
@@ -61,25 +88,19 @@ impl ShardPoster {
     /// Posts until all senders of the channel are dropped and every request has completed. The
     /// endpoint has new settings then, so requests that keep waiting are given back.
     pub async fn run(self) {
-        self.post_all(true).await;
-    }
-
-    pub(super) async fn post_all(mut self, gives_back: bool) {
-        let mut running = JoinSet::new();
-        let (replace, is_replaced) = watch::channel(false);
-        while let Some(next) = self.requests.recv().await {
-            while running.try_join_next().is_some() {}
-            running.spawn(post(self.shared.clone(), next, is_replaced.clone()));
-        }
-        replace.send_replace(gives_back);
-        while running.join_next().await.is_some() {}
+        let of_shard = move |request| (self.shard, request);
+        self.poster.post_all(self.requests, of_shard, true).await;
     }
 }
 
-async fn post(shared: Arc<Shared>, next: ShardRequest, mut is_replaced: watch::Receiver<bool>) {
-    let request = next.request;
+async fn post(
+    shared: Arc<Shared>,
+    (shard, next): (usize, Outgoing),
+    mut is_replaced: watch::Receiver<bool>,
+) {
+    let request = &next.request;
     let mut reply = Reply {
-        to: shared.shards.get(next.shard),
+        to: shared.shards.get(shard),
         id: request.id,
         ended: None,
     };
@@ -107,7 +128,7 @@ async fn post(shared: Arc<Shared>, next: ShardRequest, mut is_replaced: watch::R
         }
     };
     let started = Instant::now();
-    let result = shared.route.clone().post(request).await;
+    let result = shared.route.clone().post(next).await;
     let load = load(&result);
     if let Some(permit) = permit {
         permit.end(bytes, load, asked_pause_us(load, &result));

@@ -5,8 +5,9 @@
 //! queue first sends in order and measures how fast that goes. It *splits* into two `ShardQueue`s
 //! only if the whole backlog will then still arrive in time.
 
+use super::causes::Cause;
 use super::routing_reports::{Event, Order, RoutingStats};
-use super::stats::{DropCause, LastAnswer, QueueStats};
+use super::stats::{LastAnswer, QueueStats};
 use super::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId, ShardQueue};
 use crate::compress::request::Form;
 use crate::queue::retry::SendResult;
@@ -374,9 +375,9 @@ impl FreshFirst {
         (self.options.endpoint, self.measured_from) = (endpoint, None);
     }
 
-    pub(super) fn lose(&mut self, until: Position, cause: DropCause, samples: u64) {
-        self.on_backlog(|queue| queue.lose(until, cause, 0));
-        self.fresh.lose(until, cause, samples);
+    pub(super) fn lose_by(&mut self, until: Position, cause: Cause, samples: u64) {
+        self.on_backlog(|queue| queue.lose_by(until, cause, 0));
+        self.fresh.lose_by(until, cause, samples);
     }
 
     pub(super) fn hold(&mut self, handover: u64, targets: &[u64], from: Position) {

@@ -21,11 +21,12 @@
 
 pub(crate) mod batch;
 mod batcher;
+pub(crate) mod causes;
 pub(crate) mod cut;
-pub(crate) mod envelope;
 mod evidence;
 mod fresh_first;
 mod notice;
+pub(crate) mod outgoing;
 pub(crate) mod progress;
 mod rate;
 mod read_point;
@@ -33,8 +34,7 @@ mod reader;
 pub(crate) mod receivers;
 mod replicas;
 pub(crate) mod retry;
-#[doc(hidden)]
-pub mod routed;
+pub(crate) mod routed;
 mod routing_reports;
 mod sender;
 pub(crate) mod stats;
@@ -47,13 +47,14 @@ use crate::compress::request::Form;
 use crate::read::source::LogSource;
 use batcher::Batcher;
 use bytes::Bytes;
+use causes::Cause;
 use reader::{Downstream, Filled, PENDING_MS, Reader};
 use retry::SendResult;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
 use routing_reports::RoutingStats;
 use sender::{Outbox, Sender};
-use stats::{DropCause, LastAnswer, QueueStats};
+use stats::{LastAnswer, QueueStats};
 use std::sync::Arc;
 
 const REFUSED_SHOWN_MAX: usize = 20;
@@ -140,8 +141,7 @@ impl ShardQueue {
     /// Tells the queue that the previous process stopped during an outage of the receiver, and so
     /// sent nothing beyond its saved cursor. If the receiver refuses later records as out of order,
     /// they count as lost rather than as duplicates.
-    #[doc(hidden)]
-    pub fn trust_cursor(&mut self) {
+    pub(crate) fn trust_cursor(&mut self) {
         self.sender.lane_mut().trust_cursor();
     }
 
@@ -216,7 +216,7 @@ impl ShardQueue {
     /// Adds `samples` to the count of dropped samples, because the log's records before `until`
     /// were deleted before they were sent. Batches that begin before `until` and wait for a retry
     /// are dropped too; those in flight may still arrive.
-    pub fn lose(&mut self, until: Position, cause: DropCause, samples: u64) {
+    pub(crate) fn lose_by(&mut self, until: Position, cause: Cause, samples: u64) {
         self.sender.counters().drop_samples(cause, samples);
         self.sender.lose(until, cause);
         (self.reader).lose(until, cause, &mut self.batcher, &mut self.sender);
@@ -334,7 +334,8 @@ impl ShardQueue {
 
     fn routing_stats(&self) -> RoutingStats {
         RoutingStats {
-            deduplicated: self.sender.deduplicated(),
+            deduplicated: self.sender.counted().deduplicated,
+            dropped: self.sender.counted().dropped,
             ..RoutingStats::default()
         }
     }
@@ -345,8 +346,7 @@ impl ShardQueue {
     }
 
     /// Up to `count_max` such series of the target with this key.
-    #[doc(hidden)]
-    pub fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
+    pub(crate) fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
         self.sender.lane().refused_series_of(target, count_max)
     }
 

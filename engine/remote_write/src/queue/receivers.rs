@@ -3,7 +3,7 @@
 //! Remote write 1.0 does not say whether a refused request was stored in part. The table only saves
 //! requests and names causes: the queue loses no valid sample to a receiver that is missing here.
 
-use crate::queue::stats::DropCause;
+use crate::queue::causes::Cause;
 
 /// What a receiver has done with the valid samples of a request that it refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,11 +41,11 @@ pub(crate) struct KnownError {
     sign: Sign,
     pub(crate) stored: Stored,
     /// The cause under which the refused samples are counted.
-    pub(crate) cause: DropCause,
+    pub(crate) cause: Cause,
     number: Number,
 }
 
-const fn stores_the_rest(sign: Sign, cause: DropCause, number: Number) -> KnownError {
+const fn stores_the_rest(sign: Sign, cause: Cause, number: Number) -> KnownError {
     KnownError {
         sign,
         stored: Stored::TheRest,
@@ -72,14 +72,14 @@ static KNOWN: [KnownError; 8] = [
                 "duplicate sample",
             ],
         ),
-        DropCause::Refused,
+        Cause::Refused,
         Number::Some(" samples: "),
     ),
     // Mimir's limit on active series: a 429, whose `Retry-After` concerns only the new series.
     // Source: pkg/distributor/errors.go.
     stores_the_rest(
         Sign::Contains(&["err-mimir-max-active-series"]),
-        DropCause::SeriesLimit,
+        Cause::SeriesLimit,
         Number::All(" series were rejected"),
     ),
     // Mimir's other limits on series, and those of Cortex and Amazon Managed Service for
@@ -90,7 +90,7 @@ static KNOWN: [KnownError; 8] = [
             "per-user series limit",
             "per-metric series limit",
         ]),
-        DropCause::SeriesLimit,
+        Cause::SeriesLimit,
         Number::Absent,
     ),
     // Mimir's errors about single samples or series. Source: pkg/util/globalerror/user.go.
@@ -110,14 +110,14 @@ static KNOWN: [KnownError; 8] = [
             "err-mimir-invalid-native-histogram-",
             "err-mimir-not-reducible-native-histogram",
         ]),
-        DropCause::Refused,
+        Cause::Refused,
         Number::Absent,
     ),
     // Cortex's ingesters, which name the tenant. Source: pkg/ingester/ingester.go.
-    stores_the_rest(Sign::Begins(&["user="]), DropCause::Refused, Number::Absent),
+    stores_the_rest(Sign::Begins(&["user="]), Cause::Refused, Number::Absent),
     stores_the_rest(
         Sign::Contains(&["Code(400) desc = user="]),
-        DropCause::Refused,
+        Cause::Refused,
         Number::Absent,
     ),
     // Cortex's checks of single series. Source: pkg/util/validation/errors.go.
@@ -143,7 +143,7 @@ static KNOWN: [KnownError; 8] = [
             "timestamp too old: ",
             "timestamp too new: ",
         ]),
-        DropCause::Refused,
+        Cause::Refused,
         Number::Absent,
     ),
     // Prometheus with remote write 1.0. Source: storage/remote/write_handler.go.
@@ -155,7 +155,7 @@ static KNOWN: [KnownError; 8] = [
             "out of bounds",
         ]),
         stored: Stored::Nothing,
-        cause: DropCause::OutOfOrder,
+        cause: Cause::OutOfOrder,
         number: Number::Absent,
     },
 ];

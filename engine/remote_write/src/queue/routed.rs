@@ -5,10 +5,12 @@ pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unrout
 pub use super::tenants::Seats;
 pub use crate::encode::spread::is_for;
 
+use super::causes::Cause;
 use super::fresh_first::{FreshFirst, was_sent_ahead};
-use super::stats::{DropCause, LastAnswer, QueueStats};
+use super::outgoing::Outgoing;
+use super::stats::{LastAnswer, QueueStats};
 use super::tenants::{self, TenantQueues};
-use super::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId, ShardQueue};
+use super::{Notice, Now, Polled, QueueOptions, RefusedSeries, RequestId, ShardQueue};
 use crate::compress::request::Form;
 use crate::queue::retry::SendResult;
 use crate::read::source::LogSource;
@@ -112,7 +114,7 @@ impl EndpointQueue {
         fn flush(self: &mut Self);
         fn hurry(self: &mut Self, now: Now);
         fn hold(self: &mut Self, handover: u64, targets: &[u64], from: Position);
-        fn lose(self: &mut Self, until: Position, cause: DropCause, samples: u64);
+        fn lose_by(self: &mut Self, until: Position, cause: Cause, samples: u64);
         fn is_drained(self: &Self) -> bool;
         fn is_searching(self: &Self) -> bool;
         fn stats(self: &Self) -> QueueStats;
@@ -130,13 +132,22 @@ impl EndpointQueue {
         source: &mut S,
         now: Now,
         free: u32,
-        out: &mut Vec<Request>,
+        out: &mut Vec<Outgoing>,
     ) -> Polled {
-        match &mut self.0 {
-            Kind::Plain(queue) => queue.poll(source, now, free, out),
-            Kind::Tenants(queue) => queue.poll(source, now, free, out),
-            Kind::FreshFirst(queue) => queue.poll(source, now, free, out),
-        }
+        let mut requests = Vec::new();
+        let polled = match &mut self.0 {
+            Kind::Plain(queue) => queue.poll(source, now, free, &mut requests),
+            Kind::Tenants(queue) => queue.poll(source, now, free, &mut requests),
+            Kind::FreshFirst(queue) => queue.poll(source, now, free, &mut requests),
+        };
+        out.extend(requests.into_iter().map(|request| Outgoing {
+            tenant: match &self.0 {
+                Kind::Tenants(queue) => Some(queue.tenant_of_request(request.id).into()),
+                _ => None,
+            },
+            request,
+        }));
+        polled
     }
 
     /// How many requests the next poll may make, if the shard may have `allowance` in flight.

@@ -98,4 +98,6 @@ pub struct RoutingStats {
     pub order: Option<Order>,
     /// The samples that an HA tracker has acknowledged and discarded.
     pub deduplicated: u64,
+    /// The dropped samples by their exact causes.
+    pub dropped: super::causes::Dropped,
 }

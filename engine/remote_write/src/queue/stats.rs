@@ -66,24 +66,6 @@ impl DropCause {
                 | Self::SeriesLimit
         )
     }
-
-    /// The value of a metric's `cause` label.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Refused => "refused",
-            Self::BudgetSpent => "refused_undivided",
-            Self::RateLimited => "rate_limited",
-            Self::TooLarge => "too_large",
-            Self::CustomBuckets => "nhcb_in_rw1_not_supported",
-            Self::TooOld => "too_old",
-            Self::Relabelled => "write_relabelled",
-            Self::Malformed => "malformed",
-            Self::NotWritten => "not_written",
-            Self::DiskUsage => "max_disk_usage",
-            Self::OutOfOrder => "out_of_order",
-            Self::SeriesLimit => "series_limit",
-        }
-    }
 }
 
 /// An endpoint's latest response, for the status page.

@@ -5,6 +5,7 @@ use super::bench::retry_after;
 use super::model::endpoint;
 use crate::compress::request::Form;
 use crate::post::{PostError, Poster, PosterReply, ShardRequest};
+use crate::queue::outgoing::Outgoing;
 use crate::queue::retry::Written;
 use crate::{Compression, Request, RequestId, SendResult};
 use axum::body::Body;
@@ -336,13 +337,10 @@ fn a_shard_posts_while_another_stands_still() {
         let mut stalled = Vec::new();
         for (shard, mut answers) in answers.into_iter().enumerate() {
             let (requests, received) = mpsc::channel(1);
-            let next = ShardRequest {
-                shard,
-                ..request(1, "ok", 0)
-            };
+            let next = Outgoing::unframed(request(1, "ok", 0).request, false);
             requests.send(next).await.unwrap();
             drop(requests);
-            let (poster, (done, ended)) = (shared.for_shard(received), oneshot::channel());
+            let (poster, (done, ended)) = (shared.for_shard(shard, received), oneshot::channel());
             std::thread::spawn(move || {
                 let mut builder = tokio::runtime::Builder::new_current_thread();
                 let runtime = builder.enable_all().build().unwrap();
@@ -383,13 +381,22 @@ fn a_shard_gets_its_paused_request_back_when_the_endpoint_is_replaced() {
         let router = axum::Router::new().fallback(answer);
         let mut one = endpoint();
         one.url = format!("http://{}/", serve(router.with_state(server.clone())).await);
-        let ((replies, answers), (requests, received)) =
+        let ((replies, answers), (requests, mut received)) =
             (mpsc::unbounded_channel(), mpsc::channel(1));
         let shared = Poster::new(&one, "1").unwrap().share(vec![replies]);
         let mut poster = Running {
             requests,
             answers: vec![answers],
-            run: tokio::spawn(shared.for_shard(received).run()),
+            run: tokio::spawn(async move {
+                let (forward, forwarded) = mpsc::channel(1);
+                tokio::spawn(shared.for_shard(0, forwarded).run());
+                while let Some(ShardRequest { request, .. }) = received.recv().await {
+                    forward
+                        .send(Outgoing::unframed(request, false))
+                        .await
+                        .unwrap();
+                }
+            }),
         };
         assert_eq!(
             poster.result("pause").await,

@@ -4,9 +4,9 @@ use super::bench::status;
 use super::decode::decode_body;
 use super::log::{Counted, Log};
 use super::model::{block, endpoint, layout, map, scrape, whole};
-use crate::queue::envelope;
+use crate::queue::outgoing::Outgoing;
 use crate::queue::routed::{EndpointQueue, Event, Order, is_unsent};
-use crate::{Now, QueueOptions, Request};
+use crate::{Now, QueueOptions};
 use proptest::prelude::*;
 use ringscrape_model::routing::{Routing, Tenants};
 use ringscrape_model::settings::Endpoint;
@@ -27,7 +27,7 @@ struct World {
     log: Counted,
     targets: Vec<(Scrape, u64)>,
     now_ms: u64,
-    in_flight: Vec<Request>,
+    in_flight: Vec<Outgoing>,
     saved: ((Position, Position), Vec<Part>),
     /// By target, in the order of arrival: the number and the age of each sample.
     stored: BTreeMap<usize, Vec<(u64, u64)>>,
@@ -51,7 +51,7 @@ impl World {
     /// There is a target for each of `teams`.
     fn new(routing: Routing, teams: impl Iterator<Item = String>) -> Self {
         let mut endpoint = endpoint();
-        endpoint.write_relabel_configs = endpoint.write_relabel_configs.with_routing(routing);
+        endpoint = endpoint.with_settings(|own| own.routing = routing);
         (endpoint.send_exemplars, endpoint.send_metadata) = (false, true);
         (
             endpoint.queue.requests_in_flight_max,
@@ -139,17 +139,21 @@ impl World {
             self.saved.1 = parts;
         }
         let count = self.in_flight.len();
-        for request in std::mem::take(&mut self.in_flight) {
-            let (tenant, body) = match self.endpoint.routing().tenants {
-                Some(_) => envelope::unwrap(&request.body).expect("each request has a tenant"),
-                None => ("t0", request.body.clone()),
-            };
+        for outgoing in std::mem::take(&mut self.in_flight) {
+            assert_eq!(
+                outgoing.tenant.is_some(),
+                self.endpoint.routing().tenants.is_some()
+            );
+            let (tenant, request) = (
+                outgoing.tenant.as_deref().unwrap_or("t0"),
+                &outgoing.request,
+            );
             let Some(code) = answers(tenant) else {
-                self.in_flight.push(request);
+                self.in_flight.push(outgoing);
                 continue;
             };
             if code == 204 {
-                self.store(tenant, &body);
+                self.store(tenant, &request.body);
             }
             self.queue.on_result(request.id, &status(code, ""), 1, now);
         }

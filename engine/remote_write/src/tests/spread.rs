@@ -31,7 +31,7 @@ fn member(url: usize, urls: usize, (labels, is_without): (&[&str], bool), copies
     };
     let mut endpoint = endpoint();
     endpoint.identity = identity(url);
-    endpoint.write_relabel_configs = endpoint.write_relabel_configs.with_routing(routing);
+    endpoint = endpoint.with_settings(|own| own.routing = routing);
     endpoint
 }
 

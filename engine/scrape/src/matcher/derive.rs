@@ -18,11 +18,10 @@ use super::usage::Usage;
 use ahash::RandomState;
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_exposition::{self as exposition, Dialect, Exposed};
-use ringscrape_model::job_options::{self, JobOptions, SeriesOptions};
+use ringscrape_model::job_options::{self, SeriesOptions};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
 use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
-use ringscrape_model::series_limits::SeriesLimits;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, FamilyKind, Id, next_id};
 use std::rc::Rc;
@@ -46,10 +45,7 @@ impl SeriesRules {
     pub(crate) fn of(rules: &ScrapeRules) -> Self {
         Self {
             honor_labels: rules.honor_labels,
-            metric_relabel_configs: rules
-                .metric_relabel_configs
-                .with_series_limits(SeriesLimits::default())
-                .with_job_options(JobOptions::default()),
+            metric_relabel_configs: rules.metric_relabel_configs.alone(),
             options: rules.options().series.clone(),
             validation: rules.validation,
             label_limit: rules.label_limit,

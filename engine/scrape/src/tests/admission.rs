@@ -9,9 +9,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 fn limited(per_target: u32, rules: ScrapeRules) -> ScrapeRules {
-    rules.with_series_limits(SeriesLimits {
-        per_target,
-        ..SeriesLimits::default()
+    rules.with_settings(|own| {
+        own.series_limits = SeriesLimits {
+            per_target,
+            ..SeriesLimits::default()
+        }
     })
 }
 

@@ -7,7 +7,7 @@ use ringscrape_model::job_options::{JobOptions, SeriesOptions};
 fn harness(change: impl FnOnce(&mut SeriesOptions)) -> Harness {
     let mut options = JobOptions::default();
     change(&mut options.series);
-    Harness::new(ScrapeRules::default().with_options(options))
+    Harness::new(ScrapeRules::default().with_settings(|own| own.options = options))
 }
 
 fn series(record: &Record) -> Vec<String> {
@@ -138,7 +138,10 @@ fn a_long_target_label_yields_to_an_external_one_under_rules_too() {
         metric_relabel_configs: relabel(&[(Action::Drop, &["job"], "x", "", "$1")]),
         ..ScrapeRules::default()
     };
-    let (mut h, long) = (Harness::new(rules.with_options(options)), "j".repeat(1_500));
+    let (mut h, long) = (
+        Harness::new(rules.with_settings(|own| own.options = options)),
+        "j".repeat(1_500),
+    );
     h.state = TargetState::new(target(1, &[("job", &long)]), h.state.rules.clone());
     let labels = &h.scrape("a 1\n").samples[0].0;
     assert_eq!(

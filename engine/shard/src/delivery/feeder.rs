@@ -5,13 +5,13 @@
 use super::filter::Filter;
 use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
 use super::routing::Throttle;
-use crate::interface::EndpointChannel;
+use crate::interface::{Channel, Requests, ShardIndex};
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::from_log::EndpointReader;
-use ringscrape_remote_write::post::{PosterReply, ShardRequest};
-use ringscrape_remote_write::progress::{self, Left, Progress};
-use ringscrape_remote_write::queue::routed::EndpointQueue;
-use ringscrape_remote_write::{Now, Polled, Request};
+use ringscrape_remote_write::internal::{
+    EndpointQueue, EndpointReader, Left, Outgoing, Progress, left,
+};
+use ringscrape_remote_write::post::PosterReply;
+use ringscrape_remote_write::{Now, Polled};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
@@ -21,7 +21,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
 use tracing::{error, warn};
 
 /// One endpoint's queue, log reader and channels.
@@ -34,14 +33,14 @@ pub(super) struct Feeder {
     /// Which log the endpoint is reading or waiting for: one written with an earlier shard count,
     /// or this run's.
     pub(super) stage: Stage,
-    pub(super) requests: mpsc::Sender<ShardRequest>,
+    pub(super) requests: Box<dyn Requests>,
     /// The current response channel, followed by replaced ones that still have requests in flight.
     pub(super) answers: Vec<mpsc::UnboundedReceiver<PosterReply>>,
     pub(super) allowance: u32,
     /// The limit of requests in flight for all shards together.
     pub(super) bound: u32,
     /// Requests that did not fit into the channel. The next poll sends them first.
-    pub(super) unsent: Vec<ShardRequest>,
+    pub(super) unsent: Vec<Outgoing>,
     pub(super) read_error_quiet_until_ms: u64,
     /// The position at which reading fails, and since when.
     pub(super) stuck: Option<(Position, u64)>,
@@ -62,7 +61,7 @@ impl Feeder {
         queue: EndpointQueue,
         stage: Stage,
         dir: &Path,
-        channel: EndpointChannel,
+        channel: Channel,
     ) -> Self {
         Self {
             queue,
@@ -102,7 +101,7 @@ impl Feeder {
             Stage::Live => self.queue.cursor().0.max(saved),
             _ => saved,
         };
-        progress::left(log.segments().iter(), low_water).and(old_logs.left(endpoint))
+        left(log.segments().iter(), low_water).and(old_logs.left(endpoint))
     }
 
     /// Tells the log reader which records belong to this endpoint. That differs by log: each stores
@@ -145,7 +144,7 @@ impl Feeder {
         old_logs: &OldShardLogs,
         now: Now,
         free: u32,
-        out: &mut Vec<Request>,
+        out: &mut Vec<Outgoing>,
     ) -> Polled {
         match self.stage {
             Stage::Live => {
@@ -338,15 +337,11 @@ impl Feeder {
         any
     }
 
-    pub(super) fn send_unsent(&mut self) {
+    pub(super) fn send_unsent(&mut self, shard: ShardIndex) {
         while !self.unsent.is_empty() {
             let request = self.unsent.remove(0);
-            match self.requests.try_send(request) {
-                Ok(()) => {}
-                Err(TrySendError::Full(request) | TrySendError::Closed(request)) => {
-                    self.unsent.insert(0, request);
-                    return;
-                }
+            if let Some(request) = self.requests.offer(shard, request) {
+                return self.unsent.insert(0, request);
             }
         }
     }

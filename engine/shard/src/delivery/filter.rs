@@ -3,7 +3,7 @@
 use ringscrape_aggregation::{Coverage, RawFilter, is_own};
 use ringscrape_config::Endpoint;
 use ringscrape_model::relabel::shaping::AggregationRule;
-use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::internal::{LogSource, Next};
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
@@ -82,7 +82,7 @@ impl Filter {
         is_live: bool,
         source: S,
     ) -> Filtered<'_, S> {
-        let shaping = endpoint.write_relabel_configs.shaping();
+        let shaping = endpoint.shaping();
         if self.raw.as_ref().map(|own| Arc::as_ptr(own.shaping())) != shaping.map(Arc::as_ptr) {
             self.raw = shaping.cloned().map(RawFilter::new);
             self.is_live = None;

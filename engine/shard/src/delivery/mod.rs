@@ -12,17 +12,15 @@ pub mod routing;
 use crate::clock;
 use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
-use crate::interface::{EndpointLink, FromShard, ShardIndex};
+use crate::interface::{FromShard, Link, ShardIndex};
 use crate::log::shard_dir;
 use feeder::{Feeder, reader};
 use filter::RunningRules;
 use notices::{Notices, report};
 use old_logs::{Identities, OldShardLogs, Stage};
 use ringscrape_config::StartAt;
-use ringscrape_model::routing::Routing;
-use ringscrape_remote_write::post::ShardRequest;
-use ringscrape_remote_write::queue::routed::EndpointQueue;
-use ringscrape_remote_write::{DropCause, Now, QueueOptions, Request};
+use ringscrape_remote_write::internal::{Cause, EndpointQueue, Outgoing};
+use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::Position;
@@ -56,7 +54,7 @@ pub(crate) struct Delivery {
     /// dropped.
     skipped: u64,
     feeders: Vec<Feeder>,
-    polled: Vec<Request>,
+    polled: Vec<Outgoing>,
     /// For each handover id: the targets whose samples are held back, and the log position from
     /// which they are held back.
     held_back: BTreeMap<u64, (Arc<[u64]>, Position)>,
@@ -66,7 +64,7 @@ pub(crate) struct Delivery {
     rules: Option<RunningRules>,
     /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
     /// positions.
-    links: Option<Vec<EndpointLink>>,
+    links: Option<Vec<Link>>,
 }
 
 impl Delivery {
@@ -108,10 +106,9 @@ impl Delivery {
     /// Stores a new list of endpoints until the log is recovered. The control loop sends an
     /// endpoint's channels only once, so the channels in a list that is replaced before it was
     /// applied are carried over.
-    pub(crate) fn queue_endpoints(&mut self, mut links: Vec<EndpointLink>) {
+    pub(crate) fn queue_endpoints(&mut self, mut links: Vec<Link>) {
         for before in self.links.take().into_iter().flatten() {
-            let same =
-                |link: &&mut EndpointLink| link.endpoint.identity == before.endpoint.identity;
+            let same = |link: &&mut Link| link.endpoint.identity == before.endpoint.identity;
             if let Some(link) = links.iter_mut().find(same)
                 && link.channel.is_none()
             {
@@ -137,7 +134,7 @@ impl Delivery {
     /// An endpoint continues at its cursor, or at the cursor of a previous identity. A new one
     /// starts at the beginning of the log and gets the records routed to it, or all records with
     /// `start_at: oldest`. The cursor of a removed endpoint is kept for a day.
-    fn set_endpoints(&mut self, links: Vec<EndpointLink>, log: &mut ShardLog) {
+    fn set_endpoints(&mut self, links: Vec<Link>, log: &mut ShardLog) {
         let now = now();
         let start = log.begin();
         let identities: Vec<&str> = links
@@ -157,7 +154,7 @@ impl Delivery {
         }
         log.cursors_mut().configure(identities, start, now.unix_ms);
         let mut logs = self.old_logs.borrow_mut();
-        let named = |(link, former): (&EndpointLink, &Vec<Box<str>>)| Identities {
+        let named = |(link, former): (&Link, &Vec<Box<str>>)| Identities {
             identity: link.endpoint.identity.clone(),
             former: former.clone(),
         };
@@ -279,8 +276,8 @@ impl Delivery {
     fn take_losses(&mut self, log: &mut ShardLog) {
         for loss in log.take_losses() {
             let cause = match loss.cap {
-                Cap::EndpointAge => DropCause::TooOld,
-                _ => DropCause::DiskUsage,
+                Cap::EndpointAge => Cause::TooOld,
+                _ => Cause::DiskUsage,
             };
             let mut queues = self.feeders.iter_mut();
             let feeder = queues.find(|feeder| *feeder.endpoint.identity == *loss.endpoint);
@@ -292,7 +289,7 @@ impl Delivery {
                     // deleted samples.
                     _ => Position::default(),
                 };
-                feeder.queue.lose(until, cause, loss.samples);
+                feeder.queue.lose_by(until, cause, loss.samples);
             }
         }
     }
@@ -307,7 +304,7 @@ impl Delivery {
         let old_logs = &mut *self.old_logs.borrow_mut();
         for feeder in &mut self.feeders {
             feeder.take_answers(now);
-            feeder.send_unsent();
+            feeder.send_unsent(self.shard);
             feeder.queue.expect_none_before(next_record_ms);
             let free = match feeder.unsent.is_empty() {
                 true => feeder.queue.requests_free(feeder.allowance),
@@ -317,14 +314,8 @@ impl Delivery {
             feeder.filter.set_rules(self.rules.as_ref());
             let polled = feeder.read(log, old_logs, now, free, &mut self.polled);
             wake_at_ms = wake_at_ms.min(feeder.throttle.spend(&self.polled, now.monotonic_ms));
-            for request in self.polled.drain(..) {
-                feeder.unsent.push(ShardRequest {
-                    shard: self.shard,
-                    request,
-                    backlog_samples: 0,
-                });
-            }
-            feeder.send_unsent();
+            feeder.unsent.append(&mut self.polled);
+            feeder.send_unsent(self.shard);
             feeder.move_cursor(log, old_logs);
             let dir = match feeder.stage {
                 Stage::Reading(dir) => old_logs.path(dir),
@@ -484,10 +475,7 @@ impl Delivery {
             stats: feeder.queue.routing_stats(now()),
             limit_reached: feeder.throttle.reached,
         };
-        let has_any = |one: &routing::Figures| {
-            *one.endpoint.routing() != Routing::default() || one.stats.deduplicated > 0
-        };
-        self.feeders.iter().map(figures).filter(has_any).collect()
+        self.feeders.iter().map(figures).collect()
     }
 
     /// The logs of earlier shard counts.
@@ -523,7 +511,7 @@ impl Delivery {
 
 /// The previous identities of each endpoint, leaving out any that is a configured endpoint's
 /// current identity, or that an endpoint earlier in the list also had.
-fn former_identities(links: &[EndpointLink], configured: &[&str]) -> Vec<Vec<Box<str>>> {
+fn former_identities(links: &[Link], configured: &[&str]) -> Vec<Vec<Box<str>>> {
     let mut claimed: HashSet<&str> = configured.iter().copied().collect();
     let mut all = Vec::with_capacity(links.len());
     for link in links {
@@ -537,11 +525,11 @@ fn former_identities(links: &[EndpointLink], configured: &[&str]) -> Vec<Vec<Box
 /// If an endpoint has no cursor but one of its previous identities has, renames that cursor.
 /// Returns the previous identities that were used.
 fn rename_cursors(
-    links: &[EndpointLink],
+    links: &[Link],
     former: &[Vec<Box<str>>],
     log: &mut ShardLog,
 ) -> Vec<Option<Box<str>>> {
-    let mut rename = |(link, former): (&EndpointLink, &Vec<Box<str>>)| {
+    let mut rename = |(link, former): (&Link, &Vec<Box<str>>)| {
         let identity = link.endpoint.identity.as_str();
         let found = former
             .iter()

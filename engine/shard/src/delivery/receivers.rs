@@ -6,7 +6,7 @@ use crate::clock;
 use crate::targets::TargetEntry;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::Endpoint;
-use ringscrape_remote_write::queue::routed::is_for;
+use ringscrape_remote_write::internal::is_for;
 use ringscrape_remote_write::{LastAnswer, RefusedSeries};
 use std::sync::Arc;
 

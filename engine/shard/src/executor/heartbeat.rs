@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn an_executor_that_runs_no_task_wakes_again_and_again() {
         if let Some(reason) = uring_refused() {
-            return eprintln!("skipped: {reason}");
+            return eprintln!("skipped by the kernel: {reason}");
         }
         let (started, thread_dir) = mpsc::channel();
         let (end, ended) = tokio::sync::oneshot::channel();
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn every_turn_ends_while_the_kernel_completes_writes() {
         if let Some(reason) = uring_refused() {
-            return eprintln!("skipped: {reason}");
+            return eprintln!("skipped by the kernel: {reason}");
         }
         let dir = tempfile::tempdir().unwrap();
         let (done, ended) = mpsc::channel();

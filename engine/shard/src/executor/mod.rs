@@ -262,7 +262,7 @@ mod tests {
         let Some(reason) = uring_refused() else {
             return vec![Io::Uring, Io::Epoll];
         };
-        eprintln!("skipped: {reason}");
+        eprintln!("skipped by the kernel: {reason}");
         vec![Io::Epoll]
     }
 
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn glommio_goes_on_wherever_it_is_descheduled() {
         if let Some(reason) = uring_refused() {
-            return eprintln!("skipped: {reason}");
+            return eprintln!("skipped by the kernel: {reason}");
         }
         let (turn, turns) = mpsc::sync_channel(1);
         let stop = Arc::new(AtomicBool::new(false));

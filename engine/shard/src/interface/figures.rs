@@ -3,7 +3,7 @@
 
 use super::intervals::Intervals;
 use super::latency::Latency;
-use ringscrape_remote_write::progress::Left;
+use ringscrape_remote_write::internal::Left;
 use ringscrape_remote_write::{LastAnswer, QueueStats, RefusedSeries};
 use ringscrape_wal::caps::CapUse;
 use ringscrape_wal::stats::LogStats;

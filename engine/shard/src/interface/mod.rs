@@ -13,8 +13,8 @@ use ringscrape_config::Endpoint;
 use ringscrape_fetch::Access;
 use ringscrape_model::http_client::HttpClientConfig;
 use ringscrape_model::networks::Networks;
-use ringscrape_remote_write::post::{self, ShardRequest};
-use ringscrape_remote_write::request::Form;
+use ringscrape_remote_write::internal::{Form, Outgoing};
+use ringscrape_remote_write::post;
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
@@ -64,23 +64,35 @@ pub struct JobCost {
 
 /// An endpoint and a shard's channels to the task that posts its requests.
 #[derive(Debug)]
-pub struct EndpointLink {
+pub struct Link {
     /// The endpoint's settings.
     pub endpoint: Arc<Endpoint>,
     /// New channels, or `None` to keep the current ones.
-    pub channel: Option<EndpointChannel>,
+    pub channel: Option<Channel>,
     /// The protocol version and compression that the receiver accepted in the previous run.
     pub form: Option<Form>,
 }
 
 /// The channels between one shard and the task that posts its requests to one endpoint.
 #[derive(Debug)]
-pub struct EndpointChannel {
+pub struct Channel {
     /// Requests to send. The shard keeps those that do not fit.
-    pub requests: mpsc::Sender<ShardRequest>,
+    pub requests: Box<dyn Requests>,
     /// At most one response per request, and updates of how many requests the shard may have in
     /// flight.
     pub answers: mpsc::UnboundedReceiver<post::PosterReply>,
+}
+
+/// Where a shard puts its requests to one endpoint.
+pub trait Requests: std::fmt::Debug + Send {
+    /// Takes a request of this shard, or returns it if there is no room.
+    fn offer(&self, shard: ShardIndex, request: Outgoing) -> Option<Outgoing>;
+}
+
+impl Requests for mpsc::Sender<Outgoing> {
+    fn offer(&self, _: ShardIndex, request: Outgoing) -> Option<Outgoing> {
+        Some(self.try_send(request).err()?.into_inner())
+    }
 }
 
 /// A target assigned to a shard, with the endpoints that receive its samples.

@@ -7,10 +7,8 @@ use super::requests::{self, Relayed, Request};
 use bytes::Bytes;
 use ringscrape_api::cluster::peers::Peers;
 use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_remote_write::internal::{Action, Form, Outgoing, Posting, Route, Written, decide};
 use ringscrape_remote_write::post::Poster;
-use ringscrape_remote_write::post::route::{Posting, Route};
-use ringscrape_remote_write::request::Form;
-use ringscrape_remote_write::retry::{Action, Written, decide};
 use ringscrape_remote_write::{Compression, Message, RequestId, SendResult};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -250,10 +248,11 @@ impl Link {
 
     async fn post_on_network(
         self: Arc<Self>,
-        request: ringscrape_remote_write::Request,
+        framed: ringscrape_remote_write::Request,
         timeout: Duration,
     ) -> SendResult {
-        let posting = self.clone().post_directly(request);
+        let outgoing = Outgoing::unframed(framed, self.has_tenants);
+        let posting = self.clone().post_directly(outgoing);
         let posting = async move { tokio::time::timeout(timeout, posting).await };
         match self.relay.network.spawn(posting).await {
             Ok(Ok(result)) => result,
@@ -261,12 +260,10 @@ impl Link {
         }
     }
 
-    async fn post_directly(
-        self: Arc<Self>,
-        request: ringscrape_remote_write::Request,
-    ) -> SendResult {
-        let (began, is_probe) = (Instant::now(), request.body == EMPTY_REQUEST);
-        let result = self.direct.clone().post(request).await;
+    async fn post_directly(self: Arc<Self>, outgoing: Outgoing) -> SendResult {
+        let is_probe = outgoing.tenant.is_none() && outgoing.request.body == EMPTY_REQUEST;
+        let began = Instant::now();
+        let result = self.direct.clone().post(outgoing).await;
         let mut state = lock(&self.state);
         // One tenant's wrong credentials say nothing about this node's way to the receiver.
         let is_of_tenant =
@@ -285,11 +282,8 @@ impl Link {
         result
     }
 
-    async fn post_through(
-        &self,
-        peer: &str,
-        request: ringscrape_remote_write::Request,
-    ) -> SendResult {
+    async fn post_through(&self, peer: &str, outgoing: Outgoing) -> SendResult {
+        let request = outgoing.framed();
         let head = Request::Post(Relayed {
             endpoint: self.identity.clone(),
             hash: self.hash,
@@ -308,12 +302,12 @@ impl Link {
 }
 
 impl Route for Link {
-    fn post(self: Arc<Self>, request: ringscrape_remote_write::Request) -> Posting {
+    fn post(self: Arc<Self>, outgoing: Outgoing) -> Posting {
         Box::pin(async move {
-            lock(&self.state).message = Some(request.form.message);
+            lock(&self.state).message = Some(outgoing.request.form.message);
             match self.state().through {
-                Some(peer) => self.post_through(&peer, request).await,
-                None => self.post_directly(request).await,
+                Some(peer) => self.post_through(&peer, outgoing).await,
+                None => self.post_directly(outgoing).await,
             }
         })
     }

@@ -6,8 +6,8 @@
 use crate::storage::{read_json, replace_file};
 use crate::task;
 use ringscrape_config::Endpoint;
+use ringscrape_remote_write::internal::Form;
 use ringscrape_remote_write::post::Poster;
-use ringscrape_remote_write::request::Form;
 use ringscrape_remote_write::{Compression, Message};
 use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};

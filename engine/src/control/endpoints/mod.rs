@@ -7,8 +7,8 @@ pub(super) mod log_sender;
 use super::shards::ShardLinks;
 use forms::Forms;
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::post::{PostError, Poster, ShardRequest};
-use ringscrape_shard::internal::{EndpointChannel, EndpointLink};
+use ringscrape_remote_write::post::{PostError, Poster};
+use ringscrape_shard::internal::{Channel, Link};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -114,7 +114,7 @@ impl Endpoints {
             let mut channels = channels.map(Vec::into_iter);
             for (shard, _) in &mut links {
                 let channel = channels.as_mut().and_then(Iterator::next);
-                shard.push(EndpointLink {
+                shard.push(Link {
                     form: self.forms.of(&endpoint),
                     endpoint: endpoint.clone(),
                     channel,
@@ -164,15 +164,21 @@ pub(super) fn warn_of_replica_label(endpoint: &Endpoint) {
 
 /// Gives each shard a task that sends its requests to an endpoint. The task ends when the shard
 /// has dropped the returned channel to it.
-fn share_out(poster: Poster, shards: &mut [ShardLinks]) -> Vec<EndpointChannel> {
+fn share_out(poster: Poster, shards: &mut [ShardLinks]) -> Vec<Channel> {
     let (replies, answers): (_, Vec<_>) = shards.iter().map(|_| mpsc::unbounded_channel()).unzip();
     let poster = poster.share(replies);
-    let give = |((_, posters), answers): (&mut ShardLinks, _)| {
-        let (requests, received) = mpsc::channel::<ShardRequest>(REQUESTS_WAITING_MAX);
-        posters.push(poster.for_shard(received));
-        EndpointChannel { requests, answers }
+    let give = |(shard, ((_, posters), answers)): (_, (&mut ShardLinks, _))| {
+        let (requests, received) = mpsc::channel(REQUESTS_WAITING_MAX);
+        posters.push(poster.for_shard(shard, received));
+        let requests = Box::new(requests);
+        Channel { requests, answers }
     };
-    shards.iter_mut().zip(answers).map(give).collect()
+    shards
+        .iter_mut()
+        .zip(answers)
+        .enumerate()
+        .map(give)
+        .collect()
 }
 
 #[cfg(test)]
@@ -191,7 +197,7 @@ mod tests {
     }
 
     fn names(links: &[ShardLinks]) -> Vec<(String, bool)> {
-        let name = |link: &EndpointLink| (link.endpoint.url.clone(), link.channel.is_some());
+        let name = |link: &Link| (link.endpoint.url.clone(), link.channel.is_some());
         links[0].0.iter().map(name).collect()
     }
 

@@ -10,6 +10,7 @@ use ringscrape_api::cluster::FleetTargets;
 use ringscrape_api::cluster::status::count_among;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{Exposition, ProcessFigures};
+use ringscrape_remote_write::internal::Dropped;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::series_limits::LimitsMessage;
@@ -64,11 +65,20 @@ impl Reporter<'_> {
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
-                if let (Some(condition), Some(first)) = (condition, shards.first_mut()) {
+                let mut dropped = Vec::from_iter(routing.iter().flatten().map(|one| one.dropped()));
+                if let (Some(condition), Some(first)) = (&condition, shards.first_mut()) {
                     condition.write(&mut out);
-                    first.endpoints.extend(condition.adopted);
+                    for one in &condition.adopted {
+                        dropped.push((&one.identity, Dropped::of_groups(&one.stats)));
+                        first.endpoints.push(one.clone());
+                    }
                 }
-                ringscrape_metrics::endpoints::write(&mut out, &shards, &mut speeds);
+                ringscrape_metrics::endpoints::write_all(
+                    &mut out,
+                    &shards,
+                    dropped.into_iter(),
+                    &mut speeds,
+                );
                 ringscrape_metrics::routing::write(&mut out, &routing);
                 out.sample(&HANDOVER_TARGETS, &[("result", "failed")], failed as f64);
                 let _ = answer.send(out.into_text());

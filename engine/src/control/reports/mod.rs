@@ -275,7 +275,7 @@ fn answer_view(answer: &LastAnswer) -> AnswerView {
 mod tests {
     use super::*;
     use ringscrape_metrics::EndpointFigures;
-    use ringscrape_remote_write::progress::Left;
+    use ringscrape_remote_write::internal::Left;
     use ringscrape_remote_write::{DropCause, QueueStats};
 
     #[test]

@@ -14,12 +14,12 @@ use old_logs::OldLogProgress;
 use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
-use ringscrape_remote_write::post::ShardPoster;
+use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::{
-    AccessLoader, EndpointLink, FromShard, MAILBOX_MESSAGES_MAX, Mailbox, Message, ShardHandle,
-    ShardIndex, Shared, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
+    AccessLoader, FromShard, Link, MAILBOX_MESSAGES_MAX, Mailbox, Message, ShardHandle, ShardIndex,
+    Shared, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
 };
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
@@ -54,7 +54,7 @@ pub(crate) struct Shards {
 }
 
 /// One shard's endpoints, and the tasks that it has to start for the new or changed ones.
-pub(super) type ShardLinks = (Vec<EndpointLink>, Vec<ShardPoster>);
+pub(super) type ShardLinks = (Vec<Link>, Vec<ShardPoster>);
 
 /// An input for [`Shards::handle`].
 pub(super) type ShardEvent = (ShardIndex, FromShard);

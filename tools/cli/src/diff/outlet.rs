@@ -42,7 +42,7 @@ impl Outlet {
                 names()
             ));
         }
-        if first.write_relabel_configs.shaping().is_some() {
+        if first.shaping().is_some() {
             let note = "the endpoint's aggregation is not applied: its inputs count as sent, and \
                         its results do not";
             notes.push(note.to_owned());

@@ -7,8 +7,8 @@ use super::Batcher;
 use super::open_batch::{Added, UNMERGED_BYTES_MAX};
 use crate::encode::positions;
 use crate::queue::Now;
+use crate::queue::causes::Cause;
 use crate::queue::sender::Sender;
-use crate::queue::stats::DropCause;
 use crate::read::ahead::is_mergeable;
 use ringscrape_wal::definition::Block;
 use ringscrape_wal::outline::Outline;
@@ -88,7 +88,7 @@ impl Batcher {
             }
             let mut dropped = self.deriver.by_rules(scrape, &target, 0..len, len - series);
             dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, sender, now);
-            (sender.counters()).drop_samples(DropCause::Relabelled, dropped.into());
+            (sender.counters()).drop_samples(Cause::Relabelled, dropped.into());
         }
         self.open.check_full(sender.size());
         Ok(samples)

@@ -10,9 +10,9 @@ pub(super) use timing::HURRY_MS;
 
 use super::Now;
 use super::batch::{RecordSlice, Span};
+use super::causes::Cause;
 use super::read_point::ReadPoint;
 use super::sender::{Outbox, Sender};
-use super::stats::DropCause;
 use crate::compress::request::OpenRequest;
 use crate::compress::template::Template;
 use crate::encode::derive::{Deriver, KnownTarget};
@@ -53,6 +53,7 @@ impl Batcher {
     pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>) {
         let before = &self.endpoint;
         if before.external_labels != endpoint.external_labels
+            || before.routing() != endpoint.routing()
             || before.write_relabel_configs != endpoint.write_relabel_configs
         {
             self.deriver = Deriver::new(&endpoint);
@@ -195,12 +196,12 @@ impl Batcher {
         let stats = sender.counters();
         stats.histograms += u64::from(counts.histograms);
         stats.exemplars += u64::from(counts.exemplars);
-        stats.drop_samples(DropCause::Relabelled, relabelled.into());
+        stats.drop_samples(Cause::Relabelled, relabelled.into());
         let refused = left_out.saturating_sub(asked);
-        stats.drop_samples(DropCause::Refused, refused.into());
-        stats.drop_samples(DropCause::TooOld, counts.too_old.into());
-        stats.drop_samples(DropCause::CustomBuckets, counts.custom_buckets.into());
-        stats.drop_samples(DropCause::Malformed, counts.malformed.into());
+        stats.drop_samples(Cause::Refused, refused.into());
+        stats.drop_samples(Cause::TooOld, counts.too_old.into());
+        stats.drop_samples(Cause::CustomBuckets, counts.custom_buckets.into());
+        stats.drop_samples(Cause::Malformed, counts.malformed.into());
         let next = match counts.end >= total {
             true => ReadPoint::at(end),
             false => ReadPoint::within(position, counts.end),
@@ -235,7 +236,7 @@ impl Batcher {
         };
         let samples = samples.min(relabelled);
         if samples > 0 {
-            sender.report_dropped(DropCause::TooLarge, samples, now, || {
+            sender.report_dropped(Cause::TooLarge, samples, now, || {
                 let answer = format!("not sent: `write_relabel_configs`: {}", first.excess);
                 (first.series.clone(), answer)
             });

@@ -9,9 +9,9 @@ mod held;
 
 use super::Now;
 use super::batcher::{Batcher, Unmerged};
+use super::causes::Cause;
 use super::read_point::ReadPoint;
 use super::sender::{Outbox, Sender};
-use super::stats::DropCause;
 use crate::compress::request::Message;
 use crate::read::ahead::ReadAhead;
 use crate::read::source::{LogSource, Next};
@@ -274,7 +274,7 @@ impl Reader {
     pub(super) fn lose(
         &mut self,
         until: Position,
-        cause: DropCause,
+        cause: Cause,
         batcher: &mut Batcher,
         sender: &mut Sender,
     ) {

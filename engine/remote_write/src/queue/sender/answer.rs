@@ -11,16 +11,16 @@ use crate::compress::request::Message;
 use crate::encode::wire::labels_text;
 use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat};
+use crate::queue::causes::Cause;
 use crate::queue::receivers::{Stored, known_error};
 use crate::queue::retry::{Action, SendResult, Written, decide};
-use crate::queue::stats::DropCause;
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
 struct Outcome {
     written: u32,
     refused: u32,
-    cause: DropCause,
+    cause: Cause,
 }
 
 impl Outcome {
@@ -37,9 +37,9 @@ impl Outcome {
         let (cause, (refused, is_exact)) = match known {
             // Mimir fills in the headers before it checks the samples, so they are an upper limit.
             Some(known) => (known.cause, known.refused(text)),
-            None if code / 100 == 2 => (DropCause::NotWritten, (0, true)),
+            None if code / 100 == 2 => (Cause::NotWritten, (0, true)),
             // At least one sample was refused, even if the headers count all as written.
-            None => (DropCause::Refused, (1, headers.is_some())),
+            None => (Cause::Refused, (1, headers.is_some())),
         };
         // An error text counts series, and those of merged records have several samples.
         let is_exact = is_exact && !(known.is_some() && payload.is_merged);
@@ -194,7 +194,7 @@ impl Sender {
                 self.stats.config_faults += 1;
                 self.lane.reports.note_config_fault(result);
             }
-            Action::RateLimited => self.give_up(sequence, DropCause::RateLimited, result, now),
+            Action::RateLimited => self.give_up(sequence, Cause::RateLimited, result, now),
             Action::TooLarge => self.too_large(sequence, result, now),
             Action::OutOfOrder => {
                 let batch = self.lane.window.get_mut(sequence);
@@ -206,7 +206,7 @@ impl Sender {
             {
                 self.lane.window.get_mut(sequence).payloads[0].note_refused(result);
             }
-            Action::Refused => self.refused(sequence, DropCause::Refused, result, now),
+            Action::Refused => self.refused(sequence, Cause::Refused, result, now),
         }
     }
 
@@ -217,7 +217,7 @@ impl Sender {
     }
 
     /// Drops all remaining payloads of a batch and counts their samples under `cause`.
-    pub(super) fn drop_batch(&mut self, sequence: u64, cause: DropCause) {
+    pub(super) fn drop_batch(&mut self, sequence: u64, cause: Cause) {
         let batch = self.lane.window.get_mut(sequence);
         let samples: u64 = batch
             .payloads
@@ -237,7 +237,7 @@ impl Sender {
         let payload = self.take_payload(sequence);
         self.taken(&payload, is_probe);
         if result.is_deduplicated() {
-            self.deduplicated += u64::from(payload.series);
+            self.stats.deduplicated += u64::from(payload.series);
         }
         if is_accepted {
             self.accepted(sequence, &payload, now);
@@ -262,8 +262,7 @@ impl Sender {
             let unknown = rest - outcome.refused;
             self.stats
                 .drop_samples(outcome.cause, outcome.refused.into());
-            self.stats
-                .drop_samples(DropCause::BudgetSpent, unknown.into());
+            self.stats.drop_samples(Cause::BudgetSpent, unknown.into());
             self.lane
                 .reports
                 .note_unwritten(outcome.refused, payload.series, result, now);
@@ -296,13 +295,7 @@ impl Sender {
 
     /// Drops the samples of the batch's first request body. Reports that in a rate-limited log
     /// message that names one of their series.
-    pub(super) fn give_up(
-        &mut self,
-        sequence: u64,
-        cause: DropCause,
-        result: &SendResult,
-        now: Now,
-    ) {
+    pub(super) fn give_up(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
         let payload = self.take_payload(sequence);
         self.report_dropped(cause, payload.series, now, || {
             let series = labels_text(&payload.first_labels(), SHOWN_BYTES_MAX);
@@ -315,7 +308,7 @@ impl Sender {
     /// `describe` returns one of their series and the reason.
     pub(crate) fn report_dropped(
         &mut self,
-        cause: DropCause,
+        cause: Cause,
         samples: u32,
         now: Now,
         describe: impl FnOnce() -> (String, String),
@@ -323,7 +316,7 @@ impl Sender {
         self.stats.drop_samples(cause, samples.into());
         self.lane
             .reports
-            .note_dropped(cause, samples, now, describe);
+            .note_dropped(cause.group(), samples, now, describe);
     }
 
     /// Handles a 413. The payload is cut to the new limit when it is sent again.
@@ -331,7 +324,7 @@ impl Sender {
         let batch = self.lane.window.get_mut(sequence);
         let samples = batch.payloads[0].series;
         if samples == 1 {
-            return self.refused(sequence, DropCause::TooLarge, result, now);
+            return self.refused(sequence, Cause::TooLarge, result, now);
         }
         batch.halvings += u32::from(samples <= self.lane.size.plain());
         batch.payloads[0].is_plain |= batch.halvings > 1;

@@ -13,8 +13,8 @@ use super::Sender;
 use super::search::splits_to_single;
 use crate::queue::Now;
 use crate::queue::batch::{ArrivalTest, Payload, RecordSlice, Scope};
+use crate::queue::causes::Cause;
 use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
-use crate::queue::stats::DropCause;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
 use xxhash_rust::xxh3::xxh3_64;
@@ -61,7 +61,7 @@ impl Sender {
         if doubtful.is_empty() {
             // Age hides whether the newer samples have arrived.
             self.lane.window.get_mut(sequence).payloads[0].may_have_arrived &= is_too_old(result);
-            return self.refused(sequence, DropCause::OutOfOrder, result, now);
+            return self.refused(sequence, Cause::OutOfOrder, result, now);
         }
         if payload.slices.len() == 1 {
             return self.record_refused(sequence, result, now);
@@ -92,7 +92,7 @@ impl Sender {
         } else if payload.series > 1 && self.lane.budget.can_spare(splits_to_single(payload)) {
             // Part of a newer record may have arrived, in which case this search finds nothing. So
             // it leaves credit for others.
-            self.refused(sequence, DropCause::OutOfOrder, result, now);
+            self.refused(sequence, Cause::OutOfOrder, result, now);
         } else {
             self.drop_resent(sequence, result, now);
         }
@@ -146,7 +146,7 @@ impl Sender {
                     self.send_test(sequence, last, Scope::Record, Some(target));
                 }
             }
-            _ if is_too_old(result) => self.refused(sequence, DropCause::OutOfOrder, result, now),
+            _ if is_too_old(result) => self.refused(sequence, Cause::OutOfOrder, result, now),
             (_, Some(first)) if first != target => self.drop_resent(sequence, result, now),
             (_, Some(_)) => self.drop_older_records(sequence, target),
             (_, None) => {
@@ -182,7 +182,7 @@ impl Sender {
     fn drop_resent(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let payload = &self.lane.window.get(sequence).payloads[0];
         if self.unsent_and_too_old(payload, result) > 0 {
-            return self.give_up(sequence, DropCause::OutOfOrder, result, now);
+            return self.give_up(sequence, Cause::OutOfOrder, result, now);
         }
         let payload = self.take_payload(sequence);
         self.stats.samples_resent += u64::from(payload.series);

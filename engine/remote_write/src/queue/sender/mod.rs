@@ -34,8 +34,9 @@ pub(super) use size::SizeLimit;
 pub(super) use window::Closed;
 
 use super::batch::Span;
+use super::causes::{Cause, Counters};
 use super::retry::Backoff;
-use super::stats::{DropCause, QueueStats};
+use super::stats::QueueStats;
 use super::{Now, QueueOptions};
 use crate::compress::request::{Compressor, Form};
 use ahash::AHashMap;
@@ -55,9 +56,7 @@ pub(super) struct Sender {
     compressor: Compressor,
     ids: RequestIds,
     negotiation: ProtocolNegotiation,
-    stats: QueueStats,
-    /// How many of the samples sent an HA tracker has discarded.
-    deduplicated: u64,
+    stats: Counters,
     lane: Lane,
     /// The target in which the latest response has revealed refused series. One response gives up
     /// at most one payload, so there is no second.
@@ -71,8 +70,7 @@ impl Sender {
             compressor: Compressor::new(),
             ids: RequestIds::default(),
             negotiation: ProtocolNegotiation::new(&options.endpoint),
-            stats: QueueStats::default(),
-            deduplicated: 0,
+            stats: Counters::default(),
             lane: Lane::new(options, now),
             newly_refused: None,
         }
@@ -88,11 +86,10 @@ impl Sender {
 
     pub(super) fn swap_counters(&mut self, other: &mut Self) {
         std::mem::swap(&mut self.stats, &mut other.stats);
-        std::mem::swap(&mut self.deduplicated, &mut other.deduplicated);
     }
 
-    pub(super) fn deduplicated(&self) -> u64 {
-        self.deduplicated
+    pub(super) fn counted(&self) -> &Counters {
+        &self.stats
     }
 
     /// Applies new settings, forgets what was learned of the receiver, and makes all retries due.
@@ -217,7 +214,7 @@ impl Sender {
 
     /// Drops the batches that begin before `until` and wait for a retry. Those in flight may still
     /// arrive.
-    pub(super) fn lose(&mut self, until: Position, cause: DropCause) {
+    pub(super) fn lose(&mut self, until: Position, cause: Cause) {
         for sequence in self.lane.window.active().to_vec() {
             let batch = self.lane.window.get(sequence);
             if matches!(batch.state, State::Due(_)) && batch.first() < until {
@@ -226,7 +223,7 @@ impl Sender {
         }
     }
 
-    pub(super) fn counters(&mut self) -> &mut QueueStats {
+    pub(super) fn counters(&mut self) -> &mut Counters {
         &mut self.stats
     }
 

@@ -16,8 +16,8 @@ use super::reports::answer_text;
 use super::window::Kind;
 use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat};
+use crate::queue::causes::Cause;
 use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
-use crate::queue::stats::DropCause;
 use ahash::AHashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -110,7 +110,7 @@ impl Sender {
             |index: u32, labels: &[u8]| due.contains(&(targets[index as usize], xxh3_64(labels)));
         let [again, left_out] = known.split(&mut self.compressor, is_due);
         let left_out = left_out.map_or(0, |payload| payload.series);
-        self.stats.drop_samples(DropCause::Refused, left_out.into());
+        self.stats.drop_samples(Cause::Refused, left_out.into());
         batch.payloads.pop_front();
         for payload in [again, rest].into_iter().flatten() {
             batch.payloads.push_front(payload);
@@ -192,13 +192,7 @@ impl Sender {
     }
 
     /// Splits the first payload after a refusal, or drops it for `cause` if it cannot be split.
-    pub(super) fn refused(
-        &mut self,
-        sequence: u64,
-        cause: DropCause,
-        result: &SendResult,
-        now: Now,
-    ) {
+    pub(super) fn refused(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
         let payload = &self.lane.window.get(sequence).payloads[0];
         let are_suspects = self.has_only_suspects(payload);
         // A search that ends above single series proves nothing, so save up for a whole one.
@@ -206,7 +200,7 @@ impl Sender {
         let is_last_step = payload.series == 1 || is_saving || self.search_is_spent(sequence);
         let is_suspected = are_suspects || self.lane.window.get(sequence).kind == Kind::Probe;
         let may_drop = match cause {
-            DropCause::OutOfOrder => Some(true),
+            Cause::OutOfOrder => Some(true),
             _ => self.weigh_refusal(sequence, (is_last_step, is_suspected), result, now),
         };
         let Some(may_drop) = may_drop else { return };
@@ -220,7 +214,7 @@ impl Sender {
         if !is_saving {
             self.lane.budget.note_refused();
         }
-        if may_drop && cause == DropCause::Refused {
+        if may_drop && cause == Cause::Refused {
             (self.lane.size).accepted(payload.series, batch.elapsed_ms, now.monotonic_ms);
         }
         if may_drop && is_last_step {
@@ -301,7 +295,7 @@ impl Sender {
         self.put_parts(sequence, parts);
     }
 
-    fn give_up_refused(&mut self, sequence: u64, cause: DropCause, result: &SendResult, now: Now) {
+    fn give_up_refused(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
         let batch = self.lane.window.get(sequence);
         let payload = &batch.payloads[0];
         let is_found = payload.series == 1 || batch.kind == Kind::Probe;
@@ -326,11 +320,7 @@ impl Sender {
             });
             self.newly_refused = Some(payload.slices[0].target);
         }
-        let cause = if is_found {
-            cause
-        } else {
-            DropCause::BudgetSpent
-        };
+        let cause = if is_found { cause } else { Cause::BudgetSpent };
         self.give_up(sequence, cause, result, now);
     }
 }

@@ -8,7 +8,7 @@ use crate::compress::v2::rewrite::{as_second_version, fit_first_version};
 use crate::encode::canary;
 use crate::encode::metadata::Metadata;
 use crate::queue::batch::Payload;
-use crate::queue::stats::DropCause;
+use crate::queue::causes::Cause;
 use crate::queue::{Now, Request, replicas};
 use ahash::AHashSet;
 use std::collections::VecDeque;
@@ -169,7 +169,7 @@ impl Sender {
             if due_ms > now.monotonic_ms {
                 later(due_ms);
             } else if self.is_too_old(sequence, now) {
-                self.drop_batch(sequence, DropCause::TooOld);
+                self.drop_batch(sequence, Cause::TooOld);
             } else if !out.is_full() && self.drop_custom_buckets(sequence) {
                 if are_apart && !self.prepare_apart(sequence, now) {
                     // It may wait for another batch, which must not wait for it.
@@ -261,7 +261,7 @@ impl Sender {
                 break;
             };
             self.stats
-                .drop_samples(DropCause::CustomBuckets, custom.series.into());
+                .drop_samples(Cause::CustomBuckets, custom.series.into());
             payloads.pop_front();
             if let Some(rest) = rest {
                 payloads.push_front(rest);

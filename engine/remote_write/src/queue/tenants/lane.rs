@@ -3,9 +3,9 @@
 //! The caches, buffers and counters stay in the queue, so a tenant takes little memory.
 
 use crate::queue::batcher::OpenBatch;
+use crate::queue::causes::Cause;
 use crate::queue::read_point::ReadPoint;
 use crate::queue::sender::{Lane, Outbox};
-use crate::queue::stats::DropCause;
 use crate::queue::{Now, Polled, QueueOptions, Request, ShardQueue};
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::scrape::Position;
@@ -96,7 +96,7 @@ impl TenantLane {
     }
 
     /// Drops the batches that begin before `until`, as `ShardQueue::lose` does.
-    pub(super) fn lose(&mut self, queue: &mut ShardQueue, until: Position, cause: DropCause) {
+    pub(super) fn lose(&mut self, queue: &mut ShardQueue, until: Position, cause: Cause) {
         // If records from `until` on have left the inbox, their batch has to be kept.
         let has_later = self.read.position() > until;
         let is_discarded = self.enter(queue, |queue| {

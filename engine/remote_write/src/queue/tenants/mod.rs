@@ -20,9 +20,10 @@ pub(super) use saved::is_unsent;
 pub use seats::Seats;
 
 use super::batcher::HURRY_MS;
+use super::causes::Cause;
 use super::reader::{Filled, PENDING_MS};
 use super::routing_reports::{Event, Unroutable};
-use super::stats::{DropCause, LastAnswer};
+use super::stats::LastAnswer;
 use super::{Notice, Now, Polled, QueueOptions, Request, RequestId, ShardQueue};
 use crate::compress::request::Form;
 use crate::read::source::LogSource;
@@ -343,7 +344,7 @@ impl TenantQueues {
         self.options.endpoint = endpoint;
     }
 
-    pub(super) fn lose(&mut self, until: Position, cause: DropCause, samples: u64) {
+    pub(super) fn lose_by(&mut self, until: Position, cause: Cause, samples: u64) {
         self.queue.sender.counters().drop_samples(cause, samples);
         self.head = self.head.max(until);
         for tenant in &mut self.tenants {

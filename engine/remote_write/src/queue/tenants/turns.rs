@@ -8,7 +8,7 @@ use crate::compress::request::Message;
 use crate::encode::metadata::Metadata;
 use crate::queue::retry::SendResult;
 use crate::queue::stats::LastAnswer;
-use crate::queue::{Notice, Now, Request, RequestId, envelope};
+use crate::queue::{Notice, Now, Request, RequestId};
 use std::collections::VecDeque;
 use std::sync::Weak;
 
@@ -157,9 +157,7 @@ impl TenantQueues {
         };
         tenant.is_failing = tenant.lane.sending.is_retrying();
         tenant.in_flight += started;
-        let name = self.settings.name_of(&tenant.seat.id);
-        for request in &mut out[before..] {
-            request.body = envelope::wrap(name, &request.body);
+        for request in &out[before..] {
             self.in_flight.push(InFlight {
                 id: request.id,
                 tenant: tenant.seat.id.clone(),
@@ -169,6 +167,13 @@ impl TenantQueues {
         let samples = samples - tenant.inbox.samples();
         self.collect_notices(index);
         samples
+    }
+
+    /// The tenant of the request `id`, which is in flight.
+    pub(in crate::queue) fn tenant_of_request(&self, id: RequestId) -> &str {
+        let request = self.in_flight.iter().rfind(|one| one.id == id);
+        self.settings
+            .name_of(&request.expect("BUG: a request has no tenant").tenant)
     }
 
     /// Handles the response to request `id`. Ignores an unknown `id`.

@@ -106,7 +106,7 @@ impl Aggregation {
     ) {
         let mut rules = Vec::<Rule>::new();
         for endpoint in endpoints {
-            let shaping = endpoint.write_relabel_configs.shaping();
+            let shaping = endpoint.shaping();
             for (shaping, rule) in shaping.iter().flat_map(|one| {
                 let rules = one.rules.iter();
                 rules.map(move |rule| (one, rule))

@@ -1,6 +1,6 @@
 //! Tracks whether one old log directory is open, fully sent or unreadable.
 
-use ringscrape_remote_write::progress::{Left, left};
+use ringscrape_remote_write::internal::{Left, left};
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::scrape::Position;

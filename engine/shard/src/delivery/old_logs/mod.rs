@@ -25,7 +25,7 @@ use crate::log::live::RESTORE_AGE_MS_MAX;
 use crate::{clock, executor};
 use dir::{Dir, Marks, RETRY_MS};
 use maintenance::Maintained;
-use ringscrape_remote_write::progress::Left;
+use ringscrape_remote_write::internal::Left;
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::scrape::{Position, Scrape};

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::delivery::feeder::Feeder;
-use crate::interface::EndpointChannel;
+use crate::interface::Channel;
 use ringscrape_config::{Config, Endpoint};
-use ringscrape_remote_write::queue::routed::EndpointQueue;
+use ringscrape_remote_write::internal::EndpointQueue;
 use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::definition::{Layout, Route, Target};
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
@@ -199,8 +199,8 @@ fn feeder(old_logs: &OldShardLogs) -> Feeder {
         isolation_requests_per_s: 1.0,
     };
     let queue = EndpointQueue::new(options, &[], (Arc::default(), 1), Now::default());
-    let channel = EndpointChannel {
-        requests: mpsc::channel(1).0,
+    let channel = Channel {
+        requests: Box::new(mpsc::channel::<ringscrape_remote_write::internal::Outgoing>(1).0),
         answers: mpsc::unbounded_channel().1,
     };
     Feeder::new(

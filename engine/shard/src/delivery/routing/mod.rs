@@ -8,8 +8,7 @@ pub use summary::*;
 use ringscrape_config::Endpoint;
 use ringscrape_model::routing::RateLimit;
 use ringscrape_model::shown;
-use ringscrape_remote_write::Request;
-use ringscrape_remote_write::queue::routed::{Event, Rate, Seats};
+use ringscrape_remote_write::internal::{Event, Outgoing, Rate, Seats};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tracing::{info, warn};
 
@@ -75,11 +74,11 @@ impl Throttle {
     }
 
     /// Charges the requests of a poll. Returns when to poll again for what the limit has kept back.
-    pub(crate) fn spend(&mut self, requests: &[Request], now_ms: u64) -> u64 {
+    pub(crate) fn spend(&mut self, requests: &[Outgoing], now_ms: u64) -> u64 {
         let Some((limit, rate)) = &self.limit else {
             return u64::MAX;
         };
-        for request in requests {
+        for Outgoing { request, .. } in requests {
             let bytes = request.body.len() as u64;
             self.free_at_ms = rate.spend(*limit, request.samples.into(), bytes, now_ms);
             self.reached += u64::from(self.free_at_ms > now_ms);

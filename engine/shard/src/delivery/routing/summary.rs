@@ -2,7 +2,7 @@
 
 use ringscrape_config::Endpoint;
 use ringscrape_model::routing::split_member;
-use ringscrape_remote_write::queue::routed::{Order, RoutingStats, TenantStats, Unroutable};
+use ringscrape_remote_write::internal::{Dropped, Order, RoutingStats, TenantStats, Unroutable};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,6 +18,13 @@ pub struct Figures {
     pub(crate) stats: RoutingStats,
     /// The requests after which the shard had to wait for `rate_limit`.
     pub(crate) limit_reached: u64,
+}
+
+impl Figures {
+    /// The endpoint's identity, and what its queue has dropped.
+    pub fn dropped(&self) -> (&str, Dropped) {
+        (&self.endpoint.identity, self.stats.dropped)
+    }
 }
 
 /// An endpoint in the whole process. Each optional field is set if its key is.
@@ -92,10 +99,13 @@ pub struct OrderSummary {
     pub shards_waiting: usize,
 }
 
-/// The endpoints of all shards, sorted by name.
+/// The endpoints of all shards that have any of these figures, sorted by name.
 pub fn summarize(shards: &[Vec<Figures>]) -> Vec<Summary> {
     let mut by_identity = BTreeMap::<&str, Vec<&Figures>>::new();
-    for part in shards.iter().flatten() {
+    let has_any = |one: &&Figures| {
+        *one.endpoint.routing() != Default::default() || one.stats.deduplicated > 0
+    };
+    for part in shards.iter().flatten().filter(has_any) {
         let parts = by_identity.entry(&part.endpoint.identity).or_default();
         parts.push(part);
     }

@@ -3,7 +3,7 @@
 use super::Shared;
 use crate::log::SyncPolicy;
 use crate::log::disk::{Disk, Failed};
-use ringscrape_remote_write::queue::routed::is_unsent;
+use ringscrape_remote_write::internal::is_unsent;
 use ringscrape_wal::caps::{Cap, CapAlarm};
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::format::CURSOR_FILE;

@@ -290,7 +290,7 @@ fn small_file_system(bytes: u32) -> Option<Mount> {
         return Some(Mount(temp));
     }
     println!(
-        "skipped: cannot mount a tmpfs: {}",
+        "skipped by the kernel: cannot mount a tmpfs: {}",
         std::io::Error::last_os_error()
     );
     None

@@ -1,0 +1,25 @@
+//! Defines the settings of a job and of an endpoint that can grow: every new key gets a field here.
+
+use crate::job_options::JobOptions;
+use crate::relabel::shaping::Shaping;
+use crate::routing::Routing;
+use crate::series_limits::SeriesLimits;
+use std::sync::Arc;
+
+/// What `ScrapeRules::settings` returns.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct JobSettings {
+    /// In which ways the job behaves like one of vmagent.
+    pub options: JobOptions,
+    /// The limits on a target's series.
+    pub series_limits: SeriesLimits,
+}
+
+/// What `Endpoint::settings` returns.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EndpointSettings {
+    /// Where the samples go and how fast.
+    pub routing: Routing,
+    /// Downsampling and aggregation.
+    pub shaping: Option<Arc<Shaping>>,
+}
