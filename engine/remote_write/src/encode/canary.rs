@@ -4,18 +4,24 @@
 //! scraped sample.
 
 use super::wire::{TAG_FIELD_1, TAG_SAMPLES, get_label, put_bytes, put_label, put_varint};
-use ringscrape_model::labels::Labels;
+use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::STALE_NAN_BITS;
 
 pub(crate) const NAME: &str = "ringscrape_canary";
 
 /// A 1.0 request with the canary. Of the labels of a `refused` series, it has those by which
-/// a receiver may refuse a whole sender: the external ones, and those of an HA tracker.
-pub(crate) fn request(refused: &[u8], external: &Labels, timestamp_ms: i64) -> Vec<u8> {
+/// a receiver may refuse a whole sender or tenant.
+pub(crate) fn request(refused: &[u8], endpoint: &Endpoint, timestamp_ms: i64) -> Vec<u8> {
     let (mut at, mut labels) = (0, vec![("__name__", NAME)]);
     while let Ok((name, value)) = get_label(refused, &mut at) {
-        let is_external = name != "__name__" && external.iter().any(|(own, _)| own == name);
-        if is_external || matches!(name, "cluster" | "__replica__") {
+        let is_added = !endpoint.external_labels.get(name).is_empty()
+            || endpoint
+                .write_relabel_configs
+                .configs()
+                .any(|rule| rule.target_label == name);
+        let is_usual = matches!(name, "cluster" | "__replica__" | "job" | "namespace")
+            || name.contains("tenant");
+        if name != "__name__" && (is_added || is_usual) {
             labels.push((name, value));
         }
     }

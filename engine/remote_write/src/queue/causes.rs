@@ -4,7 +4,8 @@ use super::stats::{DropCause, QueueStats};
 use std::ops::{Deref, DerefMut};
 
 /// Each row has a cause, the value of its label `cause`, and the released `DropCause` that is most
-/// like it. That decides whether it is a failure, and stands for it in `QueueStats` and in notices.
+/// like it. That decides whether it is a failure, and stands for it in `QueueStats`, in notices
+/// and in the metrics of adopted logs.
 macro_rules! causes {
     ($($cause:ident, $name:literal, $group:ident;)*) => {
         /// Why samples were dropped. `engine/docs/remote-write.md` explains the causes.

@@ -144,8 +144,18 @@ pub(crate) struct Evidence {
     taken: Taken,
     /// The refusals since the receiver last took a request.
     in_a_row: u32,
-    /// When the latest canary began, if it was accepted.
-    canary: Option<u64>,
+    /// The latest canary, if it was accepted.
+    canary: Option<Canary>,
+}
+
+/// A canary that the receiver has accepted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Canary {
+    /// When its request began.
+    pub(crate) at: u64,
+    pub(crate) timestamp_ms: i64,
+    /// Until this monotonic time, another may follow without a wait.
+    pub(crate) until_ms: u64,
 }
 
 impl Evidence {
@@ -180,21 +190,22 @@ impl Evidence {
         false
     }
 
-    /// Notes when an accepted canary began, or `None` for a refused one.
-    pub(crate) fn note_canary(&mut self, at: Option<u64>) {
-        self.canary = at;
-        if let Some(at) = at {
-            self.note_samples_taken(at);
+    /// Notes an accepted canary, or `None` for one that has failed.
+    pub(crate) fn note_canary(&mut self, canary: Option<Canary>) {
+        self.canary = canary;
+        if let Some(canary) = canary {
+            self.note_samples_taken(canary.at);
         }
     }
 
-    pub(crate) fn takes_canary(&self) -> bool {
-        self.canary.is_some()
+    pub(crate) fn canary(&self) -> Option<Canary> {
+        self.canary
     }
 
     /// Whether the canary is the latest sample that the receiver has taken.
     pub(crate) fn is_canary_latest(&self) -> bool {
-        self.canary.is_some() && self.canary == self.taken.samples
+        self.canary
+            .is_some_and(|one| Some(one.at) == self.taken.samples)
     }
 
     /// Whether the receiver has taken any sample since the first refusal in this history.

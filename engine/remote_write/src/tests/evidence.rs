@@ -219,3 +219,42 @@ fn the_canary_shows_that_all_samples_at_hand_are_invalid() {
         assert_eq!(bench.sent_and_failed(), (0, 10));
     }
 }
+
+#[test]
+fn the_canary_does_not_make_a_backlog_too_old() {
+    let (mut bench, target) = (Bench::with_search(small(), 100.0), source(1, 10));
+    let (first_ms, newest_ms) = (bench.now_ms as i64, std::cell::Cell::new(0));
+    for _ in 0..36 {
+        bench.scrape(&target);
+        bench.now_ms += 300_000;
+    }
+    bench.run(|all| {
+        let is_refused = |one: &TimeSeries| {
+            let at_ms = one.samples[0].1;
+            (at_ms == first_ms && name(one) != canary::NAME) || at_ms < newest_ms.get() - 3_600_000
+        };
+        if all.iter().any(is_refused) {
+            return status(400, "");
+        }
+        newest_ms.set(
+            all.iter()
+                .map(|one| one.samples[0].1)
+                .fold(newest_ms.get(), i64::max),
+        );
+        status(204, "")
+    });
+    assert_eq!(bench.sent_and_failed(), (350, 10));
+}
+
+#[test]
+fn a_canary_that_fails_leaves_the_witnesses_their_turn() {
+    let mut bench = Bench::with_search(small(), 100.0);
+    bench.scrape(&source(1, 5));
+    bench.now_ms += 3_600_000;
+    bench.run(|all| match all {
+        [one] if name(one) == canary::NAME => status(500, "NaN"),
+        _ if all.iter().all(|one| name(one) == "m2") => status(204, ""),
+        _ => status(400, "invalid"),
+    });
+    assert_eq!(bench.sent_and_failed(), (1, 4));
+}

@@ -53,7 +53,6 @@ impl Batcher {
     pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>) {
         let before = &self.endpoint;
         if before.external_labels != endpoint.external_labels
-            || before.routing() != endpoint.routing()
             || before.write_relabel_configs != endpoint.write_relabel_configs
         {
             self.deriver = Deriver::new(&endpoint);

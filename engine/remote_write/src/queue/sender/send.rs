@@ -203,8 +203,8 @@ impl Sender {
         let (body, form, samples) = match question {
             None => (payload.body.clone(), payload.form, payload.series),
             Some(Question::Canary(timestamp_ms)) => {
-                let external = &self.endpoint.external_labels;
-                let mut raw = canary::request(&payload.first_labels(), external, timestamp_ms);
+                let mut raw =
+                    canary::request(&payload.first_labels(), &self.endpoint, timestamp_ms);
                 if payload.form.message == Message::V2 {
                     raw = as_second_version(&raw);
                 }

@@ -10,7 +10,7 @@ use super::Sender;
 use super::window::{Kind, Question, State};
 use crate::queue::Now;
 use crate::queue::batch::RecordSlice;
-use crate::queue::evidence::{Refused, Verdict, has_own_words, speaks_of_age};
+use crate::queue::evidence::{Canary, Refused, Verdict, has_own_words, speaks_of_age};
 use crate::queue::retry::{Action, SendResult};
 use ahash::{AHashMap, AHashSet};
 use std::iter::repeat_n;
@@ -20,6 +20,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const REFUSALS_IN_A_ROW_MAX: u32 = 6;
 /// Witnesses have their turn before the canary, which leaves a series at the receiver.
 const REFUSALS_BEFORE_CANARY: u32 = 2 * REFUSALS_IN_A_ROW_MAX;
+/// For this long after an accepted canary, the next one does not wait for them.
+const CANARY_AGAIN_MS: u64 = 60_000;
+/// A canary has the time of the refused samples, and moves towards now by this much while it is
+/// refused. Prometheus takes nothing that is an hour older than its newest sample of any series.
+const CANARY_STEP_MS: i64 = 30 * 60_000;
 /// How often a request is repeated whole if its error has passed before.
 const PASSING_ATTEMPTS: u32 = 9;
 /// No further batch is set aside for want of evidence if this many are.
@@ -76,11 +81,10 @@ impl Sender {
         };
         payload.note_refused(result);
         // If a canary has not settled the matter, the next round comes after a pause.
-        let is_canary_due =
-            !(has_canary_passed || refused.is_limit()) && self.needs_canary(sequence, now);
+        let allows_canary = !(has_canary_passed || refused.is_limit());
         let question = match needs_no_witness && !has_empty_passed {
             true => Some(Question::Empty),
-            false => is_canary_due.then_some(Question::Canary(now.unix_ms)),
+            false => self.canary(sequence, now).filter(|_| allows_canary),
         };
         match question {
             Some(question) => {
@@ -109,18 +113,20 @@ impl Sender {
         lane.alone.is_some_and(|alone| alone != sequence)
     }
 
-    /// Whether no witness has settled the batch's refusal in time, or the receiver has the canary's
-    /// series anyway.
-    fn needs_canary(&self, sequence: u64, now: Now) -> bool {
-        if self.lane.evidence.takes_canary() {
-            return true;
-        }
-        let payloads = &self.lane.window.get(sequence).payloads;
+    /// The canary, if no witness has settled the batch's refusal in time, or one has just passed.
+    fn canary(&self, sequence: u64, now: Now) -> Option<Question> {
+        let (payloads, latest) = (
+            &self.lane.window.get(sequence).payloads,
+            self.lane.evidence.canary(),
+        );
         let is_urgent =
             payloads[0].is_old(now) || payloads.iter().any(|one| !one.history.is_refused());
-        payloads[0].series == 1
+        let is_due = payloads[0].series == 1
             && self.lane.evidence.refusals_in_a_row() >= REFUSALS_BEFORE_CANARY
-            && (self.lane.outage.as_ref()).is_some_and(|it| it.allows_canary(is_urgent, now))
+            && (self.lane.outage.as_ref()).is_some_and(|it| it.allows_canary(is_urgent, now));
+        let earliest_ms = latest.map_or(0, |one| one.timestamp_ms + 1);
+        (is_due || latest.is_some_and(|one| now.monotonic_ms < one.until_ms))
+            .then(|| Question::Canary(payloads[0].timestamp_ms.max(earliest_ms).min(now.unix_ms)))
     }
 
     /// Handles the response to request `id`, the empty one or the canary, which stood in for a
@@ -133,25 +139,41 @@ impl Sender {
         refusal: &SendResult,
         now: Now,
     ) {
-        let needs_canary = self.needs_canary(sequence, now);
-        let (action, lane) = (self.action(result), &mut self.lane);
-        match (action, question) {
-            (Action::Done, Question::Empty) => lane.evidence.note_empty_taken(id),
-            (Action::Done, _) => lane.evidence.note_canary(Some(id)),
-            (Action::Retry { .. }, _) => self.retry_aloud(sequence, result, now),
-            // Some receivers take no empty request.
-            (_, Question::Empty) if needs_canary => {
-                lane.window.get_mut(sequence).question =
-                    Some((Question::Canary(now.unix_ms), refusal.clone()));
+        let action = self.action(result);
+        let is_failure = matches!(action, Action::Retry { .. } | Action::ConfigFault);
+        let next = match question {
+            Question::Canary(timestamp_ms) if action == Action::Done => {
+                let (at, until_ms) = (id, now.monotonic_ms + CANARY_AGAIN_MS);
+                return self.lane.evidence.note_canary(Some(Canary {
+                    at,
+                    timestamp_ms,
+                    until_ms,
+                }));
             }
-            (_, Question::Empty) => self.send_witness(sequence, refusal, now),
-            _ => {
-                lane.evidence.note_canary(None);
-                if let Some(outage) = &mut lane.outage {
+            Question::Canary(timestamp_ms) => {
+                self.lane.evidence.note_canary(None);
+                if let Some(outage) = &mut self.lane.outage {
                     outage.postpone_canary(now);
                 }
-                self.send_witness(sequence, refusal, now);
+                let elapsed_ms = self.lane.window.get(sequence).elapsed_ms;
+                let age_ms = (now.unix_ms - timestamp_ms).saturating_sub_unsigned(elapsed_ms);
+                // A backlog of weeks takes larger steps at first.
+                let step_ms = CANARY_STEP_MS.max(age_ms / 48);
+                (!is_failure && age_ms > CANARY_AGAIN_MS as i64)
+                    .then(|| Question::Canary((timestamp_ms + step_ms).min(now.unix_ms)))
             }
+            _ if action == Action::Done => return self.lane.evidence.note_empty_taken(id),
+            // Some receivers take no empty request.
+            _ => self.canary(sequence, now),
+        };
+        match next {
+            Some(next) => {
+                self.lane.window.get_mut(sequence).question = Some((next, refusal.clone()))
+            }
+            None if matches!(action, Action::Retry { .. }) => {
+                self.retry_aloud(sequence, result, now)
+            }
+            None => self.send_witness(sequence, refusal, now),
         }
     }
 
