@@ -79,12 +79,7 @@ fn nodes_find_each_other_by_names() {
     let Some(program) = debian::program("dnsmasq", "dnsmasq-base") else {
         return;
     };
-    let lan = match Lan::new(5) {
-        Ok(lan) => Arc::new(lan),
-        Err(error) => {
-            return eprintln!("skipped by the kernel: no network namespaces here: {error}");
-        }
-    };
+    let Some(lan) = Lan::or_skip(5) else { return };
     let dir = temp_dir();
     let mut server = Server {
         program,

@@ -22,7 +22,7 @@ pub fn isolated(test: fn()) {
     }
     let mut probe = Command::new("unshare");
     probe.args(["--net", "--cgroup", "true"]);
-    if !probe.status().is_ok_and(|status| status.success()) {
+    if !probe.status().expect("cannot start unshare").success() {
         return eprintln!("skipped by the kernel: this test needs the right to make namespaces");
     }
     let folder = temp_dir();

@@ -28,7 +28,8 @@ pub(crate) fn isolated(test: fn()) {
     };
     if !unshared("true")
         .status()
-        .is_ok_and(|status| status.success())
+        .expect("cannot start unshare")
+        .success()
     {
         return eprintln!("skipped by the kernel: this test needs the right to make namespaces");
     }

@@ -50,10 +50,15 @@ impl Counts {
             } else if let Some(title) = line.strip_suffix(" stdout ----") {
                 test = title.strip_prefix("---- ");
             } else if let Some(reason) = line.strip_prefix(SKIPPED).or(line.strip_prefix(FORBIDDEN))
-                && let Some(name) = test.take()
+                && let Some(name) = test.map(|name| format!("test {name}"))
+                && counts
+                    .skipped
+                    .last()
+                    .is_none_or(|last| last.name != name || last.is_forbidden)
             {
+                counts.skipped.pop_if(|last| last.name == name);
                 counts.skipped.push(Skip {
-                    name: format!("test {name}"),
+                    name,
                     reason: reason.to_owned(),
                     is_forbidden: line.starts_with(FORBIDDEN),
                 });

@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn a_skipped_test_has_not_passed_and_fails_in_ci_unless_the_kernel_forbids_it() {
         let (counts, rest) = Counts::read(
-            "successes:\n\n---- a stdout ----\nskipped: no etcd\nskipped: no curl\n\n\
+            "successes:\n\n---- a stdout ----\nskipped by the kernel: no IPv6\nskipped: no etcd\nskipped: no curl\n\n\
              ---- b stdout ----\nskipped by the kernel: no ptrace\n\n\
              ---- c stdout ----\ntest result: ok. 1 passed; 0 failed\n\n\
              successes:\n    a\n    b\n    c\n\ntest result: ok. 3 passed; 0 failed; 0 ignored",
