@@ -113,8 +113,8 @@ pub enum Message {
     Inspect(Task),
     /// A message about the limits on series.
     SeriesLimits(series_limits::LimitsMessage),
-    /// Asks for the state of the endpoints with `tenant`, `rate_limit` or `fresh_first`.
-    Routing(oneshot::Sender<Vec<routing::Figures>>),
+    /// Asks for `Figures`, and for the losses, tenants and limits of each endpoint at that moment.
+    Metrics(oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>),
     /// A message about aggregation.
     Aggregation(aggregating::Message),
     /// A message from [`Questions`], with the place that it takes.

@@ -210,11 +210,7 @@ impl Shard {
             let _ = answer.send(self.figures());
         }
         self.log_tasks.driver().stop();
-        while self.log_tasks.is_writing() {
-            executor::run_tasks().await;
-            self.sleep(Duration::from_millis(1)).await?;
-        }
-        while self.delivery.old_logs().is_working() {
+        while self.log_tasks.is_writing() || self.delivery.old_logs().is_working() {
             executor::run_tasks().await;
             self.sleep(Duration::from_millis(1)).await?;
         }
@@ -325,7 +321,9 @@ impl Shard {
             Message::WereDown(endpoints) => self.delivery.set_were_down(endpoints),
             Message::TrustCursors => self.delivery.trust_cursors(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
-            Message::Routing(answer) => drop(answer.send(self.delivery.routing_figures())),
+            Message::Metrics(answer) => {
+                drop(answer.send((self.figures(), self.delivery.routing_figures())))
+            }
             Message::Inspect(task) => self.inspection.add(task),
             Message::SeriesLimits(message) => self.scrapes.handle_limits(message),
             Message::Aggregation(message) => {

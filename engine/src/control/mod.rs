@@ -427,7 +427,7 @@ impl Control {
                 Some(clustering) => clustering.gossip.forget(node, answer),
                 None => drop(answer.send(Err(no_cluster("it has no members to forget")))),
             },
-            Query::Metrics(answer) => self.reporter().metrics(answer).await,
+            Query::Metrics(answer) => self.reporter().metrics(answer),
             Query::Targets(answer) => self.reporter().targets(None, answer).await,
         }
     }

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 impl Reporter<'_> {
     /// Answers with the text of `/metrics`, once the shards have sent their counters and gauges.
-    pub(in crate::control) async fn metrics(&self, answer: oneshot::Sender<String>) {
+    pub(in crate::control) fn metrics(&self, answer: oneshot::Sender<String>) {
         let mut out = Exposition::new();
         self.write_process(&mut out);
         self.write_sources(&mut out);
@@ -41,11 +41,10 @@ impl Reporter<'_> {
         let condition = clustering.map(|one| one.condition());
         let shared = self.shards.shared().clone();
         let speeds = self.readings.speeds.clone();
-        let asked = self.shards.ask(Message::Figures).await;
+        let asked = self.shards.ask_aside(Message::Metrics);
         let limits = self
             .shards
             .ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Figures(answer)));
-        let routing = self.shards.ask_aside(Message::Routing);
         task::spawn(async move {
             if let Some((figures, fleet, lists)) = cluster
                 && let Some(mut figures) = figures.await
@@ -58,10 +57,10 @@ impl Reporter<'_> {
                     cluster_figures::render(&mut out, &figures);
                 }
             }
-            if let Some(mut shards) = collect(asked).await
+            if let Some(answers) = collect(asked).await
                 && let Some(limits) = collect(limits).await
-                && let Some(routing) = collect(routing).await
             {
+                let (mut shards, routing): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
