@@ -237,9 +237,10 @@ impl World {
     /// series of the same scrape.
     fn check_no_target_twice(&self, series: &[TimeSeries]) {
         let identity = |series: &TimeSeries| (series.labels[1].1.clone(), series.samples[0].1);
+        let has_target = |series: &&TimeSeries| series.labels[0].1 != crate::encode::canary::NAME;
         for flight in &self.flights {
-            for there in &flight.series {
-                for here in series {
+            for there in flight.series.iter().filter(has_target) {
+                for here in series.iter().filter(has_target) {
                     let (a, b) = (identity(there), identity(here));
                     // Refused series are retried in separate requests, so this check does not apply
                     // to them.
@@ -485,4 +486,9 @@ fn a_restart_after_a_needless_fallback_uses_2_0_again() {
 #[test]
 fn zstd_is_given_up_at_a_second_try_that_was_due_when_the_log_ended() {
     simulate(11_796_204_575_828_905_630).expect("everything arrives");
+}
+
+#[test]
+fn a_canary_beside_other_requests_costs_nothing() {
+    simulate(4_808_082_034_515_860_721).expect("everything arrives");
 }
