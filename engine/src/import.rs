@@ -5,8 +5,9 @@
 
 use crate::task;
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::{LogSource, Next, Outgoing};
+use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::post::{PostError, Poster, PosterReply};
+use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{Notice, Now, QueueOptions, QueueStats, ShardQueue};
 use ringscrape_runtime::clock;
 use ringscrape_wal::error::ReadError;

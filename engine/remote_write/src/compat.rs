@@ -12,11 +12,6 @@ pub mod from_log {
     pub use crate::read::from_log::*;
 }
 
-/// Defines how a queue asks a log for the record at a position.
-pub mod source {
-    pub use crate::read::source::*;
-}
-
 /// Collects metric family metadata from log records, to build metadata requests and to look up a
 /// series' family.
 pub mod metadata {

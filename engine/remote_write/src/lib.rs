@@ -30,6 +30,11 @@ pub use queue::retry::SendResult;
 pub use queue::stats::{DropCause, LastAnswer, QueueStats};
 pub use queue::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId, ShardQueue};
 
+/// Defines how a queue asks a log for the record at a position.
+pub mod source {
+    pub use crate::read::source::*;
+}
+
 /// What the engine's other crates use. None of these paths is promised to other programs.
 #[doc(hidden)]
 pub mod internal {
@@ -43,5 +48,4 @@ pub mod internal {
     pub use crate::queue::routed::*;
     pub use crate::queue::stats::LATENCY_BUCKETS_S;
     pub use crate::read::from_log::EndpointReader;
-    pub use crate::read::source::{LogSource, Next};
 }

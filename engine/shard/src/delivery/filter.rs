@@ -3,7 +3,7 @@
 use ringscrape_aggregation::{Coverage, RawFilter, is_own};
 use ringscrape_config::Endpoint;
 use ringscrape_model::relabel::shaping::AggregationRule;
-use ringscrape_remote_write::internal::{LogSource, Next};
+use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;

@@ -8,7 +8,7 @@ use crate::storage::read_json;
 use crate::task;
 use ringscrape_api::cluster::peers;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::{LogSource, Next};
+use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{Now, QueueOptions, ShardQueue};
 use ringscrape_shard::internal::Mailbox;
 use ringscrape_wal::scrape::Position;
