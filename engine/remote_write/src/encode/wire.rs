@@ -3,6 +3,7 @@
 //! Source: prometheus/prometheus prompb/remote.proto and prompb/types.proto;
 //! encoding: <https://protobuf.dev/programming-guides/encoding/>.
 
+use ringscrape_exposition::protobuf::{Fields, Value};
 pub(crate) use ringscrape_exposition::protobuf::{
     Malformed, field_len, get_content, get_varint, put_bytes, put_varint, varint_len,
 };
@@ -85,6 +86,20 @@ impl Iterator for SeriesWalk<'_> {
     }
 }
 
+/// The timestamp of the first sample or histogram in an encoded `WriteRequest`.
+pub(crate) fn first_timestamp_ms(request: &[u8]) -> Option<i64> {
+    fn field(message: &[u8], number: u64) -> Option<Value<'_>> {
+        let mut fields = Fields::new(message).map_while(Result::ok);
+        fields.find_map(|(own, value)| (own == number).then_some(value))
+    }
+    let series = field(request, 1)?.bytes().ok()?;
+    let timestamp = match field(series, 2) {
+        Some(sample) => field(sample.bytes().ok()?, 2),
+        None => field(field(series, 4)?.bytes().ok()?, 15),
+    };
+    Some(timestamp?.varint().ok()? as i64)
+}
+
 /// Formats label fields for logs as `{a="b", c="d"}`, truncated to about `len_max` bytes.
 pub(crate) fn labels_text(labels: &[u8], len_max: usize) -> String {
     let mut text = String::from("{");
@@ -140,6 +155,17 @@ mod tests {
         let huge = [0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
         assert_eq!(get_label(&huge, &mut 0), Err(Malformed));
         assert_eq!(SeriesWalk::new(&huge).count(), 0);
+    }
+
+    #[test]
+    fn samples_and_histograms_have_their_timestamps_read() {
+        for (tag, content) in [(TAG_SAMPLES, [0x10, 7]), (TAG_HISTOGRAMS, [0x78, 7])] {
+            let (mut series, mut request) = (Vec::new(), Vec::new());
+            put_label(&mut series, "job", "node");
+            put_bytes(&mut series, tag, &content);
+            put_bytes(&mut request, TAG_FIELD_1, &series);
+            assert_eq!(first_timestamp_ms(&request), Some(7));
+        }
     }
 
     #[test]

@@ -11,12 +11,13 @@ use super::retry::SendResult;
 use crate::compress::request::{Compressor, Form, Message, uncompress};
 use crate::compress::v2::rewrite::{as_first_version, as_second_version};
 use crate::encode::merged::unmerge;
+use crate::encode::wire::first_timestamp_ms;
 use ahash::AHashSet;
 use bytes::Bytes;
 use ringscrape_wal::scrape::Position;
 
 /// No receiver refuses younger samples for their age.
-const OLD_MS: i64 = 10 * 60_000;
+pub(crate) const OLD_MS: i64 = 10 * 60_000;
 
 /// A record slice: those samples of one log record (a scrape) that are in one request body. They
 /// reach the receiver together or not at all.
@@ -160,6 +161,15 @@ impl Payload {
     /// Whether a receiver could refuse some of the samples for their age.
     pub(crate) fn is_old(&self, now: Now) -> bool {
         now.unix_ms.saturating_sub(self.timestamp_ms) >= OLD_MS
+    }
+
+    /// The age of the first sample by its own timestamp, which need not be that of its scrape.
+    pub(crate) fn first_age_ms(&self, now: Now) -> i64 {
+        let timestamp_ms = match self.form.message {
+            Message::V1 => first_timestamp_ms(&self.raw()),
+            Message::V2 => first_timestamp_ms(&as_first_version(&self.raw())),
+        };
+        now.unix_ms.saturating_sub(timestamp_ms.unwrap_or(0))
     }
 
     /// What the samples are to a receiver that has stored them.

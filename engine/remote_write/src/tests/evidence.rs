@@ -7,8 +7,8 @@ use crate::DropCause;
 use crate::encode::canary;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
-use ringscrape_wal::scrape::STALE_NAN_BITS;
-use std::collections::HashMap;
+use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, SideTimestamp};
+use std::collections::{HashMap, HashSet};
 
 #[test]
 fn a_refusal_that_every_request_gets_drops_nothing_and_causes_no_flood() {
@@ -124,6 +124,70 @@ fn samples_that_are_too_old_go_and_take_no_newer_ones_along() {
         assert_eq!(sent, 70 * 300, "{text}");
         assert!(took_ms < 60_000, "{text}: {took_ms}");
     }
+}
+
+/// Scrapes targets whose own timestamps are off by `error_ms` in the first `wrong` rounds. Returns
+/// how many samples of the next 40 rounds are missing at a receiver that refuses those with `text`.
+fn missing_after_wrong_clocks(
+    (targets, series): (u64, u32),
+    (wrong, interval_ms): (u32, u64),
+    error_ms: i64,
+    text: &str,
+) -> u64 {
+    let (mut bench, mut stored) = (Bench::with_search(endpoint(), 100.0), HashSet::new());
+    let sources = Vec::from_iter((0..targets).map(|key| source(key, series as usize)));
+    let start_ms = bench.now_ms as i64;
+    let mut receiver = |request: &crate::Request| {
+        let all = decode_body(&request.body).series;
+        let is_right = |(_, at_ms): &(u64, i64)| at_ms.abs_diff(start_ms) < 3_600_000;
+        if !all.iter().flat_map(|one| &one.samples).all(is_right) {
+            return status(400, text);
+        }
+        for one in all.iter().filter(|one| name(one) != canary::NAME) {
+            stored.extend(one.samples.iter().map(|it| (one.labels.clone(), it.1)));
+        }
+        status(204, "")
+    };
+    for round in 0..wrong + 40 {
+        for target in &sources {
+            let mut scrape = target.scrape(bench.now_ms as i64, || 1.5);
+            let timestamp_ms = scrape.timestamp_ms + i64::from(round < wrong) * error_ms;
+            let own = (0..series).map(|index| SideTimestamp {
+                index,
+                timestamp_ms,
+            });
+            scrape.sides = Some(Box::new(OptionalColumns {
+                timestamps: own.collect(),
+                ..OptionalColumns::default()
+            }));
+            bench.log.append(scrape);
+        }
+        bench.run_for(interval_ms, &mut receiver);
+    }
+    bench.run_for(300_000, &mut receiver);
+    40 * targets * u64::from(series) - stored.len() as u64
+}
+
+#[test]
+fn once_a_wrong_clock_is_set_right_no_sample_is_lost() {
+    let mut losses = Vec::new();
+    for text in ["", "out of bounds", "outside of the retention"] {
+        for size in [(1, 1), (1, 5), (1, 200), (4, 20)] {
+            for time in [
+                (2, 2_000),
+                (16, 2_000),
+                (17, 2_000),
+                (41, 1_000),
+                (20, 15_000),
+            ] {
+                for error_ms in [-10_800_000, 10_800_000] {
+                    let missing = missing_after_wrong_clocks(size, time, error_ms, text);
+                    losses.extend((missing > 0).then_some((missing, size, time, error_ms, text)));
+                }
+            }
+        }
+    }
+    assert_eq!(losses, []);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::encode::labels::{TargetLabels, put_labels};
 use crate::encode::metadata::Metadata;
 use crate::encode::references::References;
 use crate::encode::wire::labels_text;
-use crate::queue::batch::Repeat;
+use crate::queue::batch::{OLD_MS, Repeat};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, next_id};
 use std::sync::Arc;
@@ -22,6 +22,8 @@ const PAUSE_MS_MIN: u64 = 60_000;
 const PAUSE_MS_MAX: u64 = 15 * 60_000;
 /// How long to wait for the response to the retry of a refused series before trying it again.
 const PROBE_MS_MAX: u64 = 5 * 60_000;
+/// No receiver refuses samples for being less far in the future.
+const AHEAD_MS: i64 = 60_000;
 /// Refused series beyond this number are not remembered, and must be searched for again.
 const SERIES_MAX: usize = 100_000;
 /// How many blocks of series, with the refused series removed, are cached per target. At the limit
@@ -76,6 +78,8 @@ pub(super) struct Refusals {
     pub(super) suspects: Suspects,
     /// The most that the receiver has tolerated in a request that was sent again after a refusal.
     tolerated: Repeat,
+    /// The highest age at which the receiver has accepted a batch.
+    tolerated_age_ms: i64,
 }
 
 impl Refusals {
@@ -86,6 +90,15 @@ impl Refusals {
 
     pub(super) fn note_tolerated(&mut self, repeat: Repeat) {
         self.tolerated = self.tolerated.max(repeat);
+    }
+
+    /// Whether the receiver is known not to refuse samples merely for having this age.
+    pub(super) fn tolerates_age(&self, age_ms: i64) -> bool {
+        (-AHEAD_MS..self.tolerated_age_ms.max(OLD_MS)).contains(&age_ms)
+    }
+
+    pub(super) fn note_tolerated_age(&mut self, age_ms: i64) {
+        self.tolerated_age_ms = self.tolerated_age_ms.max(age_ms);
     }
 
     pub(super) fn forget_tolerated(&mut self) {
@@ -167,7 +180,7 @@ impl Refusals {
     /// under way (`has_probe`). Their refused series are only made due for another try: forgetting
     /// them would let newer samples overtake the retry.
     pub(super) fn reset(&mut self, has_probe: impl Fn(u64) -> bool) {
-        self.tolerated = Repeat::No;
+        (self.tolerated, self.tolerated_age_ms) = (Repeat::No, 0);
         self.targets.retain(|target, _| has_probe(*target));
         self.series = 0;
         self.suspects = Suspects::default();

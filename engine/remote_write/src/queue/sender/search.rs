@@ -7,7 +7,8 @@
 //!
 //! The receiver may have stored the rest of the refused request, and then refuse valid samples
 //! because they come again. So a series is omitted only after it was refused alone, and only if
-//! coming again cannot have been the reason. Otherwise it is one of the `suspects`.
+//! neither coming again nor the sample's time can have been the reason. Otherwise it is one of the
+//! `suspects`.
 //!
 //! The `budget` module limits the requests of all searches.
 
@@ -137,6 +138,8 @@ impl Sender {
 
     /// Notes what the receiver's acceptance of a whole payload shows about it.
     pub(super) fn accepted(&mut self, sequence: u64, payload: &Payload, now: Now) {
+        let newest_ms = self.lane.window.get(sequence).timestamp_ms_newest;
+        (self.lane.refusals).note_tolerated_age(now.unix_ms.saturating_sub(newest_ms));
         if self.lane.trials.is_due()
             && let Some(last) = payload.slices.last()
         {
@@ -249,7 +252,7 @@ impl Sender {
     }
 
     /// Splits a payload that is about to be dropped, if it has more than Prometheus would lose:
-    /// more samples than a plain request, or newer records beside those that are too old.
+    /// more samples than a plain request, or newer records, in which the fault may have ended.
     fn spare_some(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
         let (lane, compressor) = (&mut self.lane, &mut self.compressor);
         let payload = &mut lane.window.get_mut(sequence).payloads[0];
@@ -258,7 +261,7 @@ impl Sender {
         let newest = payload.slices.iter().map(|slice| slice.position).max();
         let is_split = match is_too_old && payload.slices.len() > 1 {
             true => newest > lane.too_old,
-            false => payload.series > plain,
+            false => payload.series > plain || payload.has_a_target_twice(),
         };
         if !is_split {
             lane.too_old = lane
@@ -275,12 +278,31 @@ impl Sender {
                 }
                 _ => payload.split_slices(compressor, |slice| Some(slice.position) <= lane.too_old),
             }
+        } else if payload.has_a_target_twice() {
+            self.split_into_rounds(sequence);
+            return true;
         } else {
             payload.split(compressor, |index, _| index < plain)
         };
         self.take_payload(sequence);
         self.put_parts(sequence, parts);
         true
+    }
+
+    /// Splits the first payload so that no part has two records of one target.
+    fn split_into_rounds(&mut self, sequence: u64) {
+        let (mut rest, mut rounds) = (Some(self.take_payload(sequence)), Vec::new());
+        while let Some(payload) = rest {
+            let firsts = payload.first_records();
+            let [round, later] = payload.split_slices(&mut self.compressor, |slice| {
+                firsts.contains(&slice.position)
+            });
+            rounds.push(round);
+            rest = later;
+        }
+        for round in rounds.into_iter().rev() {
+            self.put_parts(sequence, [round, None]);
+        }
     }
 
     fn halve_first(&mut self, sequence: u64, are_suspects: bool) {
@@ -309,6 +331,7 @@ impl Sender {
             let answer: Arc<str> = answer_text(result).into();
             let says_written = result.written().is_some();
             let is_proven = payload.series == 1
+                && self.lane.refusals.tolerates_age(payload.first_age_ms(now))
                 && (says_written || self.lane.refusals.tolerates(self.repeat_of(payload)));
             let refusals = &mut self.lane.refusals;
             payload.each_labels(|target, labels| {
