@@ -457,7 +457,7 @@ impl Shard {
             false => self.scrapes.due_ms(),
         };
         let mut until_ms = (self.ticks).wake_at_ms(&self.fetcher, now_ms, due_ms, soft_ms);
-        if self.delivery.has_queued_endpoints() || self.scrapes.targets().clients.is_busy() {
+        if self.delivery.has_queued_endpoints() || self.scrapes.targets().awaits_credentials() {
             until_ms = until_ms.min(now_ms + RECOVERY_POLL_MS);
         }
         // The end of a file operation does not always end the sleep.

@@ -406,18 +406,18 @@ impl Walk {
         let places = self.next..self.next + STEP_TARGETS;
         let entries = places.filter_map(|place| {
             self.next = place + 1;
-            targets.slab.get(place)
+            targets.get(place)
         });
         entries.filter(|entry| !entry.lifecycle.is_removed())
     }
 
     fn has_ended(&self, targets: &Targets) -> bool {
-        self.next >= targets.slab.capacity()
+        self.next >= targets.capacity()
     }
 }
 
 fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
-    let entry = targets.find(key).map(|index| &targets.slab[index]);
+    let entry = targets.find(key).map(|index| &targets[index]);
     let entry = entry.filter(|entry| !entry.lifecycle.is_removed());
     entry.ok_or(InspectError::NoSuchTarget)
 }

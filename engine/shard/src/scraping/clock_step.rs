@@ -47,7 +47,7 @@ impl Scrapes {
         let highest_ms = &mut self.figures.highest_timestamp_ms;
         *highest_ms = now_ms.min(*highest_ms);
         let mut waiting = Vec::new();
-        for (index, entry) in &mut self.targets.slab {
+        for (index, entry) in self.targets.iter_mut() {
             set_back(entry, step, now_ms);
             let is_scraped = matches!(
                 entry.lifecycle,

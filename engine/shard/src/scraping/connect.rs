@@ -23,12 +23,11 @@ impl Scrapes {
     /// Starts the fetch of a running scrape, or makes it wait for credentials.
     pub(super) fn connect(&mut self, fetcher: &mut Fetcher, index: usize) {
         let now_ms = self.now.monotonic_ns / 1_000_000;
-        let entry = &mut self.targets.slab[index];
-        entry.wait_for(None);
-        let access = match &entry.link.client {
+        self.targets[index].wait_for(None);
+        let access = match self.targets[index].link.client.clone() {
             None => None,
-            Some(client) => match self.targets.clients.access(client, index, now_ms) {
-                None => return entry.wait_for(Some(Phase::Credentials)),
+            Some(client) => match self.targets.clients().access(&client, index, now_ms) {
+                None => return self.targets[index].wait_for(Some(Phase::Credentials)),
                 Some(Err(reason)) => return self.finish(index, Err(FetchError::Access(reason))),
                 Some(Ok(access)) => Some(access),
             },
@@ -40,7 +39,7 @@ impl Scrapes {
                 cause: "url",
                 message,
             });
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let request = match request.and_then(|request| entry.with_access(request, access)) {
             Ok(request) => request,
             Err(error) => return self.fetch_failed(index, error),
@@ -64,11 +63,10 @@ impl Scrapes {
     /// Fails a scrape. If a redirect or proxy has shown that an `http` target needs the job's TLS
     /// settings, restarts the scrape with them instead.
     pub(super) fn fetch_failed(&mut self, index: usize, error: FetchError) {
-        match (error, self.targets.slab.get_mut(index)) {
+        match (error, self.targets.get_mut(index)) {
             (FetchError::NeedsTls, Some(entry)) => {
-                entry.link.client = self.targets.clients.of(&entry.target, true);
                 entry.wait_for(Some(Phase::Credentials));
-                self.targets.clients.woken.push(index);
+                self.targets.use_tls(index);
             }
             (error, _) => self.finish(index, Err(error)),
         }
@@ -78,31 +76,25 @@ impl Scrapes {
     pub(super) fn poll_clients(&mut self, fetcher: &mut Fetcher) {
         for index in self
             .targets
-            .clients
+            .clients()
             .take_woken(self.now.monotonic_ns / 1_000_000)
         {
             let running = self
                 .targets
-                .slab
                 .get(index)
                 .and_then(|entry| entry.running.as_ref());
             if running.is_some_and(|running| running.waits_for == Some(Phase::Credentials)) {
                 self.connect(fetcher, index);
             }
         }
-        let pending = &mut self.targets.clients.pending;
-        while let Some(key) = pending.front()
-            && self
-                .reports
-                .try_send((self.shard, FromShard::Access(key.clone())))
-                .is_ok()
-        {
-            pending.pop_front();
-        }
+        self.targets.clients().send_pending(|key| {
+            let message = (self.shard, FromShard::Access(key.clone()));
+            self.reports.try_send(message).is_ok()
+        });
     }
 
     pub(crate) fn take_access(&mut self, answer: AccessAnswer, now_ms: u64) {
-        self.targets.clients.answered(answer, now_ms);
+        self.targets.clients().answered(answer, now_ms);
     }
 
     /// Whether an awaited lookup has ended. If not, its end wakes `context`.
@@ -245,7 +237,7 @@ impl Scrapes {
     }
 
     fn running(&mut self, index: usize) -> Option<&mut RunningScrape> {
-        self.targets.slab.get_mut(index)?.running.as_deref_mut()
+        self.targets.get_mut(index)?.running.as_deref_mut()
     }
 
     pub(super) fn name_state(&mut self, index: usize) -> Option<&mut NameState> {
@@ -253,7 +245,7 @@ impl Scrapes {
     }
 
     fn timeout_ms(&self, index: usize) -> u64 {
-        let entry = self.targets.slab.get(index);
+        let entry = self.targets.get(index);
         entry.map_or(0, |entry| entry.target.timeout_ms)
     }
 

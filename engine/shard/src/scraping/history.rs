@@ -16,7 +16,7 @@ impl Scrapes {
         body_bytes: u64,
         body_start: BodyStart,
     ) {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let is_up = outcome.error.is_none();
         let figures = (outcome.stats.samples_scraped, body_bytes, is_up);
         let before_s = entry.last_duration_s;
@@ -47,7 +47,7 @@ impl Scrapes {
 
     /// Notes that the series of a removed target have ended with `outcome`.
     pub(super) fn note_end(&mut self, index: usize, outcome: &Outcome) {
-        let entry = &self.targets.slab[index];
+        let entry = &self.targets[index];
         let mut old = (entry.recent.layout.as_ref()).map_or(&outcome.stale, |last| &last.runs);
         let (origin, now_ms) = (
             entry.target.as_ref().into(),
@@ -68,7 +68,7 @@ impl Scrapes {
     }
 
     pub(super) fn note_error_body(&mut self, index: usize, bytes: &[u8]) {
-        let entry = self.targets.slab.get_mut(index);
+        let entry = self.targets.get_mut(index);
         if let Some(running) = entry.and_then(|entry| entry.running.as_mut()) {
             running.body_start.push(bytes);
         }

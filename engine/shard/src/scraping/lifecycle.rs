@@ -32,7 +32,7 @@ impl Scrapes {
             self.close_assignment(index);
         }
         let (index, to_schedule) = self.targets.add(assignment, now_ms);
-        if (to_schedule || overdue.is_some()) && self.targets.slab[index].running.is_none() {
+        if (to_schedule || overdue.is_some()) && self.targets[index].running.is_none() {
             self.schedule(index);
         }
     }
@@ -40,14 +40,14 @@ impl Scrapes {
     /// Counts the slots that an ending assignment has left as missed, and applies the queued one.
     /// If there is none, returns how the assignment ends.
     fn close_assignment(&mut self, index: usize) -> Option<Until> {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let Lifecycle::Ending(end) = &mut entry.lifecycle else {
             return None;
         };
         let (until, replacement) = (end.until.clone(), end.replacement.take());
         let missed = entry.progress.close(&entry.slots, until.at_ms);
         self.count_missed(index, missed);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if entry.trouble.owner_crashed_ms.is_some() {
             entry.trouble.owner_crashed_ms = None;
         }
@@ -70,13 +70,13 @@ impl Scrapes {
     /// Handles a target after the last scrape of its assignment. Its series are continued by the
     /// next assignment, marked stale, or handed to the next owner.
     pub(super) fn end_assignment(&mut self, index: usize) {
-        if !matches!(self.targets.slab[index].lifecycle, Lifecycle::Ending(_)) {
+        if !matches!(self.targets[index].lifecycle, Lifecycle::Ending(_)) {
             return;
         }
         let Some(until) = self.close_assignment(index) else {
             return self.schedule(index);
         };
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let next_owner = match until.series {
             Ending::Stale => return self.mark_removed(index, false),
             Ending::Replaced => return self.mark_removed(index, true),
@@ -100,7 +100,7 @@ impl Scrapes {
         let Some(index) = self.targets.find(removal.key) else {
             return;
         };
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         // A fetch may go on until the staleness markers are due. Where another target continues the
         // series, its result could come out of order.
         let is_fetching = entry
@@ -126,7 +126,7 @@ impl Scrapes {
     /// Schedules a target's removal. Staleness markers are written unless the target comes back, or
     /// another target with the same labels continues its series.
     fn mark_removed(&mut self, index: usize, has_successor: bool) {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let interval_ms = entry.slots.interval_ms() as i64;
         let end_ms = entry
             .progress
@@ -142,13 +142,13 @@ impl Scrapes {
 
     /// Drops a target whose series continue on another node.
     pub(super) fn leave(&mut self, index: usize) {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if let Some(timer) = entry.timer.take() {
             self.wheel.cancel(timer);
         }
         self.hand_over_if_leaving(index);
         self.note_departure(index, true);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         self.log
             .borrow_mut()
             .forget_target(entry.state().target().id);
@@ -176,7 +176,7 @@ impl Scrapes {
     /// The number of targets whose assignment to this shard is about to end, plus the handovers not
     /// yet sent.
     pub(crate) fn remaining(&self) -> usize {
-        let slots = self.targets.slab.iter();
+        let slots = self.targets.iter();
         let ending = slots
             .filter(|(_, entry)| entry.lifecycle.until_ms().is_some())
             .count();
@@ -189,7 +189,7 @@ impl Scrapes {
     }
 
     fn hand_over_if_leaving(&mut self, index: usize) {
-        if let Lifecycle::Leaving(departure) = &self.targets.slab[index].lifecycle
+        if let Lifecycle::Leaving(departure) = &self.targets[index].lifecycle
             && let Some(to) = &departure.next_owner
         {
             self.hand_over(index, &to.clone());
@@ -197,7 +197,7 @@ impl Scrapes {
     }
 
     fn hand_over(&mut self, index: usize, to: &Arc<str>) {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if let Lifecycle::Leaving(departure) = &mut entry.lifecycle
             && std::mem::replace(&mut departure.is_handed_over, true)
         {
@@ -251,11 +251,11 @@ impl Scrapes {
             let entry = self
                 .targets
                 .find(key)
-                .and_then(|index| Some((index, self.targets.slab[index].last_scrape_ms()?)));
+                .and_then(|index| Some((index, self.targets[index].last_scrape_ms()?)));
             match entry {
                 // A handover that arrives while the target's first scrape is still running is in
                 // time.
-                Some((index, at_ms)) => match self.targets.slab[index].state().take_over(&scrape) {
+                Some((index, at_ms)) => match self.targets[index].state().take_over(&scrape) {
                     true => {
                         self.figures.handovers_used += 1;
                         self.note_arrival(index, Some(&scrape), at_ms);
@@ -284,7 +284,7 @@ impl Scrapes {
 
     /// Counts a target's missed scrapes, by the cause of the miss.
     pub(super) fn count_missed(&mut self, index: usize, missed: u64) {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let was_paused = std::mem::take(&mut entry.was_paused);
         let figures = &mut self.figures;
         if entry.trouble.owner_crashed_ms.is_some() {
@@ -319,7 +319,7 @@ impl Scrapes {
             let idle = entry.running.is_none() && entry.timer.is_none();
             (entry.was_paused && idle).then_some(index)
         };
-        let paused: Vec<usize> = self.targets.slab.iter().filter_map(paused).collect();
+        let paused: Vec<usize> = self.targets.iter().filter_map(paused).collect();
         for index in paused {
             self.schedule(index);
         }
@@ -339,7 +339,7 @@ impl Scrapes {
         if self.moves.notes.is_none() {
             return;
         }
-        let target = &self.targets.slab[index].target;
+        let target = &self.targets[index].target;
         let has_moved = self.moves.moved.remove(&target.key.0);
         let note = match handover {
             _ if target.spot.replica.index > 0 => Note::Replica,
@@ -353,7 +353,7 @@ impl Scrapes {
     /// Notes that a target is dropped. `goes_on` says that its series get no staleness markers,
     /// because another node or target continues them.
     pub(crate) fn note_departure(&mut self, index: usize, goes_on: bool) {
-        let entry = &self.targets.slab[index];
+        let entry = &self.targets[index];
         let (key, now_ms) = (entry.target.key.0, self.now.unix_ns / 1_000_000);
         if self.moves.notes.is_none() {
             return;

@@ -181,7 +181,7 @@ impl Scrapes {
     }
 
     pub(crate) fn measure_memory(&mut self, now_ms: u64) {
-        let entries = self.targets.slab.iter().map(|(_, entry)| entry);
+        let entries = self.targets.iter().map(|(_, entry)| entry);
         let scraped = entries.filter(|entry| !entry.lifecycle.is_removed());
         (self.account).measure(now_ms, scraped.map(|entry| entry.held_bytes));
     }
@@ -218,7 +218,7 @@ impl Scrapes {
             is_log_suspended: log.suspended(),
             ..Condition::default()
         };
-        for (_, entry) in &self.targets.slab {
+        for (_, entry) in self.targets.iter() {
             if entry.is_active()
                 && entry.target.scrape_config.is_clustered
                 && !entry.lifecycle.is_removed()

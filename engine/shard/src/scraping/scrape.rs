@@ -32,7 +32,7 @@ impl Scrapes {
         let direction = if self.is_descending { -1 } else { 1 };
         self.is_descending ^= due.len() > 1;
         due.sort_by_cached_key(|due| {
-            let entry = self.targets.slab.get(due.id as usize);
+            let entry = self.targets.get(due.id as usize);
             let begins = |entry: &&TargetEntry| {
                 entry.running.is_none() && matches!(entry.lifecycle, Lifecycle::Assigned)
             };
@@ -42,7 +42,7 @@ impl Scrapes {
         });
         for due in due.drain(..) {
             let index = due.id as usize;
-            let Some(entry) = self.targets.slab.get_mut(index) else {
+            let Some(entry) = self.targets.get_mut(index) else {
                 continue;
             };
             entry.timer = None;
@@ -72,7 +72,7 @@ impl Scrapes {
     /// Schedules a target's next scrape, or ends its assignment if no scrape is left in it.
     pub(super) fn schedule(&mut self, index: usize) {
         let now_ms = self.now.unix_ns / 1_000_000;
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let Some(next) =
             entry
                 .progress
@@ -94,7 +94,7 @@ impl Scrapes {
             .max(0)
             .unsigned_abs();
         let deadline_ms = (self.now.monotonic_ns + ahead_ns).div_ceil(1_000_000);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if let Some(timer) = entry.timer.take() {
             self.wheel.cancel(timer);
         }
@@ -103,7 +103,7 @@ impl Scrapes {
 
     /// Cancels the running scrapes at shutdown, without logging them as failed.
     pub(crate) fn cancel_running(&mut self, fetcher: &mut Fetcher) {
-        for (index, entry) in &mut self.targets.slab {
+        for (index, entry) in self.targets.iter_mut() {
             if entry.running.is_some() {
                 entry.running = None;
                 fetcher.forget(index as u32);
@@ -114,7 +114,7 @@ impl Scrapes {
     /// Logs the staleness markers of all removed targets at shutdown, without the usual delay.
     pub(crate) fn end_removed(&mut self, fetcher: &mut Fetcher) {
         let now_ms = clock::now_ms();
-        let removed = self.targets.slab.iter().filter_map(|(index, entry)| {
+        let removed = self.targets.iter().filter_map(|(index, entry)| {
             let Lifecycle::Removed {
                 stale_at_ms: Some(at_ms),
             } = entry.lifecycle
@@ -127,7 +127,7 @@ impl Scrapes {
             Some((index, at_ms.min(now_ms).max(earliest_ms)))
         });
         for (index, at_ms) in Vec::from_iter(removed) {
-            if let Some(timer) = self.targets.slab[index].timer.take() {
+            if let Some(timer) = self.targets[index].timer.take() {
                 self.wheel.cancel(timer);
             }
             self.end_series(fetcher, index, Some(at_ms));
@@ -137,7 +137,7 @@ impl Scrapes {
     /// Logs the staleness markers of a removed target and drops it.
     fn end_series(&mut self, fetcher: &mut Fetcher, index: usize, stale_at_ms: Option<i64>) {
         fetcher.forget(index as u32);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if entry.last_scrape_ms().is_none() {
             self.handovers.restore(entry.state());
         }
@@ -148,7 +148,7 @@ impl Scrapes {
             self.log_outcome(index, outcome, end_ms);
         }
         self.note_departure(index, stale_at_ms.is_none());
-        let id = self.targets.slab[index].state().target().id;
+        let id = self.targets[index].state().target().id;
         self.log.borrow_mut().forget_target(id);
         self.targets.remove(index);
     }
@@ -159,7 +159,7 @@ impl Scrapes {
         let started_us = clock::monotonic_us();
         let stalled_ms = started_us.saturating_sub(self.now.monotonic_ns / 1_000) / 1_000;
         self.note_lateness(stalled_ms);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if self.is_paused {
             entry.was_paused = true;
             return;
@@ -175,7 +175,7 @@ impl Scrapes {
         };
         self.count_missed(index, begun.missed);
         self.figures.slot_lateness.record(begun.late_ms * 1_000);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if let Some(crashed_ms) = entry.trouble.owner_crashed_ms {
             entry.trouble.owner_crashed_ms = None;
             let after_ms = now_ms.saturating_sub(crashed_ms).max(0).unsigned_abs();
@@ -194,7 +194,7 @@ impl Scrapes {
             }
             self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
         }
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         let start = Start {
             timestamp_ms: begun.timestamp_ms,
             monotonic_us: NonZeroU64::new(started_us).unwrap_or(NonZeroU64::MIN),
@@ -231,7 +231,7 @@ impl Scrapes {
     /// # Errors
     /// The rest of the body must not be read.
     fn read(&mut self, index: usize, bytes: &[u8], last: bool) -> Result<usize, FetchError> {
-        let Some(entry) = self.targets.slab.get_mut(index) else {
+        let Some(entry) = self.targets.get_mut(index) else {
             return Ok(bytes.len());
         };
         let Some(running) = entry.running.as_deref_mut() else {
@@ -270,7 +270,7 @@ impl Scrapes {
     }
 
     fn refusal(&mut self, index: usize) -> FetchError {
-        let entry = &self.targets.slab[index];
+        let entry = &self.targets[index];
         let bytes = entry.running.as_ref().map_or(0, |one| one.claim.peak_bytes);
         (self.account).refusal(&entry.target, bytes, self.now.monotonic_ns)
     }
@@ -278,7 +278,7 @@ impl Scrapes {
     /// Fails the running scrapes whose claims were refused in favour of smaller ones.
     pub(crate) fn fail_refused(&mut self, fetcher: &mut Fetcher) {
         for index in self.account.take_refused().unwrap_or_default() {
-            if self.targets.slab.contains(index) {
+            if self.targets.get(index).is_some() {
                 let error = self.refusal(index);
                 fetcher.forget(index as u32);
                 self.finish(index, Err(error));
@@ -297,7 +297,7 @@ impl Scrapes {
             .overdue
             .pop_front_if(|(_, since_ms)| is_late(*since_ms))
         {
-            let entry = self.targets.slab.get(index);
+            let entry = self.targets.get(index);
             // A later scrape of the target would have a timer.
             if entry.is_some_and(|entry| entry.running.is_some() && entry.timer.is_none()) {
                 fetcher.timeout(index as u32, self);
@@ -309,7 +309,7 @@ impl Scrapes {
 
     /// Logs the outcome of a scrape and schedules the target's next one.
     pub(super) fn finish(&mut self, index: usize, result: Result<FetchStats, FetchError>) {
-        let Some(entry) = self.targets.slab.get_mut(index) else {
+        let Some(entry) = self.targets.get_mut(index) else {
             return;
         };
         let Some(running) = entry.running.take() else {
@@ -361,7 +361,7 @@ impl Scrapes {
             entry.state().forget_lines();
         }
         self.note_scrape(index, &outcome, body_bytes, running.body_start);
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
         entry.health = if is_up {
@@ -389,7 +389,7 @@ impl Scrapes {
         if is_removed {
             return;
         }
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         entry.rest();
         let until_ms = entry.lifecycle.until_ms();
         let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);
@@ -401,7 +401,7 @@ impl Scrapes {
     }
 
     fn log_outcome(&mut self, index: usize, mut outcome: Outcome, now_ms: i64) {
-        let entry = &mut self.targets.slab[index];
+        let entry = &mut self.targets[index];
         if !outcome.stale.is_empty() && entry.target.scrape_config.rules.options().no_stale_markers
         {
             (outcome.stale, outcome.stats.stale_markers) = (Box::default(), 0);
@@ -447,7 +447,7 @@ impl Scrapes {
 
 impl BodySink for Scrapes {
     fn head(&mut self, id: u32, dialect: Dialect) -> Result<(), FetchError> {
-        if let Some(entry) = self.targets.slab.get_mut(id as usize)
+        if let Some(entry) = self.targets.get_mut(id as usize)
             && let Some(mut running) = entry.running.take()
         {
             self.limits.before(entry);

@@ -42,12 +42,12 @@ pub(crate) struct ClientState {
 pub(crate) struct Clients {
     by_key: HashMap<ClientKey, Client>,
     /// The requests to refresh credentials that have not been sent to the control thread yet.
-    pub(crate) pending: VecDeque<ClientKey>,
+    pending: VecDeque<ClientKey>,
     /// For each unanswered request to refresh credentials, the time at which scrapes stop waiting
     /// for it. Earliest first.
     deadlines: VecDeque<(u64, Client)>,
     /// Indexes of the targets whose scrapes no longer have to wait for credentials.
-    pub(crate) woken: Vec<usize>,
+    pub(super) woken: Vec<usize>,
 }
 
 impl Clients {
@@ -140,6 +140,13 @@ impl Clients {
         }
         (state.answer, state.answered_ms, state.asked_ms) = (Some(answer), now_ms, None);
         self.woken.extend(std::mem::take(&mut state.waiting));
+    }
+
+    /// Passes the pending requests for credentials to `send`, until it returns false.
+    pub(crate) fn send_pending(&mut self, send: impl Fn(&ClientKey) -> bool) {
+        while self.pending.front().is_some_and(&send) {
+            self.pending.pop_front();
+        }
     }
 
     /// Removes and returns the indexes of the targets whose scrapes no longer have to wait for

@@ -22,6 +22,7 @@ use ringscrape_config::ScrapeConfig;
 use ringscrape_fetch::{FetchRequest, RequestSettings};
 use schedule::SlotProgress;
 use std::collections::HashMap;
+use std::ops::{Index, IndexMut};
 use std::sync::{Arc, Weak};
 
 /// The table is shrunk only after more than this many removals; fewer would free too little memory.
@@ -33,7 +34,7 @@ type JobSettings = (Weak<ScrapeConfig>, Arc<RequestSettings>);
 /// All targets of one shard.
 #[derive(Default)]
 pub(crate) struct Targets {
-    pub(crate) slab: slab::Slab<TargetEntry>,
+    slab: slab::Slab<TargetEntry>,
     /// The indexes into `slab`, by the hash of the target's key.
     by_key: HashTable<u32>,
     hasher: ahash::RandomState,
@@ -41,14 +42,68 @@ pub(crate) struct Targets {
     /// whose placement key differs from their own key, and one target per placement key.
     by_placement_key: HashMap<u64, usize>,
     costs: Costs,
-    pub(crate) clients: Clients,
+    clients: Clients,
     /// The request settings, by the address of a job's configuration and the timeout.
     settings: AHashMap<(*const ScrapeConfig, u64), JobSettings>,
     /// Targets removed since the table was last shrunk.
     removed: usize,
 }
 
+impl Index<usize> for Targets {
+    type Output = TargetEntry;
+
+    fn index(&self, index: usize) -> &TargetEntry {
+        &self.slab[index]
+    }
+}
+
+impl IndexMut<usize> for Targets {
+    fn index_mut(&mut self, index: usize) -> &mut TargetEntry {
+        &mut self.slab[index]
+    }
+}
+
 impl Targets {
+    pub(crate) fn get(&self, index: usize) -> Option<&TargetEntry> {
+        self.slab.get(index)
+    }
+
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut TargetEntry> {
+        self.slab.get_mut(index)
+    }
+
+    pub(crate) fn iter(&self) -> slab::Iter<'_, TargetEntry> {
+        self.slab.iter()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> slab::IterMut<'_, TargetEntry> {
+        self.slab.iter_mut()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.slab.len()
+    }
+
+    /// All indexes are below this.
+    pub(crate) fn capacity(&self) -> usize {
+        self.slab.capacity()
+    }
+
+    pub(crate) fn clients(&mut self) -> &mut Clients {
+        &mut self.clients
+    }
+
+    pub(crate) fn awaits_credentials(&self) -> bool {
+        self.clients.is_busy()
+    }
+
+    /// Gives a target a client with its job's TLS settings, and wakes its scrape.
+    pub(crate) fn use_tls(&mut self, index: usize) {
+        let entry = &mut self.slab[index];
+        entry.link.client = self.clients.of(&entry.target, true);
+        self.clients.woken.push(index);
+    }
+
     /// The index of the target with this key.
     pub(crate) fn find(&self, key: u64) -> Option<usize> {
         let has_key = |index: &u32| self.slab[*index as usize].target.key.0 == key;

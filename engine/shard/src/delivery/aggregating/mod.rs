@@ -103,13 +103,13 @@ impl Aggregating {
     fn survey(&mut self, targets: &Targets, now_ms: i64) {
         let (at_ms, count) = self.surveyed;
         let is_needed = |task: &Task| task.needs_survey(now_ms);
-        let is_needed = count != targets.slab.len() || self.tasks.iter().any(is_needed);
+        let is_needed = count != targets.len() || self.tasks.iter().any(is_needed);
         if !is_needed || (at_ms..at_ms + SURVEY_MS).contains(&now_ms) {
             return;
         }
-        self.surveyed = (now_ms, targets.slab.len());
+        self.surveyed = (now_ms, targets.len());
         let mut by_route = AHashMap::new();
-        for (_, entry) in &targets.slab {
+        for (_, entry) in targets.iter() {
             let of_route = by_route.entry(entry.route.id);
             let (_, survey) = of_route.or_insert((&entry.route, Survey::at(now_ms)));
             survey.add(Survey {

@@ -177,7 +177,7 @@ impl Task {
             warn!(rule = rule.name, %error, "cannot use a shard's part of a checkpoint");
             collector = new(self.added_at);
         }
-        for (_, entry) in &targets.slab {
+        for (_, entry) in targets.iter() {
             if entry.target.spot.replica.index > 0 {
                 collector.ignore_replica(entry.target.key.0);
             }

@@ -214,7 +214,7 @@ impl Limits {
         self.counting.clear();
         self.jobs.clear();
         self.may_have_budgets = false;
-        for (_, entry) in &targets.slab {
+        for (_, entry) in targets.iter() {
             let (job, key) = (&entry.target.scrape_config, entry.target.key.0);
             let limits = job.rules.series_limits();
             // An assignment that waits behind the present one may have a budget.
@@ -276,7 +276,7 @@ impl Limits {
 
 /// The target with this key, if it is scraped here and its last successful scrape left series out.
 fn refusing(targets: &Targets, key: u64) -> Option<&TargetEntry> {
-    let entry = &targets.slab[targets.find(key)?];
+    let entry = &targets[targets.find(key)?];
     let has_left = entry.lifecycle.is_removed() || entry.lifecycle.is_past_last_slot();
     (!has_left && entry.admitted()?.refused().samples > 0).then_some(entry)
 }

@@ -26,7 +26,7 @@ fn a_small_target_gives_up_its_labels_between_scrapes_and_stays_the_same_in_the_
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
     shard.assign("1h", slots(current_ms, None));
-    let before = shard.scrapes.targets.slab[0].state().target().clone();
+    let before = shard.scrapes.targets[0].state().target().clone();
     shard.at(current_ms + HOUR_MS + 1);
     assert!(shard.scraped() > 0 && !before.labels.is_empty());
     assert!(
@@ -38,5 +38,5 @@ fn a_small_target_gives_up_its_labels_between_scrapes_and_stays_the_same_in_the_
             .labels
             .is_empty()
     );
-    assert_eq!(*shard.scrapes.targets.slab[0].state().target(), before);
+    assert_eq!(*shard.scrapes.targets[0].state().target(), before);
 }

@@ -93,7 +93,7 @@ impl Shard {
     }
 
     fn entry(&self) -> &TargetEntry {
-        let mut slots = self.scrapes.targets.slab.iter();
+        let mut slots = self.scrapes.targets.iter();
         slots.next().expect("a target").1
     }
 
@@ -188,7 +188,7 @@ fn a_returning_target_catches_up_only_after_a_crash() {
         shard.at_once();
         assert_eq!(shard.scraped(), 0, "the current slot is another node's");
         let index = shard.scrapes.targets.find(shard.entry().target.key.0);
-        shard.scrapes.targets.slab[index.unwrap()].lifecycle = Lifecycle::Removed {
+        shard.scrapes.targets[index.unwrap()].lifecycle = Lifecycle::Removed {
             stale_at_ms: Some(now_ms),
         };
         let mut own = slots(current_ms, None);
@@ -214,9 +214,9 @@ fn a_target_is_handed_over_after_its_last_slot_and_dropped_when_ownership_ends()
     );
     assert!(shard.entry().lifecycle.is_past_last_slot());
     shard.at(until_ms - 1_000);
-    assert_eq!(shard.scrapes.targets.slab.len(), 1);
+    assert_eq!(shard.scrapes.targets.len(), 1);
     shard.at(until_ms + 1);
-    assert!(shard.scrapes.targets.slab.is_empty());
+    assert_eq!(shard.scrapes.targets.len(), 0);
     assert_eq!(shard.scraped(), 1);
     assert_eq!(shard.scrapes.figures.stale_markers, 0);
     assert!(shard.handed_over().is_none(), "once");
@@ -249,12 +249,12 @@ fn a_replacement_goes_on_with_the_series_at_its_time() {
     // The previous assignment has no scrapes left, so the new one has been applied.
     assert_eq!(shard.entry().target.interval_ms, 600_000);
     assert_eq!(shard.scraped(), 1);
-    let id = shard.scrapes.targets.slab[0].state().target().id;
+    let id = shard.scrapes.targets[0].state().target().id;
     shard.at(until_ms - 1_000);
     assert_eq!(shard.scraped(), 1, "not before its time");
     shard.at(until_ms + 599_000);
     assert_eq!(shard.scraped(), 2);
-    assert_eq!(shard.scrapes.targets.slab[0].state().target().id, id);
+    assert_eq!(shard.scrapes.targets[0].state().target().id, id);
     assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
     assert!(shard.handed_over().is_none());
 }
@@ -305,7 +305,7 @@ fn a_target_without_a_next_owner_gets_staleness_markers_unless_it_is_replaced() 
         assert_eq!(shard.scrapes.figures.stale_markers, 0, "it may come back");
         shard.at(until_ms + 2 * HOUR_MS);
         assert_eq!(shard.scrapes.figures.stale_markers, markers);
-        assert!(shard.scrapes.targets.slab.is_empty());
+        assert_eq!(shard.scrapes.targets.len(), 0);
         assert_eq!(shard.scraped(), 1);
     }
 }
@@ -344,7 +344,7 @@ fn slots_that_end_while_paused_are_counted() {
     shard.at(current_ms + 3 * HOUR_MS + 10);
     assert_eq!(shard.scraped(), 0, "they are another's");
     assert_eq!(shard.scrapes.figures.slots_missed_held, 2);
-    assert!(shard.scrapes.targets.slab.is_empty());
+    assert_eq!(shard.scrapes.targets.len(), 0);
 }
 
 #[test]
@@ -433,7 +433,7 @@ fn a_target_that_was_taken_away_goes_at_once() {
     };
     let (scrapes, fetcher) = (&mut shard.scrapes, &mut shard.fetcher);
     scrapes.remove(fetcher, &removal);
-    assert!(shard.scrapes.targets.slab.is_empty());
+    assert_eq!(shard.scrapes.targets.len(), 0);
     shard.at(current_ms + 5 * HOUR_MS);
     assert_eq!(shard.scrapes.figures.stale_markers, 0);
     assert!(shard.handed_over().is_none());
@@ -465,7 +465,7 @@ fn the_largest_target_fails_when_memory_is_full() {
     let now_ms = shard.now_ms();
     let (index, _) = shard.scrapes.targets.add(assignment, now_ms);
     shard.scrapes.schedule(index);
-    shard.scrapes.targets.slab[index].held_bytes = 3 << 20;
+    shard.scrapes.targets[index].held_bytes = 3 << 20;
     shard.scrapes.account.fails_from_bytes = 3 << 20;
     shard.at_once();
     assert_eq!(shard.scrapes.figures.scrapes.get("memory_limit"), Some(&1));
