@@ -22,8 +22,8 @@ const PANELS: &[Panel] = &[
         |v| format!("{v:.2}"),
     ),
     (
-        "Resident bytes per series",
-        |a| a.resident_bytes_per_series,
+        "Anonymous bytes per series",
+        |a| a.anonymous_bytes_per_series,
         thousands,
     ),
     (

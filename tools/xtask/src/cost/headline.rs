@@ -20,7 +20,13 @@ const ROWS: &[Row] = &[
         CPU,
         2,
     ),
-    ("Resident MiB", "real", |agent| agent.resident_mib, 0),
+    ("Anonymous memory, MiB", "real", |a| a.anonymous_mib, 0),
+    (
+        "… with mapped files (resident), MiB",
+        "real",
+        |agent| agent.resident_mib,
+        0,
+    ),
     (
         "Bytes sent per sample",
         "real",
@@ -80,6 +86,7 @@ mod tests {
         for row in [
             "samples | 1.00 | 9.00 (9.0 times) | 4.00 (4.0 times) |\n",
             "snappy | 0.50 | not measured | 4.00 (8.0 times) |\n",
+            "memory, MiB | 20 | 180 (9.0 times) | 80 (4.0 times) |\n",
             "MiB | 30 | 270 (9.0 times) | 120 (4.0 times) |\n",
         ] {
             assert!(text.contains(row), "{text}");

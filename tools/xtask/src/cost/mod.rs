@@ -137,6 +137,7 @@ mod tests {
             json!({
                 "name": name, "version": "1.2+ds", "protocol": "snappy 1.0",
                 "samples_per_second": 5000, "cpu_seconds_per_million": cost,
+                "anonymous_bytes_per_series": cost * 300.0, "anonymous_mib": cost * 20.0,
                 "resident_bytes_per_series": cost * 400.0, "resident_mib": cost * 30.0,
                 "wire_bytes_per_sample": cost * 3.0, "disk_bytes_per_sample": cost,
                 "lag": {"p50_ms": 90, "p99_ms": 106.5}, "jitter": {"p50_ms": 0, "p99_ms": 1.2},

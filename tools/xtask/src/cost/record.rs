@@ -29,6 +29,8 @@ pub(super) struct Agent {
     pub(super) cpu_seconds_per_million: f64,
     /// The share of the CPU time that threads other than shards used, if the agent has shards.
     pub(super) outside_shards: Option<f64>,
+    pub(super) anonymous_mib: f64,
+    pub(super) anonymous_bytes_per_series: f64,
     pub(super) resident_mib: f64,
     pub(super) resident_bytes_per_series: f64,
     pub(super) wire_bytes_per_sample: f64,
@@ -111,6 +113,8 @@ fn agent(value: &Value) -> Option<Agent> {
         delivered: number("samples_per_second")? > 0.0,
         cpu_seconds_per_million: number("cpu_seconds_per_million")?,
         outside_shards: number("outside_shards"),
+        anonymous_mib: number("anonymous_mib")?,
+        anonymous_bytes_per_series: number("anonymous_bytes_per_series")?,
         resident_mib: number("resident_mib")?,
         resident_bytes_per_series: number("resident_bytes_per_series")?,
         wire_bytes_per_sample: number("wire_bytes_per_sample")?,

@@ -25,6 +25,9 @@ const ROWS: &[Row] = &[
         Some(share) => format!("{:.1} %", share * 100.0),
         None => String::new(),
     }),
+    ("anonymous bytes per series", |a| {
+        thousands(a.anonymous_bytes_per_series)
+    }),
     ("resident bytes per series", |a| {
         thousands(a.resident_bytes_per_series)
     }),
@@ -107,7 +110,7 @@ pub(super) fn section(
         out += &row(title, &|a| highest_rate(results, a));
     }
     if !others.is_empty() {
-        out += "\nCPU-seconds per million samples / resident bytes per series of other loads:\n\n";
+        out += "\nCPU-seconds per million samples / anonymous bytes per series of other loads:\n\n";
         out += &head;
     }
     for load in others {
@@ -121,7 +124,7 @@ fn cpu_and_memory(agents: &[Agent], title: &str) -> String {
         None => "not measured".to_owned(),
         Some(agent) if !agent.delivered => FAILED.to_owned(),
         Some(agent) => {
-            let memory = thousands(agent.resident_bytes_per_series);
+            let memory = thousands(agent.anonymous_bytes_per_series);
             format!("{:.2} / {memory}", agent.cpu_seconds_per_million)
         }
     }
