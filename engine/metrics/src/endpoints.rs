@@ -150,9 +150,11 @@ fn totals(out: &mut Exposition, labels: &[(&str, &str)], parts: &EndpointParts<'
     max(&RW_SHARDS_MAX, |p| p.requests_bounds.1.into());
     max(&RW_CAPACITY, |p| p.stats.samples_per_send.into());
     max(&RW_HIGHEST, |p| highest_queued_ms(p) as f64 / 1e3);
-    max(&RW_HIGHEST_SENT, |p| {
-        p.stats.timestamp_ms_highest_sent as f64 / 1e3
-    });
+    out.sample(
+        &RW_HIGHEST_SENT,
+        labels,
+        highest_sent_ms(parts) as f64 / 1e3,
+    );
     out.sample(&RW_LAG, labels, parts.lag_ms() as f64 / 1e3);
     out.sample(
         &RW_LEFT_SECONDS,
@@ -208,6 +210,17 @@ fn highest_queued_ms(part: &EndpointFigures) -> i64 {
     }
 }
 
+/// A tenant or shard that keeps up must not hide one that is behind.
+fn highest_sent_ms(parts: &EndpointParts<'_>) -> i64 {
+    let stats = || parts.0.iter().map(|part| &part.stats);
+    let sent_ms = stats()
+        .map(|one| one.timestamp_ms_highest_sent)
+        .fold(0, i64::max);
+    stats()
+        .filter_map(|one| one.timestamp_ms_oldest_pending)
+        .fold(sent_ms, i64::min)
+}
+
 /// The number of concurrent requests needed, by Little's law: sample rate times request time per
 /// sample.
 fn desired_requests(parts: &EndpointParts<'_>, speed: &mut Speed) -> f64 {
@@ -222,6 +235,16 @@ fn desired_requests(parts: &EndpointParts<'_>, speed: &mut Speed) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_highest_sent_timestamp_stays_with_the_oldest_pending_sample() {
+        let mut part = EndpointFigures::default();
+        part.stats.timestamp_ms_highest_sent = 50;
+        for (pending_ms, shown_ms) in [(None, 50), (Some(60), 50), (Some(10), 10)] {
+            part.stats.timestamp_ms_oldest_pending = pending_ms;
+            assert_eq!(highest_sent_ms(&EndpointParts(vec![&part])), shown_ms);
+        }
+    }
 
     #[test]
     fn desired_requests_follow_the_recent_speed_and_the_backlog() {

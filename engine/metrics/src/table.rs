@@ -302,7 +302,7 @@ metrics! {
     RW_HIGHEST = Gauge "prometheus_remote_storage_queue_highest_timestamp_seconds" ["remote_name", "url"]
         "Timestamp of the newest scrape queued for the endpoint, or of the newest acknowledged sample if none is pending, in seconds since the Unix epoch.";
     RW_HIGHEST_SENT = Gauge "prometheus_remote_storage_queue_highest_sent_timestamp_seconds" ["remote_name", "url"]
-        "Timestamp of the newest acknowledged sample, seconds since the Unix epoch.";
+        "Timestamp up to which all samples are acknowledged, seconds since the Unix epoch.";
     RW_LAG = Gauge "ringscrape_remote_storage_lag_seconds" ["remote_name", "url"]
         "Age of the oldest sample that the endpoint has not acknowledged, in seconds.";
     RW_TENANTS = Gauge "ringscrape_remote_storage_tenants" ["remote_name", "url"]

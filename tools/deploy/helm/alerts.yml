@@ -82,8 +82,11 @@ groups:
       summary: "{{ $labels.url }} is {{ $value | humanizeDuration }} behind."
       description: "Samples wait on disk. The overview page shows the last error of the receiver."
   - alert: RingscrapeSamplesRefused
-    expr: increase(ringscrape_remote_storage_samples_refused_total[5m]) > 0
-    for: 15m
+    # After a restart, a backlog may be refused before the counter's first scrape.
+    expr: |
+      increase(ringscrape_remote_storage_samples_refused_total[10m]) > 0
+      or (ringscrape_remote_storage_samples_refused_total > 0
+        and on (job, instance) time() - process_start_time_seconds < 600)
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.url }} refuses samples ({{ $labels.cause }})."

@@ -77,3 +77,13 @@ tests:
       exp_annotations:
         summary: "Job shop is under a series_budget that is 95% full."
         description: "Above 100% its largest targets lose series. Drop series, or raise the budget."
+- interval: 1m
+  input_series:
+  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="once"}', values: 0x10 500x30}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="restarted"}', values: _x11 500x30}
+  - {series: 'process_start_time_seconds{instance="restarted"}', values: _x11 630x30}
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="RingscrapeSamplesRefused",alertstate="firing"})
+    eval_time: 13m
+    exp_samples: [{labels: '{}', value: 2}]
+  - {expr: ALERTS, eval_time: 30m, exp_samples: []}
