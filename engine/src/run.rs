@@ -1,11 +1,13 @@
 //! Starts the engine: locks the storage directory, starts all threads, and runs the control loop
 //! until shutdown.
 
-use crate::control::{Control, Gossip, Service, Shards, Threads, has_saved_waits};
+use crate::control::{
+    Control, Gossip, Service, Shards, Threads, has_saved_waits, warn_of_adopted_logs,
+};
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::options::{Options, RunError, files_for_shards};
 use crate::server::Sites;
-use crate::storage::{Storage, StorageError, WatchedFolder};
+use crate::storage::{Storage, StorageError, WatchedFolder, destinations};
 use crate::{follow, task};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
@@ -57,10 +59,11 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
         Some(Io::Epoll) => (Io::Epoll, None),
         None => uring_refused().map_or((Io::Uring, None), |reason| (Io::Epoll, Some(reason))),
     };
-    let config = options.load_config()?;
+    let mut config = options.load_config()?;
     let sites = Sites::load(options.web_config_file.as_deref());
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
     let storage = Storage::lock(&options.storage_path)?;
+    destinations::resume(storage.path(), &mut config.remote_write);
     let implied = options.implied_cluster.take();
     let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
     let (ring, link) = ring.unzip();
@@ -92,6 +95,9 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             }
             None => None,
         };
+        if gossip.is_none() {
+            warn_of_adopted_logs(storage.path());
+        }
         let is_holding = options.cluster.is_some() && has_saved_waits(storage.path());
         let former = storage.former_logs(shard_count, is_holding)?;
         let former: Arc<[OldShardLog]> = former.into();

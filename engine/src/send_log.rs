@@ -2,6 +2,7 @@
 
 use crate::control::{LogSender, lacking};
 use crate::options::RunError;
+use crate::storage::destinations;
 use crate::task;
 use ringscrape_config::Endpoint;
 use ringscrape_metrics::EndpointFigures;
@@ -31,7 +32,10 @@ pub fn send_log(
         .map_err(|error| RunError::start("the control thread", &error))?;
     let result = task::block_on(&runtime, async {
         let mut sender = LogSender::open(storage_path, Shared::of_process())?;
-        sender.connect(endpoints).await?;
+        let mut endpoints = endpoints.to_vec();
+        destinations::resume(storage_path, &mut endpoints);
+        sender.keep_refused().await;
+        sender.connect(&endpoints).await?;
         let (mut finished, mut progress_at) = (0, Instant::now());
         let opened_by = Instant::now() + OPEN_TIMEOUT;
         loop {
@@ -45,7 +49,9 @@ pub fn send_log(
                 continue;
             };
             let of_part = |one: &EndpointFigures| {
-                one.stats.samples_sent + one.stats.samples_dropped.iter().sum::<u64>()
+                one.stats.samples_sent
+                    + one.stats.samples_resent
+                    + one.stats.samples_dropped.iter().sum::<u64>()
             };
             let now: u64 = figures.iter().map(of_part).sum();
             if std::mem::replace(&mut finished, now) != now {

@@ -1,11 +1,13 @@
 //! Locks and prepares the `--storage.path` directory, and reads and writes small state files.
 
+pub(crate) mod destinations;
 mod watch;
 
 use ringscrape_shard::OldShardLog;
 use serde::de::DeserializeOwned;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 pub(crate) use watch::WatchedFolder;
@@ -19,6 +21,8 @@ const SHARING: u32 = 3;
 const SHARING_BY_URL: u32 = 2;
 /// The name prefix of directories that hold the logs of a run with a different shard count.
 const GENERATION_PREFIX: &str = "former-";
+/// The permissions of a new file, before the umask.
+const USUAL_MODE: u32 = 0o666;
 
 /// The locked storage directory. The lock is released when the process ends, even by a crash.
 #[derive(Debug)]
@@ -169,15 +173,8 @@ impl Storage {
             }
             // Write the shard count last, and atomically. After a crash before this point, the next
             // start still sees the old count and finishes moving the directories.
-            let new = wal.join("shards.new");
-            let write = || {
-                let mut open = File::create(&new)?;
-                writeln!(open, "{present}")?;
-                open.sync_all()?;
-                std::fs::rename(&new, &file)?;
-                File::open(&wal)?.sync_all()
-            };
-            write().map_err(io("write", &file))?;
+            write_synced(&file, format!("{present}\n").as_bytes(), USUAL_MODE)
+                .map_err(io("write", &file))?;
         }
         let mut former = Vec::new();
         for (name, dir) in folders(&wal)? {
@@ -222,14 +219,44 @@ fn parse_shard_count(text: &str) -> std::io::Result<usize> {
 
 /// Reads a small JSON state file. Returns the default if the file is missing or damaged.
 pub(crate) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> T {
-    serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
+    let read = || -> std::io::Result<T> { Ok(serde_json::from_slice(&std::fs::read(path)?)?) };
+    read().unwrap_or_else(|error| {
+        if error.kind() != std::io::ErrorKind::NotFound {
+            warn!(
+                path = %path.display(), %error,
+                "cannot read what the previous run has saved, and going on without it; check the disk"
+            );
+        }
+        T::default()
+    })
 }
 
-/// Replaces a small state file atomically, on a blocking thread and without a sync.
+/// Replaces a small state file atomically and durably. Blocks on the disk.
+fn write_synced(path: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
+    let new = path.with_extension("new");
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&new)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(&new, path)?;
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+/// Replaces a small state file atomically and durably, on a blocking thread.
 pub(crate) async fn replace_file(path: PathBuf, bytes: Vec<u8>) -> std::io::Result<()> {
+    let writing = crate::task::blocking(move || write_synced(&path, &bytes, USUAL_MODE));
+    // The task is cancelled only while the process stops.
+    writing.await.unwrap_or(Ok(()))
+}
+
+/// Like `replace_file`, for a file that is written too often to be synced.
+pub(crate) async fn replace_unsynced(path: PathBuf, bytes: Vec<u8>) -> std::io::Result<()> {
     let new = path.with_extension("new");
     let write = move || std::fs::write(&new, bytes).and_then(|()| std::fs::rename(&new, path));
-    // The task is cancelled only while the process stops.
     crate::task::blocking(write).await.unwrap_or(Ok(()))
 }
 

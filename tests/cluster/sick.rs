@@ -212,9 +212,20 @@ fn a_rollout_during_an_outage_loses_nothing_and_ends_the_series_with_the_old_lab
 
 #[test]
 fn a_node_that_is_killed_during_an_outage_and_returns_before_the_receiver_loses_nothing() {
+    kill_during_outage(503);
+}
+
+#[test]
+fn a_rate_limit_counts_as_an_outage_when_a_node_is_killed() {
+    kill_during_outage(429);
+}
+
+fn kill_during_outage(status: u16) {
     let Some(mut bed) = Bed::running() else {
         return;
     };
+    bed.status
+        .store(status, std::sync::atomic::Ordering::SeqCst);
     bed.cut(&NAMES);
     bed.wait_rounds(3);
     // Only the scrapes up to here must survive; later ones may not be on disk when the node is
@@ -232,6 +243,64 @@ fn a_node_that_is_killed_during_an_outage_and_returns_before_the_receiver_loses_
     bed.cut(&[]);
     bed.wait_arrived(0..written);
     bed.wait_arrived(killed..bed.scrapes());
+}
+
+#[test]
+fn all_nodes_may_restart_during_an_outage() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.cut(&NAMES);
+    bed.wait_rounds(3);
+    // A stop cancels the scrapes that are running.
+    let written = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.nodes
+        .iter_mut()
+        .for_each(|node| node.signal(libc::SIGTERM));
+    bed.nodes.iter_mut().for_each(node::Node::wait_stopped);
+    (0..2).for_each(|index| bed.spawn(index));
+    node::wait_shared(&bed.nodes[..2], TARGETS);
+    bed.wait_rounds(2);
+    let restarted = bed.scrapes();
+    bed.start(2);
+    bed.wait_rounds(1);
+    bed.cut(&["c"]);
+    bed.wait_rounds(3);
+    bed.cut(&[]);
+    bed.wait_arrived(0..written);
+    bed.wait_arrived(restarted..bed.scrapes());
+}
+
+/// Restarts the nodes in turn with empty disks, and with `from` replaced in their configuration.
+/// Only restarted nodes reach the receiver.
+fn repair_by_rollout(from: &str, to: &str) {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    let config = bed.config(json!({}));
+    assert_contains(&config, from);
+    bed.cut(&NAMES);
+    bed.wait_rounds(2);
+    for (index, name) in NAMES.into_iter().enumerate() {
+        bed.nodes[index].stop();
+        std::fs::remove_dir_all(bed.file(name, "data")).expect("the disk can be emptied");
+        write_file(bed.file(name, "config.yml"), config.replace(from, to));
+        bed.cut(&NAMES[index + 1..]);
+        bed.start(index);
+        bed.wait_rounds(1);
+    }
+    bed.wait_all_arrived();
+}
+
+#[test]
+fn a_rollout_with_empty_disks_sends_the_backlog_with_the_new_token() {
+    repair_by_rollout("credentials_file", "credentials");
+}
+
+#[test]
+fn a_rollout_with_empty_disks_keeps_the_order_under_a_new_name() {
+    repair_by_rollout(r#""main""#, r#""other""#);
 }
 
 #[test]

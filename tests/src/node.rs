@@ -114,8 +114,13 @@ impl Node {
 
     /// Sends SIGTERM, so that the node leaves the cluster gracefully, and waits for it to exit.
     pub fn stop(&mut self) {
-        let mut process = self.running.take().expect("the node runs");
-        let status = process.terminate(LIMIT);
+        self.signal(libc::SIGTERM);
+        self.wait_stopped();
+    }
+
+    /// Waits for a node that was sent SIGTERM to exit.
+    pub fn wait_stopped(&mut self) {
+        let status = self.running.take().expect("the node runs").wait(LIMIT);
         assert!(status.success(), "{} ended with {status}", self.name);
     }
 

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::command::{assert_contains, cli, run};
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::{temp_dir, write_file};
@@ -120,6 +120,11 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
     recorder.set_unavailable(true);
     let filler = disk.fill();
     running.wait_for_metric("ringscrape_wal_not_durable_records_total", &[], 5.0);
+    running.wait_for_metric("ringscrape_remote_storage_left_samples", &[], 2_500.0);
+    let address = format!("--address={}", running.address);
+    let check = || run(&mut cli(&["cluster", "status", "--check", &address]));
+    let failed = || Some(check()).filter(|output| output.text().contains("check its disk"));
+    wait::until_some("the check names the disk", LIMIT, failed).expect(1);
     std::fs::remove_file(filler).expect("cannot remove the filler");
     // All unsent records are rewritten in one step.
     running.wait_for_metric("ringscrape_wal_rewritten_records_total", &[], 1.0);
@@ -232,4 +237,22 @@ fn a_storage_path_that_cannot_be_written_is_named() {
     let log = running.process.log();
     let path = dir.path().join("data");
     assert_contains(&log, &path.to_string_lossy());
+}
+
+#[test]
+fn a_start_names_a_damaged_state_file_and_an_adopted_log_that_it_will_not_send() {
+    let Some(engine) = ringscrape() else { return };
+    let dir = temp_dir();
+    let log = dir.path().join("data/adopted/0123456789abcdef");
+    std::fs::create_dir_all(&log).unwrap();
+    let manifest = r#"{"log": "0123456789abcdef", "origin": "b", "endpoints": {}, "files": []}"#;
+    write_file(log.join("manifest.json"), manifest);
+    write_file(dir.path().join("data/endpoints.json"), "{");
+    let running = Running::start(engine, dir.path(), "scrape_configs: []", &[]).ready();
+    running
+        .process
+        .wait_for_line(&["wal send", "adopted/0123456789abcdef"]);
+    running
+        .process
+        .wait_for_line(&["cannot read", "endpoints.json"]);
 }

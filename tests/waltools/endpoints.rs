@@ -4,10 +4,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use ringscrape_tests::command::{assert_contains, cli, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::Exporter;
-use ringscrape_tests::files::temp_dir;
-use ringscrape_tests::recorder::Recorder;
+use ringscrape_tests::files::{temp_dir, write_file};
+use ringscrape_tests::recorder::{Answer, Recorder};
 use ringscrape_tests::{net, wait};
 use tempfile::TempDir;
 
@@ -165,4 +166,49 @@ fn a_renamed_or_recredentialed_endpoint_goes_on_where_it_stood() {
     setup.wait_for_all("w", 1, &[around(killed_at)]);
     assert!(running.process.terminate(LIMIT).success());
     assert_eq!(setup.recorder.violations(), Vec::<String>::new());
+}
+
+#[test]
+fn a_restart_gives_the_backlog_to_a_new_url_but_not_to_another_tenant() {
+    for (tenant, continues) in [("a", true), ("b", false)] {
+        let setup = Setup::new();
+        let entry =
+            |url: &str, id: &str| format!("- {{url: '{url}', headers: {{X-Scope-OrgID: {id}}}}}\n");
+        let mut running = setup.start(&entry(&setup.dead, "a"));
+        setup.log_more(&running, 10.0);
+        assert!(running.process.terminate(LIMIT).success());
+        let stopped_at = setup.exporter.scrapes();
+        let running = setup.start(&entry(&setup.recorder.url("w"), tenant));
+        setup.recorder.wait_for("w", 1, |one| {
+            one.name() == "x" && one.value() > stopped_at as f64
+        });
+        assert_eq!(setup.arrived("w")[0] <= 5, continues);
+        assert_eq!(
+            running.process.log().contains("no endpoint continues"),
+            !continues
+        );
+    }
+}
+
+#[test]
+fn wal_send_keeps_what_is_refused_as_out_of_order_for_another_run() {
+    let setup = Setup::new();
+    let entry = |url: &str| format!("- {{url: '{url}'}}\n");
+    let mut running = setup.start(&entry(&setup.dead));
+    setup.log_more(&running, 10.0);
+    assert!(running.process.terminate(LIMIT).success());
+    let send = |to: &Recorder| {
+        write_file(
+            setup.dir.path().join("send.yml"),
+            setup.config(&entry(&to.url("w"))),
+        );
+        run(cli(&["wal", "send", "data", "--config.file=send.yml"]).current_dir(&setup.dir))
+    };
+    for text in ["err-mimir-sample-timestamp-too-old", "out of order sample"] {
+        let strict = Recorder::scripted(move |_| Answer::status(400).with_body(text));
+        assert_contains(&send(&strict).expect(1).text(), "stay in the log");
+    }
+    send(&setup.recorder).expect(0);
+    let arrived = setup.arrived("w");
+    assert!(arrived.len() >= 8 && arrived[0] <= 2, "{arrived:?}");
 }

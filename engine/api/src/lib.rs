@@ -116,6 +116,8 @@ pub enum Query {
 pub enum MoreQuery {
     /// The targets of each job, whoever owns them.
     Lists(oneshot::Sender<Vec<TargetList>>),
+    /// The problems of a process without a cluster.
+    Fitness(oneshot::Sender<cluster::fitness::NodeFitness>),
     /// Like [`Query::Targets`], but the answer may lack what is not asked for.
     Targets {
         /// Selects one job.

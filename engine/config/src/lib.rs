@@ -8,6 +8,7 @@
 
 mod agent_file;
 mod clustering;
+mod destination;
 mod discovery;
 mod document;
 mod endpoint_identity;
@@ -66,6 +67,7 @@ pub use web::{cost, read as read_web};
 #[doc(hidden)]
 pub use {
     agent_file::{Translated, is_agent_file, translate_file as translate_agent_file},
+    destination::Destination,
     group_labels::{GroupLabels, TooManyCopies},
     instance::name_config_budget,
     instance::read_monitor,
@@ -74,6 +76,7 @@ pub use {
     reference::key_paths,
     ring::RingSettings,
     rule_list::read_rules,
+    settings_hash::content_hash,
     variables::{has_references, of_process as environment_variable, parse_with_references},
 };
 

@@ -1,6 +1,7 @@
 //! Parses `remote_write` into endpoints, each with the identity under which its position in the
 //! write-ahead log is stored.
 
+use super::destination::Destination;
 use super::global::Global;
 use super::http_client::headers::{RESERVED_HEADERS, name_problem};
 use super::http_client::{self, Reader};
@@ -24,8 +25,8 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
         key("name", "text", "none").doc(
             "Identifies the endpoint in metrics and its position in the log, which it then keeps \
              when the URL changes. Must be unique. An unnamed endpoint is identified by its URL \
-             (without user and password) and its `X-Scope-OrgID` header. It keeps its position \
-             when it gets other credentials or a name, and when a reload changes its URL.",
+             (without user and password) and its `X-Scope-OrgID` header. An endpoint also keeps \
+             its position with [a new name or URL](remote-write.md#when-an-endpoint-changes).",
         ),
         key("former_names", "list of texts", "none (not in Prometheus)").doc(
             "The endpoint's previous names, or its URLs while it had no name. It resumes from \
@@ -227,35 +228,9 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
     })
 }
 
-/// Lets unnamed endpoints keep their positions in the write-ahead log when their URLs change. If a
-/// reload adds as many unnamed endpoints as it removes, the new ones take over the removed ones'
-/// positions in order. So do the `urls` of one entry, among themselves.
+/// Lets endpoints keep their positions in the write-ahead log when their names or URLs change.
 pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
-    let missing = |from: &[Arc<Endpoint>], there: &[Arc<Endpoint>]| -> Vec<Arc<Endpoint>> {
-        let is_there = |one: &Endpoint| there.iter().any(|other| other.identity == one.identity);
-        let are_unnamed = from.iter().filter(|one| {
-            identity(&one.url, &one.headers) == one.identity || one.routing().spread.is_some()
-        });
-        are_unnamed.filter(|one| !is_there(one)).cloned().collect()
-    };
-    let (gone, new) = (missing(before, now), missing(now, before));
-    for endpoint in now.iter_mut() {
-        let entry = routing::entry_of(endpoint);
-        let is_alike = |one: &&Arc<Endpoint>| routing::entry_of(one) == entry;
-        let gone = Vec::from_iter(gone.iter().filter(is_alike));
-        let new = Vec::from_iter(new.iter().filter(is_alike));
-        let same = before.iter().find(|one| one.identity == endpoint.identity);
-        let place = new.iter().position(|one| one.identity == endpoint.identity);
-        let renamed = place.filter(|_| gone.len() == new.len()).map(|at| gone[at]);
-        let mut former = Vec::from_iter(renamed.map(|one| one.identity.clone()));
-        if let Some(predecessor) = same.or(renamed) {
-            former.extend_from_slice(&predecessor.former_identities);
-        }
-        former.retain(|one| *one != endpoint.identity && !endpoint.former_identities.contains(one));
-        if !former.is_empty() {
-            Arc::make_mut(endpoint).former_identities.extend(former);
-        }
-    }
+    Destination::pass_on(&Destination::of_all(before), now);
 }
 
 fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {

@@ -194,12 +194,6 @@ pub(crate) fn name(endpoint: &Endpoint) -> &str {
     member.map_or(&endpoint.identity, |(name, _)| name)
 }
 
-/// The name of the entry, if the endpoint is one of its `urls`.
-pub(crate) fn entry_of(endpoint: &Endpoint) -> Option<String> {
-    let is_member = endpoint.routing().spread.is_some();
-    is_member.then(|| name(endpoint).to_owned())
-}
-
 /// Whether two endpoints come from different entries with one name. Their URLs would share series.
 pub(crate) fn clash(a: &Endpoint, b: &Endpoint) -> bool {
     a.routing().spread != b.routing().spread && name(a) == name(b)

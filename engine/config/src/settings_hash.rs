@@ -101,13 +101,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
         hash.text("max_disk_usage");
         hash.number(queue.disk_usage_bytes_max);
     }
-    if let Some(shaping) = endpoint.shaping() {
-        hash.text("shaping");
-        hash.number(shaping.downsampling_ms);
-        hash.list(&shaping.rules, |hash, rule| hash.number(rule.fingerprint));
-        hash.flag(shaping.keep_input);
-        hash.flag(shaping.drop_input);
-    }
+    hash_shaping(&mut hash, endpoint);
     if endpoint.send_native_histograms {
         hash.text("send_native_histograms");
     }
@@ -117,6 +111,32 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     hash.routing(endpoint.routing());
     hash.client("http_client", &endpoint.http_client);
     hash.0.digest()
+}
+
+/// Hashes the settings that decide which series an endpoint makes of a log. Its address, its
+/// credentials and the pace of its requests do not count.
+pub fn content_hash(endpoint: &Endpoint) -> u64 {
+    let mut hash = StableHasher(Xxh3::new());
+    hash.relabel(&endpoint.write_relabel_configs);
+    hash.labels(&endpoint.external_labels);
+    hash_shaping(&mut hash, endpoint);
+    hash.flag(endpoint.send_native_histograms);
+    let mut routing = endpoint.routing().clone();
+    (routing.rate_limit, routing.fresh_first_window_ms) = (None, None);
+    // Each record names the URLs that share it.
+    routing.spread.iter_mut().for_each(|it| it.members.clear());
+    hash.routing(&routing);
+    hash.0.digest()
+}
+
+fn hash_shaping(hash: &mut StableHasher, endpoint: &Endpoint) {
+    if let Some(shaping) = endpoint.shaping() {
+        hash.text("shaping");
+        hash.number(shaping.downsampling_ms);
+        hash.list(&shaping.rules, |hash, rule| hash.number(rule.fingerprint));
+        hash.flag(shaping.keep_input);
+        hash.flag(shaping.drop_input);
+    }
 }
 
 /// The job's native histogram settings, as numbers to hash.

@@ -65,6 +65,9 @@ pub enum Message {
     /// Asks, for each given log position, which endpoints have unsent records before it. The
     /// positions come in one list per shard.
     Lacking(Arc<[Vec<Position>]>, oneshot::Sender<Vec<Vec<String>>>),
+    /// Asks which endpoints and tenants are stalled, or are still sending samples from before this
+    /// time (milliseconds since the Unix epoch).
+    Behind(i64, oneshot::Sender<Vec<String>>),
     /// Pause: start no scrape until `Resume`.
     Pause,
     /// Resume after `Pause` or `FromShard::Stalled`. A scrape that came due during the pause is
@@ -100,6 +103,9 @@ pub enum Message {
     /// cursor that a receiver refuses counts as lost, not as resent. Must be sent before
     /// `Endpoints`.
     TrustCursors,
+    /// Leave each cursor before the first sample that is refused as out of order or too old, so
+    /// that a later run sends it again.
+    KeepRefused,
     /// Asks for the shard's health: how many targets are up and down, and whether the log can be
     /// written.
     Condition(oneshot::Sender<Condition>),

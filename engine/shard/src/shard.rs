@@ -280,7 +280,10 @@ impl Shard {
             }
             // Do not answer before the endpoints are applied: the shard would report that nothing
             // is unsent.
-            Message::Lacking(..) if self.delivery.has_queued_endpoints() => {}
+            Message::Lacking(..) | Message::Behind(..) if self.delivery.has_queued_endpoints() => {}
+            Message::Behind(before_ms, answer) => {
+                drop(answer.send(self.delivery.behind(before_ms)))
+            }
             Message::Lacking(ends, answer) => {
                 // Send sooner than usual, because another node holds its samples back until this
                 // shard's older ones are sent.
@@ -319,6 +322,7 @@ impl Shard {
                 }
             }
             Message::WereDown(endpoints) => self.delivery.set_were_down(endpoints),
+            Message::KeepRefused => self.delivery.keep_refused(),
             Message::TrustCursors => self.delivery.trust_cursors(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
             Message::Metrics(answer) => {

@@ -22,7 +22,7 @@ use crate::options::{Options, RunError};
 use crate::server::Sites;
 use crate::storage::WatchedFolder;
 use clustering::{ClusterEvent, Clustering, Flush};
-pub(crate) use clustering::{Gossip, has_saved_waits};
+pub(crate) use clustering::{Gossip, has_saved_waits, warn_of_adopted_logs};
 use desired::Routes;
 use endpoints::Endpoints;
 pub(crate) use endpoints::log_sender::{LogSender, lacking};

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,8 +31,10 @@ pub(super) struct Bed {
     scrapes: Arc<AtomicU64>,
     exporter: Exporter,
     proxy: Server,
-    /// The nodes whose remote-write requests are answered with 503.
+    /// The nodes whose remote-write requests fail.
     cut: Arc<Mutex<BTreeSet<&'static str>>>,
+    /// The status that they get.
+    pub(super) status: Arc<AtomicU16>,
     dir: tempfile::TempDir,
     _lock: CpuLock,
 }
@@ -47,7 +49,8 @@ impl Bed {
         let exporter =
             Exporter::start(move |_| Page::text(format!("x {}\n", counter.fetch_add(1, SeqCst))));
         let cut = Arc::new(Mutex::new(BTreeSet::new()));
-        let (is_cut, to) = (cut.clone(), prometheus.address);
+        let status = Arc::new(AtomicU16::new(503));
+        let (is_cut, error, to) = (cut.clone(), status.clone(), prometheus.address);
         let proxy = Server::start(&[Ipv4Addr::LOCALHOST.into()], 0, move |request, stream| {
             let token = request.header("authorization").unwrap_or_default();
             if is_cut
@@ -55,7 +58,7 @@ impl Bed {
                 .expect("the lock is not poisoned")
                 .contains(token.trim_start_matches("Bearer "))
             {
-                return answer(stream, 503, &[], b"");
+                return answer(stream, error.load(SeqCst), &[], b"");
             }
             let (status, body) = forward(request, to)?;
             answer(stream, status, &[], body.as_bytes())
@@ -67,6 +70,7 @@ impl Bed {
             exporter,
             proxy,
             cut,
+            status,
             dir,
             _lock,
         };

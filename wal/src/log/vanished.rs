@@ -5,6 +5,7 @@ use super::ShardLog;
 use crate::codec::record::stale_count;
 use crate::error::WriteFailure;
 use crate::format::FRAMES_START;
+use crate::scrape::Position;
 use crate::segments::{OnDisk, lost_range};
 
 #[doc(hidden)]
@@ -50,7 +51,11 @@ impl ShardLog {
 
     /// The number of unsent samples that would be lost if the process ended now.
     pub fn samples_only_in_memory(&self) -> u64 {
-        let low_water = self.cursors.low_water(self.end()).unwrap_or_default();
+        self.unwritten_samples_from(self.cursors.low_water(self.end()).unwrap_or_default())
+    }
+
+    /// The number of samples from `low_water` on that no file holds.
+    pub fn unwritten_samples_from(&self, low_water: Position) -> u64 {
         let unsent = self.tail.iter_from(low_water);
         let unwritten = unsent.filter(|entry| self.segments.holds(entry.end) != OnDisk::Yes);
         unwritten

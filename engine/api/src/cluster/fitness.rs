@@ -3,7 +3,7 @@
 use super::peers::Peers;
 use super::view::MemberState;
 use crate::envelope::success;
-use crate::{Context, Query, ask};
+use crate::{Context, MoreQuery, Query, ask, ask_on};
 use axum::extract::State;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ const HEARD_MS: i64 = 300_000;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FitnessView {
-    /// Sorted by name; empty without a cluster.
+    /// Sorted by name. A process without a cluster is listed only while it has problems.
     pub nodes: Vec<NodeFitness>,
 }
 
@@ -50,7 +50,12 @@ pub struct NodeFitness {
 pub(super) async fn list(State(context): State<Context>) -> Result<Response, Response> {
     let (view, fleet) = ask(&context, Query::Cluster).await?;
     let Some(peers) = fleet.peers else {
-        return Ok(success(&FitnessView::default()));
+        let mut nodes = Vec::new();
+        if let Some(queries) = &context.more_queries {
+            nodes.push(ask_on(queries, MoreQuery::Fitness).await?);
+        }
+        nodes.retain(|node| !node.problems.is_empty());
+        return Ok(success(&FitnessView { nodes }));
     };
     // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets
     // looks the same.

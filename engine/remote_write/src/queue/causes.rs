@@ -80,6 +80,8 @@ pub(crate) struct Counters {
     pub(crate) dropped: Dropped,
     /// The samples that an HA tracker has acknowledged and discarded.
     pub(crate) deduplicated: u64,
+    /// Whether the receiver has refused a sample as out of order or too old.
+    pub(crate) has_come_too_late: bool,
 }
 
 impl Counters {

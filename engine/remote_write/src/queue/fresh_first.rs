@@ -188,6 +188,10 @@ impl FreshFirst {
                 .is_some_and(|it| it.queue.is_stalled())
     }
 
+    pub(super) fn is_behind(&self, before_ms: i64) -> bool {
+        self.fresh.is_behind(before_ms)
+    }
+
     pub(super) fn routing_stats(&self) -> RoutingStats {
         RoutingStats {
             order: Some(self.order()),
@@ -381,6 +385,10 @@ impl FreshFirst {
     }
 
     pub(super) fn hold(&mut self, handover: u64, targets: &[u64], from: Position) {
+        // No sample would be fresh, and the receiver's window takes the other nodes' backlogs.
+        if targets == [super::EVERY_TARGET] {
+            return;
+        }
         self.holds.insert(handover, (targets.into(), from));
         self.fresh.hold(handover, targets, from);
         if let Some(backlog) = self.backlog.as_mut().filter(|backlog| from < backlog.end) {

@@ -57,6 +57,8 @@ use sender::{Outbox, Sender};
 use stats::{LastAnswer, QueueStats};
 use std::sync::Arc;
 
+/// Stands for all targets among the keys of those that are held back.
+pub const EVERY_TARGET: u64 = u64::MAX;
 const REFUSED_SHOWN_MAX: usize = 20;
 
 /// The current time on the monotonic clock and the wall clock.
@@ -332,9 +334,16 @@ impl ShardQueue {
         self.sender.lane().is_stalled()
     }
 
+    fn is_behind(&self, before_ms: i64) -> bool {
+        let is_old = |oldest_ms| oldest_ms < before_ms;
+        self.sender.lane().is_behind(before_ms)
+            || self.batcher.open().oldest_ms().is_some_and(is_old)
+    }
+
     fn routing_stats(&self) -> RoutingStats {
         RoutingStats {
             deduplicated: self.sender.counted().deduplicated,
+            has_come_too_late: self.sender.counted().has_come_too_late,
             dropped: self.sender.counted().dropped,
             ..RoutingStats::default()
         }

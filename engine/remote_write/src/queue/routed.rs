@@ -1,5 +1,6 @@
 //! Chooses the kind of queue that an endpoint's settings call for, and gives all the same methods.
 
+pub use super::EVERY_TARGET;
 pub use super::rate::Rate;
 pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
 pub use super::tenants::Seats;
@@ -227,6 +228,16 @@ impl EndpointQueue {
             Kind::Plain(queue) => queue.has_sent(end, at_end, is_here).then(Vec::new),
             Kind::Tenants(queue) => queue.lacking(end, at_end, is_here),
             Kind::FreshFirst(queue) => queue.has_sent(end, at_end, is_here).then(Vec::new),
+        }
+    }
+
+    /// The tenants that are stalled or are sending records from before `before_ms`, or `None` if
+    /// the endpoint as a whole is.
+    pub fn behind(&self, before_ms: i64) -> Option<Vec<&str>> {
+        match &self.0 {
+            Kind::Plain(queue) => (!queue.is_behind(before_ms)).then(Vec::new),
+            Kind::Tenants(queue) => Some(queue.behind(before_ms)),
+            Kind::FreshFirst(queue) => (!queue.is_behind(before_ms)).then(Vec::new),
         }
     }
 

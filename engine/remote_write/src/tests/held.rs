@@ -2,6 +2,7 @@
 
 use super::bench::{Bench, Rng, START_MS, Source, queue_options, small, source, status};
 use super::decode::decode_body;
+use crate::queue::EVERY_TARGET;
 use crate::{DropCause, ShardQueue};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -158,6 +159,7 @@ proptest! {
             if step < 300 {
                 match rng.below(10) {
                     0 => {
+                        let key = if rng.chance(20) { EVERY_TARGET } else { key };
                         bench.queue.hold(step, &[key], bench.log.end());
                         waiting.insert(step, (key, bench.now_ms as i64));
                     }
@@ -181,7 +183,8 @@ proptest! {
                     if series.labels[0].1 == "m0" {
                         let (target, time) = (&series.labels[1].1, series.samples[0].1);
                         for (key, came_ms) in waiting.values() {
-                            let is_free = *target != format!("t{key}") || time < *came_ms;
+                            let is_its = *key == EVERY_TARGET || *target == format!("t{key}");
+                            let is_free = !is_its || time < *came_ms;
                             prop_assert!(is_free, "{} came too early", target);
                         }
                         arrived.entry(target.clone()).or_default().push(time);

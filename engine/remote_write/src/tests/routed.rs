@@ -5,7 +5,7 @@ use super::decode::decode_body;
 use super::log::{Counted, Log};
 use super::model::{block, endpoint, layout, map, scrape, whole};
 use crate::queue::outgoing::Outgoing;
-use crate::queue::routed::{EndpointQueue, Event, Order, is_unsent};
+use crate::queue::routed::{EVERY_TARGET, EndpointQueue, Event, Order, is_unsent};
 use crate::{Now, QueueOptions};
 use proptest::prelude::*;
 use ringscrape_model::routing::{Routing, Tenants};
@@ -299,6 +299,27 @@ fn a_handover_waits_only_for_the_tenant_that_lacks_samples() {
     world.queue.let_go(1, &["t0"]);
     world.pass(1, ACCEPTING);
     assert_eq!(Vec::from_iter(world.stored.keys()), [&1, &2, &3]);
+    world.queue.let_go(1, &[]);
+    world.finish();
+    world.assert_exact();
+}
+
+#[test]
+fn only_the_tenant_that_is_behind_waits_for_a_node_that_is_gone() {
+    let mut world = World::new(tenants(10), teams(4, 2));
+    (0..4).for_each(|target| world.scrape(target, false));
+    let limited: Answers<'_> = &|tenant| Some(if tenant == "t0" { 429 } else { 204 });
+    (0..3).for_each(|_| world.pass(6_000, limited));
+    world.queue.hold(1, &[EVERY_TARGET], world.log.0.end());
+    (0..4).for_each(|target| world.scrape(target, false));
+    assert_eq!(world.queue.behind(at(1_000).unix_ms), Some(vec!["t0"]));
+    world.queue.let_go(1, &["t0"]);
+    (0..3).for_each(|_| world.pass(6_000, ACCEPTING));
+    assert_eq!(
+        [0, 1, 2, 3].map(|target| world.numbers(target).len()),
+        [1, 2, 1, 2]
+    );
+    assert_eq!(world.queue.behind(at(1_000).unix_ms), Some(vec![]));
     world.queue.let_go(1, &[]);
     world.finish();
     world.assert_exact();

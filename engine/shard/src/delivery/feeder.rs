@@ -101,7 +101,11 @@ impl Feeder {
             Stage::Live => self.queue.cursor().0.max(saved),
             _ => saved,
         };
-        left(log.segments().iter(), low_water).and(old_logs.left(endpoint))
+        let mut left = left(log.segments().iter(), low_water);
+        if log.suspended() {
+            left.samples += log.unwritten_samples_from(low_water);
+        }
+        left.and(old_logs.left(endpoint))
     }
 
     /// Tells the log reader which records belong to this endpoint. That differs by log: each stores

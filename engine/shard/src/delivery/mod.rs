@@ -61,6 +61,7 @@ pub(crate) struct Delivery {
     /// The endpoints that were down when the previous run ended.
     were_down: Arc<[String]>,
     trusts_cursors: bool,
+    keeps_refused: bool,
     rules: Option<RunningRules>,
     /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
     /// positions.
@@ -91,6 +92,7 @@ impl Delivery {
             held_back: BTreeMap::new(),
             were_down: Arc::default(),
             trusts_cursors: false,
+            keeps_refused: false,
             rules: None,
         }
     }
@@ -101,6 +103,10 @@ impl Delivery {
 
     pub(crate) fn trust_cursors(&mut self) {
         self.trusts_cursors = true;
+    }
+
+    pub(crate) fn keep_refused(&mut self) {
+        self.keeps_refused = true;
     }
 
     /// Stores a new list of endpoints until the log is recovered. The control loop sends an
@@ -316,7 +322,9 @@ impl Delivery {
             wake_at_ms = wake_at_ms.min(feeder.throttle.spend(&self.polled, now.monotonic_ms));
             feeder.unsent.append(&mut self.polled);
             feeder.send_unsent(self.shard);
-            feeder.move_cursor(log, old_logs);
+            if !(self.keeps_refused && feeder.queue.routing_stats(now).has_come_too_late) {
+                feeder.move_cursor(log, old_logs);
+            }
             let dir = match feeder.stage {
                 Stage::Reading(dir) => old_logs.path(dir),
                 _ => &self.dir,
@@ -402,7 +410,11 @@ impl Delivery {
     /// which still lack the previous owner's samples.
     pub(crate) fn let_go(&mut self, handover: u64, lacking: &[String]) {
         for feeder in &mut self.feeders {
-            if let Some(tenants) = routing::lacking_tenants(&feeder.endpoint.identity, lacking) {
+            let is_its = |identity: &str| {
+                identity == feeder.endpoint.identity
+                    || feeder.former.iter().any(|one| **one == *identity)
+            };
+            if let Some(tenants) = routing::lacking_tenants(is_its, lacking) {
                 feeder.queue.let_go(handover, &tenants);
             }
         }
@@ -423,6 +435,18 @@ impl Delivery {
         let entries = |feeder: &Feeder| {
             let tenants = feeder.queue.lacking(end, feeder.at_end, is_here);
             let tenants = tenants.filter(|_| feeder.stage == Stage::Live);
+            routing::lacking_entries(&feeder.endpoint.identity, tenants)
+        };
+        self.feeders.iter().flat_map(entries).collect()
+    }
+
+    /// The endpoints or tenants that are stalled, or are sending samples from before `before_ms`.
+    pub(crate) fn behind(&self, before_ms: i64) -> Vec<String> {
+        let entries = |feeder: &Feeder| {
+            let tenants = feeder
+                .queue
+                .behind(before_ms)
+                .filter(|_| feeder.stage == Stage::Live);
             routing::lacking_entries(&feeder.endpoint.identity, tenants)
         };
         self.feeders.iter().flat_map(entries).collect()

@@ -16,7 +16,7 @@ use crate::options::RunError;
 use crate::task;
 use bytes::Bytes;
 use ringscrape_api::cluster::peers::{Answer, Question};
-use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
 use ringscrape_shard::internal::{Message, Shared};
 use std::collections::BTreeMap;
@@ -91,6 +91,13 @@ pub(super) async fn on_disk<T: Send + 'static>(
     }
 }
 
+/// The endpoints `own`, with the identities under which a log knows them.
+fn continuing(manifest: &Manifest, own: &[Arc<Endpoint>]) -> Vec<Arc<Endpoint>> {
+    let mut own = own.to_vec();
+    Destination::pass_on(&manifest.destinations, &mut own);
+    own
+}
+
 const STOPPING: &str = "it is stopping";
 
 impl Adopted {
@@ -135,12 +142,39 @@ impl Adopted {
         self.endpoints.send_replace(endpoints.to_vec());
     }
 
-    /// The hash of the settings that this node has for each endpoint of a log, by identity.
-    pub(super) fn hashes(&self, manifest: &Manifest) -> BTreeMap<String, u64> {
-        let senders = senders_of(&manifest.endpoints, &self.endpoints.borrow());
-        let found = senders.iter().filter(|(name, one)| one.identity == **name);
-        let hashed = found.map(|(_, one)| (one.identity.clone(), endpoint_hash(one)));
-        hashed.collect()
+    pub(super) fn endpoints(&self) -> watch::Receiver<Vec<Arc<Endpoint>>> {
+        self.endpoints.subscribe()
+    }
+
+    /// This node's endpoints that may have other identities on other nodes.
+    pub(super) fn destinations(&self) -> Vec<Destination> {
+        let mut all = Destination::of_all(&self.endpoints.borrow());
+        all.retain(Destination::may_have_other_identity);
+        all
+    }
+
+    /// Describes a log by the endpoints with which this node sends it, for the next adopter.
+    pub(super) fn describe(&self, mut manifest: Manifest) -> Manifest {
+        let own = continuing(&manifest, &self.endpoints.borrow());
+        for (name, sender) in senders_of(&manifest.endpoints.clone(), &own) {
+            manifest.endpoints.remove(name);
+            (manifest.endpoints).insert(sender.identity.clone(), endpoint_hash(&sender));
+        }
+        manifest.destinations = Destination::of_all(&own);
+        manifest.destinations.retain(|one| !one.is_stored());
+        manifest
+    }
+
+    /// Whether this node would send all of a log as the same series, to the same tenants.
+    fn can_send(&self, manifest: &Manifest) -> bool {
+        let own = continuing(manifest, &self.endpoints.borrow());
+        let senders = senders_of(&manifest.endpoints, &own);
+        manifest.endpoints.iter().all(|(name, hash)| {
+            let mut described = (manifest.destinations.iter()).filter(|one| one.identity() == name);
+            senders.get(name.as_str()).is_some_and(|sender| {
+                endpoint_hash(sender) == *hash || described.any(|one| one.is_sent_alike_by(sender))
+            })
+        })
     }
 
     /// The hash of each configured endpoint's settings, by endpoint identity.
@@ -157,7 +191,7 @@ impl Adopted {
         if *self.is_closed.borrow() {
             return Err(STOPPING.to_owned());
         }
-        if self.hashes(&manifest) != manifest.endpoints {
+        if !self.can_send(&manifest) {
             return Err("its remote_write settings differ".to_owned());
         }
         let (manifest, log) = (Arc::new(manifest.clone()), manifest.log);
@@ -254,7 +288,12 @@ impl Adopted {
         let links = self.links.clone();
         (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
         let mailboxes = sender.shards.mailboxes();
-        let predecessors = Predecessors::new(&path, mailboxes.clone(), self.peers.clone());
+        let predecessors = Predecessors::new(
+            &path,
+            mailboxes.clone(),
+            self.peers.clone(),
+            self.endpoints(),
+        );
         predecessors.resume().await;
         let (stops, stopped) = oneshot::channel();
         let log = Log {
@@ -295,7 +334,8 @@ impl Adopted {
         let mut missing_since = None;
         while !*self.is_closed.borrow() {
             if endpoints.has_changed().unwrap_or(false) {
-                let senders = senders_of(&manifest.endpoints, &endpoints.borrow_and_update());
+                let own = continuing(manifest, &endpoints.borrow_and_update());
+                let senders = senders_of(&manifest.endpoints, &own);
                 let has_all = senders.len() == manifest.endpoints.len();
                 let mut wanted = Vec::from_iter(senders.into_values());
                 wanted.sort_by(|a, b| a.identity.cmp(&b.identity));

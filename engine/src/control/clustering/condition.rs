@@ -6,7 +6,10 @@ use ringscrape_metrics::table::*;
 use ringscrape_metrics::{EndpointFigures, Exposition};
 use ringscrape_shard::internal::Message;
 
+pub(super) const LOG_FAILS: &str = "cannot write its log: check its disk";
+
 /// The health data of this node that the clustering code has. The shards have the rest.
+#[derive(Default)]
 pub(in crate::control) struct Condition {
     /// Each reason for giving up targets (the `cause` label), and whether it currently applies to
     /// this node.
@@ -37,7 +40,7 @@ impl Condition {
 
     /// Asks the shards for their part of the node's health data. The returned future gives `None`
     /// if a shard does not answer.
-    pub(super) async fn complete(
+    pub(in crate::control) async fn complete(
         self,
         (name, problems): (String, Vec<String>),
         shards: &Shards,
@@ -48,7 +51,13 @@ impl Condition {
             let mut node = NodeFitness::default();
             (node.name, node.problems, node.adopted_logs) = (name, problems, self.origins);
             node.is_unfit = self.causes.iter().any(|(_, is_so)| *is_so);
-            node.targets_down = conditions.await?.iter().map(|one| one.targets_down).sum();
+            for shard in conditions.await? {
+                node.targets_down += shard.targets_down;
+                let is_named = node.problems.iter().any(|text| text.starts_with(LOG_FAILS));
+                if shard.is_log_suspended && !is_named {
+                    node.problems.push(LOG_FAILS.to_owned());
+                }
+            }
             let own = figures.await?.into_iter().flat_map(|shard| shard.endpoints);
             for endpoint in own.chain(self.adopted) {
                 node.lag_ms = node.lag_ms.max(endpoint.lag_ms);

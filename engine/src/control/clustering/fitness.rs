@@ -263,7 +263,7 @@ fn describe_all<'a>(faults: impl Iterator<Item = &'a Fault>, jobs: &Jobs) -> Vec
 fn describe(fault: &Fault, jobs: &Jobs) -> String {
     let (id, symptom) = match fault {
         Fault::Receiver(identity) => return format!("cannot send to the endpoint {identity}"),
-        Fault::Log => return "cannot write its log: check its disk".to_owned(),
+        Fault::Log => return super::condition::LOG_FAILS.to_owned(),
         Fault::Targets => return "could not reach most of its targets".to_owned(),
         Fault::CrashLoop => return "keeps crashing: check why it exits".to_owned(),
         Fault::Discovery(id, symptom) => (id, symptom),

@@ -24,7 +24,9 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 
 const PART_BYTES: u64 = 4 << 20;
-const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a peer may take to receive and sync one part.
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of peers that are asked to take over a log.
 const OFFERS_MAX: usize = 5;
 
@@ -49,9 +51,7 @@ impl LogMover {
             node: self.peers.me.to_string(),
             log: Some(unsent.manifest.log.clone()),
         };
-        let mut manifest = Manifest::clone(&unsent.manifest);
-        let present = self.adopted.hashes(&manifest);
-        manifest.endpoints.extend(present);
+        let manifest = self.adopted.describe(Manifest::clone(&unsent.manifest));
         if let Some((to, manifest)) = self.give(&path, manifest, &unsent.predecessors).await
             && self.announce(from, to).await
         {
@@ -89,12 +89,13 @@ impl LogMover {
     /// whether it has moved.
     pub(super) async fn move_own(&self, endpoints: BTreeMap<String, u64>) -> bool {
         let id = ahash::RandomState::new().hash_one(clock::now_us());
-        let manifest = Manifest {
+        let manifest = self.adopted.describe(Manifest {
             log: format!("{id:016x}"),
             origin: self.peers.me.to_string(),
             endpoints,
+            destinations: Vec::new(),
             files: Vec::new(),
-        };
+        });
         let given = self.give(&self.storage_path, manifest, &self.predecessors);
         let Some((to, manifest)) = given.await else {
             return false;
@@ -181,7 +182,11 @@ impl LogMover {
 
     async fn copy(&self, path: &Path, manifest: &Manifest, node: &str) -> Result<(), String> {
         let send = async |request: Request, payload: &[u8]| -> Result<(), String> {
-            let reply = requests::ask(&*self.peers, node, (&request, payload), REPLY_TIMEOUT).await;
+            let timeout = match request {
+                Request::OfferLog(_) => OFFER_TIMEOUT,
+                _ => PART_TIMEOUT,
+            };
+            let reply = requests::ask(&*self.peers, node, (&request, payload), timeout).await;
             reply.map_err(|error| error.to_string())?
         };
         let log = || manifest.log.clone();

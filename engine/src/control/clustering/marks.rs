@@ -4,7 +4,8 @@
 //! A mark is taken before its handover is sent, not when the new owner asks. Any held-back samples
 //! before the mark then wait only for earlier handovers, so nodes cannot wait for each other in a
 //! circle. A takeover after a crash has no handover, so its mark is where the logs ended when this
-//! node came back.
+//! node came back. The mark for another node's restart is where this node's next run began, or
+//! else the present one.
 
 use crate::control::shards::{ask_each, collect, reply_with};
 use crate::task;
@@ -12,7 +13,7 @@ use ringscrape_api::cluster::peers::Mark;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{Mailbox, Message};
 use ringscrape_wal::scrape::Position;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -29,6 +30,16 @@ const TIME_BITS: u32 = 44;
 /// `at_ms`.
 pub(super) fn takeover_id(at_ms: i64) -> u64 {
     (TAKEOVER_TAG << TIME_BITS) | (at_ms.unsigned_abs() % (1 << TIME_BITS))
+}
+
+/// The id under which a node that restarted at `at_ms` asks for the mark of earlier runs. It has
+/// the time in seconds, so a node of `f3ba5ddf` takes it for a takeover long before its comeback.
+pub(super) fn restart_id(at_ms: i64) -> u64 {
+    takeover_id(at_ms / 1_000)
+}
+
+pub(super) fn is_restart(id: u64) -> bool {
+    takeover_ms(id).is_some_and(|time| u32::try_from(time).is_ok())
 }
 
 /// The time of the takeover with this id; `None` for the id of a handover.
@@ -52,6 +63,24 @@ struct State {
     open: BTreeSet<u64>,
     /// When this node last started or learned that it was declared dead, and where the logs ended.
     comeback: Option<(i64, Vec<Position>)>,
+    /// Where this run began, and the earlier ones that still wait for a peer, by `restart_id`.
+    runs: BTreeMap<u64, Vec<Position>>,
+    /// Whether this run began by holding back all samples for the peers' earlier runs.
+    follows_peers: bool,
+}
+
+impl State {
+    /// The start of the first run after the event `id`, which this run has not recorded. The mark
+    /// must end there if later samples may be waiting for the node that asks.
+    fn run_after(&self, id: u64) -> Option<&Vec<Position>> {
+        let run = match takeover_ms(id) {
+            _ if is_restart(id) => self.runs.range(id..).next().or(self.runs.last_key_value()),
+            _ if !self.follows_peers => None,
+            Some(at_ms) => self.runs.range(restart_id(at_ms)..).next(),
+            None => self.runs.first_key_value(),
+        };
+        run.map(|(_, start)| start)
+    }
 }
 
 /// The end of the logs at the handover with this id.
@@ -103,9 +132,20 @@ impl Marks {
         let asked = ask_each(&self.shards, Message::LogEnd).await;
         task::spawn(async move {
             if let Some(ends) = collect(asked).await {
-                this.lock().comeback = Some((at_ms, ends));
+                let mut state = this.lock();
+                if state.comeback.replace((at_ms, ends.clone())).is_none() {
+                    state.runs.insert(restart_id(at_ms), ends);
+                }
             }
         });
+    }
+
+    /// Records that this run waits for the peers' earlier runs, and where the `earlier` ones began
+    /// that still do.
+    pub(super) fn note_restarts(&self, earlier: impl Iterator<Item = (u64, Vec<Position>)>) {
+        let mut state = self.lock();
+        state.runs.extend(earlier);
+        state.follows_peers = true;
     }
 
     /// Replies to a new owner with where the logs ended at each of these handovers. An unknown id
@@ -121,8 +161,11 @@ impl Marks {
                 let recorded = state.recorded.iter().rfind(|one| one.id == id);
                 let comeback = (state.comeback.as_ref())
                     .filter(|(back_ms, _)| takeover_ms(id).is_some_and(|at_ms| at_ms < *back_ms));
-                let known = (recorded.map(|one| &one.ends)).or(comeback.map(|(_, ends)| ends));
-                mark_at(id, known.unwrap_or(&ends))
+                let known = recorded.map(|one| &one.ends).or(state.run_after(id));
+                mark_at(
+                    id,
+                    known.or(comeback.map(|(_, ends)| ends)).unwrap_or(&ends),
+                )
             };
             ids.into_iter().map(mark).collect()
         });

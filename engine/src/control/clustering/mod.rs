@@ -36,6 +36,7 @@ use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
 use adopted::Adopted;
 use arrivals::Arrivals;
+pub(super) use condition::Condition;
 use cost_watch::CostWatch;
 use fitness::{Fitness, Round};
 pub(crate) use gossip::Gossip;
@@ -43,6 +44,7 @@ use handover::Outgoing;
 use history::History;
 use joining::Joining;
 use leave::Leaving;
+pub(crate) use log_files::warn_of_adopted_logs;
 use log_move::LogMover;
 use marks::Marks;
 use predecessors::Predecessors;
@@ -133,7 +135,18 @@ impl Clustering {
             Marks::new(shards.mailboxes()),
             Links::new(peers.clone(), network),
         );
-        let predecessors = Predecessors::new(storage_path, shards.mailboxes(), peers.clone());
+        let adopted = Adopted::new(
+            storage_path,
+            peers.clone(),
+            links.clone(),
+            shards.shared().clone(),
+        );
+        let predecessors = Predecessors::new(
+            storage_path,
+            shards.mailboxes(),
+            peers.clone(),
+            adopted.endpoints(),
+        );
         Self {
             applied: timeline.clone(),
             timeline,
@@ -150,7 +163,7 @@ impl Clustering {
             marks,
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
-                adopted: Adopted::new(storage_path, peers, links.clone(), shards.shared().clone()),
+                adopted,
                 notices: Default::default(),
                 moved_logs: moved_logs::read(storage_path).into(),
                 links,
@@ -194,7 +207,15 @@ impl Clustering {
         }
         self.runs.record(self.links());
         self.marks.record_comeback().await;
-        self.serving.predecessors.resume().await;
+        let predecessors = &self.serving.predecessors;
+        predecessors.resume().await;
+        // A node whose targets were all held back has had no requests that could fail.
+        if self.runs.had_failures() || !predecessors.is_empty() {
+            self.marks.note_restarts(predecessors.unheard_restarts());
+            predecessors
+                .follow_earlier_runs(self.runs.peers_before())
+                .await;
+        }
         self.serving.adopted.resume().await;
     }
 
@@ -290,6 +311,9 @@ impl Clustering {
             FromGossip::Timeline(timeline) => {
                 self.upgrade.check();
                 self.unclaimed.hurry();
+                let members = timeline.view_at(i64::MAX).members().iter();
+                let peers = members.filter(|one| one.name != *timeline.me());
+                self.runs.set_peers(peers.map(|one| one.name.to_string()));
                 self.timeline = timeline;
                 self.apply_at_ms = Some(i64::MIN);
             }

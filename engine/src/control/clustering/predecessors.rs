@@ -6,28 +6,35 @@
 //! has acknowledged everything before that mark. The wait survives a restart of either node, and
 //! continues if the log is passed on to another node.
 //!
-//! A crashed node is waited for only while this node cannot reach the receiver either, since
+//! A node that restarts during an outage may get targets without a handover, if the others have
+//! restarted too. So all its targets wait for the earlier runs of its peers, as for crashed nodes.
+//!
+//! A crashed node is waited for only while this node is behind with the receiver too, since
 //! waiting then delays nothing. Any wait ends if the cluster forgets the previous owner, if that
 //! node is silent for `SILENCE_TIMEOUT`, or after `WAIT_MAX`, when receivers would refuse the
 //! samples as too old.
 
 mod waits;
 
+use super::marks::{is_restart, restart_id};
 use super::moved_logs::MovedLog;
 use super::requests::{self, Request, Source};
-use crate::control::shards::outage::endpoints_down;
+use crate::control::shards::outage::endpoints_behind;
 use crate::task;
 use ringscrape_api::cluster::peers::{self, Answer, AskError, Mark, Peers, Question};
+use ringscrape_config::{Destination, Endpoint};
+use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::routing::split_lacking;
 use ringscrape_shard::internal::{Mailbox, Message};
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tracing::{info, warn};
-use waits::{Wait, Waits};
+use waits::{Part, Wait, Waits};
 
 /// How long to wait for a silent node: about the time that a machine needs to restart.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -55,6 +62,8 @@ pub(super) enum Cause {
     Handover,
     /// The targets' previous owner crashed.
     Crash,
+    /// This node has restarted, and any peer may have had its targets before.
+    Restart,
 }
 
 /// Holds back samples in one log until the previous owners' logs, which have older samples of the
@@ -63,14 +72,21 @@ pub(super) enum Cause {
 pub(super) struct Predecessors {
     shards: Arc<[Mailbox]>,
     peers: Arc<dyn Peers>,
+    endpoints: watch::Receiver<Vec<Arc<Endpoint>>>,
     waits: Arc<Waits>,
 }
 
 impl Predecessors {
-    pub(super) fn new(storage_path: &Path, shards: Vec<Mailbox>, peers: Arc<dyn Peers>) -> Self {
+    pub(super) fn new(
+        storage_path: &Path,
+        shards: Vec<Mailbox>,
+        peers: Arc<dyn Peers>,
+        endpoints: watch::Receiver<Vec<Arc<Endpoint>>>,
+    ) -> Self {
         Self {
             shards: shards.into(),
             peers,
+            endpoints,
             waits: Arc::new(Waits::new(storage_path)),
         }
     }
@@ -78,10 +94,16 @@ impl Predecessors {
     /// Goes on holding back the samples that were held back before the restart. Must be called
     /// before the shards get their endpoints.
     pub(super) async fn resume(&self) {
-        // Drop the waits that were saved with another shard count, because their log positions are
-        // meaningless now.
         let mut saved = self.waits.read();
-        saved.retain(|wait| wait.parts.len() == self.shards.len());
+        // The log positions of another shard count are meaningless now.
+        let dropped = saved.extract_if(.., |wait| wait.parts.len() != self.shards.len());
+        for node in BTreeSet::from_iter(dropped.map(|wait| wait.source.node)) {
+            warn!(
+                node,
+                "the number of shards has changed, so logged samples no longer wait for the older \
+                 ones of this node; the receiver needs an out-of-order window to take those"
+            );
+        }
         let mut held = Vec::new();
         for mut wait in saved {
             wait.patient_until = Instant::now() + START_GRACE;
@@ -90,6 +112,24 @@ impl Predecessors {
         }
         // Add the waits all at once, or a polling task could save the file without the later ones.
         held.into_iter().for_each(|wait| self.add(wait));
+    }
+
+    /// Holds back all new samples until these nodes have sent what their earlier runs logged.
+    pub(super) async fn follow_earlier_runs(&self, nodes: &[String]) {
+        let id = restart_id(clock::now_ms());
+        for node in nodes {
+            let targets = vec![Arc::from([EVERY_TARGET]); self.shards.len()];
+            (self.follow(Source::own_log_of(node), id, targets, Cause::Restart)).await;
+        }
+    }
+
+    /// The id and the log positions of each restart that a peer has not heard of.
+    pub(super) fn unheard_restarts(&self) -> impl Iterator<Item = (u64, Vec<Position>)> {
+        let waits = self
+            .waits
+            .select(|wait| is_restart(wait.id) && wait.mark.is_none())
+            .into_iter();
+        waits.map(|wait| (wait.id, wait.parts.iter().map(Part::position).collect()))
     }
 
     /// Holds back the samples of targets that moved here, until their older ones in the log
@@ -102,7 +142,10 @@ impl Predecessors {
         cause: Cause,
     ) {
         let mut wait = Wait::new(source, id, targets);
-        wait.is_after_crash = cause == Cause::Crash;
+        wait.is_after_crash = cause != Cause::Handover;
+        if cause == Cause::Restart {
+            wait.patient_until += START_GRACE;
+        }
         let positions = self.hold(&mut wait, false).await;
         // Wait for the shards' replies in a task, so that the control loop is not blocked.
         let this = self.clone();
@@ -114,6 +157,7 @@ impl Predecessors {
             if cause == Cause::Crash {
                 this.release_working().await;
             }
+            this.waits.save().await;
         });
     }
 
@@ -151,7 +195,7 @@ impl Predecessors {
     }
 
     /// Records that a previous owner has crashed. From now on, samples are held back for it only
-    /// while this node cannot reach their receiver anyway.
+    /// while this node is behind with their receiver anyway.
     pub(super) fn died(&self, node: &str) {
         let is_its = |wait: &Wait| wait.source.node == node;
         if self.waits.change(is_its, |wait| wait.is_after_crash = true) {
@@ -266,9 +310,6 @@ impl Predecessors {
         let (mut pause, mut is_logged, since) = (PAUSE_MIN, false, Instant::now());
         let is_its = |wait: &Wait| wait.source == source;
         loop {
-            // Save the waits to disk before polling as well as after, since a poll may take
-            // seconds.
-            self.waits.save().await;
             match self.ask(&source).await {
                 Ok(()) => {}
                 Err(AskError::Unsupported(_)) => match self.follow_moves(&source).await {
@@ -340,6 +381,7 @@ impl Predecessors {
             return Err(AskError::WRONG_ANSWER);
         };
         self.follow_moves(source).await?;
+        let lacking = self.with_own_identities(source, lacking).await?;
         self.waits.change(is_its, |wait| {
             (wait.answered_at, wait.is_after_crash) = (Instant::now(), false);
             wait.is_expected_back = false;
@@ -349,6 +391,41 @@ impl Predecessors {
             self.release(has_mark, &lacking).await;
         }
         Ok(())
+    }
+
+    /// Adds this node's identities for the lacking endpoints that the previous owner knows under
+    /// others, as it does during the rollout of a new name or URL.
+    async fn with_own_identities(
+        &self,
+        source: &Source,
+        mut lacking: Vec<Vec<String>>,
+    ) -> Result<Vec<Vec<String>>, AskError> {
+        let is_known = {
+            let own = self.endpoints.borrow();
+            let own: HashSet<&str> = own.iter().map(|one| one.identity.as_str()).collect();
+            (lacking.iter().flatten()).all(|entry| own.contains(split_lacking(entry).0))
+        };
+        if is_known {
+            return Ok(lacking);
+        }
+        let request = (&Request::Destinations, &[][..]);
+        let asked = requests::ask(&*self.peers, &source.node, request, ANSWER_TIMEOUT);
+        let theirs: Vec<Destination> = match asked.await {
+            Err(AskError::Unsupported(_)) => Vec::new(),
+            answer => answer?,
+        };
+        let own = Destination::of_all(&self.endpoints.borrow());
+        let pairs = theirs.iter().zip(Destination::successors(&theirs, &own));
+        let pairs = pairs.filter_map(|(their, at)| Some((their.identity(), own[at?].identity())));
+        let identities: HashMap<&str, &str> = pairs.collect();
+        for entries in &mut lacking {
+            let renamed = Vec::from_iter(entries.iter().filter_map(|entry| {
+                let (identity, tenant) = split_lacking(entry);
+                Some([*identities.get(identity)?, tenant].concat())
+            }));
+            entries.extend(renamed);
+        }
+        Ok(lacking)
     }
 
     /// Redirects the waits for `source` if its node gave that log away and restarted, because the
@@ -382,13 +459,21 @@ impl Predecessors {
         }
     }
 
-    /// Releases the samples held back for crashed nodes, except for the endpoints that are down.
+    /// Releases the samples held back for crashed nodes, except for the endpoints that are behind.
     async fn release_working(&self) {
-        let is_due = |wait: &Wait| wait.is_after_crash && wait.patient_until <= Instant::now();
-        if !self.waits.select(is_due).is_empty()
-            && let Some(down) = endpoints_down(&self.shards).await
-        {
-            self.release(is_due, &down).await;
+        let now = Instant::now();
+        for are_all_held in [false, true] {
+            let is_due = |wait: &Wait| {
+                wait.is_after_crash
+                    && wait.patient_until <= now
+                    && is_restart(wait.id) == are_all_held
+            };
+            let due = self.waits.select(is_due);
+            if let Some(since_ms) = due.iter().map(|wait| wait.source_since_ms).max()
+                && let Some(behind) = endpoints_behind(&self.shards, since_ms, are_all_held).await
+            {
+                self.release(is_due, &behind).await;
+            }
         }
     }
 

@@ -70,6 +70,8 @@ pub(super) struct LinkState {
     /// Since when every direct request has failed.
     pub(super) failing_since: Option<Instant>,
     pub(super) worked_at: Option<Instant>,
+    /// When a request last failed, if only for one tenant or for a rate limit.
+    failed_at: Option<Instant>,
     pub(super) through: Option<Arc<str>>,
     /// The remote write version of the last request. Probes use it too, because the receiver may
     /// accept no other.
@@ -174,6 +176,14 @@ impl Links {
         down.map(|link| link.identity.clone()).collect()
     }
 
+    pub(super) fn have_failed_within(&self, time: Duration) -> bool {
+        let mut times = self
+            .all()
+            .into_iter()
+            .filter_map(|link| link.state().failed_at);
+        times.any(|at| at.elapsed() < time)
+    }
+
     /// The requests that this node has sent through peers.
     pub(super) fn relayed(&self) -> u64 {
         self.relay.relayed.load(Relaxed)
@@ -265,6 +275,9 @@ impl Link {
         let began = Instant::now();
         let result = self.direct.clone().post(outgoing).await;
         let mut state = lock(&self.state);
+        if is_outage(&result) || matches!(result, SendResult::Status { code: 429, .. }) {
+            state.failed_at = Some(Instant::now());
+        }
         // One tenant's wrong credentials say nothing about this node's way to the receiver.
         let is_of_tenant =
             self.has_tenants && matches!(result, SendResult::Status { code: ..500, .. });

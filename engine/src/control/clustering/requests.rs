@@ -5,6 +5,7 @@
 //! `AskError::Unsupported`.
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
+use ringscrape_config::Destination;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,6 +45,9 @@ pub(super) enum Request {
     Notices,
     /// Asks which logs the node gave away before it last started. The reply is a `Vec<MovedLog>`.
     MovedLogs,
+    /// Asks for the node's endpoints that may have other identities on other nodes. The reply is a
+    /// `Vec<Destination>`.
+    Destinations,
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
     AboutLog { log: String, question: Question },
@@ -85,6 +89,9 @@ pub(super) struct Manifest {
     pub(super) origin: String,
     /// The endpoints for which the log has unsent records, each with the hash of its settings.
     pub(super) endpoints: BTreeMap<String, u64>,
+    /// The endpoints in the file of the node that gives the log. Older releases leave them out.
+    #[serde(default)]
+    pub(super) destinations: Vec<Destination>,
     /// The relative path and the length of each file.
     pub(super) files: Vec<(String, u64)>,
 }

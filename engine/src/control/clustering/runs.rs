@@ -1,13 +1,14 @@
 //! Keeps `runs.json`, from which the next run learns whether this one crashed, and in what state.
 
 use super::relay::Links;
-use crate::storage::{read_json, replace_file};
+use crate::storage::{read_json, replace_unsynced};
 use crate::task;
 use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tracing::debug;
@@ -20,8 +21,10 @@ const WRITE_PAUSE_MS: i64 = 1_000;
 const LOOP_CRASHES: usize = 3;
 const CRASHES_KEPT_MS: i64 = 300_000;
 const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// How long a peer or a failed request counts as recent. That is longer than a stop takes.
+const RECENT: Duration = Duration::from_secs(120);
 
-/// The content of `runs.json`. A clean stop writes the default value.
+/// The content of `runs.json`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Saved {
@@ -33,6 +36,10 @@ struct Saved {
     scraping_until_ms: i64,
     /// The endpoints that could not be reached.
     endpoints_down: Vec<String>,
+    /// Whether a request had to be repeated recently.
+    has_failures: bool,
+    /// The other nodes that had targets recently.
+    peers: Vec<String>,
 }
 
 /// What is known about the previous runs, and the record of this one.
@@ -48,6 +55,9 @@ struct Shared {
     /// the previous run's value.
     scraping_until_ms: AtomicI64,
     is_scraping: AtomicBool,
+    has_failures: AtomicBool,
+    /// The recent peers, each with the time at which it gave up its targets.
+    peers: std::sync::Mutex<BTreeMap<String, Option<Instant>>>,
     /// Whether the run has ended. The mutex is also held while the file is being written.
     has_ended: Mutex<bool>,
 }
@@ -61,7 +71,10 @@ impl Runs {
             .crashes_ms
             .extend(before.is_running.then_some(now_ms));
         (before.crashes_ms).retain(|at_ms| (now_ms - CRASHES_KEPT_MS..=now_ms).contains(at_ms));
+        let peers = (before.peers.iter()).map(|name| (name.clone(), Some(Instant::now())));
         Self(Arc::new(Shared {
+            peers: BTreeMap::from_iter(peers).into(),
+            has_failures: false.into(),
             path,
             started: Instant::now(),
             scraping_until_ms: before.scraping_until_ms.into(),
@@ -79,11 +92,15 @@ impl Runs {
                 if shared.is_scraping.load(Relaxed) {
                     shared.scraping_until_ms.store(clock::now_ms(), Relaxed);
                 }
+                shared
+                    .has_failures
+                    .store(links.have_failed_within(RECENT), Relaxed);
                 let saved = Saved {
                     is_running: true,
                     crashes_ms: shared.before.crashes_ms.clone(),
                     scraping_until_ms: shared.scraping_until_ms.load(Relaxed),
                     endpoints_down: links.down(),
+                    ..shared.at_stop()
                 };
                 if !shared.write(&saved).await {
                     return;
@@ -95,7 +112,26 @@ impl Runs {
 
     /// Records a clean stop.
     pub(super) async fn end(&self) {
-        self.0.write(&Saved::default()).await;
+        self.0.write(&self.0.at_stop()).await;
+    }
+
+    /// Records the other nodes that have targets now.
+    pub(super) fn set_peers(&self, names: impl Iterator<Item = String>) {
+        let mut peers = self.0.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        for left_at in peers.values_mut() {
+            left_at.get_or_insert_with(Instant::now);
+        }
+        peers.extend(names.map(|name| (name, None)));
+    }
+
+    /// The other nodes that had targets near the end of the previous run.
+    pub(super) fn peers_before(&self) -> &[String] {
+        &self.0.before.peers
+    }
+
+    /// Whether requests failed near the end of the previous run.
+    pub(super) fn had_failures(&self) -> bool {
+        self.0.before.has_failures
     }
 
     /// Records whether the node has a share of the targets.
@@ -136,6 +172,17 @@ impl Runs {
 }
 
 impl Shared {
+    /// What a clean stop leaves in the file.
+    fn at_stop(&self) -> Saved {
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.retain(|_, left_at| left_at.is_none_or(|at| at.elapsed() < RECENT));
+        Saved {
+            has_failures: self.has_failures.load(Relaxed),
+            peers: peers.keys().cloned().collect(),
+            ..Saved::default()
+        }
+    }
+
     /// Writes `saved` to the file. Returns false, without writing, if the run has ended.
     async fn write(&self, saved: &Saved) -> bool {
         let mut has_ended = self.has_ended.lock().await;
@@ -144,7 +191,7 @@ impl Shared {
         }
         *has_ended = !saved.is_running;
         let text = serde_json::to_vec(saved).expect("BUG: cannot serialise runs.json");
-        if let Err(error) = replace_file(self.path.clone(), text).await {
+        if let Err(error) = replace_unsynced(self.path.clone(), text).await {
             // Debug level is enough, because the write-ahead log already reports a failing disk.
             debug!(%error, "cannot write {FILE}");
         }

@@ -60,6 +60,7 @@ impl Serving {
             Request::Left { node } => self.hear(Notice::Left { node }).await,
             Request::LogStays { node } => self.hear(Notice::Stays { node }).await,
             Request::Notices => encode(&self.notices.all(), &[]),
+            Request::Destinations => encode(&adopted.destinations(), &[]),
             Request::MovedLogs => encode(&&*self.moved_logs, &[]),
             Request::Forget { node } => {
                 for predecessors in self.all_predecessors() {

@@ -13,8 +13,8 @@ use futures_util::future::{join, join3};
 use std::time::Duration;
 use tracing::warn;
 
-/// The minimum timeout for moving the backlog to a peer; a longer flush deadline extends it.
-const MOVE_MS_MIN: u64 = 20_000;
+/// After moving its backlog for this long, a node expects to be killed before it is done.
+const SLOW_MOVE: Duration = Duration::from_secs(15);
 /// How long a stop may be delayed to tell the peers that unsent samples stay on this disk.
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -77,20 +77,22 @@ pub(super) async fn stop_after_leave(
             }
             have_moved
         };
-        let limit = Duration::from_millis(flush.deadline_ms.max(MOVE_MS_MIN));
-        let reason = tokio::select! {
-            have_moved = moving => {
-                does_log_stay = !have_moved;
-                return Ok(());
-            }
-            () = tokio::time::sleep(limit) => "copying the log to a peer takes too long",
-            () = signal => "stopping at once",
+        // Only the supervisor knows the grace period, so copying goes on until it ends the process.
+        let slow = async {
+            tokio::time::sleep(SLOW_MOVE).await;
+            warn!("still copying the unsent log to a peer; if this node is killed, keep its disk");
+            let node = mover.peers.me.to_string();
+            mover.peers.tell_all(&Request::LogStays { node }).await;
+            std::future::pending().await
         };
-        warn!(
-            reason,
-            "the unsent log stays on this disk: start the node again or run `ringscrape wal send` \
-             on it"
-        );
+        tokio::select! {
+            have_moved = moving => does_log_stay = !have_moved,
+            () = slow => {}
+            () = signal => warn!(
+                "stopping at once, and the unsent log stays on this disk: start the node again or \
+                 run `ringscrape wal send` on it"
+            ),
+        }
         Ok(())
     };
     let result = tokio::select! {

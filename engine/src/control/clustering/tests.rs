@@ -120,6 +120,7 @@ impl Node {
             self.dir.path(),
             vec![self.shard.clone()],
             other.link.clone(),
+            tokio::sync::watch::channel(Vec::new()).1,
         )
     }
 
@@ -224,6 +225,31 @@ async fn only_a_takeover_before_the_comeback_gets_its_mark() {
     let marks = marks.await.unwrap();
     assert_eq!(marks[0].ends, [(0, 8)]);
     assert_eq!(marks[1].ends, marks[2].ends);
+}
+
+#[tokio::test(flavor = "local")]
+async fn no_mark_covers_a_later_run_that_waits_for_its_peers() {
+    let (own, now_ms) = (Node::new().marks, clock::now_ms());
+    let id = |ago_s: i64| marks::restart_id(now_ms - ago_s * 1_000);
+    let starts = [(id(40), 1), (id(20), 2)];
+    own.note_restarts(
+        starts
+            .into_iter()
+            .map(|(id, at)| (id, vec![Position::new(at, 0)])),
+    );
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    let (takeover, handover) = (marks::takeover_id(now_ms - 30_000), 7);
+    own.open(
+        vec![id(50), id(40), id(30), id(10), takeover, handover],
+        answer,
+    )
+    .await;
+    let segments = answered
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|mark| mark.ends[0].0);
+    assert_eq!(Vec::from_iter(segments), [1, 1, 2, 2, 2, 1]);
 }
 
 #[tokio::test(flavor = "local")]

@@ -63,6 +63,11 @@ impl LogSender {
         })
     }
 
+    /// Keeps samples in the log that a receiver refuses as out of order or too old.
+    pub(crate) async fn keep_refused(&self) {
+        self.shards.broadcast(|| Message::KeepRefused).await;
+    }
+
     /// Sends to these endpoints from now on.
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 mod metrics;
 mod rate;
 
-use super::clustering::Clustering;
+use super::clustering::{Clustering, Condition};
 use super::jobs::Jobs;
 use super::shards::{Shards, flatten, reply_with};
 use super::sources::Sources;
@@ -138,6 +138,11 @@ impl Reporter<'_> {
 
     pub(super) async fn answer_more(&self, query: MoreQuery) {
         match query {
+            MoreQuery::Fitness(answer) => {
+                let node = (self.readings.host.to_string(), Vec::new());
+                let node = Condition::default().complete(node, self.shards).await;
+                task::spawn(async move { drop(node.await.map(|node| answer.send(node))) });
+            }
             MoreQuery::Lists(answer) => drop(answer.send(self.jobs.lists())),
             MoreQuery::Targets {
                 job,

@@ -1,10 +1,12 @@
 //! Finds out from the shards which receivers are down, and cuts the final flush short if all unsent
 //! samples are for those receivers.
 
+use super::{ask_each, collect};
 use ringscrape_metrics::ShardFigures;
 use ringscrape_metrics::endpoints::by_identity;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::routing::split_lacking;
 use ringscrape_shard::internal::{Mailbox, Message};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -13,6 +15,8 @@ use tracing::info;
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
+/// An endpoint with less lag is not behind.
+const USUAL_LAG_MS: i64 = 10_000;
 const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -41,20 +45,29 @@ pub(in crate::control) async fn is_waiting_futile(shards: &[Mailbox]) -> bool {
     only_down_receivers_lack(&figures, clock::now_ms())
 }
 
-/// The endpoints whose requests are being retried. `None` if a shard does not answer.
-pub(in crate::control) async fn endpoints_down(shards: &[Mailbox]) -> Option<Vec<String>> {
-    let mut figures = Vec::new();
-    for shard in shards {
-        let (answer, answered) = oneshot::channel();
-        shard.send(Message::Figures(answer)).await.ok()?;
-        figures.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
-    }
+/// The endpoints and tenants to which samples from `since_ms` on could not be sent yet, because
+/// requests fail or older samples go first. `None` if a shard does not answer.
+pub(in crate::control) async fn endpoints_behind(
+    shards: &[Mailbox],
+    since_ms: i64,
+    are_all_held: bool,
+) -> Option<Vec<String>> {
+    let question = |answer| Message::Behind(since_ms - USUAL_LAG_MS, answer);
+    let mut behind = collect(ask_each(shards, question).await).await?.concat();
+    // The latest response also speaks for the tenants that have had no request from this node. But
+    // if all new samples are held back, only those that are behind make requests.
+    let figures = collect(ask_each(shards, Message::Figures).await).await?;
     let mut endpoints = by_identity(&figures);
     endpoints.retain(|_, parts| {
         let is_retrying = parts.sum(&|part| part.stats.batches_pending.into()) > 0;
-        is_retrying && parts.latest(|part| &part.answer).is_some_and(is_outage)
+        let answer = parts.latest(|part| &part.answer);
+        is_retrying && answer.is_some_and(|one| is_outage(one) || one.status == 429)
     });
-    Some(endpoints.into_keys().map(str::to_owned).collect())
+    for entry in behind.iter().filter(|_| are_all_held) {
+        endpoints.remove(split_lacking(entry).0);
+    }
+    behind.extend(endpoints.into_keys().map(str::to_owned));
+    Some(behind)
 }
 
 fn is_outage(answer: &LastAnswer) -> bool {

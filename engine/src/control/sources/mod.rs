@@ -4,7 +4,8 @@ mod service;
 
 use crate::options::Options;
 use crate::server::Sites;
-use ringscrape_config::{Config, ScrapeConfig, remote_write};
+use crate::storage::destinations;
+use ringscrape_config::{Config, Endpoint, ScrapeConfig, remote_write};
 use ringscrape_runtime::clock;
 use ringscrape_service::apply::Catalog;
 pub(crate) use service::Service;
@@ -12,7 +13,7 @@ use service::{ReloadedService, StoreUpdate, Texts};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{error, info};
 
 /// Timeout for reading the files of the web configuration.
@@ -59,6 +60,8 @@ pub(super) struct Sources {
     loaded: mpsc::Receiver<Loaded>,
     /// The stored configurations; `None` if all jobs are in the file.
     service: Option<Service>,
+    /// The file's endpoints, for the task that saves them.
+    to_save: watch::Sender<Vec<Arc<Endpoint>>>,
     loaded_ms: i64,
     reload_error: Option<String>,
 }
@@ -81,12 +84,15 @@ impl Sources {
     ) -> Self {
         let (requests, asked) = mpsc::unbounded_channel();
         let (results, loaded) = mpsc::channel(1);
+        let (to_save, changes) = watch::channel(config.remote_write.clone());
+        crate::task::spawn(save_endpoints(options.clone(), changes));
         crate::task::spawn(read_all(options, sites, asked, results));
         Self {
             config,
             requests,
             loaded,
             service,
+            to_save,
             loaded_ms: clock::now_ms(),
             reload_error: None,
         }
@@ -140,6 +146,9 @@ impl Sources {
         self.reload_error = applied.clone().err();
         if applied.is_ok() {
             self.loaded_ms = clock::now_ms();
+            if *self.to_save.borrow() != self.config.remote_write {
+                self.to_save.send_replace(self.config.remote_write.clone());
+            }
         }
         match &applied {
             Ok(()) => info!(file = %file.display(), "configuration reloaded"),
@@ -182,6 +191,16 @@ impl Sources {
     /// The most targets that a stored configuration may have; 0 means no limit.
     pub(super) fn targets_max(&self) -> u64 {
         (self.service()).map_or(0, |service| service.settings.limits.targets_max)
+    }
+}
+
+async fn save_endpoints(options: Arc<Options>, mut changes: watch::Receiver<Vec<Arc<Endpoint>>>) {
+    while changes.changed().await.is_ok() {
+        let (path, endpoints) = (
+            options.storage_path.clone(),
+            changes.borrow_and_update().clone(),
+        );
+        let _cancelled = crate::task::blocking(move || destinations::save(&path, &endpoints)).await;
     }
 }
 

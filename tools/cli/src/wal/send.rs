@@ -57,7 +57,8 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
     for part in figures.map_err(|error| other(&error))? {
         let endpoint = view.endpoints.entry(part.identity).or_default();
         endpoint.acknowledged += part.stats.samples_sent;
-        endpoint.refused += part.stats.samples_failed();
+        // Other nodes have sent newer samples, so a refusal does not show that these have arrived.
+        endpoint.refused += part.stats.samples_failed() + part.stats.samples_resent;
         endpoint.has_unsent |= !part.is_drained;
     }
     // Every shard saves a position (cursor) for every endpoint, so the first shard's cursors are
@@ -101,6 +102,13 @@ fn render(out: &mut Text, view: &SendView) {
         ]
     });
     out.table("ENDPOINT, >ACKNOWLEDGED, >REFUSED, REST", rows);
+    if view.endpoints.values().any(|one| one.refused > 0) {
+        writeln!(
+            out,
+            "! any samples that were out of order or too old stay in the log; give the receiver an \
+             out-of-order window that covers them, and run this again"
+        );
+    }
     for path in &view.adopted {
         writeln!(
             out,

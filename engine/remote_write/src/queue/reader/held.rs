@@ -5,6 +5,7 @@
 //! was down when a target moved. So the log reader skips the target's records from the handover on.
 //! Once the previous owner is done, a second pass over the log sends the skipped records.
 
+use crate::queue::EVERY_TARGET;
 use crate::queue::read_point::ReadPoint;
 use ahash::AHashMap;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -84,12 +85,28 @@ impl HeldTargets {
         if self.targets.is_empty() || self.is_suspended {
             return false;
         }
+        self.extend_to(scrape.target.key, position);
         let held = self.targets.get_mut(&scrape.target.key);
         let Some(held) = held.filter(|held| position >= held.done) else {
             return false;
         };
         held.oldest_ms.get_or_insert(scrape.timestamp_ms);
         true
+    }
+
+    /// Applies the handovers of `EVERY_TARGET` to a target, from its record at `position` on.
+    fn extend_to(&mut self, target: u64, position: Position) {
+        let of = |key| {
+            self.targets
+                .get(&key)
+                .into_iter()
+                .flat_map(|held| &held.handovers)
+        };
+        let is_new =
+            |(id, from): &(u64, Position)| *from <= position && of(target).all(|own| own.0 != *id);
+        for (handover, _) in Vec::from_iter(of(EVERY_TARGET).copied().filter(is_new)) {
+            self.hold(handover, target, position);
+        }
     }
 
     /// The time of the oldest record that is held back.
@@ -123,6 +140,14 @@ impl HeldTargets {
         held.since = held.since.max(from);
         let index = held.handovers.partition_point(|(_, other)| *other <= from);
         held.handovers.insert(index, (handover, from));
+        // A second pass that is under way must stop there too.
+        if let Some(until) = self
+            .pass
+            .as_mut()
+            .and_then(|it| it.targets.get_mut(&target))
+        {
+            *until = from.min(*until);
+        }
     }
 
     pub(super) fn let_go(&mut self, handover: u64) {

@@ -13,7 +13,7 @@ use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat};
 use crate::queue::causes::Cause;
 use crate::queue::receivers::{Stored, known_error};
-use crate::queue::retry::{Action, SendResult, Written, decide};
+use crate::queue::retry::{Action, SendResult, Written, decide, is_out_of_order};
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
@@ -171,7 +171,7 @@ impl Sender {
         let action = self.action(result);
         if is_judgement(action) {
             self.lane.evidence.note_samples_taken(id.0);
-
+            self.stats.has_come_too_late |= is_out_of_order(result.text());
             let batch = self.lane.window.get(sequence);
             (self.lane.size).accepted(batch.payloads[0].series, batch.elapsed_ms, now.monotonic_ms);
             if batch.attempt > 0 {

@@ -72,6 +72,12 @@ impl Lane {
         self.outage.as_ref().is_some_and(Outage::is_stall)
     }
 
+    /// Whether a batch is stalled, or has records from before `before_ms`.
+    pub(crate) fn is_behind(&self, before_ms: i64) -> bool {
+        self.oldest_ms()
+            .is_some_and(|oldest_ms| oldest_ms < before_ms || self.is_stalled())
+    }
+
     /// Sends nothing before `until_ms`.
     pub(super) fn pause(&mut self, until_ms: u64) {
         self.paused_until_ms = self.paused_until_ms.max(until_ms);

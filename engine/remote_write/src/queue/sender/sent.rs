@@ -1,5 +1,6 @@
 //! Tracks how far a queue has sent its log, and what an earlier process may have sent.
 
+use crate::queue::EVERY_TARGET;
 use crate::queue::batch::RecordSlice;
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
@@ -19,6 +20,7 @@ pub(super) struct Sent {
     resend_end: Position,
     /// For each target that an earlier process held back, the position from which it did.
     held_from: AHashMap<u64, Position>,
+    trusts_cursor: bool,
 }
 
 impl Sent {
@@ -30,16 +32,20 @@ impl Sent {
             highest_at_start: highest,
             resend_end: sent_end.min(run_start).max(highest),
             held_from: AHashMap::new(),
+            trusts_cursor: false,
         }
     }
 
     /// Like `new`, for another log.
     pub(super) fn go_on_in(&mut self, highest: Position, run_start: Position) {
-        let held_from = std::mem::take(&mut self.held_from);
+        let (held_from, trusts_cursor) = (std::mem::take(&mut self.held_from), self.trusts_cursor);
         *self = Self {
             held_from,
             ..Self::new(highest, run_start)
         };
+        if trusts_cursor {
+            self.trust_cursor();
+        }
     }
 
     /// The end of the latest record ever put in a request.
@@ -53,7 +59,7 @@ impl Sent {
 
     /// Notes that the earlier process sent nothing beyond its saved cursor.
     pub(super) fn trust_cursor(&mut self) {
-        self.resend_end = self.highest;
+        (self.resend_end, self.trusts_cursor) = (self.highest, true);
     }
 
     /// Notes that the target's records are held back from `from` on. If an earlier process has
@@ -67,8 +73,12 @@ impl Sent {
 
     /// Whether an earlier process may have sent this record.
     pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
-        let held_from = self.held_from.get(&slice.target);
-        slice.position < self.resend_end && held_from.is_none_or(|from| slice.position < *from)
+        let was_held = |key| {
+            self.held_from
+                .get(&key)
+                .is_some_and(|from| *from <= slice.position)
+        };
+        slice.position < self.resend_end && !was_held(slice.target) && !was_held(EVERY_TARGET)
     }
 
     /// Whether the saved cursor says that an earlier process has sent the record at `position`.

@@ -1,5 +1,6 @@
 //! Tracks which targets' records wait for their previous owner, tenant by tenant.
 
+use crate::queue::EVERY_TARGET;
 use ahash::AHashSet;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ impl Holds {
     pub(super) fn starts(&self, tenant: &str, target: u64) -> impl Iterator<Item = Position> {
         let applies = move |hold: &&Hold| {
             !self.is_suspended
-                && hold.targets.contains(&target)
+                && (hold.targets.contains(&target) || hold.targets.contains(&EVERY_TARGET))
                 && hold.tenants.as_ref().is_none_or(|all| all.contains(tenant))
         };
         let holds = self.by_handover.values().filter(applies);

@@ -391,6 +391,14 @@ impl TenantQueues {
         (at_end || self.head >= end).then(|| lacking.map(|one| &*one.seat.id).collect())
     }
 
+    pub(super) fn behind(&self, before_ms: i64) -> Vec<&str> {
+        let behind = self
+            .tenants
+            .iter()
+            .filter(|one| one.lane.sending.is_behind(before_ms));
+        behind.map(|one| &*one.seat.id).collect()
+    }
+
     pub(super) fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
     }

@@ -101,11 +101,19 @@ pub(crate) fn lacking_entries(identity: &str, tenants: Option<Vec<&str>>) -> Vec
     }
 }
 
-/// The reverse of `lacking_entries`.
-pub(crate) fn lacking_tenants<'a>(identity: &str, lacking: &'a [String]) -> Option<Vec<&'a str>> {
-    let rests = lacking.iter().filter_map(|one| one.strip_prefix(identity));
-    let tenants = rests.clone().filter_map(|one| one.strip_prefix(SEPARATOR));
-    (!rests.clone().any(str::is_empty)).then(|| tenants.collect())
+/// Splits such an entry after the endpoint's identity.
+pub fn split_lacking(entry: &str) -> (&str, &str) {
+    entry.split_at(entry.find(SEPARATOR).unwrap_or(entry.len()))
+}
+
+/// The reverse of `lacking_entries`, for the endpoint whose identities `is_its` accepts.
+pub(crate) fn lacking_tenants(
+    is_its: impl Fn(&str) -> bool,
+    lacking: &[String],
+) -> Option<Vec<&str>> {
+    let entries = lacking.iter().map(|entry| split_lacking(entry));
+    let own = entries.filter(|(identity, _)| is_its(identity));
+    own.map(|(_, rest)| rest.strip_prefix(SEPARATOR)).collect()
 }
 
 /// Logs an event of a shard's queue.
@@ -159,7 +167,7 @@ mod tests {
         lacking.extend(lacking_entries("ab", None));
         lacking.extend(lacking_entries("b", Some(Vec::new())));
         lacking.extend(lacking_entries("c", Some(vec!["x"; LACKING_MAX + 1])));
-        let found = ["a", "ab", "b", "c"].map(|one| lacking_tenants(one, &lacking));
+        let found = ["a", "ab", "b", "c"].map(|one| lacking_tenants(|it| it == one, &lacking));
         assert_eq!(found, [Some(vec!["", "x"]), None, Some(vec![]), None]);
     }
 }

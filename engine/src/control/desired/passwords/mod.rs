@@ -1,15 +1,16 @@
-//! Lets the endpoint of a stored configuration keep its backlog when only its password changes.
+//! Lets a stored endpoint keep its backlog when its password or tuning changes.
 //!
-//! The identity of such an endpoint includes a hash of all its settings, so a new password makes a
+//! The identity of such an endpoint includes a hash of all its settings, so each change makes a
 //! new endpoint. That one takes over the old one's position in the log if all else is equal, and if
 //! every configuration that has written to the old one now uses the new one. The second condition
 //! matters because some receivers choose the tenant by the password. For the same reason nothing
-//! is taken over if one configuration has two endpoints that differ only in their passwords.
+//! is taken over if one configuration has two endpoints that differ only in their passwords. A
+//! token counts as a password.
 
 use crate::storage::{read_json, replace_file};
 use crate::task;
-use ringscrape_config::{Endpoint, endpoint_hash};
-use ringscrape_model::http_client::{Auth, Grant, Secret, Source};
+use ringscrape_config::{Endpoint, content_hash, endpoint_hash};
+use ringscrape_model::http_client::{Auth, Grant, HttpClientConfig, Source};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -28,10 +29,10 @@ const LENT_MS: i64 = 10 * 60_000;
 /// The least time between two saves, because thousands of configurations may change one by one.
 const SAVE_PAUSE: Duration = Duration::from_millis(500);
 
-/// What is remembered of an endpoint with a password.
+/// What is remembered of an endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Known {
-    /// The hash of its settings without the password.
+    /// The hash of its settings without password and tuning.
     account: u64,
     /// The configurations that have written to it, each with the time at which it stopped.
     writers: BTreeMap<String, Option<i64>>,
@@ -60,7 +61,7 @@ impl Known {
 /// The content of the file, by the endpoints' identities.
 type Saved = BTreeMap<String, Known>;
 
-/// The endpoints with passwords that stored configurations use or have used.
+/// The endpoints that stored configurations use or have used.
 #[derive(Debug, Default)]
 pub(super) struct Passwords {
     known: Arc<Mutex<Saved>>,
@@ -108,16 +109,18 @@ impl Passwords {
                 }
             }
         }
-        let mut unused = HashMap::<u64, Vec<String>>::new();
+        // By account and first writer, because thousands of tokens may share an account.
+        let mut unused = HashMap::<u64, HashMap<String, Vec<String>>>::new();
         known.retain(|identity, one| {
             let names = wanted.get(identity).map(|(_, _, names)| names);
             one.writers.retain(|name, end_ms| {
                 names.is_some_and(|names| names.contains(&**name))
                     || now_ms.saturating_sub(*end_ms.get_or_insert(now_ms)) < REMEMBERED_MS
             });
-            if names.is_none() && !one.writers.is_empty() {
-                unused
-                    .entry(one.account)
+            if let (None, Some(writer)) = (names, one.writers.keys().next()) {
+                let by_writer = unused.entry(one.account).or_default();
+                by_writer
+                    .entry(writer.clone())
                     .or_default()
                     .push(identity.clone());
             }
@@ -136,7 +139,10 @@ impl Passwords {
         }
         let mut lent = Vec::new();
         for (mut identity, (endpoint, account, names)) in wanted {
-            let mut olds = unused.get(&account).cloned().unwrap_or_default();
+            let olds = names
+                .iter()
+                .filter_map(|name| unused.get(&account)?.get(*name));
+            let mut olds = Vec::from_iter(olds.flatten().cloned());
             olds.retain(|old| known.get(old).is_some_and(|old| old.has_only(&names)));
             olds.sort_by_key(|old| known[old].unused_since_ms());
             if !known.contains_key(&identity)
@@ -279,32 +285,27 @@ fn renamed(endpoint: &Endpoint, identity: &str, former: &[String]) -> Arc<Endpoi
     })
 }
 
-/// The hash of a stored endpoint's settings without its password. `None` for an endpoint of the
-/// node's file, and if no user name goes with the secret, because then the secret names the tenant.
+/// The hash of a stored endpoint's settings without password and tuning. `None` for an endpoint of
+/// the node's file, and for one of several URLs.
 fn account(endpoint: &Endpoint) -> Option<u64> {
-    let blank = || Source::Inline(Secret::default());
-    let mut rest = endpoint.clone();
-    let client = Arc::make_mut(&mut rest.http_client);
+    let mut client = HttpClientConfig::clone(&endpoint.http_client);
     // The digest covers the password, so the client's settings are hashed here instead.
     client.digest = None;
     match &mut client.auth {
-        Some(Auth::Basic { username, password }) if *username != blank() => *password = blank(),
+        Some(Auth::Basic { password, .. }) => *password = Source::default(),
+        Some(Auth::Authorization { credentials, .. }) => *credentials = Source::default(),
         Some(Auth::OAuth2(client)) if matches!(client.grant, Grant::ClientCredentials(_)) => {
-            client.grant = Grant::ClientCredentials(blank());
+            client.grant = Grant::ClientCredentials(Source::default());
         }
-        Some(_) => return None,
-        None => {
-            let url = url::Url::parse(&rest.url).ok();
-            let mut url = url.filter(|url| !url.username().is_empty())?;
-            url.set_password(None).ok()?;
-            rest.url = url.into();
-        }
+        _ => {}
     }
+    let mut url = url::Url::parse(&endpoint.url).ok()?;
+    url.set_password(None).ok()?;
     let suffix = format!(" #{:016x}", endpoint_hash(endpoint));
     let is_stored = endpoint.identity.ends_with(&suffix);
     // This hash may differ between releases, but each start saves it anew.
     let mut hash = DefaultHasher::new();
-    (endpoint_hash(&rest), &rest.http_client).hash(&mut hash);
+    (url, &endpoint.headers, client, content_hash(endpoint)).hash(&mut hash);
     is_stored.then(|| hash.finish())
 }
 

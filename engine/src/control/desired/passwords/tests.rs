@@ -28,7 +28,7 @@ fn settle(passwords: &mut Passwords, all: &[(&str, &Arc<Endpoint>)]) -> Vec<Arc<
 }
 
 #[test]
-fn only_a_new_password_of_the_same_user_keeps_the_backlog() {
+fn only_new_tuning_or_a_new_password_of_the_same_user_keeps_the_backlog() {
     for (settings, is_kept) in [
         (
             "url: 'http://r/', basic_auth: {username: u, password: N}",
@@ -43,8 +43,8 @@ fn only_a_new_password_of_the_same_user_keeps_the_backlog() {
             "url: 'http://r/', basic_auth: {username: N, password: p}",
             false,
         ),
-        ("url: 'http://r/', basic_auth: {password: N}", false),
-        ("url: 'http://:N@r/'", false),
+        ("url: 'http://r/', basic_auth: {password: N}", true),
+        ("url: 'http://:N@r/'", true),
         (
             "url: 'http://u:N@r/', http_headers: {X-Tenant: {secrets: [N]}}",
             false,
@@ -52,9 +52,11 @@ fn only_a_new_password_of_the_same_user_keeps_the_backlog() {
         ("url: 'http://u:N@r/N'", false),
         ("url: 'http://u:N@r/?tenant=N'", false),
         ("url: 'http://u:N@r/', headers: {X-Scope-OrgID: N}", false),
-        ("url: 'http://r/', authorization: {credentials: N}", false),
+        ("url: 'http://r/', authorization: {credentials: N}", true),
+        ("url: 'http://r/', queue_config: {max_shards: N}", true),
+        ("url: 'http://r/', downsampling_interval: Nm", false),
     ] {
-        let [old, new] = ["one", "two"].map(|word| endpoint(&settings.replace('N', word)));
+        let [old, new] = ["1", "2"].map(|word| endpoint(&settings.replace('N', word)));
         let mut passwords = Passwords::default();
         settle(&mut passwords, &[("a", &old)]);
         assert_eq!(settle(&mut passwords, &[("a", &new)]), []);
