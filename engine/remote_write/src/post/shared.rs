@@ -106,6 +106,10 @@ async fn post(
     };
     let bytes = request.body.len() as u64;
     let known_form = Some(request.form).filter(|_| request.is_form_known);
+    if request.attempt > 0 {
+        // The queue's clock has whole milliseconds, so its pause can be up to one too short.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     let turn = async {
         let permit = match shared.has_tenants {
             true => None,
