@@ -19,7 +19,7 @@ use ringscrape_tests::engine::Running;
 use ringscrape_tests::recorder::STALE_BITS;
 use ringscrape_tests::write_request_v2::{self as v2, Series};
 
-use self::run::{CONTENT_TYPE, FAILING, Seen, V1_RUN, V2_RUN};
+use self::run::{CONTENT_TYPE, FAILURES, Seen, V1_RUN, V2_RUN};
 use crate::{LIMIT, ringscrape};
 
 /// Calls `look` with each request of the 2.0 run and its decoded message.
@@ -165,8 +165,9 @@ fn what_is_refused_with_4xx_is_not_sent_again_as_it_was() {
 #[test]
 fn a_5xx_is_retried() {
     let Some(run) = &*V2_RUN else { return };
-    for failed in &run.seen[FAILING] {
-        assert_eq!(failed.status, 500);
+    let failures = run.seen.iter().filter(|seen| seen.status == 500);
+    assert_eq!(failures.clone().count(), FAILURES);
+    for failed in failures {
         let body = &failed.request.body;
         let taken = |seen: &&Seen| seen.status == 200 && seen.request.body == *body;
         assert_eq!(run.seen.iter().filter(taken).count(), 1);
@@ -195,7 +196,7 @@ fn retries_back_off() {
             (pause_ms, repeated) = (pause_ms * 2, repeated + 1);
         }
     }
-    assert!(repeated >= FAILING.len());
+    assert!(repeated >= FAILURES);
 }
 
 // Specification section "Protobuf Message".

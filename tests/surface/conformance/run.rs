@@ -14,9 +14,11 @@ use crate::{LIMIT, ringscrape};
 pub(super) const CONTENT_TYPE: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
 /// The number of scrapes to wait for before stopping the engine.
 const SCRAPES: u64 = 9;
-/// The indices of the requests that get 500. From index `REFUSED_AFTER` on, the first request that
-/// is not a retry gets 400.
-pub(super) const FAILING: std::ops::Range<usize> = 2..5;
+/// The request with this index gets 500, `FAILURES` times. No other does, because a retry that
+/// passes shortens the pauses of other requests.
+const FAILING: usize = 2;
+pub(super) const FAILURES: usize = 3;
+/// Once it has passed, the first request from this index on that is not a retry gets 400.
 const REFUSED_AFTER: usize = 7;
 
 /// A received request, with the response status and the arrival time.
@@ -112,10 +114,17 @@ fn run(engine: Engine, takes_v2: bool) -> Run {
         let is_v2 = request.header("content-type") == Some(CONTENT_TYPE);
         let is_new = request.header("retry-attempt").is_none();
         let refused = seen.iter().filter(|one| one.status == 400).count();
+        let failing = &seen.get(FAILING).map_or(request, |one| &one.request).body;
+        let attempts = seen
+            .iter()
+            .filter(|one| one.request.body == *failing)
+            .count();
+        let fails = request.body == *failing && attempts < FAILURES;
+        let may_refuse = is_new && refused == 0 && attempts > FAILURES;
         let status = match seen.len() {
             _ if is_v2 != takes_v2 => 415,
-            at if takes_v2 && FAILING.contains(&at) => 500,
-            at if takes_v2 && at >= REFUSED_AFTER && is_new && refused == 0 => 400,
+            at if takes_v2 && at >= FAILING && fails => 500,
+            at if takes_v2 && at >= REFUSED_AFTER && may_refuse => 400,
             _ => 200,
         };
         seen.push(Seen {
