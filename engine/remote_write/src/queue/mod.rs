@@ -58,6 +58,7 @@ use stats::{LastAnswer, QueueStats};
 use std::sync::Arc;
 
 /// Stands for all targets among the keys of those that are held back.
+#[doc(hidden)]
 pub const EVERY_TARGET: u64 = u64::MAX;
 const REFUSED_SHOWN_MAX: usize = 20;
 
