@@ -5,6 +5,7 @@
 //! a problem itself. Otherwise it asks a single peer now and then, to notice if its own discovery
 //! results have gone stale. All times are monotonic.
 
+use super::dead_targets::{DeadTargets, TargetHealth};
 use super::findings::Findings;
 use super::judge::{self, Fault};
 use super::report::Report;
@@ -50,6 +51,7 @@ pub struct Checks<U> {
     /// Discovery updates that were held back and may now be applied.
     confirmed: BTreeMap<JobId, U>,
     findings: Findings,
+    dead: DeadTargets,
 }
 
 #[derive(Debug)]
@@ -91,6 +93,7 @@ impl<U> Checks<U> {
             doubted: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             findings: Findings::default(),
+            dead: DeadTargets::default(),
         }
     }
 
@@ -232,6 +235,38 @@ impl<U> Checks<U> {
         Asking { count, is_full }
     }
 
+    fn has_lost_targets(&self) -> bool {
+        self.faults().any(|fault| *fault == Fault::Targets)
+    }
+
+    /// Whether this check needs the health of each of this node's shared targets.
+    pub fn needs_own_targets(&self, own: &Report) -> bool {
+        !self.has_lost_targets() && (judge::are_most_targets_down(own) || !self.dead.is_empty())
+    }
+
+    /// The keys of the targets whose health this check should ask the scraping peers for.
+    pub fn targets_to_ask_about(&self) -> Vec<u64> {
+        match self.has_lost_targets() {
+            true => self.dead.sample(),
+            false => Vec::new(),
+        }
+    }
+
+    /// Takes the health of targets on this node and on its peers, before [`Checks::conclude`]. The
+    /// node takes its targets back if they fail on the peers too.
+    pub fn note_targets(
+        &mut self,
+        own: Option<&[TargetHealth]>,
+        elsewhere: &[TargetHealth],
+        now_ms: u64,
+    ) {
+        if let Some(own) = own {
+            self.dead.note_own(own, now_ms);
+        } else if self.dead.note_elsewhere(elsewhere, now_ms) {
+            self.findings.dismiss(|fault| *fault == Fault::Targets);
+        }
+    }
+
     /// Acts on the result of a check. A peer that did not report is `None`. `has_budgets` means
     /// that nodes limit their samples per second, so the peers may lack room for more targets. A
     /// node that cannot reach a receiver then keeps its targets, and only relays its requests
@@ -250,6 +285,7 @@ impl<U> Checks<U> {
             let mut faults = judge::faults(own, peers, &known);
             let cover = judge::Cover::of(own, peers);
             faults.retain(|fault| !(has_budgets && matches!(fault, Fault::Receiver(_))));
+            faults.retain(|fault| !(self.dead.are_to_blame && *fault == Fault::Targets));
             faults.retain(|fault| cover.allows(fault));
             self.findings.dismiss(|fault| !cover.allows(fault));
             self.findings.observe(&faults, now_ms);

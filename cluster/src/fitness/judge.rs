@@ -195,12 +195,16 @@ pub(super) fn is_shrink_contradicted(own: &Report, peers: &[Option<&Report>], id
     2 * objecting.count() > known.count()
 }
 
-fn are_most_targets_down(own: &Report) -> bool {
-    let least = match own.targets_up {
+pub(super) fn are_most_targets_down(own: &Report) -> bool {
+    are_most_down(own.targets_up, own.targets_down)
+}
+
+pub(super) fn are_most_down(up: u64, down: u64) -> bool {
+    let least = match up {
         0 => ALL_TARGETS_DOWN_MIN,
         _ => TARGETS_DOWN_MIN,
     };
-    own.targets_down >= least && own.targets_down >= 4 * own.targets_up
+    down >= least && down >= 4 * up
 }
 
 /// `well` has the results of the scraping peers whose discovery works, and `unfit` those of peers

@@ -109,6 +109,8 @@ pub enum Message {
     /// Asks for the shard's health: how many targets are up and down, and whether the log can be
     /// written.
     Condition(oneshot::Sender<Condition>),
+    /// Asks for the health of each target of the jobs that the cluster shares.
+    SharedHealth(oneshot::Sender<Vec<ringscrape_cluster::fitness::TargetHealth>>),
     /// Asks for the shard's counters and gauges at the moment that it stops.
     LastFigures(oneshot::Sender<ShardFigures>),
     /// Watch the log's files, which lie in this folder.

@@ -325,6 +325,9 @@ impl Shard {
             Message::KeepRefused => self.delivery.keep_refused(),
             Message::TrustCursors => self.delivery.trust_cursors(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
+            Message::SharedHealth(answer) => {
+                drop(answer.send(self.scrapes.targets().shared_health()))
+            }
             Message::Metrics(answer) => {
                 drop(answer.send((self.figures(), self.delivery.routing_figures())))
             }

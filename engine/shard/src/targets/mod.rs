@@ -9,7 +9,7 @@ pub(crate) mod recent;
 pub mod schedule;
 pub(crate) mod totals;
 
-use crate::interface::status::{TargetMetadata, TargetStatus};
+use crate::interface::status::{Health, TargetMetadata, TargetStatus};
 use crate::interface::{CompactAssignment, CostReport};
 use ahash::AHashMap;
 use clients::Clients;
@@ -17,6 +17,7 @@ use costs::Costs;
 pub(crate) use entry::{Departure, Lifecycle, NameState, RunningScrape, Start, TargetEntry};
 use hashbrown::HashTable;
 pub(crate) use parts::Host;
+use ringscrape_cluster::fitness::TargetHealth;
 use ringscrape_cluster::now::CLOCK_WAIT_MS_MAX;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_fetch::{FetchRequest, RequestSettings};
@@ -283,6 +284,16 @@ impl Targets {
         slots
             .filter_map(|index| self.slab[index].status())
             .collect()
+    }
+
+    /// The health of each target of the jobs that the cluster shares.
+    pub(crate) fn shared_health(&self) -> Vec<TargetHealth> {
+        let of = |(_, entry): (usize, &TargetEntry)| {
+            let counts = entry.target.scrape_config.is_clustered && !entry.lifecycle.is_removed();
+            let is_up = (entry.health != Health::Unknown).then_some(entry.health == Health::Up);
+            counts.then_some((entry.target.key.0, is_up))
+        };
+        self.slab.iter().filter_map(of).collect()
     }
 
     /// Records a target's cost (samples per second) after a successful scrape.

@@ -9,7 +9,7 @@ use super::runs::Runs;
 use crate::control::jobs::{Jobs, Update, discovered};
 use crate::control::shards::{Shards, collect};
 use crate::task;
-use futures_util::future::{join, join_all};
+use futures_util::future::{OptionFuture, join_all, join3};
 use ringscrape_cluster::fitness::{
     Checks, Fault, JobReport, ReceiverReport, Report, Symptom, can_relay, choose_relay,
 };
@@ -149,11 +149,16 @@ impl Fitness {
         let own = self.report(jobs);
         let asked = self.checks.begin(&own, now_ms);
         let conditions = collect(shards.ask_aside(Message::Condition));
-        let (peers, links) = (self.peers.clone(), self.links.all());
+        let own_targets = (self.checks.needs_own_targets(&own))
+            .then(|| collect(shards.ask_aside(Message::SharedHealth)));
+        let moved = self.checks.targets_to_ask_about();
+        let (gossip, links) = (self.peers.clone(), self.links.all());
         let finished = self.finished.clone();
         task::spawn(async move {
-            let reports = round::ask_peers(&peers, asked.count, &own);
-            let (conditions, peers) = join(conditions, reports).await;
+            let reports = round::ask_peers(&gossip, asked.count, &own);
+            let own_targets = OptionFuture::from(own_targets);
+            let (conditions, own_targets, peers) = join3(conditions, own_targets, reports).await;
+            let moved_targets = round::ask_about_targets(&gossip, &peers, moved).await;
             // If a peer reaches a receiver that fails here, probe the receiver first: it may have
             // recovered while this node is still waiting to retry.
             let is_in_doubt = |identity: &str| {
@@ -166,6 +171,8 @@ impl Fitness {
                 conditions,
                 asked,
                 peers,
+                own_targets: own_targets.flatten().map(|all| all.concat()),
+                moved_targets,
             };
             // Ignore the error: the control loop may have ended.
             let _ = finished.send(round).await;
@@ -185,12 +192,9 @@ impl Fitness {
             self.checks.set_polls_ms(polls_ms.collect());
         }
         let before = BTreeSet::from_iter(self.checks.faults().cloned());
-        (self.checks).conclude(
-            round.asked,
-            (&own, &peers),
-            has_budgets,
-            clock::monotonic_ms(),
-        );
+        let (own_targets, now_ms) = (round.own_targets.as_deref(), clock::monotonic_ms());
+        (self.checks).note_targets(own_targets, &round.moved_targets, now_ms);
+        (self.checks).conclude(round.asked, (&own, &peers), has_budgets, now_ms);
         self.log_changes(&before, jobs);
     }
 

@@ -3,7 +3,8 @@
 use crate::control::clustering::gossip::GossipPeers;
 use crate::control::clustering::requests::{self, Request};
 use futures_util::future::join_all;
-use ringscrape_cluster::fitness::{Asking, Report};
+use ringscrape_api::cluster::peers::{Answer, Question, ask};
+use ringscrape_cluster::fitness::{Asking, Report, TargetHealth};
 use ringscrape_shard::internal::Condition;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,34 @@ pub(in crate::control) struct Round {
     pub(super) conditions: Option<Vec<Condition>>,
     pub(super) asked: Asking,
     pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
+    /// The health of this node's targets, if it was asked for and all shards answered.
+    pub(super) own_targets: Option<Vec<TargetHealth>>,
+    /// The health on the peers of targets that this node has given up.
+    pub(super) moved_targets: Vec<TargetHealth>,
+}
+
+/// Asks the peers that scrape how these targets fare there. Older releases know this question too.
+pub(super) async fn ask_about_targets(
+    peers: &GossipPeers,
+    reports: &[(Arc<str>, Option<Report>)],
+    keys: Vec<u64>,
+) -> Vec<TargetHealth> {
+    if keys.is_empty() {
+        return Vec::new();
+    }
+    let (question, mut asked, mut all) = (Question::Health(keys), Vec::new(), Vec::new());
+    for (name, report) in reports {
+        if report.as_ref().is_some_and(|one| one.is_scraping) {
+            asked.push(ask(peers, name, &question, ANSWER_TIMEOUT));
+        }
+    }
+    for answer in join_all(asked).await {
+        if let Ok(Answer::Health { found, .. }) = answer {
+            let is_up = |word: &str| matches!(word, "up" | "down").then_some(word == "up");
+            all.extend(found.iter().map(|(key, one)| (*key, is_up(&one.health))));
+        }
+    }
+    all
 }
 
 /// Asks up to `count` peers, chosen at random, for their reports.
