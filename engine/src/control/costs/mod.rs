@@ -8,6 +8,7 @@
 //! one that has moved until the new owner does. It publishes a change only if loads would otherwise
 //! be uneven.
 
+mod swings;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use ringscrape_target::Target;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
+use swings::{Size, Swings};
 
 /// A heavy target, whose cost is published individually, costs at least this multiple of the
 /// typical target's cost.
@@ -30,6 +32,8 @@ const LIST_SHARE: f64 = 1.0 / 300.0;
 const UNLIST: f64 = 0.5;
 /// Relative cost changes smaller than this are ignored.
 const SAME: f64 = 0.1;
+/// No cheaper target is heavy. Costs are published as whole numbers, which would be too far off.
+const LIST_COST_MIN: f64 = 0.5 / SAME;
 /// Publish again when the published costs of the heavy (unusually expensive) targets are wrong by
 /// this fraction of the mean load per node.
 const OFF_SHARE: f64 = 0.03;
@@ -75,6 +79,7 @@ pub(super) struct Learner {
     /// For each target whose cost only this node publishes although it does not own the target:
     /// when that began.
     kept_since_ms: HashMap<HeavyId, i64>,
+    swings: Swings,
 }
 
 /// The cluster's state at the time when the shards report their targets' costs.
@@ -93,6 +98,10 @@ pub(super) struct Poll<'a> {
 }
 
 impl Poll<'_> {
+    fn size(&self) -> Size {
+        (self.wanted(), self.view.members().len())
+    }
+
     /// The number of targets to scrape, without replicas for which there are too few members.
     fn wanted(&self) -> u64 {
         let members = self.view.members().len();
@@ -186,6 +195,13 @@ impl Learner {
         if !(is_off && (is_settled || is_urgent)) {
             return false;
         }
+        let [old, new] = [&before, &fresh].map(|costs| {
+            let rest = costs.iter().filter(|one| one.job == HeavyTarget::REST);
+            rest.map(|one| u64::from(one.samples_per_s)).sum::<u64>()
+        });
+        if self.published.is_some() && old != new {
+            self.swings.note(new > old, poll.size(), poll.now_ms);
+        }
         self.published = Some(fresh.into());
         self.published_ms = Some(poll.now_ms);
         true
@@ -260,7 +276,12 @@ impl Learner {
         let is_listed = |id: &HeavyId| published.contains_key(id) || others.contains_key(id);
         let from = |id: &HeavyId, least: f64| least * if is_listed(id) { UNLIST } else { 1.0 };
         let usual = LIST_FACTOR * own.usual(poll);
-        mine.retain(|id, target| cost_of(target) >= from(id, usual));
+        // What is usual differs between nodes. If each new owner judged an unchanged target anew,
+        // it could be listed and dropped in turn for ever.
+        mine.retain(|id, target| {
+            let is_unchanged = last_published(id) == Some(&*target);
+            cost_of(target) >= LIST_COST_MIN && (is_unchanged || cost_of(target) >= from(id, usual))
+        });
         let all = everything(&mine);
         let listed: f64 = all.values().map(cost_of).sum();
         let rest: f64 = own.rest(&all, poll).values().sum();
@@ -320,10 +341,12 @@ impl Learner {
         let entries = members.iter().flat_map(|member| member.stage.heavy.iter());
         let mut entries = entries.chain(fresh);
         let has_budgets = entries.any(|one| one.job == HeavyTarget::BUDGET);
+        let has_risen = sum_of_rest > rest(before).values().sum::<f64>();
+        let tolerance = self.swings.tolerance(has_risen, poll.size());
         let is_rest_off = match heavy_matters || zones || has_budgets {
             // The estimate covers the whole cluster, so its relative error is that of each node's
             // load.
-            true => rest_off > OFF_REST * sum,
+            true => rest_off > OFF_REST * sum * tolerance,
             false => rest_off > OFF_WITHOUT_HEAVY * sum_of_rest,
         };
         let is_changed = budgets(before) != budgets(fresh);

@@ -9,6 +9,7 @@ use ringscrape_cluster::member::{HeavyTarget, JobId, JobVersion, Stage, ZoneId};
 use ringscrape_cluster::view::Active;
 use ringscrape_shard::internal::{CostReport, JobCost};
 use ringscrape_target::Target;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
@@ -16,6 +17,9 @@ struct Fleet {
     targets: Vec<(Arc<Target>, f32)>,
     counts: BTreeMap<(JobId, ZoneId, u8), u64>,
     places: HashSet<u64>,
+    /// If set, targets that are cheaper than the first have long intervals: a node has measured
+    /// them only if it also had them in this view.
+    earlier: Option<Arc<View>>,
 }
 
 impl Fleet {
@@ -30,6 +34,7 @@ impl Fleet {
                 .collect(),
             counts: BTreeMap::new(),
             places: HashSet::new(),
+            earlier: None,
         };
         for (target, _) in &fleet.targets {
             let placement = &target.spot;
@@ -44,12 +49,16 @@ impl Fleet {
         view.owner_of(target.job, &target.spot)
     }
 
-    /// The report of a node that has scraped all of its targets.
+    /// The report of a node that has scraped its targets.
     fn report(&self, view: &View, node: &str, asked: &[u64]) -> CostReport {
         let mine = self
             .targets
             .iter()
             .filter(|(target, _)| self.owner(view, target) == Some(node));
+        let mine = mine.filter(|(target, cost)| {
+            let had = |view| self.owner(view, target) == Some(node);
+            *cost >= self.targets[0].1 || self.earlier.as_deref().is_none_or(had)
+        });
         let mine: Vec<&(Arc<Target>, f32)> = mine.collect();
         let logs: f64 = mine.iter().map(|(_, cost)| f64::from(cost.log2())).sum();
         let usual = (logs / mine.len().max(1) as f64).exp2() as f32;
@@ -89,6 +98,8 @@ struct Cluster {
     nodes: BTreeMap<String, (Learner, Stage)>,
     now_ms: i64,
     budget: u32,
+    /// The last view, which takes long to compute.
+    view: RefCell<Arc<View>>,
 }
 
 impl Cluster {
@@ -98,6 +109,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             now_ms: 1_000_000,
             budget: 0,
+            view: RefCell::default(),
         };
         for node in 0..nodes {
             cluster.join(node);
@@ -122,13 +134,17 @@ impl Cluster {
             .insert(format!("n{node}"), (Learner::default(), stage));
     }
 
-    fn view(&self) -> View {
+    fn view(&self) -> Arc<View> {
         let active = |(name, (_, stage)): (&String, &(Learner, Stage))| Active {
             name: name.as_str().into(),
             zone: "".into(),
             stage: stage.clone(),
         };
-        View::new(self.nodes.iter().map(active).collect())
+        let members = Vec::from_iter(self.nodes.iter().map(active));
+        if self.view.borrow().members() != members {
+            self.view.replace(Arc::new(View::new(members)));
+        }
+        self.view.borrow().clone()
     }
 
     /// Polls each node in turn, applying its costs at once. Returns how many nodes published.
@@ -284,6 +300,34 @@ fn a_budget_is_published_at_once_and_respected() {
         "{loads:?}"
     );
     assert!((18_000.0..22_000.0).contains(&refused), "{refused}");
+}
+
+/// With few targets, what a node measures depends much on which of them it has.
+#[test]
+fn small_fleets_of_mixed_costs_come_to_rest() {
+    let mut restless = Vec::new();
+    let mixes = [
+        [12.0, 2.0, 2.0, 1.0],
+        [40.0, 9.0, 3.0, 1.0],
+        [9.0, 1.0, 1.0, 1.0],
+    ];
+    for (mix, shares) in mixes.iter().enumerate() {
+        for scale in [0.108, 1.0, 50.0] {
+            for (targets, nodes) in (12..100).step_by(7).zip([2, 3, 5].into_iter().cycle()) {
+                let costs = Vec::from_iter((0..targets).map(|n| scale * shares[n % 4]));
+                let mut cluster = Cluster::new(Fleet::new(&costs), nodes);
+                // Some costs are dropped only after ten rounds, so one quiet round proves nothing.
+                let published = Vec::from_iter((0..50).map(|_| {
+                    let (view, published) = (cluster.view(), cluster.round());
+                    cluster.fleet.earlier = (targets % 2 == 0).then_some(view);
+                    published
+                }));
+                let last = published.iter().rposition(|count| *count > 0);
+                restless.extend((last > Some(15)).then_some((mix, scale, targets, last)));
+            }
+        }
+    }
+    assert_eq!(restless, []);
 }
 
 proptest! {
