@@ -156,6 +156,32 @@ fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
 }
 
 #[test]
+fn admitted_series_outlast_a_takeover_from_a_node_that_never_returns() {
+    let _lock = CpuLock::shared();
+    let Some(prometheus) = Prometheus::start(&[]) else {
+        return;
+    };
+    let exporter = Exporter::start(|scrape| body(0..10 + scrape.number));
+    let targets = exporter.static_configs(TARGETS, "n");
+    let job = json!({"job_name": "shop", "series_limit": 19, "static_configs": targets});
+    let config = config(&prometheus, json!({"scrape_configs": [job]}));
+    let dir = temp_dir();
+    let mut nodes = node::on_loopback(dir.path(), &["a", "b", "c"], &config, &[]);
+    let join = node::addresses(&nodes);
+    nodes.iter_mut().for_each(|node| node.spawn(&join));
+    nodes.iter_mut().for_each(Node::wait_ready);
+    node::wait_shared(&nodes, TARGETS as usize);
+    // Places are copied every 5 s, and the first costs move targets after 10 s.
+    wait_scrapes(&prometheus, 1, 25);
+    let before = series_ever(&prometheus, "wait_.*");
+    assert!(nodes[2].targets() > 0);
+    nodes[2].kill();
+    node::wait_shared(&nodes[..2], TARGETS as usize);
+    wait_scrapes(&prometheus, 1, 2);
+    assert_eq!(series_ever(&prometheus, "wait_.*"), before);
+}
+
+#[test]
 fn a_label_sets_and_lifts_the_limit_of_one_target() {
     let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {

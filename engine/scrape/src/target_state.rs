@@ -249,6 +249,17 @@ impl TargetState {
         self.admitted.as_deref()
     }
 
+    /// Like [`TargetState::restore`], but only gives the series their places under a limit. The
+    /// list may be out of date, so it must cause no staleness markers.
+    pub fn restore_places(&mut self, scrape: &Scrape) {
+        if let Some(admitted) = &mut self.admitted
+            && !self.reported
+            && scrape.target.labels == self.target.labels
+        {
+            admitted.inherit(scrape);
+        }
+    }
+
     /// Like [`TargetState::admitted`], for changes.
     pub fn admitted_mut(&mut self) -> Option<&mut Admitted> {
         self.admitted.as_deref_mut()

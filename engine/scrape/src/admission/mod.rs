@@ -83,6 +83,13 @@ impl Admitted {
         self.held.as_deref().map_or(0, exposed_series)
     }
 
+    /// The series that have a place, if any are left out or half of the places are taken. A target
+    /// with more room than that is likely to get its places again without a list.
+    pub fn scarce_places(&self) -> Option<&Arc<wal::Layout>> {
+        let is_scarce = self.refused.samples > 0 || self.series() >= self.limit() / 2;
+        self.held.as_ref().filter(|_| is_scarce)
+    }
+
     /// The number of series that the target would have without its budgets.
     pub fn wanted(&self) -> u32 {
         let exposed = self.series().saturating_add(self.refused.samples);

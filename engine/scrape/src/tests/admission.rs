@@ -158,6 +158,28 @@ fn places_outlast_failures_restarts_and_moves() {
 }
 
 #[test]
+fn a_copy_of_the_places_keeps_them_and_marks_nothing_stale() {
+    let places = |of: &Harness| of.state.admitted().unwrap().scarce_places().cloned();
+    for fails_and_moves in [false, true] {
+        let (mut owner, mut heir) = (harness(4), harness(4));
+        owner.scrape(&users([7]));
+        assert!(places(&owner).is_none());
+        owner.scrape(&users([7, 8, 20]));
+        let mut copy = owner.take_scrape();
+        copy.layout = places(&owner).unwrap();
+        let copies = decode(&encode(&[Arc::new(copy)])).unwrap();
+        heir.state.restore_places(&copies[0]);
+        if fails_and_moves {
+            assert!(heir.fail().stale.is_empty());
+            heir = heir.continued(true);
+        }
+        let record = heir.scrape(&users(0..10));
+        assert_eq!(sent(&record), ["m{u=0}", "m{u=1}", "m{u=7}", "m{u=8}"]);
+        assert!(record.stale.is_empty());
+    }
+}
+
+#[test]
 fn series_count_after_the_rules() {
     let rules = ScrapeRules {
         metric_relabel_configs: relabel(&[

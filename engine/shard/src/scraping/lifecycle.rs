@@ -211,6 +211,13 @@ impl Scrapes {
             None => self.handovers.take(entry.target.key.0),
         };
         if let Some(scrape) = known {
+            // If the new owner crashes before it has sent copies, the target probably comes back.
+            if entry
+                .admitted()
+                .is_some_and(|one| one.scarce_places().is_some())
+            {
+                (self.limits.copies).keep(vec![scrape.clone()], clock::monotonic_ms());
+            }
             self.figures.handovers_sent += 1;
             self.push_handover(to, scrape);
         }

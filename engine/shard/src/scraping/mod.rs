@@ -196,6 +196,7 @@ impl Scrapes {
         self.targets.sweep();
         self.names.cache.sweep(now_ms);
         self.expire_handovers(now_ms);
+        self.limits.copies.expire(now_ms);
         self.sweep_notes(now_ms);
         if self.targets.shrink_if_sparse() {
             // Many targets were removed, so returning their memory is worth a few milliseconds.

@@ -185,6 +185,7 @@ impl Scrapes {
         if entry.last_scrape_ms().is_none() {
             let last = self.handovers.last_scrape(entry.target.key.0).cloned();
             let mut handover = self.handovers.inherited(entry.target.key.0).cloned();
+            let inherited_ms = handover.as_ref().map(|last| last.timestamp_ms);
             if self.handovers.restore(entry.state()) {
                 self.figures.handovers_used += 1;
                 entry.recent.was_there = last.is_none();
@@ -192,6 +193,7 @@ impl Scrapes {
             } else {
                 handover = None;
             }
+            self.limits.copies.restore(entry.state(), inherited_ms);
             self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
         }
         let entry = &mut self.targets[index];

@@ -65,6 +65,10 @@ impl Clustering {
             task::spawn(async move { reply(answering.await) });
             return;
         }
+        if let Some(answering) = super::places::receive(&bytes, shards) {
+            task::spawn(async move { reply(answering.await) });
+            return;
+        }
         if !requests::is_tagged(&bytes) {
             let (queries, inspector) = (queries.clone(), shards.inspector());
             task::spawn(async move {

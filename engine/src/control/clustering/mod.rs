@@ -18,6 +18,7 @@ mod log_move;
 mod marks;
 mod moved_logs;
 mod notices;
+mod places;
 mod predecessors;
 mod relay;
 mod requests;
@@ -106,6 +107,7 @@ pub(super) struct Clustering {
     slots_missed_by_restart: u64,
     storage_path: PathBuf,
     costs: CostWatch,
+    places: places::PlaceCopier,
     history: History,
 }
 
@@ -174,6 +176,7 @@ impl Clustering {
             slots_missed_by_restart: 0,
             storage_path: storage_path.to_owned(),
             costs: CostWatch::new(gossip.options.budget_samples_per_s),
+            places: Default::default(),
             history: History::default(),
             gossip,
         }
@@ -290,6 +293,8 @@ impl Clustering {
                 notices::catch_up(&self.gossip.peers(), self.serving.all_predecessors());
                 let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
                 self.fitness.conclude(round, jobs, has_budgets);
+                let view = self.timeline.view_at(i64::MAX);
+                self.places.copy(shards, self.gossip.peers(), view);
             }
             ClusterEvent::Costs(reports) => {
                 self.costs.learn(&reports, &self.timeline, jobs);

@@ -1,17 +1,22 @@
 //! Gives a shard's targets their share of the budgets of series, and reports what limits refuse.
 
+mod places;
 mod shares;
 
+pub use places::{COPY_KEPT_MS, Places};
 pub use ringscrape_scrape::admission::Refused;
 pub use shares::{Allowance, Demand, Levels};
 
 use super::handovers::Handovers;
+use crate::clock;
 use crate::targets::{TargetEntry, Targets};
 use ahash::{AHashMap, AHashSet};
+use places::Copies;
 use ringscrape_model::series_limits::{Budget, SeriesLimits};
 use ringscrape_scrape::Outcome;
 use ringscrape_scrape::admission::{Admitted, exposed_series};
 use ringscrape_target::CompactTarget;
+use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -40,6 +45,10 @@ pub enum LimitsMessage {
     Allow(Allowances),
     /// Asks for the figures of `/metrics`.
     Figures(oneshot::Sender<Figures>),
+    /// Asks for the places that other nodes should have a copy of.
+    Places(oneshot::Sender<Vec<Places>>),
+    /// Brings such copies from another node.
+    Keep(Vec<Arc<Scrape>>),
 }
 
 /// What the limits of one shard refuse.
@@ -94,6 +103,9 @@ pub(crate) struct Limits {
     pub(crate) has_read_log: bool,
     /// False if no target has a budget, so that counting can be skipped.
     may_have_budgets: bool,
+    /// False until a target with a limit is scraped, so that listing places can be skipped.
+    may_have_places: bool,
+    pub(crate) copies: Copies,
     allowances: Allowances,
     demands: Demands,
     /// By target key, what each target wanted in the round of `allowances`, and in the open round.
@@ -156,6 +168,7 @@ impl Limits {
         let (Some(accounted), Some(admitted)) = (accounted, entry.admitted()) else {
             return;
         };
+        self.may_have_places = true;
         let target = &entry.target;
         if let added @ 1.. = admitted.series().saturating_sub(accounted) {
             let allowances = budgets(target).filter_map(|budget| self.allowances.get(&budget));
@@ -206,6 +219,11 @@ impl Limits {
                 self.counted = std::mem::take(&mut self.counting);
             }
             LimitsMessage::Figures(answer) => drop(answer.send(self.figures(targets))),
+            LimitsMessage::Places(answer) => {
+                let places = self.may_have_places.then(|| Places::scarce(targets));
+                drop(answer.send(places.unwrap_or_default()));
+            }
+            LimitsMessage::Keep(copies) => self.copies.keep(copies, clock::monotonic_ms()),
         }
     }
 
