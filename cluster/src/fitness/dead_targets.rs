@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The most targets that the peers are asked about.
 const SAMPLE_MAX: usize = 64;
-/// The dead targets are forgotten when none of them has failed on this node for this long.
-const KEPT_MS: u64 = 3_600_000;
+/// The dead targets are forgotten after this time. They may have recovered for all nodes but this
+/// one, which only giving them up again can show.
+const KEPT_MS: u64 = 600_000;
 
 /// The key of a target, and whether its last scrape succeeded; `None` before its first.
 pub type TargetHealth = (u64, Option<bool>);
@@ -26,8 +27,8 @@ pub(super) struct DeadTargets {
     dead: BTreeSet<u64>,
     /// The node's targets that have answered while there were dead ones.
     answered: BTreeSet<u64>,
-    /// When a dead target last was down here.
-    failed_ms: u64,
+    /// When the peers confirmed that they are dead.
+    confirmed_ms: u64,
     /// Whether too few targets are down for a fault, if the dead ones are left out.
     pub(super) are_to_blame: bool,
 }
@@ -43,6 +44,9 @@ impl DeadTargets {
 
     /// Takes the health of all targets of a node that has its share.
     pub(super) fn note_own(&mut self, targets: &[TargetHealth], now_ms: u64) {
+        if now_ms - self.confirmed_ms >= KEPT_MS {
+            self.dead.clear();
+        }
         let answered = std::mem::take(&mut self.answered);
         let (mut up, mut dead, mut down, mut new) = (0, 0, Vec::new(), Vec::new());
         for &(key, is_up) in targets {
@@ -62,11 +66,6 @@ impl DeadTargets {
         // A few new targets that never answer, among many dead ones, probably share their fate.
         if new.len() > dead {
             down.append(&mut new);
-        }
-        if dead > 0 {
-            self.failed_ms = now_ms;
-        } else if now_ms - self.failed_ms > KEPT_MS {
-            self.dead.clear();
         }
         self.are_to_blame = !self.is_empty() && !are_most_down(up, down.len() as u64);
         self.share = targets.iter().map(|(key, _)| *key).collect();
@@ -93,7 +92,7 @@ impl DeadTargets {
         if is_in_vain {
             *self = Self {
                 dead: self.share.iter().copied().collect(),
-                failed_ms: now_ms,
+                confirmed_ms: now_ms,
                 are_to_blame: true,
                 ..Self::default()
             };
@@ -145,12 +144,19 @@ mod tests {
     }
 
     #[test]
-    fn a_node_returns_for_good_if_its_targets_fail_elsewhere_too() {
-        assert_eq!(switches(9_000, down, down), [10, 15]);
+    fn a_node_returns_for_ten_minutes_if_its_targets_fail_elsewhere_too() {
+        let expected = [10, 15, 625, 630, 1_240, 1_245];
+        assert_eq!(switches(1_800, down, down), expected);
         let some_die_late = |second, key| Some(key < 20 && second < 15);
-        assert_eq!(switches(9_000, some_die_late, down), [10, 15]);
+        assert_eq!(switches(1_800, some_die_late, down), expected);
         let more_come = |second, key| (key < 70 || second > 100).then_some(false);
-        assert_eq!(switches(9_000, more_come, down), [10, 15]);
+        assert_eq!(switches(1_800, more_come, down), expected);
+    }
+
+    #[test]
+    fn a_node_gives_up_targets_that_have_recovered_only_for_its_peers() {
+        let elsewhere = |second, _| Some(second >= 100);
+        assert_eq!(switches(740, down, elsewhere), [10, 15, 625]);
     }
 
     #[test]
