@@ -1,7 +1,7 @@
 //! Keeps the released items that the engine no longer uses, and converts them at the edge.
 
 use crate::executor::{Io, Thread};
-use crate::inbox::Message;
+use crate::inbox::{Inbox, Message};
 use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
 use crate::interface::status::{TargetMetadata, TargetStatus};
@@ -16,6 +16,7 @@ use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use tokio::sync::{mpsc, oneshot};
 
 /// The messages that the control thread and the shards exchange through bounded channels.
@@ -65,6 +66,11 @@ impl ShardThread {
     ) -> Result<Self, String> {
         let (mailbox, inbox) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         let shared = Shared::of_process().clone();
+        let inbox = ReleasedInbox {
+            messages: inbox,
+            shard: options.shard,
+            shard_count: options.shard_count,
+        };
         let thread = thread::start(options, shared, Box::new(inbox), reports)?;
         Ok(Self { mailbox, thread })
     }
@@ -160,8 +166,31 @@ pub enum ToShard {
     },
 }
 
-impl From<ToShard> for Message {
-    fn from(message: ToShard) -> Self {
+/// A shard's end of a mailbox for released messages.
+struct ReleasedInbox {
+    messages: mpsc::Receiver<ToShard>,
+    shard: ShardIndex,
+    shard_count: usize,
+}
+
+impl Inbox for ReleasedInbox {
+    fn take(&mut self) -> Option<Message> {
+        let message = self.messages.try_recv().ok()?;
+        Some(Message::of(message, self.shard, self.shard_count))
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Option<Message> {
+        match self.messages.poll_recv(context) {
+            Poll::Ready(Some(message)) => Some(Message::of(message, self.shard, self.shard_count)),
+            Poll::Ready(None) => Some(Message::Stop { deadline_ms: 0 }),
+            Poll::Pending => None,
+        }
+    }
+}
+
+impl Message {
+    /// Released fences and marks have only this shard's part, which stands in for the others'.
+    fn of(message: ToShard, shard: ShardIndex, shard_count: usize) -> Self {
         match message {
             ToShard::Add(targets) => Self::Add(targets.into_iter().map(Into::into).collect()),
             ToShard::Endpoints(links) => {
@@ -186,13 +215,16 @@ impl From<ToShard> for Message {
                 at,
             } => Self::HoldBack {
                 handover,
-                targets,
-                from,
+                targets: vec![targets; shard_count].into(),
+                from: from.map(|from| vec![from; shard_count].into()),
                 at,
             },
             ToShard::Release { handover, lacking } => Self::Release { handover, lacking },
             ToShard::LogEnd(answer) => Self::LogEnd(answer),
-            ToShard::Lacking(ends, answer) => Self::Lacking(ends, answer),
+            ToShard::Lacking(ends, answer) => {
+                let own = ends.get(shard).into_iter().flatten();
+                Self::Lacking(own.map(|end| vec![*end; shard_count]).collect(), answer)
+            }
             ToShard::Pause => Self::Pause,
             ToShard::Resume => Self::Resume,
             ToShard::Access(answer) => Self::Access(answer),

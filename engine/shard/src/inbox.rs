@@ -48,11 +48,12 @@ pub enum Message {
     /// shard count) to an endpoint.
     OldLogsSent { endpoint: String, generation: u64 },
     /// Hold back the samples of these targets until their previous owner has sent its own. `at`
-    /// receives the first position held back, which is `from` or else the end of the log.
+    /// receives the first position held back in the live log, which is its end without `from`.
+    /// `targets` and `from` have one entry for each shard of the log that made the fence.
     HoldBack {
         handover: u64,
-        targets: Arc<[u64]>,
-        from: Option<Position>,
+        targets: Arc<[Arc<[u64]>]>,
+        from: Option<Arc<[Position]>>,
         at: oneshot::Sender<Position>,
     },
     /// Release the samples held back for a handover, except for the `lacking` endpoints.
@@ -62,8 +63,8 @@ pub enum Message {
     },
     /// Asks where the log ends.
     LogEnd(oneshot::Sender<Position>),
-    /// Asks, for each given log position, which endpoints have unsent records before it. The
-    /// positions come in one list per shard.
+    /// Asks, for each mark, which endpoints have unsent records before it. A mark has one position
+    /// for each shard of the log that made it.
     Lacking(Arc<[Vec<Position>]>, oneshot::Sender<Vec<Vec<String>>>),
     /// Asks which endpoints and tenants are stalled, or are still sending samples from before this
     /// time (milliseconds since the Unix epoch).
@@ -215,14 +216,14 @@ pub(crate) trait Inbox: Send {
     fn poll(&mut self, context: &mut Context<'_>) -> Option<Message>;
 }
 
-impl<M: Into<Message> + Send> Inbox for mpsc::Receiver<M> {
+impl Inbox for mpsc::Receiver<Message> {
     fn take(&mut self) -> Option<Message> {
-        self.try_recv().ok().map(M::into)
+        self.try_recv().ok()
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Option<Message> {
         match self.poll_recv(context) {
-            Poll::Ready(Some(message)) => Some(message.into()),
+            Poll::Ready(Some(message)) => Some(message),
             Poll::Ready(None) => Some(Message::Stop { deadline_ms: 0 }),
             Poll::Pending => None,
         }

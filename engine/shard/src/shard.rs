@@ -10,14 +10,14 @@
 //! received bytes.
 
 use crate::clock;
-use crate::delivery::Delivery;
 use crate::delivery::aggregating::Aggregating;
+use crate::delivery::{Delivery, JobDone};
 use crate::executor::{self, Sleeper};
 use crate::inbox::{Inbox, Message};
 use crate::inspection::{Inspection, View};
 use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
-use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
+use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, sending_now};
 use crate::log::live::{LogTasks, RECOVERY_POLL_MS};
 use crate::log::shard_dir;
 use crate::memory::budget::Budget;
@@ -29,6 +29,7 @@ use crate::targets::totals::Totals;
 use ringscrape_fetch::FetcherLimits;
 use ringscrape_runtime::task;
 use ringscrape_wal::log::{LogOptions, ShardLog};
+use ringscrape_wal::storage::FsStorage;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -65,6 +66,8 @@ pub(crate) struct Shard {
     log_tasks: LogTasks,
     aggregating: Aggregating,
     delivery: Delivery,
+    /// The results of the delivery's jobs, which run on the blocking thread.
+    jobs_done: Rc<RefCell<Vec<JobDone>>>,
     inspection: Inspection,
     totals: Totals,
     sleeper: Sleeper,
@@ -112,11 +115,12 @@ impl Shard {
             budget: shared.budget.clone(),
             delivery: Delivery::new(
                 &options,
+                Arc::new(FsStorage),
                 run_start,
                 reports.clone(),
-                shared.quotas,
-                shared.notices,
+                shared.delivery,
             ),
+            jobs_done: Rc::default(),
             scrapes: Scrapes::new(
                 index,
                 log.clone(),
@@ -163,7 +167,10 @@ impl Shard {
             // Check for a stall only after handling the messages: a queued `Resume` was sent before
             // the stall, and must not end the pause that the stall causes.
             (self.scrapes).note_lateness(self.turn_began_ms.saturating_sub(self.turn_at_ms));
-            self.delivery.apply_endpoints(&mut self.log.borrow_mut());
+            if self.delivery.has_queued_endpoints() {
+                self.delivery
+                    .apply_endpoints(&mut self.log.borrow_mut(), sending_now());
+            }
             if self.stop_deadline_ms.is_none() {
                 self.scrapes.advance(&mut self.fetcher, now);
             }
@@ -180,13 +187,7 @@ impl Shard {
                 &self.delivery,
                 &mut self.log.borrow_mut(),
             );
-            // While the log cannot be written, a crash would lose all that is unsent.
-            if self.scrapes.handovers().take_needs_flush() || self.log.borrow().suspended() {
-                self.delivery.hurry();
-            }
-            let next_record_ms = self.next_record_ms();
-            let send_at_ms = (self.delivery).poll(&mut self.log.borrow_mut(), next_record_ms);
-            (self.delivery).maintain_old_logs(&self.log, self.turn_began_ms);
+            let send_at_ms = self.deliver();
             let now_ms = clock::monotonic_ms();
             if now_ms >= self.sweep_at_ms {
                 self.sweep(now_ms);
@@ -200,7 +201,7 @@ impl Shard {
             });
             if let Some(deadline_ms) = self.stop_deadline_ms
                 && !self.aggregating.is_ending()
-                && (self.delivery.may_stop() || clock::now_ms() >= deadline_ms)
+                && (self.delivery.may_stop(sending_now()) || clock::now_ms() >= deadline_ms)
             {
                 break;
             }
@@ -210,8 +211,9 @@ impl Shard {
             let _ = answer.send(self.figures());
         }
         self.log_tasks.driver().stop();
-        while self.log_tasks.is_writing() || self.delivery.old_logs().is_working() {
+        while self.log_tasks.is_writing() || self.delivery.is_working() {
             executor::run_tasks().await;
+            self.finish_jobs();
             self.sleep(Duration::from_millis(1)).await?;
         }
         // Wait for the background read of the targets' last scrapes to end. Usually it only has to
@@ -221,8 +223,35 @@ impl Shard {
             executor::run_tasks().await;
             self.sleep(Duration::from_millis(1)).await?;
         }
-        self.delivery.old_logs().finish();
+        self.delivery.finish(sending_now());
         Ok(())
+    }
+
+    /// Sends what is due. Returns the latest monotonic time for the next call.
+    fn deliver(&mut self) -> u64 {
+        self.finish_jobs();
+        let (now, next_record_ms) = (sending_now(), self.next_record_ms());
+        let log = &mut self.log.borrow_mut();
+        // While the log cannot be written, a crash would lose all that is unsent.
+        if self.scrapes.handovers().take_needs_flush() || log.suspended() {
+            self.delivery.hurry(now);
+        }
+        let send_at_ms = self.delivery.poll(log, next_record_ms, now);
+        while let Some(job) = self.delivery.take_job(log, now) {
+            let jobs_done = self.jobs_done.clone();
+            let running = executor::spawn(async move {
+                let done = executor::blocking(move || job.run()).await;
+                jobs_done.borrow_mut().push(done);
+            });
+            running.detach();
+        }
+        send_at_ms
+    }
+
+    fn finish_jobs(&mut self) {
+        for done in self.jobs_done.take() {
+            (self.delivery).finish_job(done, &mut self.log.borrow_mut(), sending_now());
+        }
     }
 
     fn take_messages(&mut self) {
@@ -253,49 +282,36 @@ impl Shard {
             Message::OldLogsSent {
                 endpoint,
                 generation,
-            } => self
-                .delivery
-                .old_logs()
-                .mark_sent_by_all(endpoint, generation),
+            } => self.delivery.old_logs_sent(endpoint, generation),
             Message::HoldBack {
                 handover,
                 targets,
                 from,
                 at,
             } => {
-                let from = from.unwrap_or_else(|| self.log.borrow().end());
-                self.delivery.hold_back(handover, targets, from);
-                let _ = at.send(from);
+                let log = self.log.borrow();
+                let _ = at.send(
+                    self.delivery
+                        .hold_back(handover, &targets, from.as_deref(), &log),
+                );
             }
             Message::Release { handover, lacking } => {
-                self.delivery.let_go(handover, &lacking);
-                // Send sooner than usual, because the released samples have already been delayed.
-                self.delivery.hurry();
+                self.delivery.release(handover, &lacking, sending_now())
             }
             Message::LogEnd(answer) => {
-                // Send sooner than usual, because the requester will wait until everything logged
-                // so far is sent.
-                self.delivery.hurry();
-                let _ = answer.send(self.log.borrow().end());
+                let _ = answer.send(self.delivery.log_end(&self.log.borrow(), sending_now()));
             }
-            // Do not answer before the endpoints are applied: the shard would report that nothing
-            // is unsent.
-            Message::Lacking(..) | Message::Behind(..) if self.delivery.has_queued_endpoints() => {}
             Message::Behind(before_ms, answer) => {
-                drop(answer.send(self.delivery.behind(before_ms)))
+                if let Some(behind) = self.delivery.behind(before_ms) {
+                    let _ = answer.send(behind);
+                }
             }
-            Message::Lacking(ends, answer) => {
-                // Send sooner than usual, because another node holds its samples back until this
-                // shard's older ones are sent.
-                self.delivery.hurry();
-                let log = self.log.borrow();
-                let ends = ends.get(self.index).map_or(&[][..], Vec::as_slice);
-                let now_ms = clock::now_ms();
-                let is_here = |key| self.scrapes.targets().is_scraped_here(key, now_ms);
-                let lacking = ends
-                    .iter()
-                    .map(|end| self.delivery.lacking(&log, *end, &is_here));
-                let _ = answer.send(lacking.collect());
+            Message::Lacking(marks, answer) => {
+                let (log, now) = (self.log.borrow(), sending_now());
+                let is_here = |key| self.scrapes.targets().is_scraped_here(key, now.unix_ms);
+                if let Some(lacking) = self.delivery.lacking(&marks, &log, &is_here, now) {
+                    let _ = answer.send(lacking);
+                }
             }
             Message::Pause => self.scrapes.pause(),
             Message::Resume => self.scrapes.resume(),
@@ -329,7 +345,7 @@ impl Shard {
                 drop(answer.send(self.scrapes.targets().shared_health()))
             }
             Message::Metrics(answer) => {
-                drop(answer.send((self.figures(), self.delivery.routing_figures())))
+                drop(answer.send((self.figures(), self.delivery.routing_figures(sending_now()))))
             }
             Message::Inspect(task) => self.inspection.add(task),
             Message::SeriesLimits(message) => self.scrapes.handle_limits(message),
@@ -353,7 +369,8 @@ impl Shard {
 
     fn figures(&mut self) -> ShardFigures {
         let mut figures = self.scrapes.figures(&self.fetcher);
-        self.delivery.add_figures(&mut figures, &self.log.borrow());
+        self.delivery
+            .add_figures(&mut figures, &self.log.borrow(), clock::now_ms());
         (self.totals).add_to(&mut figures, self.scrapes.targets(), clock::monotonic_ms());
         figures
     }
@@ -428,7 +445,7 @@ impl Shard {
     fn has_disk_work(&self) -> bool {
         self.log_tasks.driver().is_busy()
             || self.log_tasks.is_restoring()
-            || self.delivery.old_logs().is_working()
+            || self.delivery.is_working()
     }
 
     /// Sleeps for at most `time`, while requests are posted. Data from targets does not end the
@@ -445,7 +462,10 @@ impl Shard {
         self.message = self.inbox.poll(context);
         let has_addresses = self.stop_deadline_ms.is_none() && self.scrapes.poll_addresses(context);
         let has_message = self.message.is_some() || has_addresses;
-        self.delivery.poll_answers(context).is_ready() || has_message
+        self.delivery
+            .poll_answers(context, sending_now())
+            .is_ready()
+            || has_message
     }
 
     /// The earliest monotonic time at which a record can be logged, or 0 if unknown.

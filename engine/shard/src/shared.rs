@@ -1,7 +1,6 @@
 //! Holds what all shards of a process have in common, also those that send an adopted log.
 
-use crate::delivery::notices::Notices;
-use crate::delivery::routing::Quotas;
+use crate::delivery::Commons;
 use crate::memory::budget::Budget;
 use crate::scraping::malformed::MalformedLines;
 use std::sync::{Arc, LazyLock};
@@ -13,8 +12,7 @@ pub struct Shared {
     pub budget: Arc<Budget>,
     /// The lines that `lenient_parsing` has skipped.
     pub malformed: Arc<MalformedLines>,
-    pub(crate) quotas: Arc<Quotas>,
-    pub(crate) notices: Arc<Notices>,
+    pub(crate) delivery: Commons,
 }
 
 impl Shared {

@@ -16,7 +16,7 @@ use ringscrape_wal::error::ReadError;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::Segments;
-use ringscrape_wal::storage::FsStorage;
+use ringscrape_wal::storage::Storage;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -60,13 +60,13 @@ impl Feeder {
         endpoint: Arc<Endpoint>,
         queue: EndpointQueue,
         stage: Stage,
-        dir: &Path,
+        (storage, dir): (&Arc<dyn Storage>, &Path),
         channel: Channel,
     ) -> Self {
         Self {
             queue,
             throttle: Throttle::default(),
-            reader: reader(&endpoint.identity, dir),
+            reader: reader(&endpoint.identity, storage, dir),
             filter: Filter::default(),
             stage,
             requests: channel.requests,
@@ -251,7 +251,7 @@ impl Feeder {
                 _ => log.cursors().parts(endpoint),
             };
             self.queue.go_on_in(cursor, &parts, run_start, now);
-            self.reader = reader(endpoint, dir);
+            self.reader = reader(endpoint, &old_logs.storage, dir);
         }
         self.stage = stage;
         self.queue.set_live(stage == Stage::Live);
@@ -359,6 +359,6 @@ fn is_resource_shortage(error: &std::io::Error) -> bool {
     )
 }
 
-pub(super) fn reader(identity: &str, dir: &Path) -> EndpointReader {
-    EndpointReader::new(identity, Arc::new(FsStorage), dir.to_path_buf())
+pub(super) fn reader(identity: &str, storage: &Arc<dyn Storage>, dir: &Path) -> EndpointReader {
+    EndpointReader::new(identity, storage.clone(), dir.to_path_buf())
 }

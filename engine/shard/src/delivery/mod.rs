@@ -3,13 +3,15 @@
 
 pub mod aggregating;
 mod feeder;
+mod fences;
 mod filter;
-pub(crate) mod notices;
+mod notices;
 mod old_logs;
 pub(crate) mod receivers;
 pub mod routing;
 
-use crate::clock;
+pub use old_logs::{Job, JobDone};
+
 use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, Link, ShardIndex};
@@ -24,11 +26,10 @@ use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::caps::Cap;
 use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::Position;
+use ringscrape_wal::storage::Storage;
 use routing::Quotas;
-use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -41,15 +42,37 @@ const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 /// The pause before requests that did not fit into the channel are offered again.
 const UNSENT_RETRY_MS: u64 = 10;
 
-/// The queues of one log: one per endpoint.
-pub(crate) struct Delivery {
+/// What the deliveries of one process share. Clones refer to the same state.
+#[derive(Clone, Default)]
+pub struct Commons {
+    quotas: Arc<Quotas>,
+    notices: Arc<Notices>,
+}
+
+/// Sends one shard's logs to all endpoints. It has no clock, thread or runtime of its own.
+///
+/// To drive it over a `ShardLog` that has adopted what its recovery found:
+///
+/// 1. Call `queue_endpoints`, and then `apply_endpoints`. Requests go to each link's `Requests`,
+///    and answers are read from its channel, which needs no runtime.
+/// 2. Call `poll` after each record, answer or other call, and at the time that it returns.
+/// 3. After each poll, run every `take_job` with `Job::run`, at once or on another thread, and pass
+///    the result to `finish_job`.
+/// 4. Keep the order between nodes with `hold_back`, `release`, `log_end`, `lacking` and `behind`.
+/// 5. To stop, call `flush`, poll until `may_stop`, and call `finish`.
+///
+/// All shards of a process get clones of one `Commons`. After a change of the shard count, the new
+/// logs' segment numbers must begin above those of all earlier logs. Once all shards have reported
+/// the same `FromShard::OldLogsSent`, call `old_logs_sent` on each.
+pub struct Delivery {
+    storage: Arc<dyn Storage>,
     shard: usize,
     shard_count: usize,
     run_start: Position,
     dir: PathBuf,
     quotas: Arc<Quotas>,
     notices: Arc<Notices>,
-    old_logs: Rc<RefCell<OldShardLogs>>,
+    old_logs: OldShardLogs,
     /// The number of missing segments that were skipped by log readers that have since been
     /// dropped.
     skipped: u64,
@@ -70,19 +93,20 @@ pub(crate) struct Delivery {
 
 impl Delivery {
     /// Creates an empty set of queues. `run_start` is the log position of this run's first record.
-    pub(crate) fn new(
+    pub fn new(
         options: &ShardOptions,
+        storage: Arc<dyn Storage>,
         run_start: Position,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
-        quotas: Arc<Quotas>,
-        notices: Arc<Notices>,
+        Commons { quotas, notices }: Commons,
     ) -> Self {
         Self {
             shard: options.shard,
             shard_count: options.shard_count,
             run_start,
             dir: shard_dir(&options.storage_path, options.shard),
-            old_logs: Rc::new(RefCell::new(OldShardLogs::of(options, reports))),
+            old_logs: OldShardLogs::of(options, storage.clone(), reports),
+            storage,
             quotas,
             notices,
             links: None,
@@ -97,22 +121,25 @@ impl Delivery {
         }
     }
 
-    pub(crate) fn set_were_down(&mut self, endpoints: Arc<[String]>) {
+    /// See `Message::WereDown`.
+    pub fn set_were_down(&mut self, endpoints: Arc<[String]>) {
         self.were_down = endpoints;
     }
 
-    pub(crate) fn trust_cursors(&mut self) {
+    /// See `Message::TrustCursors`.
+    pub fn trust_cursors(&mut self) {
         self.trusts_cursors = true;
     }
 
-    pub(crate) fn keep_refused(&mut self) {
+    /// See `Message::KeepRefused`.
+    pub fn keep_refused(&mut self) {
         self.keeps_refused = true;
     }
 
     /// Stores a new list of endpoints until the log is recovered. The control loop sends an
     /// endpoint's channels only once, so the channels in a list that is replaced before it was
     /// applied are carried over.
-    pub(crate) fn queue_endpoints(&mut self, mut links: Vec<Link>) {
+    pub fn queue_endpoints(&mut self, mut links: Vec<Link>) {
         for before in self.links.take().into_iter().flatten() {
             let same = |link: &&mut Link| link.endpoint.identity == before.endpoint.identity;
             if let Some(link) = links.iter_mut().find(same)
@@ -129,9 +156,9 @@ impl Delivery {
     }
 
     /// Applies the queued endpoints once the log has loaded the cursors of previous runs.
-    pub(crate) fn apply_endpoints(&mut self, log: &mut ShardLog) {
+    pub fn apply_endpoints(&mut self, log: &mut ShardLog, now: Now) {
         if let Some(links) = self.links.take_if(|_| log.adopted()) {
-            self.set_endpoints(links, log);
+            self.set_endpoints(links, log, now);
         }
     }
 
@@ -140,8 +167,7 @@ impl Delivery {
     /// An endpoint continues at its cursor, or at the cursor of a previous identity. A new one
     /// starts at the beginning of the log and gets the records routed to it, or all records with
     /// `start_at: oldest`. The cursor of a removed endpoint is kept for a day.
-    fn set_endpoints(&mut self, links: Vec<Link>, log: &mut ShardLog) {
-        let now = now();
+    fn set_endpoints(&mut self, links: Vec<Link>, log: &mut ShardLog, now: Now) {
         let start = log.begin();
         let identities: Vec<&str> = links
             .iter()
@@ -159,12 +185,12 @@ impl Delivery {
             }
         }
         log.cursors_mut().configure(identities, start, now.unix_ms);
-        let mut logs = self.old_logs.borrow_mut();
+        let logs = &mut self.old_logs;
         let named = |(link, former): (&Link, &Vec<Box<str>>)| Identities {
             identity: link.endpoint.identity.clone(),
             former: former.clone(),
         };
-        logs.set_endpoints(links.iter().zip(&former).map(named).collect());
+        logs.set_endpoints(links.iter().zip(&former).map(named).collect(), now.unix_ms);
         let mut before = std::mem::take(&mut self.feeders);
         for ((link, former), renamed) in links.into_iter().zip(former).zip(renamed) {
             let identity = link.endpoint.identity.as_str();
@@ -181,7 +207,7 @@ impl Delivery {
                             Stage::Reading(dir) => logs.path(dir),
                             _ => &self.dir,
                         };
-                        feeder.reader = reader(identity, dir);
+                        feeder.reader = reader(identity, &self.storage, dir);
                     }
                     if *feeder.endpoint != *link.endpoint {
                         feeder.queue.reconfigure(link.endpoint.clone(), now);
@@ -232,7 +258,13 @@ impl Delivery {
                     }
                     let stage = logs.first_stage();
                     queue.set_live(stage == Stage::Live);
-                    Feeder::new(link.endpoint, queue, stage, &self.dir, channel)
+                    Feeder::new(
+                        link.endpoint,
+                        queue,
+                        stage,
+                        (&self.storage, &self.dir),
+                        channel,
+                    )
                 }
             };
             let identity = feeder.endpoint.identity.as_str();
@@ -241,7 +273,7 @@ impl Delivery {
             former.retain(|former| !configured.contains(former));
             feeder.former = former;
             feeder.backfill_until = log.cursors().backfill_until(identity);
-            feeder.set_wanted(&logs);
+            feeder.set_wanted(logs);
             feeder.throttle.configure(&self.quotas, &feeder.endpoint);
             self.feeders.push(feeder);
         }
@@ -303,11 +335,10 @@ impl Delivery {
     /// Handles responses, reads the log, sends requests and advances the cursors. Returns the
     /// latest monotonic time for the next call. No new records are expected before
     /// `next_record_ms`.
-    pub(crate) fn poll(&mut self, log: &mut ShardLog, next_record_ms: u64) -> u64 {
-        let now = now();
+    pub fn poll(&mut self, log: &mut ShardLog, next_record_ms: u64, now: Now) -> u64 {
         let mut wake_at_ms = u64::MAX;
         self.take_losses(log);
-        let old_logs = &mut *self.old_logs.borrow_mut();
+        let old_logs = &mut self.old_logs;
         for feeder in &mut self.feeders {
             feeder.take_answers(now);
             feeder.send_unsent(self.shard);
@@ -339,7 +370,13 @@ impl Delivery {
             let error = feeder.reader.take_error();
             feeder.note_read_error(error.as_ref(), old_logs, now);
             for notice in feeder.queue.take_notices() {
-                report(&self.notices, &feeder.endpoint, self.shard, &notice);
+                report(
+                    &self.notices,
+                    &feeder.endpoint,
+                    self.shard,
+                    &notice,
+                    now.monotonic_ms,
+                );
             }
             for event in feeder.queue.take_events() {
                 routing::report(&feeder.endpoint, self.shard, &event);
@@ -369,9 +406,8 @@ impl Delivery {
 
     /// Ready when a response has arrived without which a queue cannot go on sending. Other
     /// responses are left for the next call of `poll`.
-    pub(crate) fn poll_answers(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_answers(&mut self, context: &mut Context<'_>, now: Now) -> Poll<()> {
         let mut ready = Poll::Pending;
-        let now = now();
         for feeder in &mut self.feeders {
             let is_awaited = !feeder.at_end || feeder.queue.is_searching();
             if is_awaited && feeder.poll_answers(context, now) {
@@ -382,7 +418,7 @@ impl Delivery {
     }
 
     /// Sends batches without delay from now on, for shutdown.
-    pub(crate) fn flush(&mut self) {
+    pub fn flush(&mut self) {
         for feeder in &mut self.feeders {
             feeder.queue.flush();
         }
@@ -390,79 +426,24 @@ impl Delivery {
 
     /// For a while, sends partly filled batches sooner than usual, because targets have moved
     /// between nodes.
-    pub(crate) fn hurry(&mut self) {
-        let now = now();
+    pub fn hurry(&mut self, now: Now) {
         for feeder in &mut self.feeders {
             feeder.queue.hurry(now);
         }
     }
 
-    /// Holds back the records of these targets, starting at log position `from`, until `let_go` is
-    /// called for this handover.
-    pub(crate) fn hold_back(&mut self, handover: u64, targets: Arc<[u64]>, from: Position) {
-        for feeder in &mut self.feeders {
-            feeder.queue.hold(handover, &targets, from);
-        }
-        self.held_back.insert(handover, (targets, from));
-    }
-
-    /// Releases the records held back for a handover, for all endpoints except those in `lacking`,
-    /// which still lack the previous owner's samples.
-    pub(crate) fn let_go(&mut self, handover: u64, lacking: &[String]) {
-        for feeder in &mut self.feeders {
-            let is_its = |identity: &str| {
-                identity == feeder.endpoint.identity
-                    || feeder.former.iter().any(|one| **one == *identity)
-            };
-            if let Some(tenants) = routing::lacking_tenants(is_its, lacking) {
-                feeder.queue.let_go(handover, &tenants);
-            }
-        }
-        if lacking.is_empty() {
-            self.held_back.remove(&handover);
-        }
-    }
-
-    /// The endpoints or tenants with unsent records before `end`. Held-back records of targets that
-    /// this shard now scrapes do not count.
-    pub(crate) fn lacking(
-        &self,
-        log: &ShardLog,
-        end: Position,
-        is_here: &dyn Fn(u64) -> bool,
-    ) -> Vec<String> {
-        let end = log.place_of(end);
-        let entries = |feeder: &Feeder| {
-            let tenants = feeder.queue.lacking(end, feeder.at_end, is_here);
-            let tenants = tenants.filter(|_| feeder.stage == Stage::Live);
-            routing::lacking_entries(&feeder.endpoint.identity, tenants)
-        };
-        self.feeders.iter().flat_map(entries).collect()
-    }
-
-    /// The endpoints or tenants that are stalled, or are sending samples from before `before_ms`.
-    pub(crate) fn behind(&self, before_ms: i64) -> Vec<String> {
-        let entries = |feeder: &Feeder| {
-            let tenants = feeder
-                .queue
-                .behind(before_ms)
-                .filter(|_| feeder.stage == Stage::Live);
-            routing::lacking_entries(&feeder.endpoint.identity, tenants)
-        };
-        self.feeders.iter().flat_map(entries).collect()
-    }
-
     /// Whether everything logged has been acknowledged, except by tenants that keep failing.
-    pub(crate) fn may_stop(&self) -> bool {
-        self.feeders.iter().all(|feeder| feeder.may_stop(now()))
+    pub fn may_stop(&self, now: Now) -> bool {
+        self.feeders.iter().all(|feeder| feeder.may_stop(now))
     }
 
-    pub(crate) fn endpoint_figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
+    /// The counters and gauges of each endpoint.
+    pub fn endpoint_figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
         let figures = |feeder: &Feeder| {
             let stats = feeder.queue.stats();
             let queue = &feeder.endpoint.queue;
             EndpointFigures {
-                left: feeder.left(log, &self.old_logs.borrow()),
+                left: feeder.left(log, &self.old_logs),
                 samples_fewer_per_s: feeder.progress.samples_fewer_per_s(),
                 is_drained: feeder.is_drained(),
                 segment: (log.cursors().get(&feeder.endpoint.identity))
@@ -483,32 +464,49 @@ impl Delivery {
     }
 
     /// Completes the figures of the scrapes and the log.
-    pub(crate) fn add_figures(&self, figures: &mut ShardFigures, log: &ShardLog) {
+    pub fn add_figures(&self, figures: &mut ShardFigures, log: &ShardLog, now_ms: i64) {
         let sum = |of: fn(&Feeder) -> u64| self.feeders.iter().map(of).sum::<u64>();
         figures.damaged += self.skipped + sum(|feeder| feeder.reader.segments_missing());
-        figures.endpoints = self.endpoint_figures(log, clock::now_ms());
-        figures.former_unreadable = self.old_logs.borrow().unreadable();
-        figures.former_dirs = self.old_logs.borrow().dirs_left();
+        figures.endpoints = self.endpoint_figures(log, now_ms);
+        figures.former_unreadable = self.old_logs.unreadable();
+        figures.former_dirs = self.old_logs.dirs_left();
         let cached_bytes = sum(|feeder| feeder.queue.memory_bytes() as u64);
         figures.memory.insert("remote_write", cached_bytes);
     }
 
-    pub(crate) fn routing_figures(&self) -> Vec<routing::Figures> {
+    /// The losses, tenants and limits of each endpoint.
+    pub fn routing_figures(&self, now: Now) -> Vec<routing::Figures> {
         let figures = |feeder: &Feeder| routing::Figures {
             endpoint: feeder.endpoint.clone(),
-            stats: feeder.queue.routing_stats(now()),
+            stats: feeder.queue.routing_stats(now),
             limit_reached: feeder.throttle.reached,
         };
         self.feeders.iter().map(figures).collect()
     }
 
-    /// The logs of earlier shard counts.
-    pub(crate) fn old_logs(&self) -> RefMut<'_, OldShardLogs> {
-        self.old_logs.borrow_mut()
+    /// The next piece of blocking work on a log of an earlier shard count, if one is due.
+    pub fn take_job(&mut self, log: &ShardLog, now: Now) -> Option<Job> {
+        self.old_logs.take_job(log, now)
     }
 
-    pub(crate) fn maintain_old_logs(&self, log: &Rc<RefCell<ShardLog>>, now_ms: u64) {
-        old_logs::maintain(&self.old_logs, log, now_ms);
+    /// Takes the result of a job. The live `log` counts what was damaged or deleted unsent.
+    pub fn finish_job(&mut self, done: JobDone, log: &mut ShardLog, now: Now) {
+        self.old_logs.finish_job(done, log, now);
+    }
+
+    /// Whether a job has been taken and not finished.
+    pub fn is_working(&self) -> bool {
+        self.old_logs.is_working()
+    }
+
+    /// See `Message::OldLogsSent`.
+    pub fn old_logs_sent(&mut self, endpoint: String, generation: u64) {
+        self.old_logs.mark_sent_by_all(endpoint, generation);
+    }
+
+    /// Saves the cursors of the logs of earlier shard counts at a stop. Blocks on the disk.
+    pub fn finish(&mut self, now: Now) {
+        self.old_logs.finish(now.unix_ms);
     }
 
     /// Whether an endpoint has finished its backlog on disk and gone back to reading from memory
@@ -525,7 +523,7 @@ impl Delivery {
     }
 
     /// Frees the queues' cached data for `Block`s (shared series definitions) that no longer exist.
-    pub(crate) fn sweep(&mut self) {
+    pub fn sweep(&mut self) {
         for feeder in &mut self.feeders {
             feeder.filter.sweep();
             feeder.queue.sweep_derived();
@@ -566,12 +564,4 @@ fn rename_cursors(
         Some(found.clone())
     };
     links.iter().zip(former).map(&mut rename).collect()
-}
-
-/// Reads the monotonic clock and the wall clock.
-fn now() -> Now {
-    Now {
-        monotonic_ms: clock::monotonic_ms(),
-        unix_ms: clock::now_ms(),
-    }
 }

@@ -1,7 +1,6 @@
 //! Logs the remote write events of all shards (outages, rejections, dropped samples), rate-limited
 //! by endpoint and cause.
 
-use crate::clock;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::Notice;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,9 +75,15 @@ impl Logged {
 }
 
 /// Logs an event of an endpoint's queue, unless the same cause was logged recently.
-pub(super) fn report(notices: &Notices, endpoint: &Endpoint, shard: usize, notice: &Notice) {
+pub(super) fn report(
+    notices: &Notices,
+    endpoint: &Endpoint,
+    shard: usize,
+    notice: &Notice,
+    now_ms: u64,
+) {
     let mut logged = notices.0.lock().unwrap_or_else(PoisonError::into_inner);
-    if !logged.admit(&endpoint.identity, shard, notice, clock::monotonic_ms()) {
+    if !logged.admit(&endpoint.identity, shard, notice, now_ms) {
         return;
     }
     drop(logged);

@@ -2,12 +2,11 @@
 
 use super::Delivery;
 use super::aggregating::{Aggregating, RuleView};
-use crate::clock;
 use crate::targets::TargetEntry;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_remote_write::internal::is_for;
-use ringscrape_remote_write::{LastAnswer, RefusedSeries};
+use ringscrape_remote_write::{LastAnswer, Now, RefusedSeries};
 use std::sync::Arc;
 
 /// The most series that a receiver refuses which are copied for one target.
@@ -45,8 +44,9 @@ impl Delivery {
         &self,
         entry: &TargetEntry,
         aggregating: &Aggregating,
+        now: Now,
     ) -> Vec<Receiver> {
-        let is_recent = |error: &&LastAnswer| clock::now_ms() - error.at_ms < ERROR_AGE_MS_MAX;
+        let is_recent = |error: &&LastAnswer| now.unix_ms - error.at_ms < ERROR_AGE_MS_MAX;
         let feeders = self.feeders.iter().filter(|feeder| {
             (entry.route.endpoints.iter()).any(|identity| **identity == feeder.endpoint.identity)
         });
@@ -55,7 +55,7 @@ impl Delivery {
             rules.retain(|rule| rule.endpoint.identity == feeder.endpoint.identity);
             let tenants = feeder.endpoint.routing().tenants.as_ref();
             let value = tenants.map_or("", |one| entry.target.labels.get(&one.label));
-            let tenant = feeder.queue.tenant(value, super::now());
+            let tenant = feeder.queue.tenant(value, now);
             let (answer, error) = feeder.queue.answers();
             let has_refused = |_: &&LastAnswer| feeder.queue.stats().samples_failed() > 0;
             let mut receiver = Receiver {
@@ -64,7 +64,7 @@ impl Delivery {
                 endpoint: feeder.endpoint.clone(),
                 answer: answer.cloned(),
                 error: error.filter(is_recent).filter(has_refused).cloned(),
-                lag_ms: feeder.queue.stats().lag_ms(clock::now_ms()),
+                lag_ms: feeder.queue.stats().lag_ms(now.unix_ms),
                 refused: feeder
                     .queue
                     .refused_series_of(entry.target.key.0, REFUSED_MAX),

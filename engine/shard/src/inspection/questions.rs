@@ -11,6 +11,7 @@ use super::{Task, View};
 use crate::clock;
 use crate::delivery::aggregating::RuleView;
 use crate::delivery::routing;
+use crate::interface::sending_now;
 use crate::interface::status::{Health, TargetStatus};
 use crate::scraping::series_limits::Usage;
 use crate::targets::cardinality::census::{Census, Scraped};
@@ -315,7 +316,9 @@ impl Shards {
         let receivers = move |shard: &View| {
             let entry = find(shard.scrapes.targets, key)?;
             quotable(&entry.target.scrape_config)?;
-            Ok(shard.delivery.receivers(entry, shard.aggregating))
+            Ok(shard
+                .delivery
+                .receivers(entry, shard.aggregating, sending_now()))
         };
         let step = move |shard: &View| Some(receivers(shard));
         self.ask(self.shard_of(key), move || step).await?
@@ -323,7 +326,7 @@ impl Shards {
 
     /// The endpoints with `tenant`, `urls`, `rate_limit` or `fresh_first`.
     pub async fn routing(&self) -> Result<Vec<routing::Summary>, InspectError> {
-        let step = |shard: &View| Some(shard.delivery.routing_figures());
+        let step = |shard: &View| Some(shard.delivery.routing_figures(sending_now()));
         Ok(routing::summarize(&self.ask_all(move || step).await?))
     }
 

@@ -35,6 +35,14 @@ pub const TARGETS_PER_MESSAGE_MAX: usize = 500;
 /// The most targets in one `FromShard::HandOver`, and in one iteration of the shard's loop.
 pub const HANDOVERS_PER_MESSAGE_MAX: usize = 64;
 
+/// Reads the clocks for the queues.
+pub(crate) fn sending_now() -> ringscrape_remote_write::Now {
+    ringscrape_remote_write::Now {
+        monotonic_ms: crate::clock::monotonic_ms(),
+        unix_ms: crate::clock::now_ms(),
+    }
+}
+
 /// Number of a shard, from 0.
 pub type ShardIndex = usize;
 

@@ -178,19 +178,12 @@ impl Marks {
         marks: Vec<Mark>,
         answer: oneshot::Sender<Vec<Vec<String>>>,
     ) {
-        let count = self.shards.len();
-        let place = |mark: &Mark, shard: usize| match mark.ends.get(shard) {
-            Some((segment, offset)) if mark.ends.len() == count => Position {
-                segment: *segment,
-                offset: *offset,
-            },
-            // The positions were recorded with another shard count. Logs of another shard count are
-            // sent before the current log, so it is enough to ask whether everything before the
-            // start of the current log is sent.
-            _ => Position::default(),
-        };
-        let of_shard = |shard| marks.iter().map(|mark| place(mark, shard)).collect();
-        let ends: Arc<[Vec<Position>]> = (0..count).map(of_shard).collect();
+        let position = |(segment, offset): &(u64, u32)| Position::new(*segment, *offset);
+        let ends = Arc::from_iter(
+            marks
+                .iter()
+                .map(|mark| mark.ends.iter().map(position).collect()),
+        );
         let question = |answer| Message::Lacking(ends.clone(), answer);
         let asked = ask_each(&self.shards, question).await;
         let this = self.clone();

@@ -94,16 +94,7 @@ impl Predecessors {
     /// Goes on holding back the samples that were held back before the restart. Must be called
     /// before the shards get their endpoints.
     pub(super) async fn resume(&self) {
-        let mut saved = self.waits.read();
-        // The log positions of another shard count are meaningless now.
-        let dropped = saved.extract_if(.., |wait| wait.parts.len() != self.shards.len());
-        for node in BTreeSet::from_iter(dropped.map(|wait| wait.source.node)) {
-            warn!(
-                node,
-                "the number of shards has changed, so logged samples no longer wait for the older \
-                 ones of this node; the receiver needs an out-of-order window to take those"
-            );
-        }
+        let saved = self.waits.read();
         let mut held = Vec::new();
         for mut wait in saved {
             wait.patient_until = Instant::now() + START_GRACE;
@@ -165,12 +156,14 @@ impl Predecessors {
     async fn hold(&self, wait: &mut Wait, is_saved: bool) -> Vec<oneshot::Receiver<Position>> {
         wait.number = self.waits.next_number();
         let mut positions = Vec::with_capacity(wait.parts.len());
-        for (shard, part) in self.shards.iter().zip(&wait.parts) {
+        let targets = Arc::from_iter(wait.parts.iter().map(|part| part.targets.clone()));
+        let from = is_saved.then(|| Arc::from_iter(wait.parts.iter().map(Part::position)));
+        for shard in self.shards.iter() {
             let (at, position) = oneshot::channel();
             let message = Message::HoldBack {
                 handover: wait.number,
-                targets: part.targets.clone(),
-                from: is_saved.then(|| part.position()),
+                targets: targets.clone(),
+                from: from.clone(),
                 at,
             };
             // Ignore the error: a shard that has ended is reported elsewhere.

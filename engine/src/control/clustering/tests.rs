@@ -51,16 +51,17 @@ async fn run_shard(mut messages: mpsc::Receiver<Message>) {
                 at,
                 ..
             } => {
-                queue.hold(handover, &targets, log.0);
+                queue.hold(handover, &targets[0], log.0);
                 let _ = at.send(log.0);
             }
             Message::Release { handover, lacking } if lacking.is_empty() => queue.let_go(handover),
             Message::Lacking(ends, answer) => {
-                let lacking = |end: &Position| match queue.has_sent(*end, true, &|_| false) {
+                let lacking = |mark: &Vec<Position>| match queue.has_sent(mark[0], true, &|_| false)
+                {
                     true => Vec::new(),
                     false => vec!["receiver".to_owned()],
                 };
-                let _ = answer.send(ends[0].iter().map(lacking).collect());
+                let _ = answer.send(ends.iter().map(lacking).collect());
             }
             _ => {}
         }

@@ -144,7 +144,7 @@ impl Task {
         if feeder.is_none() && self.ending.is_none() {
             return;
         }
-        let mut own = reader(identity, &delivery.dir);
+        let mut own = reader(identity, &delivery.storage, &delivery.dir);
         let former = feeder.iter().flat_map(|feeder| feeder.former.clone());
         own.set_former(former.chain([NOTES_ROUTE.into()]));
         own.set_all_until(log.cursors().backfill_until(identity).unwrap_or_default());

@@ -8,14 +8,60 @@ use ringscrape_wal::error::{Damage, ReadError};
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Scrape;
 use ringscrape_wal::segments::DeletionCause;
-use ringscrape_wal::storage::FsStorage;
-use std::path::Path;
+use ringscrape_wal::storage::Storage;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tracing::{info, warn};
 
-/// The result of opening or maintaining one directory.
-#[derive(Default)]
-pub(super) struct Maintained {
+/// Blocking work on one log of an earlier shard count.
+#[derive(Debug)]
+pub struct Job {
+    pub(super) dir: usize,
+    pub(super) storage: Arc<dyn Storage>,
+    pub(super) unix_ms: i64,
+    pub(super) work: Work,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    Open {
+        path: PathBuf,
+        last_ms: Option<i64>,
+        without_unreadable: bool,
+    },
+    Maintain {
+        backlog: Box<Backlog>,
+        bytes_max: Option<u64>,
+        oldest_ms: Option<i64>,
+    },
+}
+
+impl Job {
+    /// Does the work. Blocks on the disk.
+    pub fn run(self) -> JobDone {
+        let done = match self.work {
+            Work::Open {
+                path,
+                last_ms,
+                without_unreadable,
+            } => open_dir(self.storage, &path, last_ms, without_unreadable),
+            Work::Maintain {
+                backlog,
+                bytes_max,
+                oldest_ms,
+            } => maintain(*backlog, &*self.storage, self.unix_ms, bytes_max, oldest_ms),
+        };
+        JobDone {
+            dir: self.dir,
+            ..done
+        }
+    }
+}
+
+/// The result of a [`Job`].
+#[derive(Debug, Default)]
+pub struct JobDone {
+    pub(super) dir: usize,
     pub(super) log: Option<Backlog>,
     pub(super) is_done: bool,
     pub(super) lost: Vec<(DeletionCause, u64)>,
@@ -26,12 +72,12 @@ pub(super) struct Maintained {
 
 /// Opens a directory and reads each target's last scrape, unless it is older than `oldest_ms`. With
 /// `without_unreadable`, skips files that cannot be opened.
-pub(super) fn open_dir(
+fn open_dir(
+    storage: Arc<dyn Storage>,
     path: &Path,
     oldest_ms: Option<i64>,
     without_unreadable: bool,
-) -> Maintained {
-    let storage = Arc::new(FsStorage);
+) -> JobDone {
     let opened = match Backlog::open(storage.clone(), path.to_owned()) {
         Err(_) if without_unreadable => Backlog::open_readable(storage.clone(), path.to_owned()),
         opened => opened,
@@ -39,9 +85,9 @@ pub(super) fn open_dir(
     let mut backlog = match opened {
         Ok(backlog) => backlog,
         Err(error) => {
-            return Maintained {
+            return JobDone {
                 error: Some(error),
-                ..Maintained::default()
+                ..JobDone::default()
             };
         }
     };
@@ -57,21 +103,22 @@ pub(super) fn open_dir(
     );
     let damage = backlog.take_damage();
     report_damage(path, &damage);
-    Maintained {
+    JobDone {
         last: last.unwrap_or_default(),
         log: Some(backlog),
         damage,
-        ..Maintained::default()
+        ..JobDone::default()
     }
 }
 
 /// Saves the cursors and deletes the segments that are acknowledged or exceed a size or age limit.
 pub(super) fn maintain(
     mut backlog: Backlog,
+    storage: &dyn Storage,
     now_ms: i64,
     bytes_max: Option<u64>,
     oldest_ms: Option<i64>,
-) -> Maintained {
+) -> JobDone {
     backlog.cursors_mut().expire(now_ms, CURSOR_KEEP_MS);
     let lost = backlog.retain(bytes_max, oldest_ms);
     let (is_done, error) = match backlog.release() {
@@ -80,14 +127,14 @@ pub(super) fn maintain(
     };
     if is_done && let Some(generation) = backlog.dir().parent() {
         // Removing the parent directory succeeds only once all shard directories in it are gone.
-        let _ = std::fs::remove_dir(generation);
+        let _ = storage.remove_dir(generation);
     }
-    Maintained {
+    JobDone {
         log: Some(backlog),
         is_done,
         lost,
         error,
-        ..Maintained::default()
+        ..JobDone::default()
     }
 }
 

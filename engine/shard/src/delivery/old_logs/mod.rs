@@ -22,23 +22,24 @@ mod tests;
 use crate::interface::options::{OldShardLog, ShardOptions};
 use crate::interface::{FromShard, HANDOVERS_PER_MESSAGE_MAX, ShardIndex};
 use crate::log::live::RESTORE_AGE_MS_MAX;
-use crate::{clock, executor};
 use dir::{Dir, Marks, RETRY_MS};
-use maintenance::Maintained;
+use maintenance::Work;
+use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Left;
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::cursor::Part;
+use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::segments::Segments;
-use std::cell::RefCell;
+use ringscrape_wal::storage::Storage;
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 pub(super) use dir::UNREADABLE_WAIT_MS;
+pub use maintenance::{Job, JobDone};
 
 /// How often cursors are saved and segments deleted in old directories.
 const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
@@ -69,6 +70,7 @@ struct Caps {
 /// One shard's state for sending the logs written with an earlier shard count.
 #[derive(Debug)]
 pub(crate) struct OldShardLogs {
+    pub(super) storage: Arc<dyn Storage>,
     shard: ShardIndex,
     shard_count: usize,
     caps: Caps,
@@ -90,7 +92,6 @@ pub(crate) struct OldShardLogs {
     last: Vec<Arc<Scrape>>,
     /// The number of jobs running on the blocking thread.
     working: u32,
-    maintain_at_ms: u64,
     /// The (directory, endpoint) pairs for which a directory that was skipped as unreadable has
     /// become readable and was sent late.
     read_late: BTreeSet<(usize, String)>,
@@ -106,6 +107,7 @@ pub(super) struct Identities {
 impl OldShardLogs {
     pub(super) fn of(
         options: &ShardOptions,
+        storage: Arc<dyn Storage>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Self {
         let caps = Caps {
@@ -113,7 +115,7 @@ impl OldShardLogs {
             age_ms_max: options.retention_age_ms_max,
         };
         let (shard, shard_count) = (options.shard, options.shard_count);
-        Self::new(shard, shard_count, &options.former, caps, reports)
+        Self::new(shard, shard_count, &options.former, caps, storage, reports)
     }
 
     fn new(
@@ -121,12 +123,14 @@ impl OldShardLogs {
         shard_count: usize,
         logs: &[OldShardLog],
         caps: Caps,
+        storage: Arc<dyn Storage>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Self {
         let mut generations: Vec<u64> = logs.iter().map(|log| log.generation).collect();
         generations.dedup();
         let own = logs.iter().skip(shard).step_by(shard_count);
         Self {
+            storage,
             shard,
             shard_count,
             caps,
@@ -139,7 +143,6 @@ impl OldShardLogs {
             reported: BTreeSet::new(),
             last: Vec::new(),
             working: 0,
-            maintain_at_ms: 0,
             read_late: BTreeSet::new(),
         }
     }
@@ -161,7 +164,7 @@ impl OldShardLogs {
     }
 
     /// Sets the configured endpoints. Cursors of removed endpoints are kept for a day.
-    pub(super) fn set_endpoints(&mut self, endpoints: Vec<Identities>) {
+    pub(super) fn set_endpoints(&mut self, endpoints: Vec<Identities>, unix_ms: i64) {
         self.endpoints = endpoints;
         for named in &self.endpoints {
             // Old logs that were sent to an endpoint under its previous identity need not be sent
@@ -179,7 +182,7 @@ impl OldShardLogs {
         }
         for dir in &mut self.dirs {
             if let Some(log) = &mut dir.log {
-                dir.marks = configure(log, &self.endpoints);
+                dir.marks = configure(log, &self.endpoints, unix_ms);
             }
         }
     }
@@ -352,9 +355,14 @@ impl OldShardLogs {
         }
     }
 
-    fn finish_maintenance(&mut self, index: usize, maintained: &mut Maintained, now_ms: u64) {
+    pub(super) fn finish_job(&mut self, mut maintained: JobDone, live: &mut ShardLog, now: Now) {
+        live.count_damage(&maintained.damage);
+        for (cause, samples) in &maintained.lost {
+            live.count_lost(*cause, *samples);
+        }
         self.working -= 1;
-        let dir = &mut self.dirs[index];
+        let (dir, now_ms) = (&mut self.dirs[maintained.dir], now.monotonic_ms);
+        dir.retry_at_ms = now_ms + MAINTENANCE_INTERVAL_MS;
         match (maintained.error.take(), &maintained.log) {
             (Some(error), Some(_)) => {
                 warn!(%error, "cannot clean up the log of a previous shard count; retrying");
@@ -380,84 +388,63 @@ impl OldShardLogs {
         dir.is_done = maintained.is_done;
         dir.log = maintained.log.take().filter(|_| !maintained.is_done);
         if let Some(log) = &mut dir.log {
-            dir.marks = configure(log, &self.endpoints);
+            dir.marks = configure(log, &self.endpoints, now.unix_ms);
         }
         self.last.append(&mut maintained.last);
     }
 
     /// Saves the cursors of all open directories at shutdown. Blocks on the disk.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self, unix_ms: i64) {
         for dir in &mut self.dirs {
             if let Some(log) = dir.log.take()
-                && let Some(error) = maintenance::maintain(log, clock::now_ms(), None, None).error
+                && let Some(error) =
+                    maintenance::maintain(log, &*self.storage, unix_ms, None, None).error
             {
                 warn!(%error, "cannot save the cursors of the log of a previous shard count");
             }
         }
     }
-}
 
-/// Starts the maintenance of old logs that is due: opens directories, saves cursors and deletes
-/// acknowledged segments. The live `log` shares one size limit with the old logs, and its
-/// statistics count the samples that the limits delete from them.
-pub(super) fn maintain(
-    old_logs: &Rc<RefCell<OldShardLogs>>,
-    log: &Rc<RefCell<ringscrape_wal::log::ShardLog>>,
-    now_ms: u64,
-) {
-    let mut borrowed = old_logs.borrow_mut();
-    borrowed.report_last();
-    if borrowed.working > 0 || now_ms < borrowed.maintain_at_ms || borrowed.dirs_left() == 0 {
-        return;
-    }
-    borrowed.maintain_at_ms = now_ms + MAINTENANCE_INTERVAL_MS;
-    let unix_ms = clock::now_ms();
-    let newest = borrowed.generations.last().copied();
-    let live_bytes = log.borrow().segments().bytes() * borrowed.shard_count as u64;
-    let bytes_max = Some(borrowed.caps.bytes_max)
-        .filter(|max| *max > 0)
-        .map(|max| max.saturating_sub(live_bytes) / borrowed.dirs_count.max(1) as u64);
-    let oldest_ms = i64::try_from(borrowed.caps.age_ms_max)
-        .ok()
-        .filter(|age| *age > 0)
-        .map(|age| unix_ms.saturating_sub(age));
-    for index in 0..borrowed.dirs.len() {
-        let dir = &mut borrowed.dirs[index];
-        if dir.is_done || now_ms < dir.retry_at_ms {
-            continue;
-        }
-        let without_unreadable = dir.is_wait_over(now_ms);
-        let (path, open, is_newest) = (
-            dir.path.clone(),
-            dir.take_log(),
-            Some(dir.generation) == newest,
-        );
-        borrowed.working += 1;
-        let (old_logs, log) = (old_logs.clone(), log.clone());
-        executor::spawn(async move {
-            let last_ms = is_newest.then_some(unix_ms - RESTORE_AGE_MS_MAX);
-            let work = move || match open {
-                Some(backlog) => maintenance::maintain(backlog, unix_ms, bytes_max, oldest_ms),
-                None => maintenance::open_dir(&path, last_ms, without_unreadable),
-            };
-            let mut maintained = executor::blocking(work).await;
-            let now_ms = clock::monotonic_ms();
-            old_logs
-                .borrow_mut()
-                .finish_maintenance(index, &mut maintained, now_ms);
-            let mut log = log.borrow_mut();
-            log.count_damage(&maintained.damage);
-            for (cause, samples) in maintained.lost {
-                log.count_lost(cause, samples);
-            }
+    /// The next job that is due: to open a directory, or to save its cursors and delete segments.
+    /// The `live` log shares one size limit with the old logs.
+    pub(super) fn take_job(&mut self, live: &ShardLog, now: Now) -> Option<Job> {
+        self.report_last();
+        let is_due = |dir: &Dir| !dir.is_done && now.monotonic_ms >= dir.retry_at_ms;
+        let index = self.dirs.iter().position(is_due)?;
+        let dir = &mut self.dirs[index];
+        let live_bytes = live.segments().bytes() * self.shard_count as u64;
+        let is_newest = self.generations.last() == Some(&dir.generation);
+        let work = match dir.take_log() {
+            Some(backlog) => Work::Maintain {
+                backlog: Box::new(backlog),
+                bytes_max: Some(self.caps.bytes_max)
+                    .filter(|max| *max > 0)
+                    .map(|max| max.saturating_sub(live_bytes) / self.dirs_count as u64),
+                oldest_ms: i64::try_from(self.caps.age_ms_max)
+                    .ok()
+                    .filter(|age| *age > 0)
+                    .map(|age| now.unix_ms.saturating_sub(age)),
+            },
+            None => Work::Open {
+                path: dir.path.clone(),
+                last_ms: is_newest.then_some(now.unix_ms - RESTORE_AGE_MS_MAX),
+                without_unreadable: dir.is_wait_over(now.monotonic_ms),
+            },
+        };
+        dir.retry_at_ms = u64::MAX;
+        self.working += 1;
+        Some(Job {
+            dir: index,
+            storage: self.storage.clone(),
+            unix_ms: now.unix_ms,
+            work,
         })
-        .detach();
     }
 }
 
 /// Configures the endpoints' cursors in `log`. Returns each endpoint's previous identities, and the
 /// position before which it gets all records (`start_at: oldest`).
-fn configure(log: &mut Backlog, endpoints: &[Identities]) -> HashMap<String, Marks> {
+fn configure(log: &mut Backlog, endpoints: &[Identities], unix_ms: i64) -> HashMap<String, Marks> {
     // Until the endpoints are known, nothing may be deleted.
     if !endpoints.is_empty() {
         let begin = log.begin();
@@ -466,8 +453,7 @@ fn configure(log: &mut Backlog, endpoints: &[Identities]) -> HashMap<String, Mar
             former.any(|from| log.cursors_mut().rename(from, &endpoint.identity));
         }
         let configured = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
-        log.cursors_mut()
-            .configure(configured, begin, clock::now_ms());
+        log.cursors_mut().configure(configured, begin, unix_ms);
     }
     let is_free = |former: &str| !endpoints.iter().any(|one| one.identity == former);
     let marks = |endpoint: &Identities| {

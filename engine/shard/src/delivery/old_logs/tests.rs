@@ -29,7 +29,14 @@ fn old_logs_in(dir: &Path, shard: usize, shard_count: usize, generations: &[u64]
     };
     // Drop the receiving end, so that every report to the control loop fails.
     let (reports, _) = mpsc::channel(8);
-    OldShardLogs::new(shard, shard_count, &logs, caps, reports)
+    OldShardLogs::new(
+        shard,
+        shard_count,
+        &logs,
+        caps,
+        Arc::new(ringscrape_wal::storage::FsStorage),
+        reports,
+    )
 }
 
 /// A record routed to endpoint `e`.
@@ -74,10 +81,13 @@ impl Fixture {
         let dir = temp.path().join("former-000001/shard-000");
         log_in(&dir);
         let mut old_logs = old_logs_in(&dir, 0, 1, &[1]);
-        old_logs.set_endpoints(vec![Identities {
-            identity: "e".into(),
-            former: Vec::new(),
-        }]);
+        old_logs.set_endpoints(
+            vec![Identities {
+                identity: "e".into(),
+                former: Vec::new(),
+            }],
+            0,
+        );
         Self {
             old_logs,
             dir,
@@ -89,17 +99,14 @@ impl Fixture {
     /// Advances the clock and runs the maintenance synchronously.
     fn maintain_after(&mut self, ms: u64) {
         self.now_ms += ms;
-        let dir = &mut self.old_logs.dirs[0];
-        if self.now_ms < dir.retry_at_ms || dir.is_done {
-            return;
-        }
-        let mut worked = match dir.log.take() {
-            Some(log) => maintenance::maintain(log, 0, None, None),
-            None => maintenance::open_dir(&self.dir, None, dir.is_wait_over(self.now_ms)),
+        let now = Now {
+            monotonic_ms: self.now_ms,
+            unix_ms: 0,
         };
-        self.old_logs.working += 1;
-        self.old_logs
-            .finish_maintenance(0, &mut worked, self.now_ms);
+        let mut live = ShardLog::new(LogOptions::default(), 1);
+        if let Some(job) = self.old_logs.take_job(&live, now) {
+            self.old_logs.finish_job(job.run(), &mut live, now);
+        }
     }
 
     fn drain(&mut self) {
@@ -207,7 +214,7 @@ fn feeder(old_logs: &OldShardLogs) -> Feeder {
         endpoint,
         queue,
         Stage::Reading(0),
-        old_logs.path(0),
+        (&old_logs.storage, old_logs.path(0)),
         channel,
     )
 }
