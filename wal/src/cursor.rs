@@ -6,11 +6,14 @@ use crate::scrape::Position;
 mod marks;
 mod parts;
 mod slots;
+mod takeover;
 
 use marks::is_mark;
 #[doc(hidden)]
 pub use parts::Part;
 pub use slots::{CursorFile, SlotWrite, decode};
+#[doc(hidden)]
+pub use takeover::acknowledged_in;
 
 /// One endpoint's progress in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]

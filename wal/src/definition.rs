@@ -140,6 +140,12 @@ pub struct Route {
 }
 
 impl Route {
+    /// The endpoints, without the entries that begin with a NUL and say how several share a record.
+    #[doc(hidden)]
+    pub fn identities(&self) -> impl Iterator<Item = &Box<str>> {
+        self.endpoints.iter().filter(|one| !one.starts_with('\0'))
+    }
+
     /// A route with a new id. `endpoints` must be sorted and unique.
     pub fn new<'a>(endpoints: impl IntoIterator<Item = &'a str>) -> Arc<Self> {
         Arc::new(Self {

@@ -143,6 +143,14 @@ impl Destination {
                 }
             }
         }
+        // The series of a removed URL go to the rest of its entry, so one of those gets its backlog.
+        for (at, old) in before.iter().enumerate() {
+            if found[at].is_none() && old.is_one_of_urls {
+                let siblings = (before.iter().zip(&found)).filter(|(one, _)| one.name == old.name);
+                let sibling = siblings.filter_map(|(_, found)| *found).min();
+                found[at] = sibling.or_else(|| now.iter().position(|new| new.name == old.name));
+            }
+        }
         found
     }
 
@@ -259,6 +267,28 @@ mod tests {
             ["url: 'http://a/', name: a", new].map(|it| Destination::of_all(&endpoints(it)));
         assert_eq!(Destination::successors(&a, &b), [Some(0)]);
         assert_eq!(Destination::successors(&b, &a), [Some(0)]);
+    }
+
+    #[test]
+    fn a_removed_url_is_continued_within_its_entry() {
+        let before = "name: n, urls: ['http://a/', 'http://b/', 'http://c/']";
+        for (now, expected) in [
+            (
+                "name: n, urls: ['http://c/', 'http://a/']",
+                [1, 0, 0].map(Some),
+            ),
+            (
+                "name: m, urls: ['http://a/', 'http://c/']",
+                [0, 0, 1].map(Some),
+            ),
+            ("name: n, urls: ['http://d/']", [Some(0); 3]),
+            ("name: n, url: 'http://d/'", [Some(0); 3]),
+            ("url: 'http://d/'", [None; 3]),
+            ("name: m, urls: ['http://d/']", [None; 3]),
+        ] {
+            let [before, all] = [before, now].map(|it| Destination::of_all(&endpoints(it)));
+            assert_eq!(Destination::successors(&before, &all), expected, "{now}");
+        }
     }
 
     #[test]

@@ -68,6 +68,7 @@ pub use web::{cost, read as read_web};
 pub use {
     agent_file::{Translated, is_agent_file, translate_file as translate_agent_file},
     destination::Destination,
+    endpoint_identity::identity as unnamed_identity,
     group_labels::{GroupLabels, TooManyCopies},
     instance::name_config_budget,
     instance::read_monitor,

@@ -123,8 +123,8 @@ pub fn content_hash(endpoint: &Endpoint) -> u64 {
     hash.flag(endpoint.send_native_histograms);
     let mut routing = endpoint.routing().clone();
     (routing.rate_limit, routing.fresh_first_window_ms) = (None, None);
-    // Each record names the URLs that share it.
-    routing.spread.iter_mut().for_each(|it| it.members.clear());
+    // Each record names the URLs that share it, and how.
+    routing.spread = None;
     hash.routing(&routing);
     hash.0.digest()
 }

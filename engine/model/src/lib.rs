@@ -2,6 +2,8 @@
 
 pub mod cloud;
 mod compat;
+#[doc(hidden)]
+pub mod division;
 mod expression;
 pub mod http_client;
 #[doc(hidden)]

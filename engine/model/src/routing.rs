@@ -64,15 +64,6 @@ impl Tenants {
     }
 }
 
-impl Spread {
-    /// Whether the label `name` decides where a series goes. `le` and `quantile` never do, so that
-    /// histograms and summaries stay together.
-    pub fn counts(&self, name: &str) -> bool {
-        let is_listed = self.labels.iter().any(|label| label == name);
-        !matches!(name, "le" | "quantile") && is_listed != self.is_without
-    }
-}
-
 /// The identity of the endpoint for one URL of the entry `name`.
 pub fn member_identity(name: &str, url: &str) -> String {
     format!("{name} {url}")

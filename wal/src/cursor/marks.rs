@@ -8,7 +8,8 @@ use crate::scrape::Position;
 /// The name prefix of entries in the cursor list that are not real cursors. An entry named
 /// `\0ENDPOINT` means that the endpoint is sent all records before the entry's `low_water`
 /// position, even those addressed to others (a backfill). `\0ENDPOINT\0OLD` means that the endpoint
-/// was previously called `OLD`. `\0ENDPOINT\0\0NAME` is one of its `parts`.
+/// was previously called `OLD`, whose samples are acknowledged up to the entry's `low_water`; after
+/// a takeover it has such an entry for itself too. `\0ENDPOINT\0\0NAME` is one of its `parts`.
 pub(super) const MARK: char = '\0';
 impl CursorSet {
     /// Moves a cursor to an endpoint's new identity and remembers the old one. Returns false if
@@ -24,16 +25,16 @@ impl CursorSet {
         };
         self.let_go.remove(from);
         let until = self.backfill_until(from);
-        let mut former = self.former(from);
-        former.push(from.into());
+        self.add(&former_mark(from, from), Position::default());
+        let former = self.acknowledged(from);
         let parts = self.parts(from);
         self.end_marks(from);
         self.set_parts(to, &parts);
         if let Some(until) = until {
             self.begin_backfill(to, until);
         }
-        for former in former {
-            self.add(&format!("{MARK}{to}{MARK}{former}"), Position::default());
+        for (former, until) in former {
+            self.set_former(to, &former, until);
         }
         let index = self.find(to).unwrap_or_else(|index| index);
         self.cursors.insert(index, cursor);
@@ -43,11 +44,28 @@ impl CursorSet {
 
     /// The previous identities that `rename` has recorded for an endpoint.
     pub fn former(&self, endpoint: &str) -> Vec<Box<str>> {
-        let prefix = format!("{MARK}{endpoint}{MARK}");
-        let marks = self.cursors.iter().map(|mark| &*mark.endpoint);
-        let former = marks.filter_map(|mark| mark.strip_prefix(&*prefix));
-        let former = former.filter(|former| !former.starts_with(MARK));
-        former.map(Box::from).collect()
+        let all = self.acknowledged(endpoint).into_iter();
+        let all = all.map(|(identity, _)| identity);
+        all.filter(|identity| **identity != *endpoint).collect()
+    }
+
+    /// The identities in an endpoint's marks, each with the position up to which it is acknowledged.
+    pub(super) fn acknowledged(&self, endpoint: &str) -> Vec<(Box<str>, Position)> {
+        let prefix = former_mark(endpoint, "");
+        let of_mark = |mark: &Cursor| {
+            let former = &mark.endpoint[prefix.len()..];
+            (!former.starts_with(MARK)).then(|| (former.into(), mark.low_water))
+        };
+        let marks = &self.cursors[self.range(&prefix)];
+        marks.iter().filter_map(of_mark).collect()
+    }
+
+    pub(super) fn set_former(&mut self, endpoint: &str, former: &str, until: Position) {
+        let mark = former_mark(endpoint, former);
+        if let Ok(index) = self.find(&mark) {
+            self.cursors.remove(index);
+        }
+        self.add(&mark, until);
     }
 
     /// Forgets an endpoint's previous identities, its parts and its backfill (the sending of older
@@ -88,7 +106,7 @@ impl CursorSet {
     pub(crate) fn all_former(&self) -> impl Iterator<Item = (&str, &str)> {
         let marks = self.cursors.iter();
         let pairs = marks.filter_map(|mark| mark.endpoint.strip_prefix(MARK)?.split_once(MARK));
-        pairs.filter(|(_, former)| !former.starts_with(MARK))
+        pairs.filter(|(endpoint, former)| !former.starts_with(MARK) && former != endpoint)
     }
 
     /// Stops sending an endpoint older records that were not addressed to it (a backfill), because
@@ -99,6 +117,10 @@ impl CursorSet {
             self.changes += 1;
         }
     }
+}
+
+pub(super) fn former_mark(endpoint: &str, former: &str) -> String {
+    format!("{MARK}{endpoint}{MARK}{former}")
 }
 
 pub(super) fn is_mark(cursor: &Cursor) -> bool {

@@ -50,7 +50,7 @@ impl CursorSet {
         }
     }
 
-    fn range(&self, prefix: &str) -> std::ops::Range<usize> {
+    pub(super) fn range(&self, prefix: &str) -> std::ops::Range<usize> {
         let start = self.find(prefix).unwrap_or_else(|index| index);
         let is_part = |entry: &Cursor| entry.endpoint.starts_with(prefix);
         start..start + self.cursors[start..].partition_point(is_part)

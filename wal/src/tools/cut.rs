@@ -39,7 +39,7 @@ impl CutPlan {
 
     fn record(&mut self, cursors: &CursorSet, head: &RecordHead) {
         self.removed.record(head);
-        for endpoint in &head.route.endpoints {
+        for endpoint in head.route.identities() {
             let cursor_at = cursors.get(endpoint).map(|cursor| cursor.low_water);
             if head.position >= cursor_at.unwrap_or_default() {
                 self.lost.entry(endpoint.clone()).or_default().record(head);

@@ -126,7 +126,7 @@ impl Survey {
             target.series = head.values;
         }
         target.sum.record(head);
-        for identity in &head.route.endpoints {
+        for identity in head.route.identities() {
             if !self.endpoints.contains_key(identity) {
                 self.endpoints
                     .insert(identity.clone(), EndpointSum::default());

@@ -25,7 +25,7 @@ use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::Rules;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, Id, Prefer, Target};
-use ringscrape_wal::scrape::Scrape;
+use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -90,7 +90,7 @@ pub struct Deriver {
     hasher: RandomState,
     malformed_blocks: u64,
     pub(crate) oversized: OversizedBlocks,
-    /// Set if the endpoint is one of several URLs.
+    /// Set if the endpoint is one of several URLs, or has taken over a backlog.
     spreader: Option<Box<Spreader>>,
     spread_out: u64,
 }
@@ -113,7 +113,7 @@ impl Deriver {
             hasher: RandomState::new(),
             malformed_blocks: 0,
             oversized: OversizedBlocks::new(),
-            spreader: Spreader::new(endpoint).map(Box::new),
+            spreader: Spreader::new(endpoint, &[]).map(Box::new),
             spread_out: 0,
         }
     }
@@ -210,16 +210,26 @@ impl Deriver {
     }
 
     /// See `ShardQueue::set_former`.
-    pub(crate) fn set_former(&mut self, former: &[Box<str>]) {
+    pub(crate) fn set_former(&mut self, endpoint: &Endpoint, former: &[Box<str>]) {
         if let Some(spreader) = &mut self.spreader {
-            spreader.set_former(former);
+            spreader.set_former(endpoint, former);
+        } else if let Some(spreader) = Spreader::new(endpoint, former) {
+            // What is cached has no shapes if blocks have passed through unchanged.
+            self.forget();
+            self.spreader = Some(Box::new(spreader));
         }
     }
 
+    /// Whether records of one route get the same share at both positions.
+    pub(crate) fn shares_alike(&self, first: Position, last: Position) -> bool {
+        let spreader = self.spreader.as_ref();
+        spreader.is_none_or(|one| one.acknowledgements(first) == one.acknowledgements(last))
+    }
+
     /// Like `shared_target`. Call it before asking about the record's blocks.
-    pub(crate) fn target_of(&mut self, scrape: &Scrape) -> Arc<KnownTarget> {
+    pub(crate) fn target_of(&mut self, scrape: &Scrape, position: Position) -> Arc<KnownTarget> {
         if let Some(spreader) = &mut self.spreader {
-            spreader.follow(&scrape.route);
+            spreader.follow(&scrape.route, position);
         }
         self.shared_target(&scrape.target)
     }

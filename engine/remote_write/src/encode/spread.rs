@@ -4,15 +4,22 @@
 //! a label comes from the target. Each URL scores the key, and the highest scores win (rendezvous
 //! hashing). The hashes must never change, because all nodes have to agree.
 //!
-//! The URLs that compete for a record are those that it was logged for. So when the list changes,
-//! all of them still divide a backlog in the same way, however far each has got.
+//! A record's route names the URLs that compete for it, and their `Division`. So whatever changes,
+//! all of them divide a backlog in the same way, however far each has got. If the labels that
+//! counted can no longer be made, each sends the whole record.
+//!
+//! An endpoint that has taken over another's backlog sends that one's share too, and passes over
+//! what either had acknowledged.
 
 use super::TargetLabels;
 use super::generations::Generations;
 use super::wire::get_label;
-use ringscrape_model::routing::{Spread, split_member};
+use ringscrape_model::division::Division;
+use ringscrape_model::routing::split_member;
 use ringscrape_model::settings::Endpoint;
+use ringscrape_wal::cursor::acknowledged_in;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Id, Prefer, Route, Target};
+use ringscrape_wal::scrape::Position;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -24,12 +31,15 @@ const SHARES_BYTES_MAX: usize = 256 << 20;
 /// A block's id, and the shape of the targets for which it was relabelled.
 type Relabelled = (Id, u32);
 
-/// The URLs that compete for a series, each as its hash.
+/// Decides which series of a record an endpoint sends.
 #[derive(Debug, Default, Hash)]
 struct Contest {
-    own: u64,
-    others: Vec<u64>,
-    copies: u32,
+    /// `None` if the record is not divided.
+    division: Option<Division>,
+    /// The hashes of the URLs that compete.
+    urls: Vec<u64>,
+    /// Those whose shares are the endpoint's, its own first, and whether each still lacks its share.
+    duties: Vec<(u64, bool)>,
 }
 
 /// The keys of a relabelled block's series, without what the target's labels add.
@@ -47,56 +57,86 @@ struct Keys {
 /// A block with only this URL's series, and the target for which it was made, if it matters.
 type Share = (Arc<Block>, Option<Weak<Target>>);
 
-/// One URL's filter.
+/// One endpoint's filter.
 #[derive(Debug)]
 pub(crate) struct Spreader {
-    settings: Spread,
-    /// The endpoint's identity, followed by its former ones.
-    identities: Vec<String>,
-    route: Option<Id>,
+    endpoint: Endpoint,
+    /// The endpoint's identity, followed by its former ones, and how far each is acknowledged.
+    identities: Vec<(String, Position)>,
+    /// The route for which `contest` was made, and how many identities had acknowledged its record.
+    followed: Option<(Id, usize)>,
     contest: Contest,
-    keys: Generations<Relabelled, Arc<Keys>>,
+    /// The hash of the contest's division.
+    division: u64,
+    keys: Generations<(Relabelled, u64), Arc<Keys>>,
     shares: Generations<(Relabelled, Option<u64>), Share>,
 }
 
 impl Spreader {
-    /// Returns `None` unless the endpoint is one of several URLs.
-    pub(crate) fn new(endpoint: &Endpoint) -> Option<Self> {
-        let settings = endpoint.routing().spread.clone()?;
-        let mut identities = vec![endpoint.identity.clone()];
-        identities.extend_from_slice(&endpoint.former_identities);
-        Some(Self {
-            contest: Contest::among(&endpoint.identity, &settings.members, settings.copies),
-            settings,
-            identities,
-            route: None,
-            keys: Generations::new(KEYS_BYTES_MAX),
-            shares: Generations::new(SHARES_BYTES_MAX),
+    /// Returns `None` unless the endpoint is one of several URLs, or `former` tells of a takeover.
+    pub(crate) fn new(endpoint: &Endpoint, former: &[Box<str>]) -> Option<Self> {
+        let is_heir = former.iter().any(|one| acknowledged_in(one).is_some());
+        (is_heir || endpoint.routing().spread.is_some()).then(|| {
+            let mut spreader = Self {
+                endpoint: endpoint.clone(),
+                identities: Vec::new(),
+                followed: None,
+                contest: Contest::configured(endpoint, true),
+                division: 0,
+                keys: Generations::new(KEYS_BYTES_MAX),
+                shares: Generations::new(SHARES_BYTES_MAX),
+            };
+            spreader.set_former(endpoint, former);
+            spreader
         })
     }
 
-    /// Replaces the endpoint's former identities.
-    pub(crate) fn set_former(&mut self, former: &[Box<str>]) {
-        self.identities.truncate(1);
-        let former = former.iter().map(|one| String::from(&**one));
-        self.identities.extend(former);
-        self.route = None;
+    /// Takes the endpoint's settings, and its entries of `CursorSet::inheritance`.
+    pub(crate) fn set_former(&mut self, endpoint: &Endpoint, former: &[Box<str>]) {
+        let ahead = Vec::from_iter(former.iter().filter_map(|one| acknowledged_in(one)));
+        let with_position = |identity: &str| {
+            let until = ahead.iter().find(|(one, _)| *one == identity);
+            (
+                identity.to_owned(),
+                until.map_or_else(Position::default, |one| one.1),
+            )
+        };
+        let all = std::iter::once(&*endpoint.identity).chain(former.iter().map(|one| &**one));
+        self.identities = all.map(with_position).collect();
+        if self.endpoint != *endpoint {
+            self.endpoint = endpoint.clone();
+        }
+        self.followed = None;
     }
 
-    /// Prepares for records that were logged for these endpoints.
-    pub(crate) fn follow(&mut self, route: &Route) {
-        if self.route.replace(route.id) == Some(route.id) {
+    /// How many identities have acknowledged the record at `position`. Records of one route for
+    /// which this is equal are divided alike.
+    pub(crate) fn acknowledgements(&self, position: Position) -> usize {
+        let all = self.identities.iter();
+        all.filter(|(_, until)| position < *until).count()
+    }
+
+    /// Prepares for the record at `position`, which was logged for these endpoints.
+    pub(crate) fn follow(&mut self, route: &Route, position: Position) {
+        let followed = Some((route.id, self.acknowledgements(position)));
+        if std::mem::replace(&mut self.followed, followed) == followed {
             return;
         }
-        let is_named = |own: &&String| route.endpoints.iter().any(|one| **one == ***own);
-        let Spread {
-            members, copies, ..
-        } = &self.settings;
-        self.contest = match self.identities.iter().find(is_named) {
-            Some(own) => Contest::among(own, &route.endpoints, *copies),
+        let is_named = |one: &&(String, Position)| route.identities().any(|to| **to == *one.0);
+        let named = self.identities.iter().filter(is_named);
+        let duties = Vec::from_iter(named.map(|(one, until)| (&**one, position >= *until)));
+        self.contest = match duties.first() {
+            Some((own, _)) => {
+                let stated = |(name, _)| Division::in_route(&route.endpoints, name);
+                let division = split_member(own).and_then(stated);
+                let division = division.or_else(|| Division::of(&self.endpoint));
+                let division = division.filter(|one| one.can_be_repeated_by(&self.endpoint));
+                Contest::among(&duties, &route.endpoints, division)
+            }
             // The record is sent because of `start_at: oldest`, or is imported.
-            None => Contest::among(&self.identities[0], members, *copies),
+            None => Contest::configured(&self.endpoint, position >= self.identities[0].1),
         };
+        self.division = hasher().hash_one(&self.contest.division);
     }
 
     /// Returns the relabelled `block` without the series of other URLs. A changed one has a new id.
@@ -117,8 +157,7 @@ impl Spreader {
             [_] => (Vec::new(), None),
             _ => {
                 let sums = Vec::from_iter(keys.holes.iter().map(sum));
-                let hasher = ahash::RandomState::with_seeds(1, 2, 3, 4);
-                let variant = hasher.hash_one((&sums, &self.contest));
+                let variant = hasher().hash_one((&sums, &self.contest));
                 (sums, Some(variant))
             }
         };
@@ -152,17 +191,20 @@ impl Spreader {
     }
 
     fn keys(&mut self, block: &Block, shape: u32, target: &TargetLabels) -> Arc<Keys> {
-        self.keys.get(&(block.id, shape)).unwrap_or_else(|| {
-            let keys = Arc::new(Keys::new(&block.labels.get(), target, &self.settings));
+        let cached = ((block.id, shape), self.division);
+        self.keys.get(&cached).unwrap_or_else(|| {
+            let division = self.contest.division.as_ref();
+            let counts = |name: &str| division.is_some_and(|one| one.counts(name));
+            let keys = Arc::new(Keys::new(&block.labels.get(), target, &counts));
             let bytes = 128 + size_of_val(&*keys.series) + size_of_val(&*keys.dropped);
-            self.keys.insert((block.id, shape), keys.clone(), bytes);
+            self.keys.insert(cached, keys.clone(), bytes);
             keys
         })
     }
 
     /// Keeps what is cached for the blocks that `lives` accepts and for targets that still exist.
     pub(crate) fn retain(&mut self, lives: &dyn Fn(&Relabelled) -> bool) {
-        self.keys.retain(&|key, _| lives(key));
+        self.keys.retain(&|(key, _), _| lives(key));
         self.shares.retain(&|(key, _), (share, source)| {
             if share.labels.is_compressed() {
                 share.labels.compress(Prefer::Size);
@@ -178,40 +220,73 @@ impl Spreader {
 
 /// Whether a series with these final labels goes to `endpoint` rather than only to other URLs.
 pub fn is_for<'a>(endpoint: &Endpoint, labels: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
-    endpoint.routing().spread.as_ref().is_none_or(|spread| {
-        let counting = labels.filter(|(name, _)| spread.counts(name));
+    Division::of(endpoint).is_none_or(|division| {
+        let counting = labels.filter(|(name, _)| division.counts(name));
         let key = counting.map(hash).fold(0, u64::wrapping_add);
-        Contest::among(&endpoint.identity, &spread.members, spread.copies).wins(key)
+        Contest::configured(endpoint, true).wins(key)
     })
 }
 
+fn hasher() -> ahash::RandomState {
+    ahash::RandomState::with_seeds(1, 2, 3, 4)
+}
+
 impl Contest {
-    /// The contest of the endpoint `own` with those of `all` that belong to the same entry. An
-    /// identity from the time when the entry had a single `url` has no competitors.
-    fn among(own: &str, all: &[impl AsRef<str>], copies: u32) -> Self {
-        let (name, url) = split_member(own).unwrap_or_default();
-        let members = all.iter().filter_map(|one| split_member(one.as_ref()));
-        let others = members.filter(|other| other.0 == name && other.1 != url);
+    /// The contest that the endpoint's present settings describe.
+    fn configured(endpoint: &Endpoint, is_due: bool) -> Self {
+        let spread = endpoint.routing().spread.as_ref();
+        let members = spread.map_or(&[][..], |spread| &spread.members);
+        Self::among(
+            &[(&endpoint.identity, is_due)],
+            members,
+            Division::of(endpoint),
+        )
+    }
+
+    /// The contest of those of `all` that belong to the entry of the first of `duties`. An identity
+    /// from the time when the entry had a single `url` has no competitors.
+    fn among(duties: &[(&str, bool)], all: &[impl AsRef<str>], division: Option<Division>) -> Self {
+        let Some((entry, _)) = split_member(duties[0].0) else {
+            return Self {
+                duties: vec![(0, duties[0].1)],
+                ..Self::default()
+            };
+        };
+        let url = |identity: &str| {
+            let (name, url) = split_member(identity)?;
+            (name == entry).then(|| xxh3_64(url.as_bytes()))
+        };
+        let duty = |(identity, is_due): &(&str, bool)| Some((url(identity)?, *is_due));
         Self {
-            own: xxh3_64(url.as_bytes()),
-            others: others.map(|(_, url)| xxh3_64(url.as_bytes())).collect(),
-            copies,
+            division,
+            urls: all.iter().filter_map(|one| url(one.as_ref())).collect(),
+            duties: duties.iter().filter_map(duty).collect(),
         }
     }
 
     fn wins(&self, key: u64) -> bool {
+        let Some(division) = &self.division else {
+            return self.duties.iter().any(|(_, is_due)| *is_due);
+        };
         let score = |url: u64| xxh3_64_with_seed(&key.to_le_bytes(), url);
-        let own = score(self.own);
-        let better = self.others.iter().filter(|other| score(**other) > own);
-        better.count() < self.copies as usize
+        let gets = |(url, _): &&(u64, bool)| {
+            let own = score(*url);
+            let better = self.urls.iter().filter(|other| score(**other) > own);
+            better.count() < division.copies as usize
+        };
+        // With several copies, the receiver may have a series of the other's share already.
+        self.duties
+            .iter()
+            .find(gets)
+            .is_some_and(|(_, is_due)| *is_due)
     }
 }
 
 impl Keys {
-    fn new(block: &BlockLabels, target: &TargetLabels, settings: &Spread) -> Self {
+    fn new(block: &BlockLabels, target: &TargetLabels, counts: &dyn Fn(&str) -> bool) -> Self {
         let (mut series, mut sets, mut dropped) = (Vec::new(), Vec::<Vec<u16>>::new(), Vec::new());
-        let counts = |hole: &u16| target.get(*hole).is_some_and(|one| settings.counts(one.0));
-        let counting = Vec::from_iter((0..target.ends.len() as u16).filter(counts));
+        let is_counting = |hole: &u16| target.get(*hole).is_some_and(|one| counts(one.0));
+        let counting = Vec::from_iter((0..target.ends.len() as u16).filter(is_counting));
         let mut set = Vec::new();
         for index in 0..block.entries.len() as u32 {
             let (range, holes) = block.entry(index);
@@ -221,7 +296,7 @@ impl Keys {
             }
             let (bytes, mut at) = (&block.bytes[range], 0);
             let labels = std::iter::from_fn(|| get_label(bytes, &mut at).ok());
-            let labels = labels.filter(|(name, _)| settings.counts(name));
+            let labels = labels.filter(|(name, _)| counts(name));
             let own = labels.map(hash).fold(0, u64::wrapping_add);
             set.clear();
             set.extend(holes.iter().map(|hole| hole.target_label));
@@ -291,7 +366,9 @@ mod tests {
     fn winners(urls: &[u32], copies: u32, key: u64) -> Vec<u32> {
         let identity = |url: &u32| format!("n http://{url}/");
         let all = Vec::from_iter(urls.iter().map(identity));
-        let wins = |url: &u32| Contest::among(&identity(url), &all, copies).wins(key);
+        let division = Division::in_route(&[format!("\0spread n {copies},0,0").into()], "n");
+        let contest = |url: &u32| Contest::among(&[(&identity(url), true)], &all, division.clone());
+        let wins = |url: &u32| contest(url).wins(key);
         urls.iter().copied().filter(wins).collect()
     }
 

@@ -118,7 +118,10 @@ fn send_all(
     scrapes: &[&Scrape],
 ) -> Vec<TimeSeries> {
     for scrape in scrapes {
-        let (known, all) = (deriver.target_of(scrape), 0..positions(scrape));
+        let (known, all) = (
+            deriver.target_of(scrape, Default::default()),
+            0..positions(scrape),
+        );
         request.encode(scrape, &known.labels, all, Options::default(), |block| {
             Template {
                 references: deriver.references(block, &known, None),

@@ -6,8 +6,11 @@ use super::model::{Plain, block, endpoint, layout, map, plain, scrape, whole};
 use crate::queue::routed::is_for;
 use crate::{DropCause, Now, QueueOptions, ShardQueue};
 use proptest::prelude::*;
+use ringscrape_model::division::Division;
+use ringscrape_model::relabel::{RuleConfig, Rules};
 use ringscrape_model::routing::{Routing, Spread};
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
@@ -49,6 +52,22 @@ fn sent_after(
 ) -> Vec<Series> {
     let members = Vec::from_iter((0..urls).map(identity));
     let route = Route::new(["test"].into_iter().chain(members.iter().map(|one| &**one)));
+    sent_by_route(former, endpoint, scrapes, &route)
+}
+
+/// The route that the three URLs of an entry with these settings have.
+fn route_of(endpoint: &Endpoint) -> Arc<Route> {
+    let (members, division) = ([0, 1, 2].map(identity), Division::route_entry(endpoint));
+    let members = members.iter().map(|one| &**one).chain(division.as_deref());
+    Route::new(["test"].into_iter().chain(members))
+}
+
+fn sent_by_route(
+    former: &[Box<str>],
+    endpoint: &Endpoint,
+    scrapes: &[Scrape],
+    route: &Arc<Route>,
+) -> Vec<Series> {
     let mut log = Log::new();
     for scrape in scrapes {
         let route = route.clone();
@@ -148,4 +167,52 @@ fn a_url_sends_the_share_of_the_one_that_it_has_replaced() {
     let backlog = sent_after(&[identity(1).into()], &new, &histograms(), 2);
     assert!(!backlog.is_empty());
     assert_eq!(backlog, sent(&replaced, &histograms(), 2));
+}
+
+#[test]
+fn a_backlog_is_divided_as_it_was_when_it_was_logged() {
+    for url in 0..3 {
+        let before = member(url, 3, (&["instance"], false), 2);
+        let sent = |now: &Endpoint| sent_by_route(&[], now, &histograms(), &route_of(&before));
+        let share = sent(&before);
+        assert!(share.len() < 100);
+        assert_eq!(sent(&member(url, 3, (&[], true), 1)), share);
+        for (label, samples) in [("other", share.len()), ("instance", 100)] {
+            let rule = RuleConfig {
+                target_label: label.into(),
+                replacement: "x".into(),
+                ..RuleConfig::default()
+            };
+            let mut now = before.clone();
+            now.write_relabel_configs = Rules::new(vec![rule]).unwrap();
+            now = now.with_settings(|own| own.routing = before.routing().clone());
+            assert_eq!(sent(&now).len(), samples, "a rule for {label}");
+        }
+    }
+}
+
+#[test]
+fn an_heir_sends_what_the_removed_url_and_itself_lack_and_nothing_else() {
+    let scrapes = histograms();
+    for (copies, own, gone) in [(1, 15, 4), (1, 4, 15), (2, 15, 4), (2, 4, 15)] {
+        let [heir, removed] = [0, 1].map(|url| member(url, 3, (&[], true), copies));
+        let route = route_of(&heir);
+        let mut cursors = CursorSet::default();
+        cursors.add(&heir.identity, Position::new(1, own * 100));
+        cursors.add(&removed.identity, Position::new(1, gone * 100));
+        assert!(cursors.take_over(&removed.identity, &heir.identity));
+        let share = |of, from: u32| sent_by_route(&[], of, &scrapes[from as usize..], &route);
+        let mut expected = share(&removed, gone);
+        let all_own = share(&heir, 0);
+        expected.retain(|series| !all_own.contains(series));
+        expected.extend(share(&heir, own));
+        expected.sort();
+        let former = cursors.inheritance(&heir.identity);
+        let mut got = sent_by_route(&former, &heir, &scrapes, &route);
+        // This queue begins at the log's start, and not at the cursor.
+        let instance = |series: &Series| series[1].1.parse::<u32>().unwrap();
+        got.retain(|series| instance(series) >= own.min(gone));
+        got.sort();
+        assert_eq!(got, expected);
+    }
 }

@@ -12,6 +12,7 @@ use ringscrape_remote_write::internal::{
 };
 use ringscrape_remote_write::post::PosterReply;
 use ringscrape_remote_write::{Now, Polled};
+use ringscrape_wal::cursor::acknowledged_in;
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
@@ -116,6 +117,8 @@ impl Feeder {
         let mut until = self.backfill_until;
         if let Stage::Reading(dir) = self.stage {
             let (marked, marked_until) = old_logs.marks(dir, &self.endpoint.identity);
+            // Positions hold only in their own log.
+            identities.retain(|entry| acknowledged_in(entry).is_none());
             identities.extend(marked);
             until = marked_until;
         }

@@ -9,6 +9,7 @@ mod notices;
 mod old_logs;
 pub(crate) mod receivers;
 pub mod routing;
+mod succession;
 
 pub use old_logs::{Job, JobDone};
 
@@ -19,7 +20,7 @@ use crate::log::shard_dir;
 use feeder::{Feeder, reader};
 use filter::RunningRules;
 use notices::{Notices, report};
-use old_logs::{Identities, OldShardLogs, Stage};
+use old_logs::{OldShardLogs, Stage};
 use ringscrape_config::StartAt;
 use ringscrape_remote_write::internal::{Cause, EndpointQueue, Outgoing};
 use ringscrape_remote_write::{Now, QueueOptions};
@@ -32,8 +33,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use succession::Continued;
 use tokio::sync::mpsc;
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 
 /// The limit on requests per second for splitting rejected batches to find the bad series. It
 /// applies per endpoint, to all shards together.
@@ -173,9 +175,9 @@ impl Delivery {
             .iter()
             .map(|link| link.endpoint.identity.as_str())
             .collect();
-        let former = former_identities(&links, &identities);
+        let named = succession::identities(links.iter().map(|link| &*link.endpoint));
         let configured: HashSet<Box<str>> = identities.iter().map(|one| Box::from(*one)).collect();
-        let renamed = rename_cursors(&links, &former, log);
+        let continued = succession::continue_cursors(&named, log.cursors_mut());
         for link in &links {
             let identity = link.endpoint.identity.as_str();
             let is_new = log.cursors().get(identity).is_none();
@@ -186,23 +188,22 @@ impl Delivery {
         }
         log.cursors_mut().configure(identities, start, now.unix_ms);
         let logs = &mut self.old_logs;
-        let named = |(link, former): (&Link, &Vec<Box<str>>)| Identities {
-            identity: link.endpoint.identity.clone(),
-            former: former.clone(),
-        };
-        logs.set_endpoints(links.iter().zip(&former).map(named).collect(), now.unix_ms);
+        logs.set_endpoints(named.clone(), now.unix_ms);
         let mut before = std::mem::take(&mut self.feeders);
-        for ((link, former), renamed) in links.into_iter().zip(former).zip(renamed) {
+        for ((link, named), continued) in links.into_iter().zip(named).zip(continued) {
             let identity = link.endpoint.identity.as_str();
             let known = before.iter().position(|feeder| {
                 let have = feeder.endpoint.identity.as_str();
-                have == identity || renamed.as_deref() == Some(have)
+                have == identity
+                    || matches!(&continued, Continued::Renamed(from) if **from == *have)
             });
             let mut known = known.map(|index| before.swap_remove(index));
-            known.take_if(|one| !one.can_change_to(&link.endpoint));
+            known.take_if(|one| {
+                continued == Continued::Merged || !one.can_change_to(&link.endpoint)
+            });
             let mut feeder = match known {
                 Some(mut feeder) => {
-                    if renamed.is_some() {
+                    if continued != Continued::Unchanged {
                         let dir = match feeder.stage {
                             Stage::Reading(dir) => logs.path(dir),
                             _ => &self.dir,
@@ -268,8 +269,8 @@ impl Delivery {
                 }
             };
             let identity = feeder.endpoint.identity.as_str();
-            let mut former = former;
-            former.extend(log.cursors().former(identity));
+            let mut former = named.former;
+            former.extend(log.cursors().inheritance(identity));
             former.retain(|former| !configured.contains(former));
             feeder.former = former;
             feeder.backfill_until = log.cursors().backfill_until(identity);
@@ -281,7 +282,9 @@ impl Delivery {
         for gone in before {
             self.skipped += gone.reader.segments_missing();
             let identity = &gone.endpoint.identity;
-            if gone.is_drained() {
+            if log.cursors().get(identity).is_none() {
+                continue;
+            } else if gone.is_drained() {
                 log.cursors_mut().let_go(identity);
             } else {
                 warn!(
@@ -529,39 +532,4 @@ impl Delivery {
             feeder.queue.sweep_derived();
         }
     }
-}
-
-/// The previous identities of each endpoint, leaving out any that is a configured endpoint's
-/// current identity, or that an endpoint earlier in the list also had.
-fn former_identities(links: &[Link], configured: &[&str]) -> Vec<Vec<Box<str>>> {
-    let mut claimed: HashSet<&str> = configured.iter().copied().collect();
-    let mut all = Vec::with_capacity(links.len());
-    for link in links {
-        let former = link.endpoint.former_identities.iter().map(String::as_str);
-        let free = former.filter(|former| claimed.insert(*former));
-        all.push(free.map(Box::from).collect());
-    }
-    all
-}
-
-/// If an endpoint has no cursor but one of its previous identities has, renames that cursor.
-/// Returns the previous identities that were used.
-fn rename_cursors(
-    links: &[Link],
-    former: &[Vec<Box<str>>],
-    log: &mut ShardLog,
-) -> Vec<Option<Box<str>>> {
-    let mut rename = |(link, former): (&Link, &Vec<Box<str>>)| {
-        let identity = link.endpoint.identity.as_str();
-        let found = former
-            .iter()
-            .find(|from| log.cursors_mut().rename(from, identity))?;
-        info!(
-            endpoint = identity,
-            before = &**found,
-            "the endpoint was renamed; resuming from its previous position in the log"
-        );
-        Some(found.clone())
-    };
-    links.iter().zip(former).map(&mut rename).collect()
 }

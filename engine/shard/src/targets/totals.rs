@@ -46,7 +46,7 @@ impl Totals {
             });
         }
         for (route, inflow) in by_route.into_values() {
-            for identity in &route.endpoints {
+            for identity in route.identities() {
                 let of_endpoint = totals.inflows.entry(identity.clone());
                 of_endpoint.or_default().add(inflow);
             }

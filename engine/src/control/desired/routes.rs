@@ -3,6 +3,7 @@
 
 use super::passwords::Passwords;
 use ringscrape_config::Endpoint;
+use ringscrape_model::division::Division;
 use ringscrape_service::apply::{Catalog, CatalogEntry};
 use ringscrape_wal::definition::{Id, Route, next_id};
 use std::collections::{HashMap, HashSet};
@@ -32,6 +33,11 @@ impl Routes {
     pub(super) fn of(&mut self, endpoints: &[Arc<Endpoint>]) -> Arc<Route> {
         let identities = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
         let mut identities: Vec<Box<str>> = identities.map(Box::from).collect();
+        identities.extend(
+            endpoints
+                .iter()
+                .filter_map(|one| Division::route_entry(one)),
+        );
         identities.sort_unstable();
         identities.dedup();
         let identities: Box<[Box<str>]> = identities.into();

@@ -78,8 +78,18 @@ impl Endpoints {
             .iter()
             .map(|endpoint| (endpoint.identity.as_str(), endpoint))
             .collect();
+        let is_ending = |identity: &String| {
+            known.contains_key(identity.as_str())
+                && !file
+                    .iter()
+                    .chain(stored)
+                    .any(|one| one.identity == *identity)
+        };
+        // An heir's queues begin anew, which takes new channels.
         let poster = |endpoint: &Arc<Endpoint>| match known.get(endpoint.identity.as_str()) {
-            Some(have) if *have == endpoint => Ok(None),
+            Some(have) if *have == endpoint && !have.former_identities.iter().any(is_ending) => {
+                Ok(None)
+            }
             _ => Poster::new(endpoint, env!("CARGO_PKG_VERSION")).map(Some),
         };
         let mut wanted = Vec::with_capacity(file.len() + stored.len());

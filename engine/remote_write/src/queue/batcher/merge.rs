@@ -33,7 +33,7 @@ impl Batcher {
         sender: &mut Sender,
         now: Now,
     ) -> Result<u32, Unmerged> {
-        let [first, _, ..] = group else {
+        let [first, .., last] = group else {
             return Err(Unmerged::Unfit);
         };
         let (scrape, key) = (&*first.scrape, first.scrape.target.key);
@@ -44,13 +44,14 @@ impl Batcher {
         // one before, and all other targets for them.
         if samples > self.endpoint.queue.samples_per_send_max
             || Some(scrape.timestamp_ms) < sender.timestamp_ms_min(now)
+            || !self.deriver.shares_alike(first.position, last.position)
             || self.is_aside(key, sender)
             || sender.refusals_of(key).is_some()
             || !(group.iter()).all(|one| is_mergeable(&Outline::of(one), exemplars))
         {
             return Err(Unmerged::Unfit);
         }
-        let target = self.deriver.target_of(scrape);
+        let target = self.deriver.target_of(scrape, first.position);
         if self.open.is_empty() {
             self.open.request_mut().set_form(sender.form());
         } else if self.open.samples() + samples > sender.size().batch_samples() {

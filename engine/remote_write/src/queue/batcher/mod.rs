@@ -61,7 +61,7 @@ impl Batcher {
     }
 
     pub(super) fn set_former(&mut self, former: &[Box<str>]) {
-        self.deriver.set_former(former);
+        self.deriver.set_former(&self.endpoint, former);
     }
 
     /// How many samples were left to the endpoint's other URLs.
@@ -116,7 +116,7 @@ impl Batcher {
             self.open.mark_full();
             return (ReadPoint::within(position, from), 0);
         }
-        let target = self.deriver.target_of(scrape);
+        let target = self.deriver.target_of(scrape, position);
         if !was_empty && !fits(self.open.samples() + (to - from)) {
             // These samples may still fit once write relabelling has dropped some series.
             let kept = self.deriver.kept(scrape, &target, from..to);

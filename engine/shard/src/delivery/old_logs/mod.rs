@@ -19,6 +19,7 @@ mod maintenance;
 #[cfg(test)]
 mod tests;
 
+use super::succession::{Identities, continue_cursors};
 use crate::interface::options::{OldShardLog, ShardOptions};
 use crate::interface::{FromShard, HANDOVERS_PER_MESSAGE_MAX, ShardIndex};
 use crate::log::live::RESTORE_AGE_MS_MAX;
@@ -95,13 +96,6 @@ pub(crate) struct OldShardLogs {
     /// The (directory, endpoint) pairs for which a directory that was skipped as unreadable has
     /// become readable and was sent late.
     read_late: BTreeSet<(usize, String)>,
-}
-
-/// An endpoint's identity, and the identities that it had before a change of its configuration.
-#[derive(Debug)]
-pub(super) struct Identities {
-    pub(super) identity: String,
-    pub(super) former: Vec<Box<str>>,
 }
 
 impl OldShardLogs {
@@ -448,17 +442,14 @@ fn configure(log: &mut Backlog, endpoints: &[Identities], unix_ms: i64) -> HashM
     // Until the endpoints are known, nothing may be deleted.
     if !endpoints.is_empty() {
         let begin = log.begin();
-        for endpoint in endpoints {
-            let mut former = endpoint.former.iter();
-            former.any(|from| log.cursors_mut().rename(from, &endpoint.identity));
-        }
+        continue_cursors(endpoints, log.cursors_mut());
         let configured = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
         log.cursors_mut().configure(configured, begin, unix_ms);
     }
     let is_free = |former: &str| !endpoints.iter().any(|one| one.identity == former);
     let marks = |endpoint: &Identities| {
         let identity = &endpoint.identity;
-        let mut former = log.cursors().former(identity);
+        let mut former = log.cursors().inheritance(identity);
         former.retain(|former| is_free(former));
         let marks = (former, log.cursors().backfill_until(identity));
         (identity.clone(), marks)

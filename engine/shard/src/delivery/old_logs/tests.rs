@@ -84,7 +84,7 @@ impl Fixture {
         old_logs.set_endpoints(
             vec![Identities {
                 identity: "e".into(),
-                former: Vec::new(),
+                ..Identities::default()
             }],
             0,
         );
