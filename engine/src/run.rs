@@ -2,7 +2,7 @@
 //! until shutdown.
 
 use crate::control::{
-    Control, Gossip, Service, Shards, Threads, has_saved_waits, warn_of_adopted_logs,
+    Control, Gossip, Service, Shards, Threads, has_saved_fences, warn_of_adopted_logs,
 };
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::options::{Options, RunError, files_for_shards};
@@ -98,7 +98,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
         if gossip.is_none() {
             warn_of_adopted_logs(storage.path());
         }
-        let is_holding = options.cluster.is_some() && has_saved_waits(storage.path());
+        let is_holding = options.cluster.is_some() && has_saved_fences(storage.path());
         let former = storage.former_logs(shard_count, is_holding)?;
         let former: Arc<[OldShardLog]> = former.into();
         let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);

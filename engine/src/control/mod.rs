@@ -22,7 +22,7 @@ use crate::options::{Options, RunError};
 use crate::server::Sites;
 use crate::storage::WatchedFolder;
 use clustering::{ClusterEvent, Clustering, Flush};
-pub(crate) use clustering::{Gossip, has_saved_waits, warn_of_adopted_logs};
+pub(crate) use clustering::{Gossip, has_saved_fences, warn_of_adopted_logs};
 use desired::Routes;
 use endpoints::Endpoints;
 pub(crate) use endpoints::log_sender::{LogSender, lacking};
@@ -383,14 +383,9 @@ impl Control {
                     None => Readiness::Ready,
                 });
             }
-            Query::Marks(ids, answer) => {
+            Query::Marks(..) | Query::Lacking { .. } => {
                 if let Some(clustering) = &self.clustering {
-                    clustering.marks.open(ids, answer).await;
-                }
-            }
-            Query::Lacking { marks, answer } => {
-                if let Some(clustering) = &self.clustering {
-                    clustering.marks.lacking(marks, answer).await;
+                    clustering.answer_query(query);
                 }
             }
             Query::Reload(answer) => self.sources.request_reload(Some(answer)),

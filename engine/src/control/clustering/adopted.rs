@@ -4,18 +4,15 @@
 //! samples held back until earlier owners have sent theirs. Nodes that hold back newer samples
 //! until this log is sent ask this node instead of the original one, so samples stay in order.
 
-use super::gossip::GossipPeers;
+use super::custodian::Custodian;
 use super::log_files::AdoptedDir;
-use super::marks::Marks;
-use super::predecessors::Predecessors;
 use super::relay::Links;
-use super::requests::{Manifest, Source};
+use super::requests::Manifest;
 use crate::control::desired::senders_of;
 use crate::control::endpoints::log_sender::{LogSender, lacking};
 use crate::options::RunError;
 use crate::task;
 use bytes::Bytes;
-use ringscrape_api::cluster::peers::{Answer, Question};
 use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
 use ringscrape_shard::internal::{Message, Shared};
@@ -40,7 +37,7 @@ const MISSING_KEPT_FOR: Duration = Duration::from_hours(24);
 #[derive(Clone)]
 pub(super) struct Adopted {
     pub(super) dir: AdoptedDir,
-    peers: Arc<GossipPeers>,
+    custodian: Custodian,
     links: Links,
     shared: Shared,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
@@ -59,25 +56,13 @@ struct Table {
 struct Incoming {
     manifest: Arc<Manifest>,
     heard_at: Instant,
-    /// The old and new locations of other logs that moved between nodes while this log was being
-    /// received. This log may wait for them, and its copied `handovers.json` still names the old
-    /// locations.
-    moves: Vec<(Source, Source)>,
 }
 
 struct Log {
     manifest: Arc<Manifest>,
-    predecessors: Predecessors,
-    marks: Marks,
     figures: Vec<EndpointFigures>,
-    /// Gets a message if sending the log stops or fails before everything is sent.
+    /// Closes when sending has stopped.
     stopped: Option<oneshot::Receiver<()>>,
-}
-
-/// An adopted log that this node has stopped sending before it was finished.
-pub(super) struct Unsent {
-    pub(super) manifest: Arc<Manifest>,
-    pub(super) predecessors: Predecessors,
 }
 
 /// Runs file operations on a blocking thread. The error is a string, so that another node can log
@@ -103,13 +88,13 @@ const STOPPING: &str = "it is stopping";
 impl Adopted {
     pub(super) fn new(
         storage_path: &Path,
-        peers: Arc<GossipPeers>,
+        custodian: Custodian,
         links: Links,
         shared: Shared,
     ) -> Self {
         Self {
             dir: AdoptedDir::new(storage_path),
-            peers,
+            custodian,
             links,
             shared,
             endpoints: watch::Sender::default(),
@@ -126,7 +111,7 @@ impl Adopted {
     pub(super) async fn resume(&self) {
         for manifest in self.dir.recover() {
             let started = match manifest {
-                Ok(manifest) => self.start(Arc::new(manifest)).await.map(drop),
+                Ok(manifest) => self.start(Arc::new(manifest)).await,
                 Err(error) => Err(error.to_string()),
             };
             if let Err(error) = started {
@@ -140,17 +125,8 @@ impl Adopted {
 
     pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
         self.endpoints.send_replace(endpoints.to_vec());
-    }
-
-    pub(super) fn endpoints(&self) -> watch::Receiver<Vec<Arc<Endpoint>>> {
-        self.endpoints.subscribe()
-    }
-
-    /// This node's endpoints that may have other identities on other nodes.
-    pub(super) fn destinations(&self) -> Vec<Destination> {
-        let mut all = Destination::of_all(&self.endpoints.borrow());
-        all.retain(Destination::may_have_other_identity);
-        all
+        let destinations = Destination::of_all(endpoints);
+        (self.custodian).with(|custody, _| custody.set_destinations(destinations));
     }
 
     /// Describes a log by the endpoints with which this node sends it, for the next adopter.
@@ -207,7 +183,6 @@ impl Adopted {
             let incoming = Incoming {
                 manifest: manifest.clone(),
                 heard_at: Instant::now(),
-                moves: Vec::new(),
             };
             table.incoming.insert(log.clone(), incoming);
         }
@@ -264,15 +239,13 @@ impl Adopted {
         let complete = manifest.clone();
         on_disk(move || dir.commit(&complete)).await?;
         let started = self.start(manifest.clone()).await;
-        let incoming = self.table().incoming.remove(log);
-        let predecessors = started.inspect_err(|_| drop(self.dir.delete(log)))?;
-        // If this node began to stop meanwhile, `close` may not have seen the log and nobody would
-        // pass it on. Refuse it, or it would stay on a disk that is thrown away.
-        if *self.is_closed.borrow() {
+        self.table().incoming.remove(log);
+        // If this node began to stop meanwhile, nobody may pass the log on. Refuse it, or it would
+        // stay on a disk that is thrown away.
+        if started.is_err() || *self.is_closed.borrow() {
+            self.remove(log);
+            started.inspect_err(|_| drop(self.dir.delete(log)))?;
             return Err(STOPPING.to_owned());
-        }
-        for (from, to) in incoming.into_iter().flat_map(|one| one.moves) {
-            predecessors.moved(&from, &to, i64::MAX).await;
         }
         info!(
             node = manifest.origin,
@@ -281,52 +254,44 @@ impl Adopted {
         Ok(())
     }
 
-    async fn start(&self, manifest: Arc<Manifest>) -> Result<Predecessors, String> {
-        let path = self.dir.path_of(&manifest.log);
-        let mut sender = LogSender::open(&path, &self.shared).map_err(|error| error.to_string())?;
-        sender.shards.broadcast(|| Message::TrustCursors).await;
-        let links = self.links.clone();
-        (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
-        let mailboxes = sender.shards.mailboxes();
-        let predecessors = Predecessors::new(
-            &path,
-            mailboxes.clone(),
-            self.peers.clone(),
-            self.endpoints(),
-        );
-        predecessors.resume().await;
+    /// Takes a log into custody, even if it cannot be opened, and starts to send it.
+    async fn start(&self, manifest: Arc<Manifest>) -> Result<(), String> {
+        let sender = LogSender::open(&self.dir.path_of(&manifest.log), &self.shared);
         let (stops, stopped) = oneshot::channel();
         let log = Log {
             manifest: manifest.clone(),
-            predecessors: predecessors.clone(),
-            marks: Marks::new(mailboxes),
             figures: Vec::new(),
             stopped: Some(stopped),
         };
         self.table().logs.insert(manifest.log.clone(), log);
-        let (this, waits) = (self.clone(), predecessors.clone());
+        let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
+        self.custodian.adopt(&manifest.log, shards).await;
+        let mut sender = sender.map_err(|error| error.to_string())?;
+        sender.shards.broadcast(|| Message::TrustCursors).await;
+        let (this, links) = (self.clone(), self.links.clone());
+        (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
         task::spawn(async move {
             let (node, log) = (&manifest.origin, &manifest.log);
-            let is_sent = this.send(&mut sender, &manifest, &waits).await;
+            let is_sent = this.send(&mut sender, &manifest).await;
             match (is_sent, sender.stop().await) {
                 (Ok(true), Ok(figures)) => this.finish(&manifest, figures).await,
-                (Ok(false), Ok(_)) => drop(stops.send(())),
+                (Ok(false), Ok(_)) => {}
                 (Err(error), _) | (_, Err(error)) => {
                     error!(node, log, %error, "cannot send an adopted log; it stays on disk");
-                    let _ = stops.send(());
                 }
             }
+            drop::<oneshot::Sender<()>>(stops);
         });
-        Ok(predecessors)
+        Ok(())
+    }
+
+    fn remove(&self, log: &str) {
+        self.table().logs.remove(log);
+        self.custodian.remove_log(log);
     }
 
     /// Returns true once the log is sent, and false if this node stops first.
-    async fn send(
-        &self,
-        sender: &mut LogSender,
-        manifest: &Manifest,
-        predecessors: &Predecessors,
-    ) -> Result<bool, RunError> {
+    async fn send(&self, sender: &mut LogSender, manifest: &Manifest) -> Result<bool, RunError> {
         let mut endpoints = self.endpoints.subscribe();
         endpoints.mark_changed();
         // Set while an endpoint for which the log has unsent samples is not configured on this
@@ -355,10 +320,11 @@ impl Adopted {
             let Some(figures) = sender.poll().await? else {
                 continue;
             };
-            // Even with nothing left to send, this log is not finished while it waits for older
-            // logs of the same targets. Later owners of those targets wait only for this log, and
-            // would otherwise overtake the older ones.
-            if lacking(&figures).is_empty() && predecessors.is_empty() && missing_since.is_none() {
+            let is_fenced = self.custodian.with(|custody, _| {
+                custody.set_sending(&manifest.log);
+                custody.is_fenced(&manifest.log)
+            });
+            if lacking(&figures).is_empty() && !is_fenced && missing_since.is_none() {
                 return Ok(true);
             }
             if let Some(log) = self.table().logs.get_mut(&manifest.log) {
@@ -371,11 +337,8 @@ impl Adopted {
     async fn finish(&self, manifest: &Manifest, figures: Vec<EndpointFigures>) {
         let (node, log) = (&manifest.origin, &manifest.log);
         let samples: u64 = figures.iter().map(|one| one.stats.samples_sent).sum();
-        {
-            let mut table = self.table();
-            table.logs.remove(log);
-            table.finished.extend(figures);
-        }
+        self.remove(log);
+        self.table().finished.extend(figures);
         let (dir, name) = (self.dir.clone(), log.clone());
         match on_disk(move || dir.delete(&name)).await {
             Ok(()) => info!(node, log, samples, "finished sending an adopted log"),
@@ -386,49 +349,11 @@ impl Adopted {
         }
     }
 
-    /// Answers a node that now owns some targets of an adopted log and asks how far the log has
-    /// been sent. Returns `None` if it is completely sent.
-    pub(super) async fn answer(&self, log: &str, question: Question) -> Option<Answer> {
-        let refused = || Answer::Refused("the node cannot answer now".to_owned());
-        let is_sending = |log: &&Log| !log.figures.is_empty();
-        let marks = self
-            .table()
-            .logs
-            .get(log)
-            .filter(is_sending)
-            .map(|log| log.marks.clone());
-        let Some(marks) = marks else {
-            return self.dir.path_of(log).exists().then(refused);
-        };
-        let answer = match question {
-            Question::Marks(ids) => {
-                let (answer, answered) = oneshot::channel();
-                marks.open(ids, answer).await;
-                answered.await.map(Answer::Marks).ok()
-            }
-            Question::Lacking(ends) => {
-                let (answer, answered) = oneshot::channel();
-                marks.lacking(ends, answer).await;
-                answered.await.map(Answer::Lacking).ok()
-            }
-            _ => None,
-        };
-        Some(answer.unwrap_or_else(refused))
-    }
-
-    /// For each adopted log, the tracker that holds its samples back until the targets' previous
-    /// owners have sent older ones.
-    pub(super) fn predecessors(&self) -> Vec<Predecessors> {
+    /// Describes the unsent logs for their next adopter, by id.
+    pub(super) fn manifests(&self) -> BTreeMap<String, Manifest> {
         let table = self.table();
-        Vec::from_iter(table.logs.values().map(|log| log.predecessors.clone()))
-    }
-
-    /// Records that a log has moved between nodes. The logs that are still being received may have
-    /// to wait until it is sent, and need its new location.
-    pub(super) fn note_move(&self, from: &Source, to: &Source) {
-        for incoming in self.table().incoming.values_mut() {
-            incoming.moves.push((from.clone(), to.clone()));
-        }
+        let described = |log: &Log| self.describe(Manifest::clone(&log.manifest));
+        BTreeMap::from_iter((table.logs.iter()).map(|(id, log)| (id.clone(), described(log))))
     }
 
     /// The names of the nodes that wrote the adopted logs.
@@ -462,24 +387,11 @@ impl Adopted {
         addends.collect()
     }
 
-    /// Refuses further logs, stops sending, and returns the logs that are not completely sent.
-    pub(super) async fn close(&self) -> Vec<Unsent> {
+    /// Refuses further logs, and stops sending.
+    pub(super) async fn close(&self) {
         self.is_closed.send_replace(true);
-        let take = |log: &mut Log| {
-            Some((
-                log.stopped.take()?,
-                log.manifest.clone(),
-                log.predecessors.clone(),
-            ))
-        };
-        let logs = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
-        let mut unsent = Vec::new();
-        for (stopped, manifest, predecessors) in logs {
-            unsent.extend(stopped.await.map(|()| Unsent {
-                manifest,
-                predecessors,
-            }));
-        }
-        unsent
+        let take = |log: &mut Log| log.stopped.take();
+        let all = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
+        futures_util::future::join_all(all).await;
     }
 }

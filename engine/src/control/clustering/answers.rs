@@ -1,7 +1,8 @@
 //! Handles the questions and handovers of other nodes on the control loop.
 
 use super::condition::Condition;
-use super::requests::{self, Request, Source};
+use super::custodian::Finishing;
+use super::requests::{self, Request};
 use super::{ClusterEvent, Clustering, handover};
 use crate::control::jobs::Jobs;
 use crate::control::series_budgets;
@@ -10,11 +11,11 @@ use crate::gossip::FromGossip;
 use crate::task;
 use ringscrape_api::Query;
 use ringscrape_api::cluster::peers;
-use std::time::Duration;
+use ringscrape_custody::Source;
 use tokio::sync::{mpsc, oneshot};
 
 /// Holding samples back for this long is reported as a problem.
-const LONG_WAIT: Duration = Duration::from_secs(30);
+const LONG_WAIT_MS: u64 = 30_000;
 
 impl ClusterEvent {
     /// Whether this is another node's question that neither changes nor relies on the assignments.
@@ -86,24 +87,25 @@ impl Clustering {
                 reply(Ok(requests::encode(&report, &[])));
             }
             Some((Request::Forward { from, id }, payload)) => {
-                let scrapes = handover::decode(&from, payload.into()).await;
-                if let Ok(scrapes) = &scrapes {
-                    let source = Some(Source::own_log_of(&from));
-                    self.arrivals.take(source, id, scrapes, shards).await;
-                    let view = self.timeline.view_at(i64::MAX);
-                    self.unclaimed
-                        .add_unknown((&from, id), scrapes.clone(), view, jobs);
-                }
-                reply(scrapes.map(|_| requests::encode(&(), &[])));
+                let scrapes = match handover::decode(&from, payload.into()).await {
+                    Ok(scrapes) => scrapes,
+                    Err(error) => return reply(Err(error)),
+                };
+                let source = Some(Source::own_log_of(&from));
+                let saved = self.arrivals.take(source, id, &scrapes, shards).await;
+                let view = self.timeline.view_at(i64::MAX);
+                self.unclaimed.add_unknown((&from, id), scrapes, view, jobs);
+                confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
             }
             Some((Request::PassOn { id, unsent_in }, payload)) => {
-                let scrapes = handover::decode("(passed on)", payload.into()).await;
-                if let Ok(scrapes) = &scrapes {
-                    self.arrivals.take(unsent_in, id, scrapes, shards).await;
-                    let view = self.timeline.view_at(i64::MAX);
-                    self.unclaimed.receive(id, scrapes.clone(), view, jobs);
-                }
-                reply(scrapes.map(|_| requests::encode(&(), &[])));
+                let scrapes = match handover::decode("(passed on)", payload.into()).await {
+                    Ok(scrapes) => scrapes,
+                    Err(error) => return reply(Err(error)),
+                };
+                let saved = self.arrivals.take(unsent_in, id, &scrapes, shards).await;
+                let view = self.timeline.view_at(i64::MAX);
+                self.unclaimed.receive(id, scrapes, view, jobs);
+                confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
             }
             Some((Request::Owners { targets }, _)) => {
                 let view = self.timeline.view_at(i64::MAX);
@@ -120,18 +122,21 @@ impl Clustering {
     pub(super) async fn receive_handover(
         &mut self,
         from: &str,
-        bytes: Vec<u8>,
+        (bytes, taken): (Vec<u8>, oneshot::Sender<Result<(), String>>),
         (shards, jobs): (&Shards, &Jobs),
-    ) -> Result<(), String> {
+    ) {
         let id = handover::id(&bytes);
-        let scrapes = handover::decode(from, bytes).await?;
+        let scrapes = match handover::decode(from, bytes).await {
+            Ok(scrapes) => scrapes,
+            Err(error) => return drop(taken.send(Err(error))),
+        };
         let source = Some(Source::own_log_of(from));
-        self.arrivals.take(source, id, &scrapes, shards).await;
+        let saved = self.arrivals.take(source, id, &scrapes, shards).await;
         (self.arrivals).forward_passing((from, id), &scrapes, jobs, &self.timeline);
         let last_view = self.timeline.view_at(i64::MAX);
         let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
         self.unclaimed.add((from, id), unknown);
-        Ok(())
+        confirm_after(saved, || drop(taken.send(Ok(()))));
     }
 
     /// The other members, and the way to ask them.
@@ -160,13 +165,17 @@ impl Clustering {
     fn problems(&self, jobs: &Jobs) -> Vec<String> {
         let mut problems = self.fitness.problems(jobs);
         let held = |node| format!("holds samples back until {node} has sent older ones");
-        problems.extend(
-            self.serving
-                .predecessors
-                .waited_for(LONG_WAIT)
-                .iter()
-                .map(held),
-        );
+        let custodian = &self.serving.custodian;
+        let nodes = custodian.with(|custody, now| custody.waited_for(LONG_WAIT_MS, now));
+        problems.extend(nodes.into_iter().map(held));
         problems
     }
+}
+
+/// Confirms a handover once its fence is saved, without holding up the control loop.
+fn confirm_after(saved: Finishing, confirm: impl FnOnce() + Send + 'static) {
+    task::spawn(async move {
+        saved.await;
+        confirm();
+    });
 }

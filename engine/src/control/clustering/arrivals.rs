@@ -1,17 +1,17 @@
 //! Continues the series of targets that come to this node: by a handover, after a crash, or by
 //! replacing a target with the same labels.
 
+use super::custodian::{Custodian, Finishing};
 use super::gossip::GossipPeers;
 use super::handover::{self, by_shard};
-use super::marks::takeover_id;
-use super::predecessors::{Cause, Predecessors};
-use super::requests::{self, Request, Source};
+use super::requests::{self, Request};
 use super::unclaimed::{job_label, keys_and_jobs};
 use crate::control::jobs::{Change, Jobs};
 use crate::control::shards::Shards;
 use crate::task;
 use ahash::AHashSet;
 use ringscrape_cluster::{Timeline, View};
+use ringscrape_custody::{Reply, Source};
 use ringscrape_model::labels::Labels;
 use ringscrape_runtime::clock;
 use ringscrape_wal::definition::Target;
@@ -29,40 +29,42 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps the series of targets that move to this node continuous and in order.
 pub(super) struct Arrivals {
     peers: Arc<GossipPeers>,
-    predecessors: Predecessors,
+    custodian: Custodian,
     /// The cached keys of the targets assigned to this node, and when they were collected.
     assigned: Option<(Instant, AHashSet<u64>)>,
 }
 
 impl Arrivals {
-    pub(super) fn new(peers: Arc<GossipPeers>, predecessors: Predecessors) -> Self {
+    pub(super) fn new(peers: Arc<GossipPeers>, custodian: Custodian) -> Self {
         Self {
             peers,
-            predecessors,
+            custodian,
             assigned: None,
         }
     }
 
     /// Passes the last scrapes of the targets in handover `id` to the shards, and holds their new
-    /// samples back until the log `unsent_in` has been sent up to that handover.
+    /// samples back until the log `unsent_in` has been sent up to that handover. Confirm it
+    /// once the result is ready, which is when that fence is saved.
     pub(super) async fn take(
         &self,
         unsent_in: Option<Source>,
         id: u64,
         scrapes: &[Arc<Scrape>],
         shards: &Shards,
-    ) {
-        if let Some(source) = unsent_in {
-            let keys = scrapes.iter().map(|scrape| scrape.target.key);
-            let targets = by_shard(keys, shards.len());
-            (self
-                .predecessors
-                .follow(source, id, targets, Cause::Handover))
-            .await;
-        }
+    ) -> Finishing {
+        let targets = by_shard(scrapes.iter().map(|scrape| scrape.target.key), shards.len());
+        let saved = match unsent_in {
+            Some(log) => {
+                (self.custodian).call(|custody, now| custody.receive(log, id, targets, now))
+            }
+            None => Box::pin(async { Reply::Done }),
+        };
+        self.custodian.reach_shards(None).await;
         for (shard, message) in handover::messages(scrapes, shards.len()) {
             shards.send(shard, message).await;
         }
+        saved
     }
 
     /// Forwards the last scrapes of targets that move on before this node has a slot of them. The
@@ -163,12 +165,9 @@ impl Arrivals {
             }
         }
         for (owner, keys) in by_owner {
-            let id = takeover_id(clock::now_ms());
             let targets = by_shard(keys, shards.len());
-            (self
-                .predecessors
-                .follow(Source::own_log_of(owner), id, targets, Cause::Crash))
-            .await;
+            (self.custodian).with(|custody, now| custody.take_over(owner, targets, now));
+            self.custodian.reach_shards(None).await;
         }
     }
 }

@@ -1,13 +1,16 @@
 //! The control loop's interface to the gossip thread and, through it, to other nodes.
 
 use super::requests::{self, Request};
+use super::upgrade::RELEASE_WITH_URL_KEYS;
 use crate::gossip::{self, ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
 use crate::task;
 use futures_util::future::join_all;
 use ringscrape_api::cluster::peers::{Answering, Peers};
 use ringscrape_cluster::state::snapshot::MemberStatus;
 use ringscrape_cluster::state::{ForgetError, MemberState};
+use ringscrape_custody::Member;
 use ringscrape_store::GossipLinks;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -86,8 +89,11 @@ impl Gossip {
                 }
             };
             if result.is_ok() {
+                let running = peers.running().await.into_iter().map(|(name, _)| name);
+                let all = running.chain([peers.me.clone()]);
+                let all = Vec::from_iter(all.map(|name| name.to_string()));
                 peers
-                    .tell_all(&Request::Forget { node: node.clone() })
+                    .tell(&all, &Request::Forget { node: node.clone() })
                     .await;
             }
             let _ = answer.send(result.map_err(|error| format!("cannot forget {node:?}: {error}")));
@@ -111,52 +117,42 @@ impl GossipPeers {
 
     /// The other nodes that are probably running, in random order, each with whether it is active.
     pub(super) async fn running(&self) -> Vec<(Arc<str>, bool)> {
-        let status = self.status().await;
-        status.map_or_else(Vec::new, |status| self.running_in(status))
+        let members = self.members().await.into_iter().flatten();
+        let running = members.filter(|one| one.is_running);
+        Vec::from_iter(running.map(|one| (one.name.into(), one.is_active)))
     }
 
-    /// Like `running`, for a status that the caller already has.
-    pub(super) fn running_in(&self, status: GossipStatus) -> Vec<(Arc<str>, bool)> {
-        let of_member = |one: MemberStatus| {
-            let is_heard = |at_ms: i64| status.now_ms - at_ms < HEARD_MS;
-            let is_active = match one.state {
-                _ if one.member.name == self.me => return None,
+    /// The other members, in random order; `None` if the gossip thread does not answer.
+    pub(super) async fn members(&self) -> Option<Vec<Member>> {
+        let status = self.status().await?;
+        let is_heard = |at_ms: i64| status.now_ms - at_ms < HEARD_MS;
+        let describe = |one: &MemberStatus| Member {
+            name: one.member.name.to_string(),
+            is_running: match one.state {
                 MemberState::Active => true,
-                MemberState::Dead => return None,
-                _ => one.last_contact_ms.is_some_and(is_heard).then_some(false)?,
-            };
-            Some((one.member.name.clone(), is_active))
+                MemberState::Dead => false,
+                _ => one.last_contact_ms.is_some_and(is_heard),
+            },
+            is_active: matches!(one.state, MemberState::Active),
+            sends_notices: *one.member.software != *RELEASE_WITH_URL_KEYS,
         };
-        let mut running = Vec::from_iter(status.snapshot.members.into_iter().filter_map(of_member));
+        let others = (status.snapshot.members.iter()).filter(|one| one.member.name != self.me);
+        let mut members = Vec::from_iter(others.map(describe));
         let random = ahash::RandomState::new();
-        running.sort_by_cached_key(|(name, _)| random.hash_one(name));
-        running
+        members.sort_by_cached_key(|one| random.hash_one(&one.name));
+        Some(members)
     }
 
-    /// Sends a notice to this node and to all running others. Returns whether all active ones got
-    /// it.
-    pub(super) async fn tell_all(&self, notice: &Request) -> bool {
-        self.tell(self.running().await, notice).await
-    }
-
-    /// Like `tell_all`, but `node` counts as active whatever the failure detector says of it.
-    pub(super) async fn tell_all_and(&self, node: &str, notice: &Request) -> bool {
-        let mut nodes = self.running().await;
-        nodes.retain(|(name, _)| **name != *node);
-        nodes.push((node.into(), true));
-        self.tell(nodes, notice).await
-    }
-
-    async fn tell(&self, mut nodes: Vec<(Arc<str>, bool)>, notice: &Request) -> bool {
-        nodes.push((self.me.clone(), false));
-        let mut have_all = true;
+    /// Sends a notice to these nodes, and returns those that got it.
+    pub(super) async fn tell(&self, nodes: &[String], notice: &Request) -> BTreeSet<String> {
+        let mut told = BTreeSet::new();
         for some in nodes.chunks(NOTICES_AT_ONCE) {
             let tell = |name| requests::ask::<()>(self, name, (notice, &[]), NOTICE_TIMEOUT);
-            let replies = join_all(some.iter().map(|(name, _)| tell(name))).await;
-            let mut told = some.iter().zip(replies);
-            have_all &= told.all(|((_, is_active), reply)| reply.is_ok() || !is_active);
+            let replies = join_all(some.iter().map(|name| tell(name))).await;
+            let replies = some.iter().zip(replies);
+            told.extend(replies.filter_map(|(name, reply)| reply.ok().map(|()| name.clone())));
         }
-        have_all
+        told
     }
 
     /// Delivers the encoded last scrapes of targets to their new owner.

@@ -4,11 +4,12 @@
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! scrape of the target, at most one interval away.
 
+use super::custodian::Custodian;
 use super::gossip::GossipPeers;
-use super::marks::Marks;
 use crate::task;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
+use ringscrape_custody::Targets;
 use ringscrape_shard::internal::{Message, ShardIndex, TARGETS_PER_MESSAGE_MAX};
 use ringscrape_wal::handover;
 use ringscrape_wal::scrape::Scrape;
@@ -16,13 +17,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tracing::{error, warn};
 
 /// How long to wait for more targets that go to the same node.
 const GATHER: Duration = Duration::from_millis(50);
 /// Maximum number of targets in one handover stream.
 const TARGETS_PER_STREAM_MAX: usize = 2_000;
+/// A node confirms a handover once it has saved its fence. Several are sent at once, so that a slow
+/// disk there does not delay the next ones.
+const STREAMS_MAX: usize = 4;
 /// A handover is retried until both the minimum number of attempts and the minimum time are
 /// reached. The pause between attempts is short, because the new owner cannot keep the targets'
 /// samples in order until the handover arrives.
@@ -33,7 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The handovers on their way to other nodes.
 pub(in crate::control) struct Outgoing {
     gossip: Arc<GossipPeers>,
-    marks: Marks,
+    custodian: Custodian,
     /// For each new owner, the queue of the task that sends handovers to it. The task ends when its
     /// queue is dropped.
     nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Vec<Arc<Scrape>>>>,
@@ -49,10 +53,10 @@ struct Counts {
 }
 
 impl Outgoing {
-    pub(super) fn new(gossip: Arc<GossipPeers>, marks: Marks) -> Self {
+    pub(super) fn new(gossip: Arc<GossipPeers>, custodian: Custodian) -> Self {
         Self {
             gossip,
-            marks,
+            custodian,
             nodes: HashMap::new(),
             counts: Arc::default(),
         }
@@ -70,10 +74,10 @@ impl Outgoing {
             let sending = Sending {
                 to: name.clone(),
                 gossip: gossip.clone(),
-                marks: self.marks.clone(),
+                custodian: self.custodian.clone(),
                 counts: counts.clone(),
             };
-            task::spawn(sending.run(receiver));
+            task::spawn(Arc::new(sending).run(receiver));
             sender
         });
         // Sending cannot fail, because the receiving task runs for as long as its queue exists.
@@ -95,20 +99,28 @@ impl Outgoing {
 struct Sending {
     to: Arc<str>,
     gossip: Arc<GossipPeers>,
-    marks: Marks,
+    custodian: Custodian,
     counts: Arc<Counts>,
 }
 
 impl Sending {
-    async fn run(self, mut scrapes: mpsc::UnboundedReceiver<Vec<Arc<Scrape>>>) {
-        while let Some(mut all) = scrapes.recv().await {
+    async fn run(self: Arc<Self>, mut scrapes: mpsc::UnboundedReceiver<Vec<Arc<Scrape>>>) {
+        let (streams, mut all) = (Arc::new(Semaphore::new(STREAMS_MAX)), Vec::new());
+        while let Some(first) = scrapes.recv().await {
+            all.extend(first);
             tokio::time::sleep(GATHER).await;
-            while let Ok(more) = scrapes.try_recv() {
-                all.extend(more);
-            }
-            for some in all.chunks(TARGETS_PER_STREAM_MAX) {
-                self.send(some).await;
-                self.counts.under_way.fetch_sub(some.len() as u64, Relaxed);
+            while !all.is_empty() {
+                let stream = streams.clone().acquire_owned().await;
+                while let Ok(more) = scrapes.try_recv() {
+                    all.extend(more);
+                }
+                let some = Vec::from_iter(all.drain(..all.len().min(TARGETS_PER_STREAM_MAX)));
+                let this = self.clone();
+                task::spawn(async move {
+                    this.send(&some).await;
+                    this.counts.under_way.fetch_sub(some.len() as u64, Relaxed);
+                    drop(stream);
+                });
             }
         }
     }
@@ -128,7 +140,10 @@ impl Sending {
     }
 
     async fn send_bytes(&self, targets: u64, bytes: Vec<u8>) {
-        self.marks.record(id(&bytes)).await;
+        (self
+            .custodian
+            .call(|custody, _| custody.hand_over(id(&bytes))))
+        .await;
         let (mut tries, began) = (0, Instant::now());
         let reason = loop {
             tries += 1;
@@ -184,7 +199,7 @@ pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(Shar
 }
 
 /// Groups the keys of targets by their shard.
-pub(super) fn by_shard(keys: impl IntoIterator<Item = u64>, shard_count: usize) -> Vec<Arc<[u64]>> {
+pub(super) fn by_shard(keys: impl IntoIterator<Item = u64>, shard_count: usize) -> Targets {
     let mut targets = vec![Vec::new(); shard_count];
     for key in keys {
         targets[shard_of(key, shard_count)].push(key);

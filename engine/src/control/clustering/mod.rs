@@ -7,6 +7,7 @@ mod answers;
 mod arrivals;
 mod condition;
 mod cost_watch;
+mod custodian;
 mod fitness;
 mod gossip;
 mod handover;
@@ -15,19 +16,13 @@ mod joining;
 mod leave;
 mod log_files;
 mod log_move;
-mod marks;
-mod moved_logs;
-mod notices;
 mod places;
-mod predecessors;
 mod relay;
 mod requests;
 mod runs;
 mod serving;
 mod status;
 mod stopping;
-#[cfg(test)]
-mod tests;
 mod unclaimed;
 mod upgrade;
 
@@ -39,22 +34,22 @@ use adopted::Adopted;
 use arrivals::Arrivals;
 pub(super) use condition::Condition;
 use cost_watch::CostWatch;
+use custodian::Custodian;
+pub(crate) use custodian::has_saved_fences;
 use fitness::{Fitness, Round};
 pub(crate) use gossip::Gossip;
 use handover::Outgoing;
 use history::History;
 use joining::Joining;
-use leave::Leaving;
+use leave::Leave;
 pub(crate) use log_files::warn_of_adopted_logs;
 use log_move::LogMover;
-use marks::Marks;
-use predecessors::Predecessors;
-pub(crate) use predecessors::has_saved_waits;
 use relay::Links;
 use ringscrape_api::{Query, Readiness};
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
 use ringscrape_config::Endpoint;
+use ringscrape_custody::Custody;
 use ringscrape_discovery::Discovery;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{CostReport, Message};
@@ -92,9 +87,8 @@ pub(super) struct Clustering {
     joining: Joining,
     is_drained: bool,
     is_isolated: bool,
-    leaving: Option<Leaving>,
+    leaving: Option<Leave>,
     pub(super) outgoing: Outgoing,
-    pub(super) marks: Marks,
     arrivals: Arrivals,
     unclaimed: Unclaimed,
     upgrade: Upgrade,
@@ -133,22 +127,10 @@ impl Clustering {
         let nobody = vec![(i64::MIN, Arc::default())];
         let timeline = Arc::new(Timeline::new(gossip.thread.name.clone(), nobody));
         let (peers, runs) = (gossip.peers(), Runs::open(storage_path));
-        let (marks, links) = (
-            Marks::new(shards.mailboxes()),
-            Links::new(peers.clone(), network),
-        );
-        let adopted = Adopted::new(
-            storage_path,
-            peers.clone(),
-            links.clone(),
-            shards.shared().clone(),
-        );
-        let predecessors = Predecessors::new(
-            storage_path,
-            shards.mailboxes(),
-            peers.clone(),
-            adopted.endpoints(),
-        );
+        let links = Links::new(peers.clone(), network);
+        let custodian = Custodian::new(storage_path, shards.len(), peers.clone(), &runs);
+        let shared = shards.shared().clone();
+        let adopted = Adopted::new(storage_path, custodian.clone(), links.clone(), shared);
         Self {
             applied: timeline.clone(),
             timeline,
@@ -158,18 +140,15 @@ impl Clustering {
             is_drained: false,
             is_isolated: false,
             leaving: None,
-            outgoing: Outgoing::new(peers.clone(), marks.clone()),
-            arrivals: Arrivals::new(peers.clone(), predecessors.clone()),
-            unclaimed: Unclaimed::new(peers.clone(), predecessors.clone()),
+            outgoing: Outgoing::new(peers.clone(), custodian.clone()),
+            arrivals: Arrivals::new(peers.clone(), custodian.clone()),
+            unclaimed: Unclaimed::new(peers.clone(), custodian.clone()),
             upgrade: Upgrade::new(peers.clone()),
-            marks,
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
                 adopted,
-                notices: Default::default(),
-                moved_logs: moved_logs::read(storage_path).into(),
                 links,
-                predecessors,
+                custodian,
             },
             runs,
             gap_from_ms: None,
@@ -186,6 +165,11 @@ impl Clustering {
     /// its receiver directly or through a peer.
     pub(super) fn links(&self) -> Links {
         self.serving.links.clone()
+    }
+
+    /// Answers another node's query about this node's log.
+    pub(super) fn answer_query(&self, query: Query) {
+        self.serving.custodian.answer_query(query);
     }
 
     pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
@@ -209,16 +193,7 @@ impl Clustering {
             shards.broadcast(|| Message::TrustCursors).await;
         }
         self.runs.record(self.links());
-        self.marks.record_comeback().await;
-        let predecessors = &self.serving.predecessors;
-        predecessors.resume().await;
-        // A node whose targets were all held back has had no requests that could fail.
-        if self.runs.had_failures() || !predecessors.is_empty() {
-            self.marks.note_restarts(predecessors.unheard_restarts());
-            predecessors
-                .follow_earlier_runs(self.runs.peers_before())
-                .await;
-        }
+        self.serving.custodian.start(shards.mailboxes()).await;
         self.serving.adopted.resume().await;
     }
 
@@ -290,7 +265,6 @@ impl Clustering {
                 }
             }
             ClusterEvent::Fitness(round) => {
-                notices::catch_up(&self.gossip.peers(), self.serving.all_predecessors());
                 let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
                 self.fitness.conclude(round, jobs, has_budgets);
                 let view = self.timeline.view_at(i64::MAX);
@@ -328,14 +302,15 @@ impl Clustering {
                     Event::Founded(_) | Event::Joined(_) => self.upgrade.check(),
                     Event::GoOn => shards.broadcast(|| Message::Resume).await,
                     Event::Crashed { name, .. } => {
-                        (self.serving.all_predecessors().iter()).for_each(|one| one.died(name));
+                        (self.serving.custodian).with(|custody, now| custody.crashed(name, now));
                     }
                     Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
                     // This node was declared dead, so the scrapes missed since its crash are
                     // counted by the nodes that take over its targets.
                     Event::Died { .. } => {
                         self.gap_from_ms = None;
-                        self.marks.record_comeback().await;
+                        self.serving.custodian.with(Custody::came_back);
+                        self.serving.custodian.reach_shards(None).await;
                     }
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
@@ -344,7 +319,8 @@ impl Clustering {
             }
             FromGossip::ResumeShard(shard) => shards.send(shard, Message::Resume).await,
             FromGossip::HandOver { from, bytes, taken } => {
-                let _ = taken.send(self.receive_handover(&from, bytes, (shards, jobs)).await);
+                self.receive_handover(&from, (bytes, taken), (shards, jobs))
+                    .await;
             }
             FromGossip::Question {
                 from,
@@ -462,7 +438,7 @@ impl Clustering {
     pub(super) fn begin_leave(&mut self, flush_ms: u64, stops_early: bool) -> bool {
         let is_first = self.leaving.is_none();
         self.leaving
-            .get_or_insert(Leaving::new(flush_ms, stops_early));
+            .get_or_insert(Leave::new(flush_ms, stops_early));
         is_first
     }
 
@@ -471,7 +447,12 @@ impl Clustering {
         let Some(leaving) = &mut self.leaving else {
             return false;
         };
-        let is_over = leaving.is_over(&self.timeline, shards, &self.outgoing, &self.marks);
+        let is_over = leaving.is_over(
+            &self.timeline,
+            shards,
+            &self.outgoing,
+            &self.serving.custodian,
+        );
         leaving.has_ended = is_over.await;
         leaving.has_ended
     }
@@ -488,20 +469,18 @@ impl Clustering {
         signal: impl Future<Output = ()>,
     ) -> Result<(), RunError> {
         let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
-        let left_ms = self
-            .leaving
-            .map_or(flush.deadline_ms, Leaving::flush_left_ms);
+        let left_ms = self.leaving.map_or(flush.deadline_ms, Leave::flush_left_ms);
         let mover = LogMover {
             peers: self.gossip.peers(),
             adopted: self.serving.adopted.clone(),
             storage_path: self.storage_path,
-            shard_count: shards.len(),
-            predecessors: self.serving.predecessors.clone(),
-            kept_keys,
+            manifests: Default::default(),
+            own: None,
         };
         let node = (self.gossip, self.serving);
         let result = if has_left {
-            stopping::stop_after_leave(node, (shards, mover), (flush, left_ms), signal).await
+            stopping::stop_after_leave(node, (shards, kept_keys), mover, (flush, left_ms), signal)
+                .await
         } else {
             flush.deadline_ms = left_ms;
             stopping::stop_at_once(node, shards, flush).await

@@ -6,6 +6,7 @@
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
 use ringscrape_config::Destination;
+use ringscrape_custody::Source;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -41,7 +42,7 @@ pub(super) enum Request {
     /// The node stops, and unsent samples stay on its disk. The reply is `()`.
     LogStays { node: String },
     /// Asks for the latest `LogMoved`, `Left` and `LogStays` requests that the node got. The reply
-    /// is a `Heard`.
+    /// is a `Vec<(i64, Notice)>`.
     Notices,
     /// Asks which logs the node gave away before it last started. The reply is a `Vec<MovedLog>`.
     MovedLogs,
@@ -63,21 +64,6 @@ pub(super) enum Request {
     /// The payload has last scrapes from handover `id`, which went to a node that had not found
     /// their targets. `unsent_in` is the log that still has older samples. The reply is `()`.
     PassOn { id: u64, unsent_in: Option<Source> },
-}
-
-/// Where a log is: on the node that wrote it, or adopted by another.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub(super) struct Source {
-    pub(super) node: String,
-    /// The id of an adopted log; `None` for the node's own.
-    pub(super) log: Option<String>,
-}
-
-impl Source {
-    pub(super) fn own_log_of(node: &str) -> Self {
-        let node = node.to_owned();
-        Self { node, log: None }
-    }
 }
 
 /// Describes a log that moves to another node. The adopter also keeps it on disk.

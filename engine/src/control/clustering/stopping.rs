@@ -1,8 +1,9 @@
 //! Stops the shards of a cluster node, and after a planned leave gives its backlog to its peers.
 
 use super::gossip::Gossip;
+use super::handover::by_shard;
 use super::log_move::LogMover;
-use super::requests::{self, Request};
+use super::requests;
 use super::serving::Serving;
 use crate::control::endpoints::log_sender::stop_with_figures;
 use crate::control::shards::Shards;
@@ -10,11 +11,10 @@ use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
 use crate::task;
 use futures_util::future::{join, join3};
+use ringscrape_custody::{Custody, OwnLog};
 use std::time::Duration;
 use tracing::warn;
 
-/// After moving its backlog for this long, a node expects to be killed before it is done.
-const SLOW_MOVE: Duration = Duration::from_secs(15);
 /// How long a stop may be delayed to tell the peers that unsent samples stay on this disk.
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -37,7 +37,8 @@ pub(super) async fn stop_at_once(
         gossip.send(ToGossip::Stop).await;
     };
     let stopping = shards.stop(flush.deadline_ms, flush.stops_early);
-    let ((), result, unsent) = join3(leaving, stopping, serving.adopted.close()).await;
+    let ((), result, ()) = join3(leaving, stopping, serving.adopted.close()).await;
+    let unsent = serving.adopted.origins();
     if !unsent.is_empty() {
         warn!(
             logs = unsent.len(),
@@ -51,43 +52,22 @@ pub(super) async fn stop_at_once(
 /// completes first.
 pub(super) async fn stop_after_leave(
     (mut gossip, serving): (Gossip, Serving),
-    (shards, mover): (Shards, LogMover),
+    (shards, kept_keys): (Shards, Vec<u64>),
+    mut mover: LogMover,
     (flush, left_ms): (Flush, u64),
     signal: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
-    let mut does_log_stay = true;
+    let mut has_departed = false;
     let stopping = async {
+        let shard_count = shards.len();
         let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
-        let (figures, adopted) = join(stopping, serving.adopted.close()).await;
-        let endpoints = mover.unsent_for(&figures?);
-        let moving = async {
-            if adopted.is_empty() && endpoints.is_empty() {
-                mover.announce_end().await;
-                return true;
-            }
-            // Move the adopted logs first and this node's own log last. Its samples may be held
-            // back until the adopted logs are sent, so it must record their new locations before it
-            // is copied.
-            let mut have_moved = true;
-            for unsent in adopted {
-                have_moved &= mover.move_adopted(unsent).await;
-            }
-            if !endpoints.is_empty() {
-                have_moved &= mover.move_own(endpoints).await;
-            }
-            have_moved
-        };
-        // Only the supervisor knows the grace period, so copying goes on until it ends the process.
-        let slow = async {
-            tokio::time::sleep(SLOW_MOVE).await;
-            warn!("still copying the unsent log to a peer; if this node is killed, keep its disk");
-            let node = mover.peers.me.to_string();
-            mover.peers.tell_all(&Request::LogStays { node }).await;
-            std::future::pending().await
-        };
+        let (figures, ()) = join(stopping, serving.adopted.close()).await;
+        mover.list_logs(&figures?, shard_count);
+        let kept = by_shard(kept_keys, shard_count);
+        let own = mover.own.clone().map(|id| OwnLog { id, kept });
+        serving.custodian.set_mover(mover);
         tokio::select! {
-            have_moved = moving => does_log_stay = !have_moved,
-            () = slow => {}
+            _ = serving.custodian.call(|custody, now| custody.depart(own, now)) => has_departed = true,
             () = signal => warn!(
                 "stopping at once, and the unsent log stays on this disk: start the node again or \
                  run `ringscrape wal send` on it"
@@ -99,7 +79,7 @@ pub(super) async fn stop_after_leave(
         result = stopping => result,
         never = serve(&mut gossip, &serving) => match never {},
     };
-    if does_log_stay {
+    if !has_departed {
         announce_stay(&mut gossip, &serving).await;
     }
     gossip.send(ToGossip::Stop).await;
@@ -109,11 +89,8 @@ pub(super) async fn stop_after_leave(
 /// Tells the peers that unsent samples stay on this disk, so that they do not take the stop for a
 /// crash.
 async fn announce_stay(gossip: &mut Gossip, serving: &Serving) {
-    let peers = gossip.peers();
-    let node = peers.me.to_string();
-    let notice = Request::LogStays { node };
     tokio::select! {
-        _ = tokio::time::timeout(NOTICE_TIMEOUT, peers.tell_all(&notice)) => {}
+        _ = tokio::time::timeout(NOTICE_TIMEOUT, serving.custodian.call(Custody::stay)) => {}
         never = serve(gossip, serving) => match never {},
     }
 }

@@ -4,8 +4,8 @@
 //! discovery is late. The peers tell which. A target that they know is kept until a node that has
 //! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
+use super::custodian::Custodian;
 use super::gossip::GossipPeers;
-use super::predecessors::Predecessors;
 use super::requests::{self, Request};
 use crate::control::jobs::Jobs;
 use crate::control::shards::Shards;
@@ -43,7 +43,7 @@ pub(in crate::control) struct Batch {
 /// The handed-over targets that no job on this node has.
 pub(super) struct Unclaimed {
     peers: Arc<GossipPeers>,
-    predecessors: Predecessors,
+    custodian: Custodian,
     waiting: Vec<Batch>,
     sender: mpsc::UnboundedSender<Batch>,
     /// The batches about which the peers have been asked, which are to be passed to `conclude`.
@@ -65,11 +65,11 @@ pub(super) fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
 }
 
 impl Unclaimed {
-    pub(super) fn new(peers: Arc<GossipPeers>, predecessors: Predecessors) -> Self {
+    pub(super) fn new(peers: Arc<GossipPeers>, custodian: Custodian) -> Self {
         let (sender, answered) = mpsc::unbounded_channel();
         Self {
             peers,
-            predecessors,
+            custodian,
             waiting: Vec::new(),
             sender,
             answered,
@@ -191,7 +191,7 @@ impl Unclaimed {
     /// Sends last scrapes to their targets' owner. If it does not answer, they are kept.
     fn pass_on(&self, owner: String, batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
         let (peers, sender, id) = (self.peers.clone(), self.sender.clone(), batch.id);
-        let unsent_in = self.predecessors.source_of(id);
+        let unsent_in = self.custodian.with(|custody, _| custody.source_of(id));
         let kept = Batch {
             from: batch.from.clone(),
             scrapes,

@@ -29,6 +29,7 @@ const MAY_USE: &[(&str, &str)] = &[
         "wal cluster model runtime dns client config target assignment exposition fetch scrape \
          aggregation remote-write",
     ),
+    ("custody", "wal cluster config remote-write shard"),
     ("server", "runtime client config"),
     ("store", "cluster model runtime client config gossip"),
     ("service", "base model client config store"),
@@ -40,8 +41,8 @@ const MAY_USE: &[(&str, &str)] = &[
     (
         "engine",
         "wal cluster model runtime client config target discovery providers kubernetes gossip \
-         assignment exposition fetch scrape remote-write shard server store service metrics \
-         api",
+         assignment exposition fetch scrape remote-write shard custody server store service \
+         metrics api",
     ),
     ("load", "base"),
     (

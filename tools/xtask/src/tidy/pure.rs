@@ -10,6 +10,7 @@ const PURE: &[&str] = &[
     "engine/aggregation/src/",
     "engine/assignment/src/",
     "engine/base/src/",
+    "engine/custody/src/",
     "engine/exposition/src/",
     "engine/fetch/src/channel.rs",
     "engine/fetch/src/route.rs",

@@ -1,0 +1,135 @@
+//! Defines what [`Custody`](crate::Custody) has its caller do, and the outcomes that it gets back.
+
+use crate::fences::{SavedFences, Targets};
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Question};
+use ringscrape_config::Destination;
+use ringscrape_shard::figures::EndpointFigures;
+use ringscrape_wal::scrape::Position;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Ties a reply to what it answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(pub(crate) u64);
+
+/// Something for the caller to do. Each one with a ticket needs exactly one reply, which is
+/// `Failed` or the one named here. Those for one log's shards must reach them in order.
+#[derive(Debug, Clone)]
+#[allow(missing_docs)]
+pub enum Effect {
+    /// Ask all shards of a log.
+    AskShards(Ticket, LogId, ShardQuestion),
+    /// Open a fence in a log's shards, except for the `lacking` endpoints and tenants.
+    Release {
+        log: LogId,
+        fence: u64,
+        lacking: Arc<[String]>,
+    },
+    /// Ask the node of this name, which passes the question to `Custody::answer`.
+    AskPeer(Ticket, String, Question),
+    /// Send `Question::Hear` to all these nodes, without waiting for one after the other. `Told`.
+    Tell(Ticket, Vec<String>, Notice),
+    /// List the other members, in random order. `Members`.
+    ListMembers(Ticket),
+    /// Replace a log's `handovers.json`, durably. `Done`.
+    SaveFences(Ticket, LogId, SavedFences),
+    /// Replace `moved-logs.json`, durably. `Done`.
+    SaveMoves(Ticket, Vec<MovedLog>),
+    /// Have `node` adopt a copy of a log under `id`. `Done` once that is on its disk.
+    Copy {
+        ticket: Ticket,
+        log: LogId,
+        node: String,
+        id: String,
+    },
+    /// Give up a log that has moved. Delete an adopted one: `Done`. Mark the node's own as sent:
+    /// `Positions`, at which the next run begins.
+    Discard(Ticket, LogId),
+    /// The outcome of the call that returned this ticket. It needs no reply.
+    Finished(Ticket, Reply),
+    /// Tell the operator.
+    Note(Note),
+}
+
+/// A question to all shards of a log. Replies have one item for each shard.
+#[derive(Debug, Clone, PartialEq)]
+#[allow(missing_docs)]
+pub enum ShardQuestion {
+    /// Close a fence at `from`, or else at the log's end. `Positions`, at which it is.
+    Hold {
+        fence: u64,
+        targets: Targets,
+        from: Option<Arc<[Position]>>,
+    },
+    /// Where does the log end? `Positions`.
+    End,
+    /// Which endpoints and tenants lack records before each of these marks? `ShardsLack`.
+    Lacking(Arc<[Vec<Position>]>),
+    /// Which are stalled, or are sending samples from before this time? `ShardStates`.
+    Behind(i64),
+}
+
+/// How one shard gets on with its receivers.
+#[derive(Debug, Clone)]
+pub struct ShardState {
+    /// The endpoints and tenants that are behind.
+    pub behind: Vec<String>,
+    /// The figures of all endpoints.
+    pub endpoints: Vec<EndpointFigures>,
+}
+
+/// Another member of the cluster.
+#[derive(Debug, Clone)]
+pub struct Member {
+    /// Its name.
+    pub name: String,
+    /// Whether it is active, or has been heard lately and is not dead.
+    pub is_running: bool,
+    /// Whether it has a share of the targets.
+    pub is_active: bool,
+    /// Whether its release says what became of its logs when it stops.
+    pub sends_notices: bool,
+}
+
+/// The outcome of an [`Effect`], or of a call that returned a ticket.
+#[derive(Debug, Clone)]
+#[allow(missing_docs)]
+pub enum Reply {
+    Done,
+    /// There was no answer, or it cannot be done now.
+    Failed,
+    /// The peer's release does not know the question.
+    Unsupported,
+    Positions(Vec<Position>),
+    /// By shard, and then by mark.
+    ShardsLack(Vec<Vec<Vec<String>>>),
+    ShardStates(Vec<ShardState>),
+    Members(Vec<Member>),
+    /// The nodes that have confirmed a notice.
+    Told(BTreeSet<String>),
+    Marks(Vec<Mark>),
+    /// By mark.
+    Lacking(Vec<Vec<String>>),
+    /// The adopted log is not on the node: it has been sent, or it has moved on.
+    Sent,
+    MovedLogs(Vec<MovedLog>),
+    Destinations(Vec<Destination>),
+    /// With the times at which they were heard, oldest first.
+    Notices(Vec<(i64, Notice)>),
+}
+
+/// Something that the operator should know.
+#[derive(Debug, Clone, PartialEq)]
+#[allow(missing_docs)]
+pub enum Note {
+    /// Samples have waited for this node for some seconds.
+    Holding { node: String },
+    /// A fence was opened, although the node may not have sent its samples.
+    GaveUp { node: String, reason: &'static str },
+    /// No peer has taken the log, so it stays on this disk.
+    NotAdopted(LogId),
+    /// A peer has the log, but it also stays here, because not all nodes can learn of that.
+    KeptToo,
+    /// Copying takes so long that the process may be killed first.
+    SlowMove,
+}

@@ -1,0 +1,70 @@
+//! Decides when a node that leaves the cluster may stop its shards.
+
+use ringscrape_cluster::{Now, Timeline, View};
+
+/// How long a stopping node waits for others to take its targets.
+const TIMEOUT_MS: u64 = 30_000;
+/// How long a node keeps running after its leave takes effect, so that peers that have not yet
+/// heard of the leave can still reach it.
+const LINGER_MS: i64 = 1_000;
+/// The minimum time left for the final flush.
+const FLUSH_MS_MIN: u64 = 1_000;
+/// How long to keep running once all unsent samples are for unreachable receivers. The targets' new
+/// owners ask once a second what this node has sent, and must learn that it has nothing left for
+/// the working receivers.
+const FUTILE_LINGER_MS: u64 = 2_500;
+
+/// A planned leave in progress. Its times are monotonic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leaving {
+    since_ms: u64,
+    /// How long the node may go on sending once it has no targets.
+    flush_ms: u64,
+    /// When the node lost its last target.
+    sending_since_ms: Option<u64>,
+    /// Since when all unsent samples are for receivers that are down.
+    futile_since_ms: Option<u64>,
+}
+
+impl Leaving {
+    /// Begins a leave, after which the node may go on sending for `flush_ms`.
+    pub fn new(flush_ms: u64, now: Now) -> Self {
+        Self {
+            since_ms: now.monotonic_ms,
+            flush_ms,
+            sending_since_ms: None,
+            futile_since_ms: None,
+        }
+    }
+
+    /// Whether the node must stop, although others have not taken over.
+    pub fn is_overdue(&self, now: Now) -> bool {
+        now.monotonic_ms > self.since_ms + TIMEOUT_MS
+    }
+
+    /// Whether the node has a share of the targets, had one a moment ago, or is going to.
+    pub fn has_share(timeline: &Timeline, now: Now) -> bool {
+        let at_ms = now.unix_ms - LINGER_MS;
+        let has_me = |view: &View| view.index_of(timeline.me()).is_some();
+        let mut later = (timeline.views().iter()).filter(|(from_ms, _)| *from_ms > at_ms);
+        has_me(timeline.view_at(at_ms)) || later.any(|(_, view)| has_me(view))
+    }
+
+    /// Whether the new owners know that the backlog is sent, or the time for that has run out. Call
+    /// it once all targets are handed over, with [`Custody::is_awaited`](crate::Custody::is_awaited)
+    /// and [`is_waiting_futile`](crate::is_waiting_futile).
+    pub fn is_over(&mut self, is_awaited: bool, is_futile: bool, now: Now) -> bool {
+        let now_ms = now.monotonic_ms;
+        let sending_since_ms = *self.sending_since_ms.get_or_insert(now_ms);
+        self.futile_since_ms = is_futile.then(|| self.futile_since_ms.unwrap_or(now_ms));
+        !is_awaited
+            || now_ms - sending_since_ms >= self.flush_ms
+            || (self.futile_since_ms).is_some_and(|since_ms| now_ms - since_ms >= FUTILE_LINGER_MS)
+    }
+
+    /// How much of the time for sending the backlog is left.
+    pub fn flush_left_ms(&self, now: Now) -> u64 {
+        let used_ms = (self.sending_since_ms).map_or(0, |since_ms| now.monotonic_ms - since_ms);
+        (self.flush_ms.saturating_sub(used_ms)).max(FLUSH_MS_MIN.min(self.flush_ms))
+    }
+}

@@ -1,0 +1,25 @@
+//! Decides when the samples in a node's logs may be sent, and which node holds a log.
+//!
+//! [`Custody`] is a state machine without I/O or clock. Its caller passes in what has happened,
+//! carries out the [`Effect`]s in their order, and passes each outcome to [`Custody::reply`]. The
+//! engine and the simulator are such callers. `engine/docs/custody.md` explains the ideas.
+//!
+//! The crate is internal: none of its items is promised to other programs.
+
+#![forbid(unsafe_code)]
+
+mod effects;
+mod fences;
+mod leaving;
+mod marks;
+mod node;
+mod protocol;
+mod receivers;
+mod whereabouts;
+
+pub use effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState, Ticket};
+pub use fences::{SavedFences, Targets};
+pub use leaving::Leaving;
+pub use node::{Custody, Earlier, OwnLog};
+pub use protocol::{LogId, Mark, MovedLog, Notice, Question, Source};
+pub use receivers::is_waiting_futile;

@@ -1,0 +1,88 @@
+//! Answers other nodes' questions about the logs on this node.
+
+use super::Custody;
+use crate::effects::{Reply, ShardQuestion, Ticket};
+use crate::protocol::{LogId, Mark, Notice, Question};
+use ringscrape_cluster::Now;
+use ringscrape_config::Destination;
+use std::collections::BTreeSet;
+
+impl Custody {
+    /// Takes a question of another node. The ticket is finished with the reply.
+    pub fn answer(&mut self, question: Question, now: Now) -> Ticket {
+        self.now = now;
+        let ticket = self.ticket();
+        let reply = match question {
+            Question::Marks(log, _) | Question::Lacking(log, _)
+                if let Some(reply) = self.without_shards(&log) =>
+            {
+                reply
+            }
+            Question::Marks(log, ids) => return self.answer_marks(ticket, log, ids),
+            Question::Lacking(log, marks) => return self.answer_lacking(ticket, log, marks),
+            Question::MovedLogs => Reply::MovedLogs(self.whereabouts.given()),
+            Question::Notices => Reply::Notices(self.notices().cloned().collect()),
+            Question::Destinations => {
+                let mut all = self.destinations.clone();
+                all.retain(Destination::may_have_other_identity);
+                Reply::Destinations(all)
+            }
+            Question::Hear(notice) => {
+                self.hear(notice);
+                Reply::Done
+            }
+            Question::Forget(node) => {
+                self.forget(&node);
+                Reply::Done
+            }
+        };
+        self.finish(ticket, reply);
+        ticket
+    }
+
+    /// Takes a notice at first hand, so it concerns all present fences, whatever the clocks say.
+    pub(super) fn hear(&mut self, notice: Notice) {
+        self.apply(&notice, i64::MAX);
+        self.whereabouts.hear(notice, self.now.unix_ms);
+    }
+
+    /// The reply about a log whose shards cannot be asked.
+    fn without_shards(&self, log: &LogId) -> Option<Reply> {
+        match self.logs.get(log) {
+            None => Some(Reply::Sent),
+            Some(log) => (!log.is_sending).then_some(Reply::Failed),
+        }
+    }
+
+    fn answer_marks(&mut self, ticket: Ticket, id: LogId, moves: Vec<u64>) -> Ticket {
+        self.ask_shards(&id.clone(), ShardQuestion::End, move |this, reply| {
+            let reply = match (this.logs.get_mut(&id), reply) {
+                (Some(log), Reply::Positions(ends)) => {
+                    Reply::Marks(moves.iter().map(|it| log.marks.open(*it, &ends)).collect())
+                }
+                _ => Reply::Failed,
+            };
+            this.finish(ticket, reply);
+        });
+        ticket
+    }
+
+    fn answer_lacking(&mut self, ticket: Ticket, id: LogId, marks: Vec<Mark>) -> Ticket {
+        let question = ShardQuestion::Lacking(marks.iter().map(Mark::positions).collect());
+        self.ask_shards(&id.clone(), question, move |this, reply| {
+            let (Some(log), Reply::ShardsLack(shards)) = (this.logs.get_mut(&id), reply) else {
+                return this.finish(ticket, Reply::Failed);
+            };
+            let of_mark = |(index, mark): (usize, &Mark)| {
+                let lacking = BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard[index]));
+                if lacking.is_empty() {
+                    log.marks.close(mark.id);
+                }
+                lacking.into_iter().cloned().collect()
+            };
+            let lacking = marks.iter().enumerate().map(of_mark).collect();
+            this.finish(ticket, Reply::Lacking(lacking));
+        });
+        ticket
+    }
+}

@@ -1,0 +1,392 @@
+//! Opens fences: asks the holders of the logs that they wait for how far those are sent.
+//!
+//! A crashed holder is waited for only while this node is behind with the receiver too, since
+//! waiting then delays nothing. Any fence opens if the cluster forgets the holder, if that is silent
+//! for `SILENCE_MS_MAX`, or after `CLOSED_MS_MAX`, when receivers would refuse the samples as too
+//! old.
+
+use super::Custody;
+use crate::effects::{Effect, Member, Note, Reply, ShardQuestion};
+use crate::fences::Fence;
+use crate::marks::is_restart;
+use crate::protocol::{LogId, Mark, Notice, Question, Source};
+use crate::receivers;
+use ringscrape_cluster::Now;
+use ringscrape_config::Destination;
+use ringscrape_shard::internal::routing::split_lacking;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// About the time that a machine needs to restart.
+const SILENCE_MS_MAX: u64 = 5 * 60_000;
+const CLOSED_MS_MAX: u64 = 3_600_000;
+/// The pause between two questions doubles from the first value to the second.
+const PAUSE_MS: (u64, u64) = (100, 1_000);
+const NOTE_AFTER_MS: u64 = 3_000;
+/// An endpoint with less lag is not behind.
+const USUAL_LAG_MS: i64 = 10_000;
+/// While a holder has been silent for this long, so many peers are asked for notices, this often.
+const CATCH_UP_MS: u64 = 2_000;
+const CATCH_UP_PEERS: usize = 3;
+/// How long a holder that has left no notice must be silent to count as crashed. The cluster does
+/// not report the crash of an inactive node.
+const CRASHED_AFTER_MS: u64 = 30_000;
+
+/// The repeated questions about one other log. Its times are monotonic.
+#[derive(Debug)]
+pub(super) struct Inquiry {
+    due_ms: u64,
+    is_running: bool,
+    pause_ms: u64,
+    note_at_ms: Option<u64>,
+}
+
+impl Inquiry {
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        (!self.is_running).then_some(self.due_ms)
+    }
+}
+
+/// A log on this node, and another that it waits for.
+#[derive(Clone)]
+struct Pair {
+    log: LogId,
+    source: Source,
+}
+
+/// For each mark, the endpoints and tenants that lack records before it.
+type Lacking = Vec<(Mark, Vec<String>)>;
+
+impl Custody {
+    pub(super) fn inquire_soon(&mut self, log: &LogId, source: Source) {
+        let Some(log) = self.logs.get_mut(log) else {
+            return;
+        };
+        let inquiry = log.inquiries.entry(source).or_insert(Inquiry {
+            due_ms: 0,
+            is_running: false,
+            pause_ms: 0,
+            note_at_ms: Some(self.now.monotonic_ms + NOTE_AFTER_MS),
+        });
+        (inquiry.due_ms, inquiry.pause_ms) = (0, 0);
+    }
+
+    /// Begins to ask about the logs that fences wait for, and that are not asked about yet.
+    pub(super) fn inquire_anew(&mut self, id: &LogId) {
+        let new = self.logs.get(id).into_iter().flat_map(|log| {
+            let sources = log.fences.iter().map(|one| &one.source);
+            sources.filter(|source| !log.inquiries.contains_key(source))
+        });
+        for source in BTreeSet::from_iter(new.cloned()) {
+            self.inquire_soon(id, source);
+        }
+    }
+
+    pub(super) fn inquire_if_due(&mut self) {
+        let mut due = Vec::new();
+        for (id, log) in &mut self.logs {
+            for (source, inquiry) in &mut log.inquiries {
+                if (inquiry.due_ms()).is_some_and(|at_ms| at_ms <= self.now.monotonic_ms) {
+                    (inquiry.is_running, inquiry.due_ms) = (true, u64::MAX);
+                    let (log, source) = (id.clone(), source.clone());
+                    due.push(Pair { log, source });
+                }
+            }
+        }
+        due.into_iter().for_each(|pair| self.ask_marks(pair));
+    }
+
+    fn fences(&mut self, log: &LogId) -> impl Iterator<Item = &mut Fence> + use<'_> {
+        (self.logs.get_mut(log).into_iter()).flat_map(|log| &mut log.fences)
+    }
+
+    fn fences_of<'a>(&'a mut self, pair: &'a Pair) -> impl Iterator<Item = &'a mut Fence> {
+        (self.fences(&pair.log)).filter(|one| one.source == pair.source)
+    }
+
+    fn ask(
+        &mut self,
+        pair: Pair,
+        question: Question,
+        then: impl FnOnce(&mut Self, Pair, Reply) + Send + 'static,
+    ) {
+        let node = pair.source.node.clone();
+        let effect = |ticket| Effect::AskPeer(ticket, node, question);
+        self.cause(effect, |this, reply| match reply {
+            Reply::Failed => {
+                this.release_working(&pair.log);
+                this.conclude(pair);
+            }
+            reply => then(this, pair, reply),
+        });
+    }
+
+    fn ask_marks(&mut self, pair: Pair) {
+        let unmarked = self.fences_of(&pair).filter(|one| one.mark.is_none());
+        let (numbers, ids): (Vec<_>, Vec<_>) = unmarked.map(|one| (one.number, one.id)).unzip();
+        if ids.is_empty() {
+            return self.ask_lacking(pair);
+        }
+        let question = Question::Marks(pair.source.log.clone(), ids);
+        self.ask(pair, question, |this, pair, reply| {
+            let Reply::Marks(marks) = reply else {
+                return this.ask_moves(pair, None);
+            };
+            let mut marks = BTreeMap::from_iter(numbers.into_iter().zip(marks));
+            for fence in this.fences(&pair.log) {
+                fence.mark = marks.remove(&fence.number).or(fence.mark.take());
+            }
+            this.ask_lacking(pair);
+        });
+    }
+
+    fn ask_lacking(&mut self, pair: Pair) {
+        let mut marks = Vec::from_iter(self.fences_of(&pair).filter_map(|one| one.mark.clone()));
+        marks.dedup();
+        if marks.is_empty() {
+            return self.conclude(pair);
+        }
+        let question = Question::Lacking(pair.source.log.clone(), marks.clone());
+        self.ask(pair, question, |this, pair, reply| match reply {
+            Reply::Lacking(all) => this.ask_moves(pair, Some(marks.into_iter().zip(all).collect())),
+            _ => this.ask_moves(pair, None),
+        });
+    }
+
+    /// A node that gave a log away and restarted answers that the log is sent. So its moves are
+    /// asked for after each answer, and before acting on it. `lacking` is `None` if the node does
+    /// not have the log, or is too old to tell.
+    fn ask_moves(&mut self, pair: Pair, lacking: Option<Lacking>) {
+        self.ask(pair, Question::MovedLogs, |this, pair, reply| {
+            if let Reply::MovedLogs(moves) = reply {
+                for one in moves.into_iter().filter(|one| one.from == pair.source) {
+                    let (from, to) = (one.from, one.to);
+                    this.apply_to(&pair.log, &Notice::Moved { from, to }, one.at_ms);
+                }
+            }
+            match lacking {
+                Some(lacking) => this.ask_destinations(pair, lacking),
+                None => {
+                    this.release(&pair.log, |one| one.source == pair.source, &[]);
+                    this.conclude(pair);
+                }
+            }
+        });
+    }
+
+    /// Adds this node's identities for the lacking endpoints that the holder knows under others, as
+    /// it does during the rollout of a new name or URL.
+    fn ask_destinations(&mut self, pair: Pair, mut lacking: Lacking) {
+        let own = BTreeSet::from_iter(self.destinations.iter().map(Destination::identity));
+        let mut entries = lacking.iter().flat_map(|(_, entries)| entries);
+        if entries.all(|entry| own.contains(split_lacking(entry).0)) {
+            return self.take_answer(pair, lacking);
+        }
+        self.ask(pair, Question::Destinations, |this, pair, reply| {
+            if let Reply::Destinations(theirs) = reply {
+                let own = &this.destinations;
+                let pairs = theirs.iter().zip(Destination::successors(&theirs, own));
+                let pairs = pairs.filter_map(|(it, at)| Some((it.identity(), own[at?].identity())));
+                let identities = BTreeMap::from_iter(pairs);
+                for (_, entries) in &mut lacking {
+                    let renamed = Vec::from_iter(entries.iter().filter_map(|entry| {
+                        let (identity, tenant) = split_lacking(entry);
+                        Some([*identities.get(identity)?, tenant].concat())
+                    }));
+                    entries.extend(renamed);
+                }
+            }
+            this.take_answer(pair, lacking);
+        });
+    }
+
+    fn take_answer(&mut self, pair: Pair, lacking: Lacking) {
+        let now = self.now;
+        self.fences_of(&pair).for_each(|one| one.note_answer(now));
+        for (mark, lacking) in lacking {
+            let is_its =
+                |one: &Fence| one.source == pair.source && one.mark.as_ref() == Some(&mark);
+            self.release(&pair.log, is_its, &lacking);
+        }
+        self.conclude(pair);
+    }
+
+    /// Ends a round of questions, and plans the next if a fence is still closed.
+    fn conclude(&mut self, Pair { log: id, source }: Pair) {
+        let now = self.now;
+        let is_old = |one: &Fence| one.source == source && one.age_ms(now) > CLOSED_MS_MAX;
+        self.give_up(
+            &id,
+            is_old,
+            "the node has not sent its samples after an hour",
+        );
+        let is_silent = |one: &Fence| {
+            one.source == source && one.silent_ms(now) > SILENCE_MS_MAX && !one.is_after_crash
+        };
+        self.give_up(&id, is_silent, "the node has been silent for too long");
+        self.save(&id);
+        let Some(log) = self.logs.get_mut(&id) else {
+            return;
+        };
+        if log.fences.iter().all(|one| one.source != source) {
+            log.inquiries.remove(&source);
+        } else if let Some(inquiry) = log.inquiries.get_mut(&source) {
+            inquiry.pause_ms = (2 * inquiry.pause_ms).clamp(PAUSE_MS.0, PAUSE_MS.1);
+            inquiry.due_ms = inquiry.due_ms.min(now.monotonic_ms + inquiry.pause_ms);
+            inquiry.is_running = false;
+            if (inquiry.note_at_ms.take_if(|at| *at < now.monotonic_ms)).is_some() {
+                let node = source.node;
+                self.effects.push(Effect::Note(Note::Holding { node }));
+            }
+        }
+    }
+
+    /// Opens the chosen fences, except for the `lacking` endpoints and tenants.
+    fn release(&mut self, id: &LogId, is_chosen: impl Fn(&Fence) -> bool, lacking: &[String]) {
+        let Some(log) = self.logs.get_mut(id) else {
+            return;
+        };
+        let lacking = Arc::<[String]>::from(lacking);
+        for fence in log.fences.iter().filter(|one| is_chosen(one)) {
+            self.effects.push(Effect::Release {
+                log: id.clone(),
+                fence: fence.number,
+                lacking: lacking.clone(),
+            });
+        }
+        if lacking.is_empty() {
+            log.fences.retain(|one| !is_chosen(one));
+        }
+    }
+
+    fn give_up(&mut self, log: &LogId, is_chosen: impl Fn(&Fence) -> bool, reason: &'static str) {
+        let chosen = self.fences(log).find(|one| is_chosen(one));
+        if let Some(node) = chosen.map(|one| one.source.node.clone()) {
+            (self.effects).push(Effect::Note(Note::GaveUp { node, reason }));
+            self.release(log, is_chosen, &[]);
+        }
+    }
+
+    /// Opens the fences for crashed holders, except for the endpoints and tenants that are behind.
+    pub(super) fn release_working(&mut self, log: &LogId) {
+        let now_ms = self.now.monotonic_ms;
+        for are_all_held in [false, true] {
+            let due = self.fences(log).filter(|one| {
+                one.is_after_crash
+                    && one.patient_until_ms <= now_ms
+                    && is_restart(one.id) == are_all_held
+            });
+            let due = BTreeMap::from_iter(due.map(|one| (one.number, one.source_since_ms)));
+            let Some(since_ms) = due.values().max() else {
+                continue;
+            };
+            let (id, question) = (log.clone(), ShardQuestion::Behind(since_ms - USUAL_LAG_MS));
+            self.ask_shards(log, question, move |this, reply| {
+                if let Reply::ShardStates(shards) = reply {
+                    let is_due = |one: &Fence| one.is_after_crash && due.contains_key(&one.number);
+                    this.release(&id, is_due, &receivers::behind(&shards, are_all_held));
+                    this.save(&id);
+                }
+            });
+        }
+    }
+
+    fn log_ids(&self) -> Vec<LogId> {
+        self.logs.keys().cloned().collect()
+    }
+
+    /// Records that `node` has crashed.
+    pub fn crashed(&mut self, node: &str, now: Now) {
+        self.now = now;
+        for log in self.log_ids() {
+            let its = self.fences(&log).filter(|one| one.source.node == node);
+            if its.map(|one| one.is_after_crash = true).count() > 0 {
+                self.release_working(&log);
+            }
+        }
+    }
+
+    pub(super) fn forget(&mut self, node: &str) {
+        for log in self.log_ids() {
+            let reason = "the cluster has stopped waiting for the node";
+            self.give_up(&log, |one| one.source.node == node, reason);
+            self.save(&log);
+        }
+    }
+
+    /// Applies a notice to the fences from before `at_ms`.
+    pub(super) fn apply(&mut self, notice: &Notice, at_ms: i64) {
+        for log in self.log_ids() {
+            self.apply_to(&log, notice, at_ms);
+        }
+    }
+
+    pub(super) fn apply_to(&mut self, log: &LogId, notice: &Notice, at_ms: i64) {
+        let now = self.now;
+        let hear = |one: &mut Fence| one.hear(notice, at_ms, now).then_some(one.number);
+        let over = BTreeSet::from_iter(self.fences(log).filter_map(hear));
+        self.release(log, |one| over.contains(&one.number), &[]);
+        self.inquire_anew(log);
+        self.save(log);
+    }
+
+    fn all_fences(&self) -> impl Iterator<Item = &Fence> {
+        self.logs.values().flat_map(|log| &log.fences)
+    }
+
+    /// If a holder is silent, asks some peers what became of its logs.
+    pub(super) fn catch_up_if_due(&mut self) {
+        let now = self.now;
+        if (self.catch_up_ms.take_if(|at| *at <= now.monotonic_ms)).is_none() {
+            return;
+        }
+        if !(self.all_fences()).any(|one| one.silent_ms(now) >= CATCH_UP_MS) {
+            self.catch_up_ms = Some(now.monotonic_ms + CATCH_UP_MS);
+            return;
+        }
+        self.with_members(|this, members| {
+            let running = members.iter().flatten().filter(|one| one.is_running);
+            let peers = running.take(CATCH_UP_PEERS).map(|one| one.name.clone());
+            this.catch_up(peers.collect(), members);
+        });
+    }
+
+    fn catch_up(&mut self, mut peers: Vec<String>, members: Option<Vec<Member>>) {
+        let Some(peer) = peers.pop() else {
+            self.catch_up_ms = Some(self.now.monotonic_ms + CATCH_UP_MS);
+            return members.iter().for_each(|all| self.note_vanished(all));
+        };
+        let effect = |ticket| Effect::AskPeer(ticket, peer, Question::Notices);
+        self.cause(effect, |this, reply| {
+            if let Reply::Notices(heard) = reply {
+                (heard.iter()).for_each(|(at_ms, notice)| this.apply(notice, *at_ms));
+            }
+            this.catch_up(peers, members);
+        });
+    }
+
+    /// Treats the holders that are gone without a notice as crashed.
+    fn note_vanished(&mut self, members: &[Member]) {
+        let now = self.now;
+        let is_long = |one: &&Fence| !one.is_after_crash && one.silent_ms(now) >= CRASHED_AFTER_MS;
+        let silent = self.all_fences().filter(is_long);
+        let mut vanished = BTreeSet::from_iter(silent.map(|one| one.source.node.clone()));
+        let expected = self.all_fences().filter(|one| one.is_expected_back);
+        let spared = (members.iter()).filter(|one| one.is_running || !one.sends_notices);
+        let spared = spared.map(|one| &one.name).chain([&self.me]);
+        for node in spared.chain(expected.map(|one| &one.source.node)) {
+            vanished.remove(node);
+        }
+        vanished.iter().for_each(|node| self.crashed(node, now));
+    }
+
+    pub(super) fn with_members(
+        &mut self,
+        then: impl FnOnce(&mut Self, Option<Vec<Member>>) + Send + 'static,
+    ) {
+        self.cause(Effect::ListMembers, |this, reply| match reply {
+            Reply::Members(members) => then(this, Some(members)),
+            _ => then(this, None),
+        });
+    }
+}

@@ -1,0 +1,364 @@
+//! Tests single rules of custody, on nodes with one shard and a real queue but no records. The
+//! simulator tests them together.
+
+use super::*;
+use crate::effects::{Member, ShardState};
+use crate::protocol::Question;
+use ringscrape_config::Config;
+use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::{QueueOptions, ShardQueue};
+use serde_json::json;
+
+const START_MS: i64 = 1_800_000_000_000;
+const LOG: &str = "0123456789abcdef";
+
+/// A log that ends at this position, and has nothing to send.
+struct End(Position);
+
+impl LogSource for End {
+    fn next(&mut self, from: Position) -> Next {
+        match from < self.0 {
+            true => Next::Skip { next: self.0 },
+            false => Next::End,
+        }
+    }
+}
+
+struct Node {
+    custody: Custody,
+    queue: ShardQueue,
+    end: End,
+    saved: Option<SavedFences>,
+    is_discarded: bool,
+    /// The nodes that wait for the answers with these tickets, and their own tickets.
+    askers: BTreeMap<Ticket, (&'static str, Ticket)>,
+}
+
+/// A node that is not in `nodes`, or is in `deaf`, does not answer.
+#[derive(Default)]
+struct Cluster {
+    nodes: BTreeMap<&'static str, Node>,
+    deaf: Vec<&'static str>,
+    /// Each `ListMembers` gets the next of these, and the last one stays.
+    members: Vec<Vec<&'static str>>,
+    elapsed_ms: u64,
+}
+
+impl Cluster {
+    fn now(&self) -> Now {
+        Now {
+            unix_ms: START_MS + self.elapsed_ms as i64,
+            monotonic_ms: self.elapsed_ms,
+        }
+    }
+
+    fn start(&mut self, name: &'static str, earlier: Earlier) {
+        let text = "remote_write: [{url: 'http://127.0.0.1/'}]";
+        let config = Config::parse("/r.yml".as_ref(), text, &|_| None).unwrap();
+        let options = QueueOptions {
+            endpoint: config.remote_write[0].clone(),
+            low_water: Position::default(),
+            highest_sent: Position::default(),
+            run_start: Position::default(),
+            isolation_requests_per_s: 1.0,
+        };
+        let node = Node {
+            saved: Some(earlier.fences.clone()),
+            custody: Custody::new(name, 1, earlier, self.now()),
+            queue: ShardQueue::new(options, Default::default()),
+            end: End(Position::default()),
+            is_discarded: false,
+            askers: BTreeMap::new(),
+        };
+        self.nodes.insert(name, node);
+    }
+
+    fn of(names: &[&'static str]) -> Self {
+        let mut cluster = Self::default();
+        (names.iter()).for_each(|name| cluster.start(name, Earlier::default()));
+        cluster
+    }
+
+    fn with<T>(&mut self, name: &str, call: impl FnOnce(&mut Custody, Now) -> T) -> T {
+        let now = self.now();
+        call(&mut self.nodes.get_mut(name).unwrap().custody, now)
+    }
+
+    fn hand_over(&mut self, from: &'static str, to: &str, target: u64) {
+        if self.nodes.contains_key(from) {
+            self.with(from, |custody, _| custody.hand_over(target));
+        }
+        self.run(0);
+        let (source, targets) = (Source::own_log_of(from), [[target].into()].into());
+        self.with(to, |custody, now| {
+            custody.receive(source, target, targets, now)
+        });
+        self.run(0);
+    }
+
+    /// The nodes that the saved fences of this one wait for.
+    fn waits_for(&self, name: &str) -> Vec<String> {
+        let file = serde_json::to_value(&self.nodes[name].saved).unwrap();
+        file.as_object().unwrap().keys().cloned().collect()
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let until_ms = self.elapsed_ms + seconds * 1_000;
+        loop {
+            let mut effects = Vec::new();
+            for (name, node) in &mut self.nodes {
+                effects.extend((node.custody.take_effects().into_iter()).map(|it| (*name, it)));
+            }
+            if effects.is_empty() && self.elapsed_ms == until_ms {
+                return;
+            } else if effects.is_empty() {
+                self.elapsed_ms += 100;
+                let now = self.now();
+                (self.nodes.values_mut()).for_each(|node| node.custody.tick(now));
+            }
+            for (name, effect) in effects {
+                if let Some((ticket, reply)) = self.carry_out(name, effect) {
+                    self.with(name, |custody, now| custody.reply(ticket, reply, now));
+                }
+            }
+        }
+    }
+
+    fn carry_out(&mut self, name: &'static str, effect: Effect) -> Option<(Ticket, Reply)> {
+        let mut hearing = Vec::from_iter(self.nodes.keys().map(|name| name.to_string()));
+        hearing.retain(|name| !self.deaf.contains(&name.as_str()));
+        let node = self.nodes.get_mut(name).unwrap();
+        Some(match effect {
+            Effect::AskShards(ticket, _, question) => (ticket, node.ask_shard(question)),
+            Effect::Release { fence, lacking, .. } if lacking.is_empty() => {
+                node.queue.let_go(fence);
+                return None;
+            }
+            Effect::AskPeer(ticket, peer, question) if hearing.contains(&peer) => {
+                let asked = self.with(&peer, |custody, now| custody.answer(question, now));
+                (self.nodes.get_mut(&*peer).unwrap().askers).insert(asked, (name, ticket));
+                return None;
+            }
+            Effect::AskPeer(ticket, ..) => (ticket, Reply::Failed),
+            Effect::Finished(ticket, reply) => {
+                let (asker, ticket) = node.askers.remove(&ticket)?;
+                self.with(asker, |custody, now| custody.reply(ticket, reply, now));
+                return None;
+            }
+            Effect::Tell(ticket, mut peers, notice) => {
+                peers.retain(|peer| hearing.contains(peer));
+                for peer in &peers {
+                    self.with(peer, |it, now| {
+                        it.answer(Question::Hear(notice.clone()), now)
+                    });
+                }
+                (ticket, Reply::Told(peers.into_iter().collect()))
+            }
+            Effect::ListMembers(ticket) => {
+                let names = self.members.first().cloned().unwrap_or_default();
+                self.members.drain(..usize::from(self.members.len() > 1));
+                let member = |name: &str| Member {
+                    name: name.to_owned(),
+                    is_running: true,
+                    is_active: true,
+                    sends_notices: true,
+                };
+                (
+                    ticket,
+                    Reply::Members(names.into_iter().map(member).collect()),
+                )
+            }
+            Effect::SaveFences(ticket, _, fences) => {
+                node.saved = Some(fences);
+                (ticket, Reply::Done)
+            }
+            Effect::SaveMoves(ticket, _) | Effect::Copy { ticket, .. } => (ticket, Reply::Done),
+            Effect::Discard(ticket, _) => {
+                node.is_discarded = true;
+                (ticket, Reply::Positions(vec![node.end.0]))
+            }
+            Effect::Release { .. } | Effect::Note(_) => return None,
+        })
+    }
+}
+
+impl Node {
+    /// The log keeps growing, and all its targets have moved away.
+    fn ask_shard(&mut self, question: ShardQuestion) -> Reply {
+        self.end.0.offset += 8;
+        (self.queue).poll(&mut self.end, Default::default(), 1, &mut Vec::new());
+        let lacking = |mark: &Vec<Position>| match self.queue.has_sent(mark[0], true, &|_| false) {
+            true => Vec::new(),
+            false => vec!["receiver".to_owned()],
+        };
+        match question {
+            ShardQuestion::End => Reply::Positions(vec![self.end.0]),
+            ShardQuestion::Lacking(marks) => {
+                Reply::ShardsLack(vec![marks.iter().map(lacking).collect()])
+            }
+            ShardQuestion::Hold { fence, targets, .. } => {
+                self.queue.hold(fence, &targets[0], self.end.0);
+                Reply::Positions(vec![self.end.0])
+            }
+            ShardQuestion::Behind(_) => Reply::ShardStates(vec![ShardState {
+                behind: Vec::new(),
+                endpoints: Vec::new(),
+            }]),
+        }
+    }
+}
+
+fn earlier(fences: serde_json::Value) -> Earlier {
+    Earlier {
+        fences: serde_json::from_value(fences).unwrap(),
+        ..Earlier::default()
+    }
+}
+
+fn parts() -> serde_json::Value {
+    json!([{"targets": [1], "segment": 0, "offset": 0}])
+}
+
+fn adopted_by(node: &str) -> Source {
+    let (node, log) = (node.to_owned(), Some(LOG.to_owned()));
+    Source { node, log }
+}
+
+#[test]
+fn nodes_that_swap_targets_do_not_wait_for_each_other_for_ever() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.hand_over("a", "b", 1);
+    cluster.hand_over("b", "a", 2);
+    // Both hold samples back before their first questions.
+    assert_eq!(
+        [cluster.waits_for("a"), cluster.waits_for("b")],
+        [["b"], ["a"]]
+    );
+    cluster.run(5);
+    assert!(cluster.waits_for("a").is_empty() && cluster.waits_for("b").is_empty());
+}
+
+#[test]
+fn a_handover_is_confirmed_only_when_its_fence_is_saved() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.run(0);
+    cluster.with("a", |custody, now| {
+        let mut handovers = Vec::new();
+        let mut saving = Vec::new();
+        // The second arrives while the first is being saved.
+        for id in [1, 2] {
+            let targets = [[id].into()].into();
+            handovers.push(custody.receive(Source::own_log_of("b"), id, targets, now));
+            let [Effect::AskShards(ticket, ..)] = custody.take_effects()[..] else {
+                panic!("the fence is not closed first");
+            };
+            custody.reply(ticket, Reply::Positions(vec![Position::default()]), now);
+            saving.extend(custody.take_effects());
+        }
+        for (handover, count) in handovers.into_iter().zip([1, 2]) {
+            let [Effect::SaveFences(ticket, None, fences)] = &saving[..] else {
+                panic!("{saving:?}");
+            };
+            assert_eq!(json!(fences)["b"].as_array().unwrap().len(), count);
+            custody.reply(*ticket, Reply::Done, now);
+            saving = custody.take_effects();
+            assert!(
+                matches!(saving.remove(0), Effect::Finished(it, Reply::Done) if it == handover)
+            );
+        }
+    });
+}
+
+#[test]
+fn a_restored_fence_stays_in_the_file_exactly_until_it_opens() {
+    let mut cluster = Cluster::of(&["other"]);
+    let fence = json!([{"mark": null, "parts": parts()}]);
+    cluster.start("a", earlier(json!({"other": fence, "silent": fence})));
+    cluster.run(5);
+    assert_eq!(cluster.waits_for("a"), ["silent"]);
+    cluster.with("a", |it, now| {
+        it.answer(Question::Forget("silent".into()), now)
+    });
+    cluster.run(0);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_silent_node_counts_as_crashed_unless_it_is_expected_back() {
+    for (heard_ms, waits_s) in [(None, 30), (Some(START_MS), 30), (Some(i64::MAX), 300)] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.hand_over("silent", "a", 1);
+        if let Some(at_ms) = heard_ms {
+            let node = "silent".to_owned();
+            cluster.with("a", |it, _| it.apply(&Notice::Stays { node }, at_ms));
+        }
+        cluster.run(waits_s - 1);
+        assert_eq!(cluster.waits_for("a"), ["silent"]);
+        cluster.run(5);
+        assert!(cluster.waits_for("a").is_empty());
+    }
+}
+
+#[test]
+fn a_fence_follows_a_log_that_moved_without_a_notice_before_its_node_restarted() {
+    // A fence from after the move is for the log of the node's next run, which is sent.
+    for (since_ms, waits_for) in [(START_MS - 1, &["silent"][..]), (START_MS + 1, &[][..])] {
+        for log in [None, Some(LOG.to_owned())] {
+            let mut cluster = Cluster::default();
+            let fence = json!([{"parts": parts(), "log": log, "since_ms": since_ms}]);
+            cluster.start("a", earlier(json!({"restarted": fence})));
+            let (node, to, at_ms) = ("restarted".to_owned(), adopted_by("silent"), START_MS);
+            let from = Source { node, log };
+            let moves = vec![MovedLog { from, to, at_ms }];
+            cluster.start(
+                "restarted",
+                Earlier {
+                    moves,
+                    ..Earlier::default()
+                },
+            );
+            cluster.run(5);
+            assert_eq!(cluster.waits_for("a"), waits_for);
+        }
+    }
+}
+
+#[test]
+fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
+    let mut cluster = Cluster::of(&["a"]);
+    let (from, to) = (Source::own_log_of("b"), adopted_by("c"));
+    cluster.with("a", |it, now| {
+        it.answer(Question::Hear(Notice::Moved { from, to }), now)
+    });
+    let fences = earlier(json!({"b": [{"parts": parts(), "since_ms": START_MS - 1}]})).fences;
+    cluster.with("a", |it, now| it.adopt("1", fences, now));
+    cluster.run(1);
+    assert_eq!(cluster.waits_for("a"), ["c"]);
+}
+
+#[test]
+fn an_adopted_log_is_not_called_sent_before_its_shards_send() {
+    let mut cluster = Cluster::of(&["b"]);
+    cluster.with("b", |it, now| it.adopt(LOG, SavedFences::default(), now));
+    cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
+    cluster.run(20);
+    assert_eq!(cluster.waits_for("a"), ["b"]);
+    cluster.with("b", |it, _| it.set_sending(LOG));
+    cluster.run(2);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_log_stays_unless_the_adopter_and_all_active_nodes_hear_of_its_move() {
+    for (deaf, is_discarded) in [("nobody", true), ("adopter", false), ("other", false)] {
+        let mut cluster = Cluster::of(&["a", "adopter", "other"]);
+        // The adopter is declared dead during the copy.
+        (cluster.deaf, cluster.members) = (vec![deaf], vec![vec!["adopter"], vec!["other"]]);
+        let (id, kept) = (LOG.to_owned(), [[7].into()].into());
+        cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
+        cluster.run(0);
+        assert_eq!(cluster.nodes["a"].is_discarded, is_discarded, "{deaf}");
+        // The targets that stay wait for the adopter in the next run.
+        assert_eq!(cluster.waits_for("a") == ["adopter"], is_discarded);
+    }
+}

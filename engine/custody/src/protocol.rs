@@ -1,0 +1,83 @@
+//! Defines what nodes ask and tell each other about their logs.
+
+use ringscrape_wal::scrape::Position;
+use serde::{Deserialize, Serialize};
+
+/// One of a node's logs: the id of an adopted one, or `None` for its own.
+pub type LogId = Option<String>;
+
+/// Where a log is: on the node that wrote it, or adopted by another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Source {
+    /// The node that holds it.
+    pub node: String,
+    /// Which of that node's logs it is.
+    pub log: LogId,
+}
+
+impl Source {
+    /// The log that `node` writes.
+    pub fn own_log_of(node: &str) -> Self {
+        let node = node.to_owned();
+        Self { node, log: None }
+    }
+}
+
+/// Where a log ended when targets left it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// The id of the handover, takeover or restart.
+    pub id: u64,
+    /// The segment and the offset, for each shard.
+    pub ends: Vec<(u64, u32)>,
+}
+
+impl Mark {
+    pub(crate) fn new(id: u64, ends: &[Position]) -> Self {
+        let ends = ends.iter().map(|end| (end.segment, end.offset)).collect();
+        Self { id, ends }
+    }
+
+    pub(crate) fn positions(&self) -> Vec<Position> {
+        Vec::from_iter((self.ends.iter()).map(|(segment, offset)| Position::new(*segment, *offset)))
+    }
+}
+
+/// What became of a stopping node's logs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Notice {
+    /// Questions about the log must go to `to` from now on.
+    Moved { from: Source, to: Source },
+    /// The node had nothing left to send.
+    Left { node: String },
+    /// Unsent samples stay on the node's disk, so it is expected to return.
+    Stays { node: String },
+}
+
+/// A log that a node gave to another, as it is saved in `moved-logs.json`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MovedLog {
+    pub(crate) from: Source,
+    pub(crate) to: Source,
+    pub(crate) at_ms: i64,
+}
+
+/// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Question {
+    /// Where did the log end at the moves with these ids? `Marks`, or `Sent`.
+    Marks(LogId, Vec<u64>),
+    /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
+    Lacking(LogId, Vec<Mark>),
+    /// Which logs has the node given away? `MovedLogs`.
+    MovedLogs,
+    /// Which of its endpoints may have other identities on other nodes? `Destinations`.
+    Destinations,
+    /// Which notices has it heard lately? `Notices`.
+    Notices,
+    /// The notice of a stopping node. `Done`.
+    Hear(Notice),
+    /// Stop waiting for this node. `Done`.
+    Forget(String),
+}

@@ -1,0 +1,44 @@
+//! Remembers where logs have gone, for the nodes that were paused or down when that was announced.
+
+use crate::protocol::{MovedLog, Notice};
+use std::collections::VecDeque;
+
+const HEARD_MAX: usize = 256;
+/// How long a node tells of a log that it gave away: as long as a fence can stay closed.
+const GIVEN_KEPT_MS: i64 = 3_600_000;
+
+/// What this node has heard from stopping nodes, and what it has given away itself.
+#[derive(Debug)]
+pub(crate) struct Whereabouts {
+    heard: VecDeque<(i64, Notice)>,
+    /// These are saved, because after a restart the node answers that such a log is sent.
+    given: Vec<MovedLog>,
+}
+
+impl Whereabouts {
+    pub(crate) fn new(mut given: Vec<MovedLog>, now_ms: i64) -> Self {
+        given.retain(|one| one.at_ms >= now_ms - GIVEN_KEPT_MS);
+        let heard = VecDeque::new();
+        Self { heard, given }
+    }
+
+    pub(crate) fn hear(&mut self, notice: Notice, at_ms: i64) {
+        if self.heard.len() == HEARD_MAX {
+            self.heard.pop_front();
+        }
+        self.heard.push_back((at_ms, notice));
+    }
+
+    /// The latest notices with their times, oldest first.
+    pub(crate) fn heard(&self) -> impl DoubleEndedIterator<Item = &(i64, Notice)> {
+        self.heard.iter()
+    }
+
+    pub(crate) fn give(&mut self, moved: MovedLog) {
+        self.given.push(moved);
+    }
+
+    pub(crate) fn given(&self) -> Vec<MovedLog> {
+        self.given.clone()
+    }
+}

@@ -1,0 +1,301 @@
+//! Runs the node's `Custody`: gives it the time, and carries out its effects on the shards, the
+//! peers and the disk.
+
+mod shards;
+mod wire;
+
+pub(super) use wire::{about_log, encoded};
+
+use super::gossip::GossipPeers;
+use super::log_files::AdoptedDir;
+use super::log_move::LogMover;
+use super::runs::Runs;
+use crate::storage::{read_json, replace_file};
+use crate::task;
+use ringscrape_cluster::Now;
+use ringscrape_custody::{Custody, Earlier, Effect, LogId, Note, Reply, SavedFences, Ticket};
+use ringscrape_runtime::clock;
+use ringscrape_shard::internal::{Mailbox, Message};
+use serde::Serialize;
+use shards::{Job, Queue};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tracing::{info, warn};
+
+/// The names of the files in a storage directory.
+const FENCES_FILE: &str = "handovers.json";
+const MOVES_FILE: &str = "moved-logs.json";
+
+/// Whether the previous run stopped while it held samples back. Blocks on the disk.
+pub(crate) fn has_saved_fences(storage_path: &Path) -> bool {
+    !read_fences(storage_path).is_empty()
+}
+
+fn read_fences(storage_path: &Path) -> SavedFences {
+    read_json(&storage_path.join(FENCES_FILE))
+}
+
+pub(super) fn now() -> Now {
+    Now {
+        unix_ms: clock::now_ms(),
+        monotonic_ms: clock::monotonic_ms(),
+    }
+}
+
+/// A handle to the node's `Custody`, for the control loop and its tasks.
+#[derive(Clone)]
+pub(in crate::control) struct Custodian(Arc<Shared>);
+
+struct Shared {
+    peers: Arc<GossipPeers>,
+    storage_path: PathBuf,
+    due_ms: watch::Sender<Option<u64>>,
+    state: Mutex<State>,
+}
+
+struct State {
+    custody: Custody,
+    queues: BTreeMap<LogId, Queue>,
+    callers: BTreeMap<Ticket, oneshot::Sender<Reply>>,
+    /// Set when the node departs.
+    mover: Option<Arc<LogMover>>,
+    is_save_failing: bool,
+}
+
+impl Custodian {
+    /// Reads what the previous run has saved. Blocks on the disk. Call `start` next.
+    pub(super) fn new(
+        storage_path: &Path,
+        shard_count: usize,
+        peers: Arc<GossipPeers>,
+        runs: &Runs,
+    ) -> Self {
+        let earlier = Earlier {
+            fences: read_fences(storage_path),
+            moves: read_json(&storage_path.join(MOVES_FILE)),
+            had_failures: runs.had_failures(),
+            peers: runs.peers_before().to_vec(),
+        };
+        let state = State {
+            custody: Custody::new(&peers.me, shard_count, earlier, now()),
+            queues: BTreeMap::new(),
+            callers: BTreeMap::new(),
+            mover: None,
+            is_save_failing: false,
+        };
+        Self(Arc::new(Shared {
+            peers,
+            storage_path: storage_path.to_owned(),
+            due_ms: watch::Sender::default(),
+            state: Mutex::new(state),
+        }))
+    }
+
+    /// Closes the fences of the node's own log. Call it before the shards get their endpoints.
+    pub(super) async fn start(&self, shards: Vec<Mailbox>) {
+        self.lock().queues.insert(None, shards::start(shards));
+        self.with(|_, _| {});
+        self.reach_shards(None).await;
+        let (this, mut due_ms) = (Arc::downgrade(&self.0), self.0.due_ms.subscribe());
+        task::spawn(async move {
+            loop {
+                let at_ms = due_ms.borrow_and_update().unwrap_or(u64::MAX);
+                let pause = Duration::from_millis(at_ms.saturating_sub(clock::monotonic_ms()));
+                let is_due = tokio::time::timeout(pause, due_ms.changed()).await.is_err();
+                match this.upgrade() {
+                    Some(this) if is_due => Self(this).with(Custody::tick),
+                    Some(_) => {}
+                    None => return,
+                }
+            }
+        });
+    }
+
+    /// Closes the fences of an adopted log. Call it before its shards get their endpoints. A log
+    /// that cannot be opened has no `shards`.
+    pub(super) async fn adopt(&self, id: &str, shards: Option<Vec<Mailbox>>) {
+        let log = Some(id.to_owned());
+        let fences = read_fences(&self.path_of(&log));
+        (self.lock().queues).extend(shards.map(|shards| (log.clone(), shards::start(shards))));
+        self.with(|custody, now| custody.adopt(id, fences, now));
+        self.reach_shards(log).await;
+    }
+
+    pub(super) fn remove_log(&self, id: &str) {
+        self.lock().queues.remove(&Some(id.to_owned()));
+        self.with(|custody, _| custody.remove_log(id));
+    }
+
+    pub(super) fn set_mover(&self, mover: LogMover) {
+        self.lock().mover = Some(Arc::new(mover));
+    }
+
+    /// Waits until the effects so far are in the mailboxes of a log's shards.
+    pub(super) async fn reach_shards(&self, log: LogId) {
+        let (reached, has_reached) = oneshot::channel();
+        if let Some(queue) = self.lock().queues.get(&log) {
+            let _ = queue.send(Job::Confirm(reached));
+        }
+        let _ = has_reached.await;
+    }
+
+    /// Calls a method of the `Custody`, and starts its effects.
+    pub(in crate::control) fn with<T>(&self, call: impl FnOnce(&mut Custody, Now) -> T) -> T {
+        let mut state = self.lock();
+        let result = call(&mut state.custody, now());
+        self.carry_out(&mut state);
+        result
+    }
+
+    /// Like `with`, for a method that returns a ticket. The result is ready once that is finished.
+    pub(in crate::control) fn call(
+        &self,
+        call: impl FnOnce(&mut Custody, Now) -> Ticket,
+    ) -> Finishing {
+        let (mut state, (caller, finished)) = (self.lock(), oneshot::channel());
+        let ticket = call(&mut state.custody, now());
+        state.callers.insert(ticket, caller);
+        self.carry_out(&mut state);
+        Box::pin(async { finished.await.unwrap_or(Reply::Failed) })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn path_of(&self, log: &LogId) -> PathBuf {
+        match log {
+            Some(id) => AdoptedDir::new(&self.0.storage_path).path_of(id),
+            None => self.0.storage_path.clone(),
+        }
+    }
+
+    fn carry_out(&self, state: &mut State) {
+        for effect in state.custody.take_effects() {
+            if let Some((ticket, work)) = self.begin(effect, state) {
+                let this = self.clone();
+                task::spawn(async move {
+                    let reply = work.await;
+                    this.with(|custody, now| custody.reply(ticket, reply, now));
+                });
+            }
+        }
+        let due_ms = state.custody.due_ms();
+        (self.0.due_ms).send_if_modified(|before| std::mem::replace(before, due_ms) != due_ms);
+    }
+
+    /// Begins an effect. Returns the rest of the work, if it needs a reply.
+    fn begin(&self, effect: Effect, state: &mut State) -> Option<(Ticket, Finishing)> {
+        let peers = self.0.peers.clone();
+        let mover = || (state.mover.clone()).expect("BUG: a log moves before the node departs");
+        Some(match effect {
+            Effect::AskShards(ticket, log, question) => {
+                (ticket, shards::ask(state.queues.get(&log), question))
+            }
+            Effect::AskPeer(ticket, node, question) => {
+                (ticket, Box::pin(wire::ask(peers, node, question)))
+            }
+            Effect::Tell(ticket, nodes, notice) => {
+                let told = async move { peers.tell(&nodes, &notice.into()).await };
+                (ticket, Box::pin(async { Reply::Told(told.await) }))
+            }
+            Effect::ListMembers(ticket) => {
+                let members = async move { peers.members().await.map(Reply::Members) };
+                (
+                    ticket,
+                    Box::pin(async { members.await.unwrap_or(Reply::Failed) }),
+                )
+            }
+            Effect::SaveFences(ticket, log, fences) => (
+                ticket,
+                self.save(self.path_of(&log).join(FENCES_FILE), &fences),
+            ),
+            Effect::SaveMoves(ticket, moves) => (
+                ticket,
+                self.save(self.0.storage_path.join(MOVES_FILE), &moves),
+            ),
+            Effect::Copy {
+                ticket,
+                log,
+                node,
+                id,
+            } => (ticket, Box::pin(mover().copy(self.path_of(&log), id, node))),
+            Effect::Discard(ticket, log) => (ticket, Box::pin(mover().discard(log))),
+            Effect::Release {
+                log,
+                fence: handover,
+                lacking,
+            } => {
+                let release = move || Message::Release {
+                    handover,
+                    lacking: lacking.clone(),
+                };
+                let _ = state.queues.get(&log)?.send(Job::Tell(Box::new(release)));
+                return None;
+            }
+            Effect::Finished(ticket, reply) => {
+                let _ = state.callers.remove(&ticket)?.send(reply);
+                return None;
+            }
+            Effect::Note(note) => {
+                self.log(note);
+                return None;
+            }
+        })
+    }
+
+    fn save(&self, path: PathBuf, content: &impl Serialize) -> Finishing {
+        // Serialising strings and numbers cannot fail.
+        let (this, text) = (
+            self.clone(),
+            serde_json::to_vec(content).unwrap_or_default(),
+        );
+        Box::pin(async move {
+            let result = replace_file(path.clone(), text).await;
+            let was_failing = std::mem::replace(&mut this.lock().is_save_failing, result.is_err());
+            if let (Err(error), false) = (&result, was_failing) {
+                warn!(
+                    path = %path.display(), %error,
+                    "cannot save a file; samples may be sent out of order or twice after a restart"
+                );
+            }
+            result.map_or(Reply::Failed, |()| Reply::Done)
+        })
+    }
+
+    fn log(&self, note: Note) {
+        match note {
+            Note::Holding { node } => info!(
+                node,
+                "holding back samples of moved targets until their previous owner has sent its own"
+            ),
+            Note::GaveUp { node, reason } => warn!(
+                node,
+                reason,
+                "no longer waiting for the previous owner of some targets; it may not have sent \
+                 all of their samples"
+            ),
+            Note::NotAdopted(log) => warn!(
+                path = %self.path_of(&log).display(),
+                "no node has adopted the unsent log: keep this disk, and start the node again or \
+                 run `ringscrape wal send` on it"
+            ),
+            Note::KeptToo => {
+                info!(
+                    "not all nodes know that the log moved; this node sends it too if it restarts"
+                )
+            }
+            Note::SlowMove => {
+                warn!(
+                    "still copying the unsent log to a peer; if this node is killed, keep its disk"
+                )
+            }
+        }
+    }
+}
+
+/// Work that ends with a reply.
+pub(in crate::control) type Finishing = futures_util::future::BoxFuture<'static, Reply>;
