@@ -3,6 +3,7 @@
 
 mod bed;
 mod kubernetes;
+mod upgrade;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -64,6 +64,12 @@ impl Node {
         self.program = program;
     }
 
+    /// Sets the number of shards for the next start.
+    pub fn set_shards(&mut self, count: usize) {
+        self.flags.retain(|flag| !flag.starts_with("--shards"));
+        self.flags.push(format!("--shards={count}"));
+    }
+
     /// Starts the node with these join addresses, and waits until it is ready.
     pub fn start(&mut self, join: &str) {
         self.spawn(join);

@@ -1,0 +1,79 @@
+//! Tests that an upgrade from `f3ba5ddf` during an outage loses no sample.
+
+use ringscrape_tests::files::write_file;
+use ringscrape_tests::{debian, node};
+use serde_json::{Value, json};
+
+use super::bed::{Bed, NAMES, TARGETS};
+
+/// Nodes of the release that are not started yet, and make a tenant of each target.
+fn released() -> Option<Bed> {
+    let (program, mut bed) = (debian::released("f3ba5ddf")?, Bed::new()?);
+    let mut config: Value = serde_json::from_str(&bed.config(json!({}))).ok()?;
+    config["remote_write"][0]["tenant"] = json!({"label": "instance"});
+    for (index, name) in NAMES.into_iter().enumerate() {
+        write_file(bed.file(name, "config.yml"), config.to_string());
+        bed.nodes[index].set_program(Some(program.clone()));
+    }
+    Some(bed)
+}
+
+#[test]
+#[ignore = "needs a build of that release"]
+fn a_cluster_of_f3ba5ddf_is_upgraded_node_by_node_during_an_outage() {
+    let Some(mut bed) = released() else {
+        return;
+    };
+    (0..NAMES.len()).for_each(|index| bed.start(index));
+    node::wait_shared(&bed.nodes, TARGETS);
+    bed.wait_rounds(2);
+    bed.cut(&NAMES);
+    for index in 0..NAMES.len() {
+        bed.wait_rounds(2);
+        bed.nodes[index].stop();
+        bed.nodes[index].set_program(None);
+        bed.start(index);
+    }
+    bed.wait_rounds(2);
+    bed.cut(&[]);
+    bed.wait_all_arrived();
+}
+
+#[test]
+#[ignore = "needs a build of that release"]
+fn the_storage_of_f3ba5ddf_opens_with_tenants_fences_adopted_and_former_logs() {
+    let Some(mut bed) = released() else {
+        return;
+    };
+    // A stop of the only node cancels the scrapes that are running, so only those are left out.
+    let mut written = Vec::new();
+    let mut stop = |bed: &mut Bed, from| {
+        bed.wait_rounds(2);
+        written.push(from..bed.scrapes());
+        bed.wait_rounds(1);
+        bed.nodes[0].stop();
+        bed.scrapes()
+    };
+    bed.nodes[0].set_shards(2);
+    bed.start(0);
+    bed.wait_rounds(2);
+    bed.cut(&NAMES);
+    let stopped = stop(&mut bed, 0);
+    bed.nodes[0].set_shards(3);
+    (0..2).for_each(|index| bed.start(index));
+    node::wait_shared(&bed.nodes[..2], TARGETS);
+    bed.wait_rounds(2);
+    bed.nodes[1].stop();
+    let stopped = stop(&mut bed, stopped);
+    for folder in ["data/adopted", "data/wal/former-000001"] {
+        assert!(bed.file("a", folder).read_dir().unwrap().count() > 0);
+    }
+    let fences = std::fs::read_to_string(bed.file("a", "data/handovers.json")).unwrap();
+    assert!(fences.contains("targets"), "{fences}");
+    bed.nodes[0].set_program(None);
+    bed.start(0);
+    bed.wait_rounds(2);
+    bed.cut(&[]);
+    written.push(stopped..bed.scrapes());
+    written.into_iter().for_each(|some| bed.wait_arrived(some));
+}
