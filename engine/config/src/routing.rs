@@ -22,8 +22,7 @@ const WINDOW_MS_MIN: u64 = 30_000;
 const IN_ORDER: &str = "which needs each target's scrapes once and in order";
 /// Keys that do not work together, and why.
 #[rustfmt::skip]
-const NOT_TOGETHER: [(&str, &str, &str); 6] = [
-    ("fresh_first", "tenant", "because each tenant has an out-of-order window of its own"),
+const NOT_TOGETHER: [(&str, &str, &str); 5] = [
     ("fresh_first", "downsampling_interval", IN_ORDER),
     ("fresh_first", "aggregation", IN_ORDER),
     ("tenant", "downsampling_interval", IN_ORDER),
@@ -355,7 +354,7 @@ mod tests {
             ),
             (
                 one,
-                "tenant: {label: t}, fresh_first: {}",
+                "downsampling_interval: 2m, fresh_first: {}",
                 "cannot be combined",
             ),
             (two, "spread: {copies: 3}", "has only 2"),

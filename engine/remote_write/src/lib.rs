@@ -42,10 +42,10 @@ pub mod internal {
     pub use crate::post::route::{Posting, Route};
     pub use crate::post::shared::{ShardPoster, SharedPoster};
     pub use crate::queue::causes::{Cause, Dropped};
+    pub use crate::queue::endpoint::*;
     pub use crate::queue::outgoing::Outgoing;
     pub use crate::queue::progress::{Left, Progress, left, seconds_left};
     pub use crate::queue::retry::{Action, Written, decide};
-    pub use crate::queue::routed::*;
     pub use crate::queue::stats::LATENCY_BUCKETS_S;
     pub use crate::read::from_log::EndpointReader;
 }

@@ -3,7 +3,7 @@
 use ringscrape_wal::scrape::Position;
 
 /// Where reading continues.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ReadPoint {
     position: Position,
     samples_taken: u32,

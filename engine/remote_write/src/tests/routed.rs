@@ -4,8 +4,9 @@ use super::bench::status;
 use super::decode::decode_body;
 use super::log::{Counted, Log};
 use super::model::{block, endpoint, layout, map, scrape, whole};
+use crate::queue::causes::Cause;
+use crate::queue::endpoint::{EVERY_TARGET, EndpointQueue, Event, Order, is_unsent};
 use crate::queue::outgoing::Outgoing;
-use crate::queue::routed::{EVERY_TARGET, EndpointQueue, Event, Order, is_unsent};
 use crate::{Now, QueueOptions};
 use proptest::prelude::*;
 use ringscrape_model::routing::{Routing, Tenants};
@@ -165,12 +166,13 @@ impl World {
         let families = request.metadata.into_iter();
         (self.metadata).extend(families.map(|one| (tenant.to_owned(), one.name)));
         for series in request.series {
-            assert_eq!(series.labels[2].1, tenant);
-            let (value, at_ms) = series.samples[0];
-            let age_ms = (at(self.now_ms).unix_ms - at_ms) as u64;
+            assert!(series.labels[2].1 == tenant || self.endpoint.routing().tenants.is_none());
             let target = series.labels[1].1.parse().expect("a number");
             let stored = self.stored.entry(target).or_default();
-            stored.push((f64::from_bits(value) as u64, age_ms));
+            for (value, at_ms) in series.samples {
+                let age_ms = (at(self.now_ms).unix_ms - at_ms) as u64;
+                stored.push((f64::from_bits(value) as u64, age_ms));
+            }
         }
     }
 
@@ -181,6 +183,34 @@ impl World {
             (0..10_000).any(|_| !self.step(answers, 8)),
             "it never rests"
         );
+    }
+
+    fn review(&mut self) {
+        let log = &self.log.0;
+        let left = (log.entries.iter()).filter(|one| one.position >= self.saved.0.0);
+        (self.queue).review(left.count() as u64, log.end(), at(self.now_ms));
+    }
+
+    /// For each of these seconds, scrapes all targets and makes up to `polls` rounds of requests.
+    fn run(&mut self, seconds: u64, polls: u32, answers: Answers<'_>) {
+        for _ in 0..seconds {
+            (0..self.targets.len()).for_each(|target| self.scrape(target, false));
+            (0..polls).for_each(|_| _ = self.step(answers, 1));
+            self.review();
+            self.now_ms += 1_000;
+        }
+    }
+
+    /// Whether a scrape of the target's last seconds has arrived.
+    fn is_fresh(&self, target: usize) -> bool {
+        self.numbers(target).iter().max() >= Some(&(self.targets[target].1 - 7))
+    }
+
+    fn assert_complete(&self) {
+        for (target, (_, scrapes)) in self.targets.iter().enumerate() {
+            let numbers = BTreeSet::from_iter(self.numbers(target));
+            assert_eq!(numbers.len() as u64, *scrapes, "{target}");
+        }
     }
 
     fn numbers(&self, target: usize) -> Vec<u64> {
@@ -336,82 +366,155 @@ enum Step {
         ms: u64,
         answers: u16,
     },
-    Hold(u16),
+    /// Without targets, the fence is for all.
+    Hold(Option<u16>),
     LetGo {
-        oldest: bool,
-        lacking: bool,
+        nth: usize,
+        lacking: u16,
     },
+    /// A cap deletes so many of the oldest records.
+    Cap(usize),
     Crash,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let ms = prop::sample::select(vec![0, 300, 1_500, 6_000]);
     let scrape = |(targets, is_heavy)| Step::Scrape { targets, is_heavy };
+    let answers = prop_oneof![any::<u16>(), Just(0), Just(0xaaaa)];
+    let lacking = prop_oneof![any::<u16>(), Just(0)];
     prop_oneof![
-        8 => any::<(u16, bool)>().prop_map(scrape),
-        10 => (ms, any::<u16>()).prop_map(|(ms, answers)| Step::Poll { ms, answers }),
-        1 => any::<u16>().prop_map(Step::Hold),
-        2 => any::<(bool, bool)>().prop_map(|(oldest, lacking)| Step::LetGo { oldest, lacking }),
-        1 => Just(Step::Crash),
+        16 => any::<(u16, bool)>().prop_map(scrape),
+        24 => (ms, answers).prop_map(|(ms, answers)| Step::Poll { ms, answers }),
+        3 => prop::option::weighted(0.7, any::<u16>()).prop_map(Step::Hold),
+        4 => (0..4_usize, lacking).prop_map(|(nth, lacking)| Step::LetGo { nth, lacking }),
+        1 => (1..20_usize).prop_map(Step::Cap),
+        2 => Just(Step::Crash),
     ]
 }
 
+const TEAMS: [&str; 6] = ["t0", "t1", "t2", "t3", "t4", "t5"];
+
+/// A fence as the test knows it.
+struct Fence {
+    id: u64,
+    targets: Vec<u64>,
+    from: Position,
+    /// For each target, the number of its first scrape after `from`.
+    numbers: Vec<u64>,
+    /// A bit for each team for which it is closed.
+    teams: u16,
+}
+
+impl Fence {
+    fn tell_lacking(&self, queue: &mut EndpointQueue) {
+        let lacking = (0..6).filter(|team| self.teams >> team & 1 == 1);
+        queue.let_go(self.id, &Vec::from_iter(lacking.map(|team| TEAMS[team])));
+    }
+
+    fn holds(&self, target: usize, number: u64, has_tenants: bool) -> bool {
+        (self.targets == [EVERY_TARGET] || self.targets.contains(&(target as u64)))
+            && (!has_tenants || self.teams >> (target % 6) & 1 == 1)
+            && number >= self.numbers[target]
+    }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn each_tenant_gets_its_scrapes_in_order_whatever_happens(
-        steps in prop::collection::vec(step(), 1..120),
+    fn every_scrape_arrives_in_order_or_within_the_window_whatever_happens(
+        steps in prop::collection::vec(step(), 1..200),
+        has_tenants: bool,
+        window_ms in prop::sample::select(vec![None, None, Some(30_000), Some(600_000)]),
         may_crash: bool,
+        has_cap: bool,
         pending_every in prop::sample::select(vec![0, 7]),
     ) {
-        let mut world = World::new(tenants(10), teams(12, 6));
+        let routing = Routing {
+            tenants: tenants(10).tenants.filter(|_| has_tenants),
+            fresh_first_window_ms: window_ms,
+            ..Routing::default()
+        };
+        let mut world = World::new(routing, teams(12, 6));
         world.log.0.pending_every = pending_every;
         let chosen = |bits: u16| Vec::from_iter((0..12).filter(|target| bits >> target & 1 == 1));
-        let mut holds = BTreeMap::<u64, (Vec<u64>, Position)>::new();
-        for (number, step) in (0..).zip(steps) {
+        let (mut fences, mut dropped) = (Vec::<Fence>::new(), 0);
+        // The time of each target's scrapes, and those that a cap has deleted.
+        let (mut times, mut deleted) = (vec![Vec::new(); 12], BTreeSet::new());
+        for (id, step) in (0..).zip(steps) {
             match step {
                 Step::Scrape { targets, is_heavy } => {
-                    chosen(targets).iter().for_each(|one| world.scrape(*one as usize, is_heavy));
+                    world.now_ms += 1;
+                    for target in chosen(targets) {
+                        world.scrape(target as usize, is_heavy && has_tenants);
+                        times[target as usize].push(world.now_ms);
+                    }
                 }
                 Step::Poll { ms, answers } => {
                     world.now_ms += ms;
                     let bits = |tenant: &str| answers >> (2 * (tenant.as_bytes()[1] - b'0')) & 3;
                     let codes = [Some(204), Some(204), Some(503), None];
                     world.step(&|tenant| codes[usize::from(bits(tenant))], 8);
-                }
-                Step::Hold(targets) => {
-                    world.queue.hold(number, &chosen(targets), world.log.0.end());
-                    holds.insert(number, (chosen(targets), world.log.0.end()));
-                }
-                Step::LetGo { oldest, lacking } => {
-                    let ends = [holds.keys().next_back(), holds.keys().next()];
-                    let Some(handover) = ends[usize::from(oldest)].copied() else { continue };
-                    world.queue.let_go(handover, &["t0", "t3"][..2 * usize::from(lacking)]);
-                    holds.retain(|other, _| lacking || *other != handover);
-                }
-                Step::Crash if may_crash => {
-                    world.crash();
-                    for (handover, (targets, from)) in &holds {
-                        world.queue.hold(*handover, targets, *from);
+                    world.review();
+                    for target in (0..12).filter(|_| window_ms.is_none()) {
+                        let newest = world.numbers(target).into_iter().max();
+                        let holds = |it: &Fence| newest.is_some_and(|n| it.holds(target, n, has_tenants));
+                        prop_assert!(!fences.iter().any(holds), "{target} has passed a fence");
                     }
                 }
-                Step::Crash => {}
+                Step::Hold(targets) => {
+                    let (targets, from) = (targets.map_or(vec![EVERY_TARGET], chosen), world.log.0.end());
+                    let numbers = world.targets.iter().map(|(_, number)| *number).collect();
+                    world.queue.hold(id, &targets, from);
+                    fences.push(Fence { id, targets, from, numbers, teams: 0x3f });
+                }
+                Step::LetGo { nth, lacking } => {
+                    let Some(fence) = fences.get_mut(nth) else { continue };
+                    fence.teams &= lacking;
+                    fence.tell_lacking(&mut world.queue);
+                    fences.retain(|fence| fence.teams > 0);
+                }
+                Step::Cap(count) if has_cap && count <= world.log.0.entries.len().saturating_sub(1) => {
+                    let gone = Vec::from_iter(world.log.0.entries.drain(..count));
+                    world.queue.lose_by(gone[count - 1].end, Cause::DiskUsage, 0);
+                    world.step(&|_| None, 8);
+                    let gone = gone.iter().map(|entry| &entry.scrape);
+                    deleted.extend(gone.map(|one| (one.target.key as usize, one.values[0] as u64)));
+                }
+                Step::Crash if may_crash => {
+                    dropped += world.queue.stats().samples_dropped.iter().sum::<u64>();
+                    world.crash();
+                    for fence in fences.iter().rev() {
+                        world.queue.hold(fence.id, &fence.targets, fence.from);
+                        fence.tell_lacking(&mut world.queue);
+                    }
+                }
+                Step::Cap(_) | Step::Crash => {}
             }
         }
         world.log.0.pending_every = 0;
-        holds.keys().for_each(|handover| world.queue.let_go(*handover, &[]));
+        fences.iter().for_each(|fence| world.queue.let_go(fence.id, &[]));
         world.finish();
-        if !may_crash {
-            world.assert_exact();
-        }
-        for (target, (_, scrapes)) in world.targets.iter().enumerate() {
-            let mut next = 0;
+        let stats = world.queue.stats();
+        let arrived = world.stored.values().map(Vec::len).sum::<usize>() as u64;
+        prop_assert!(may_crash || stats.samples_sent == arrived);
+        // A cap drops a batch whole, with the later records that it has.
+        dropped += stats.samples_dropped.iter().sum::<u64>();
+        for (target, times) in times.iter().enumerate() {
+            let (mut seen, mut newest_ms) = (BTreeSet::new(), 0);
             for number in world.numbers(target) {
-                prop_assert!(number <= next, "{number} of target {target} came early");
-                next = next.max(number + 1);
+                let (is_new, at_ms) = (seen.insert(number), times[number as usize]);
+                prop_assert!(is_new || may_crash, "{number} of {target} came twice");
+                newest_ms = at_ms.max(newest_ms);
+                let is_taken = !is_new || newest_ms - at_ms <= window_ms.unwrap_or(0);
+                prop_assert!(is_taken, "{number} of {target} came too late");
             }
-            prop_assert_eq!(next, *scrapes);
+            for number in (0..times.len() as u64).filter(|number| !seen.contains(number)) {
+                if !deleted.contains(&(target, number)) {
+                    prop_assert!(dropped > 0, "{number} of {target} is missing");
+                    dropped -= 1;
+                }
+            }
         }
     }
 }
@@ -437,12 +540,7 @@ fn catch_up(
                 watch(second, &mut world);
             }
         }
-        let log = &world.log.0;
-        let left = log
-            .entries
-            .iter()
-            .filter(|one| one.position >= world.saved.0.0);
-        (world.queue).review(left.count() as u64, log.end(), at(world.now_ms));
+        world.review();
         world.now_ms += 1_000;
     }
     world.finish();
@@ -511,4 +609,115 @@ fn fresh_samples_wait_again_when_the_receiver_slows_down() {
     };
     let speed = |second| if (10..200).contains(&second) { 1 } else { 4 };
     catch_up((150, 100), speed, watch);
+}
+
+fn fresh_first(window_s: u64, routing: Routing) -> Routing {
+    Routing {
+        fresh_first_window_ms: Some(window_s * 1_000),
+        ..routing
+    }
+}
+
+const DOWN: Answers<'static> = &|_| Some(503);
+
+#[test]
+fn held_targets_are_fresh_soon_after_an_outage_and_their_backlog_waits() {
+    for routing in [Routing::default(), tenants(10)] {
+        // Some targets are held after a backlog, all are, and all are without a backlog.
+        for (targets, backlog_s) in [(0, 100), (EVERY_TARGET, 100), (EVERY_TARGET, 0)] {
+            let mut world = World::new(fresh_first(3_600, routing.clone()), teams(10, 2));
+            world.run(backlog_s, 1, DOWN);
+            world.queue.hold(1, &[targets], world.log.0.end());
+            world.run(200, 1, DOWN);
+            world.run(12, 3, ACCEPTING);
+            assert!((0..10).all(|target| world.is_fresh(target)));
+            world.run(300, 3, ACCEPTING);
+            assert!(!world.numbers(0).contains(&backlog_s));
+            world.queue.let_go(1, &[]);
+            world.finish();
+            world.assert_complete();
+        }
+    }
+}
+
+#[test]
+fn no_fence_is_passed_that_waits_for_samples_beyond_the_window() {
+    for routing in [Routing::default(), tenants(10)] {
+        let mut world = World::new(fresh_first(600, routing), teams(10, 2));
+        world.queue.hold(1, &[EVERY_TARGET], world.log.0.end());
+        world.queue.set_awaited(1, Some(at(0).unix_ms - 500_000));
+        world.run(30, 3, ACCEPTING);
+        assert!(world.stored.is_empty());
+        assert_eq!(order(&world), Some(Order::WindowTooSmall));
+        world.queue.set_awaited(1, Some(at(0).unix_ms - 100_000));
+        world.run(10, 3, ACCEPTING);
+        assert!(world.is_fresh(0));
+    }
+}
+
+#[test]
+fn each_tenant_is_fresh_within_its_own_window_also_after_a_crash() {
+    let mut world = World::new(fresh_first(600, tenants(10)), teams(9, 3));
+    let one_fails: Answers<'_> = &|tenant| Some(if tenant == "t0" { 503 } else { 204 });
+    world.run(400, 1, one_fails);
+    world.run(300, 1, DOWN);
+    for _ in 0..2 {
+        world.run(12, 1, one_fails);
+        assert!(world.is_fresh(1) && world.is_fresh(2));
+        assert!(!world.numbers(1).contains(&690), "the backlog is under way");
+        world.crash();
+    }
+    // The backlog of the tenant that has failed all along is older than the window.
+    world.run(12, 1, ACCEPTING);
+    assert!(world.is_fresh(1) && !world.is_fresh(0));
+    assert!(!world.numbers(0).is_empty() && world.numbers(0).is_sorted());
+    world.finish();
+    world.assert_complete();
+    assert!(world.numbers(1).len() <= 736 + 20, "little is sent twice");
+}
+
+#[test]
+fn the_log_is_not_read_while_everything_is_held() {
+    for routing in [Routing::default(), tenants(10)] {
+        let mut world = World::new(routing, teams(10, 2));
+        let start = world.log.0.end();
+        world.queue.hold(1, &[EVERY_TARGET], start);
+        world.run(30, 1, ACCEPTING);
+        assert_eq!((world.log.1, world.saved.0.0), (1, start));
+        assert_eq!(world.queue.stats().lag_ms(at(30_000).unix_ms), 30_000);
+        let end = world.log.0.end();
+        assert_eq!(world.queue.lacking(end, true, &|key| key < 10), None);
+        world.queue.let_go(1, &[]);
+        world.finish();
+        world.assert_exact();
+    }
+}
+
+#[test]
+fn the_parts_of_f3ba5ddf_tell_what_has_been_sent() {
+    // Each part's name, and the number of records before its position. Then the scrapes that
+    // the two targets get.
+    let fresh = [("backlog end", 4), ("fresh", 6)];
+    let of_tenants = [("team=?", 6), ("team=t0", 2)];
+    for (routing, parts, expected) in [
+        (
+            fresh_first(600, Routing::default()),
+            fresh,
+            [&[1, 3][..], &[1, 3]],
+        ),
+        (tenants(10), of_tenants, [&[1, 2, 3], &[3]]),
+    ] {
+        let mut world = World::new(routing, teams(2, 2));
+        (0..8).for_each(|record| world.scrape(record % 2, false));
+        let place = |record: usize| world.log.0.entries[record].position;
+        let parts = parts.map(|(name, record)| Part {
+            name: name.into(),
+            low_water: place(record),
+            highest_sent: place(record),
+        });
+        world.saved = ((place(2), place(2)), parts.to_vec());
+        world.crash();
+        world.finish();
+        assert_eq!([world.numbers(0), world.numbers(1)], expected);
+    }
 }

@@ -3,7 +3,7 @@
 use super::decode::decode_body;
 use super::log::Log;
 use super::model::{Plain, block, endpoint, layout, map, plain, scrape, whole};
-use crate::queue::routed::is_for;
+use crate::queue::endpoint::is_for;
 use crate::{DropCause, Now, QueueOptions, ShardQueue};
 use proptest::prelude::*;
 use ringscrape_model::division::Division;
@@ -84,7 +84,7 @@ fn sent_by_route(
         isolation_requests_per_s: 1.0,
     };
     let (mut queue, mut out) = (ShardQueue::new(options, Now::default()), Vec::new());
-    queue.set_former(former);
+    queue.0.set_former(former);
     queue.flush();
     queue.poll(&mut log, Now::default(), 10, &mut out);
     let dropped = queue.stats().samples_dropped;

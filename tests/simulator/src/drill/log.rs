@@ -1,5 +1,5 @@
 //! Models one write-ahead log with its cursor, its held-back records and its marks, after the
-//! engine's `queue/reader/held.rs` and `clustering/marks.rs`.
+//! engine's `queue/lanes.rs` and `clustering/marks.rs`.
 
 use super::books::{Books, RecordId};
 use super::{Ms, SECOND};

@@ -6,7 +6,6 @@ mod timing;
 
 pub(super) use merge::Unmerged;
 pub(super) use open_batch::OpenBatch;
-pub(super) use timing::HURRY_MS;
 
 use super::Now;
 use super::batch::{RecordSlice, Span};
@@ -82,8 +81,8 @@ impl Batcher {
         &self.open
     }
 
-    pub(super) fn replace_open(&mut self, open: OpenBatch) -> OpenBatch {
-        std::mem::replace(&mut self.open, open)
+    pub(super) fn open_mut(&mut self) -> &mut OpenBatch {
+        &mut self.open
     }
 
     /// Adds the record, of which `taken` samples are in batches already, to the open batch if it
@@ -318,6 +317,10 @@ impl Batcher {
         self.timing.hurry(now.monotonic_ms);
     }
 
+    pub(super) fn is_hurried(&self, now: Now) -> bool {
+        self.timing.is_hurried(now.monotonic_ms)
+    }
+
     pub(super) fn expect_none_before(&mut self, next_record_ms: u64) {
         self.timing.expect_none_before(next_record_ms);
     }
@@ -361,10 +364,10 @@ impl Batcher {
             self.deriver.forget_references();
         }
         self.deriver.sweep();
-        self.open.request_mut().sweep();
+        self.open.sweep();
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.deriver.memory_bytes() + self.open.request().memory_bytes()
+        self.deriver.memory_bytes() + self.open.memory_bytes()
     }
 }

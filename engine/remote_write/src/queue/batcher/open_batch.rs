@@ -81,6 +81,14 @@ impl OpenBatch {
         &mut self.request
     }
 
+    pub(crate) fn sweep(&mut self) {
+        self.request.sweep();
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.request.memory_bytes()
+    }
+
     /// The position of the oldest record.
     pub(crate) fn first(&self) -> Option<Position> {
         (!self.is_empty()).then_some(self.first)

@@ -14,7 +14,7 @@ const WORTH_DEADLINE_MS: u64 = 200;
 const LEFT_OVER_DEADLINE_MS: u64 = 500;
 /// How long batches are sent early, even if small, after targets are handed over to another node.
 /// That node waits for the targets' last records, which may not have been read from the log yet.
-pub(crate) const HURRY_MS: u64 = 2_000;
+const HURRY_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Timing {
@@ -39,13 +39,17 @@ impl Timing {
         self.hurried_until_ms = now_ms + HURRY_MS;
     }
 
+    pub(super) fn is_hurried(&self, now_ms: u64) -> bool {
+        now_ms < self.hurried_until_ms
+    }
+
     pub(super) fn expect_none_before(&mut self, next_record_ms: u64) {
         self.next_record_ms = next_record_ms;
     }
 
     /// When `open` has waited long enough, if the configuration lets it wait for `wait_ms`.
     pub(super) fn deadline_ms(&self, open: &OpenBatch, wait_ms: u64, now_ms: u64) -> u64 {
-        let is_urgent = now_ms < self.hurried_until_ms || open.has_rest();
+        let is_urgent = self.is_hurried(now_ms) || open.has_rest();
         let early_ms = match open.request().raw_len() {
             _ if is_urgent => WORTH_DEADLINE_MS,
             ..BATCH_BYTES_WORTH => wait_ms,

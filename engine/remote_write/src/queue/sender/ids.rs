@@ -14,11 +14,6 @@ impl RequestIds {
         RequestId(self.0 - 1)
     }
 
-    /// Numbers for a second queue, which this one never reaches.
-    pub(super) fn far_after(&self) -> Self {
-        Self(self.0 + (1 << 40))
-    }
-
     /// How many numbers have been taken.
     pub(super) fn count(&self) -> u64 {
         self.0

@@ -126,6 +126,24 @@ impl Lane {
         self.window.active().iter().map(|at| self.window.get(*at))
     }
 
+    /// The target and the position of each record in a batch.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, Position)> {
+        let payloads = self.batches().flat_map(|batch| &batch.payloads);
+        let slices = payloads.flat_map(|payload| &payload.slices);
+        slices.map(|slice| (slice.target, slice.position))
+    }
+
+    pub(crate) fn in_flight(&self) -> u32 {
+        self.window.in_flight()
+            + u32::from(self.metadata_requests.is_in_flight())
+            + u32::from(self.trials.in_flight().is_some())
+    }
+
+    /// Starts with the size of requests that `other` has found for the same receiver.
+    pub(crate) fn learn_from(&mut self, other: &Self) {
+        self.size = other.size;
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.window.active().is_empty()
     }
@@ -163,6 +181,7 @@ impl Lane {
         let payloads = self.batches().flat_map(|batch| &batch.payloads);
         stats.samples_pending += payloads.map(|one| u64::from(one.series)).sum::<u64>();
         stats.batches_pending += self.window.active().len() as u32;
+        stats.samples_per_send = stats.samples_per_send.min(self.size.samples());
         stats.series_refused += self.refusals.len() as u64;
     }
 

@@ -57,7 +57,7 @@ pub(super) struct Sender {
     ids: RequestIds,
     negotiation: ProtocolNegotiation,
     stats: Counters,
-    lane: Lane,
+    lane: Box<Lane>,
     /// The target in which the latest response has revealed refused series. One response gives up
     /// at most one payload, so there is no second.
     newly_refused: Option<u64>,
@@ -71,21 +71,9 @@ impl Sender {
             ids: RequestIds::default(),
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: Counters::default(),
-            lane: Lane::new(options, now),
+            lane: Box::new(Lane::new(options, now)),
             newly_refused: None,
         }
-    }
-
-    /// Moves the counters of `old` here, and copies what it has learned of the receiver. The
-    /// requests of the two get different ids.
-    pub(super) fn succeed(&mut self, old: &mut Self) {
-        self.swap_counters(old);
-        (self.negotiation, self.lane.size) = (old.negotiation, old.lane.size);
-        self.ids = old.ids.far_after();
-    }
-
-    pub(super) fn swap_counters(&mut self, other: &mut Self) {
-        std::mem::swap(&mut self.stats, &mut other.stats);
     }
 
     pub(super) fn counted(&self) -> &Counters {
@@ -125,7 +113,7 @@ impl Sender {
         &self.lane
     }
 
-    pub(super) fn lane_mut(&mut self) -> &mut Lane {
+    pub(super) fn lane_mut(&mut self) -> &mut Box<Lane> {
         &mut self.lane
     }
 
@@ -227,16 +215,11 @@ impl Sender {
         &mut self.stats
     }
 
-    /// The counters, and the gauges as far as closed batches go.
+    /// The counters, and the gauges that belong to no lane.
     pub(super) fn stats(&self) -> QueueStats {
-        let (lane, mut stats) = (&self.lane, self.stats.clone());
-        lane.add_to(&mut stats);
-        stats.requests_in_flight = lane.window.in_flight()
-            + u32::from(lane.metadata_requests.is_in_flight())
-            + u32::from(lane.trials.in_flight().is_some());
-        stats.samples_per_send = lane.size.samples();
+        let mut stats = self.stats.clone();
+        stats.samples_per_send = self.lane.size.samples();
         stats.form = self.form();
-        stats.timestamp_ms_oldest_pending = lane.oldest_ms();
         stats
     }
 }

@@ -2,20 +2,19 @@
 //! batcher.
 //!
 //! That is the log's order, with two exceptions. The records of a backlog go through `ReadAhead`,
-//! which groups them by target so that they can be merged. And `held` targets wait for their
-//! previous owner.
-
-mod held;
+//! which groups them by target so that they can be merged. And those of `lanes` that have stayed
+//! behind come later.
 
 use super::Now;
 use super::batcher::{Batcher, Unmerged};
 use super::causes::Cause;
+use super::fences::Gate;
+use super::lanes::{Lanes, Record, Section};
 use super::read_point::ReadPoint;
 use super::sender::{Outbox, Sender};
 use crate::compress::request::Message;
 use crate::read::ahead::ReadAhead;
 use crate::read::source::{LogSource, Next};
-use held::HeldTargets;
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
@@ -70,7 +69,8 @@ pub(super) struct Reader {
     read: ReadPoint,
     /// Records of a backlog before `read` that are in no batch yet.
     ahead: ReadAhead,
-    held: HeldTargets,
+    /// The records that lanes behind the head have put into batches only in part.
+    begun: Vec<ReadPoint>,
 }
 
 impl Reader {
@@ -78,29 +78,33 @@ impl Reader {
         Self {
             read: ReadPoint::at(start),
             ahead: ReadAhead::default(),
-            held: HeldTargets::default(),
+            begun: Vec::new(),
         }
-    }
-
-    pub(super) fn go_on_at(&mut self, position: Position) {
-        self.read = ReadPoint::at(position);
     }
 
     /// Reads records into the open batch, and sends each batch that becomes full.
     pub(super) fn fill<S: LogSource>(
         &mut self,
         source: &mut S,
+        lanes: &mut Lanes,
+        gate: Gate<'_>,
         to: &mut Downstream<'_, '_>,
     ) -> Filled {
-        let of_held = self.fill_held(source, to);
-        match self.fill_new(source, to) {
-            Filled::AtEnd => of_held,
+        let behind = self.fill_behind(source, lanes, gate, to);
+        match self.fill_new(source, lanes, gate, to) {
+            Filled::AtEnd => behind,
             filled => filled,
         }
     }
 
-    /// The normal pass over the log.
-    fn fill_new<S: LogSource>(&mut self, source: &mut S, to: &mut Downstream<'_, '_>) -> Filled {
+    /// Moves the head on.
+    fn fill_new<S: LogSource>(
+        &mut self,
+        source: &mut S,
+        lanes: &mut Lanes,
+        gate: Gate<'_>,
+        to: &mut Downstream<'_, '_>,
+    ) -> Filled {
         let mut samples_left = POLL_SAMPLES_MAX;
         for _ in 0..POLL_READS_MAX {
             if !to.make_room() {
@@ -110,18 +114,27 @@ impl Reader {
                 return Filled::More;
             }
             let is_due =
-                !self.ahead.is_empty() && (self.ahead.is_due() || !self.may_read_ahead(to));
+                !self.ahead.is_empty() && (self.ahead.is_due() || !may_read_ahead(lanes, to));
             if !is_due
                 && !self.ahead.is_empty()
                 && let Some(outline) = source.outline(None, self.read.position())
             {
                 // Its record's bytes have been read and verified, but not decoded.
                 samples_left = samples_left.saturating_sub(outline.samples / 64);
-                self.read_ahead(outline, None, to);
+                let record = Record {
+                    target: outline.target.key,
+                    position: outline.position,
+                    timestamp_ms: outline.timestamp_ms,
+                };
+                match lanes.head_takes(record, gate) {
+                    true => self.read_ahead(outline, None, to),
+                    false => self.read = ReadPoint::at(outline.end),
+                }
                 continue;
             }
             let next = match is_due {
                 true => Next::Pending,
+                false if lanes.select_all() => Next::End,
                 false => source.next(self.read.position()),
             };
             match next {
@@ -140,10 +153,12 @@ impl Reader {
                     debug_assert!(next > self.read.position());
                     self.read = ReadPoint::at(next);
                 }
-                Next::Record(entry) if self.held.skips(&entry.scrape, entry.position) => {
+                Next::Record(entry)
+                    if !self.is_within_record() && !lanes.head_takes(Record::of(&entry), gate) =>
+                {
                     self.read = ReadPoint::at(entry.end);
                 }
-                Next::Record(entry) if self.is_backlog(&entry, to) => {
+                Next::Record(entry) if self.is_backlog(&entry, lanes, to) => {
                     // Reading a sample takes a fraction of the time of encoding it.
                     samples_left = samples_left.saturating_sub(entry.scrape.layout.len / 8);
                     self.read_ahead(Outline::of(&entry), Some(entry.scrape), to);
@@ -161,66 +176,62 @@ impl Reader {
         Filled::More
     }
 
-    /// The second pass, which adds the records that were skipped and are no longer held back.
-    fn fill_held<S: LogSource>(&mut self, source: &mut S, to: &mut Downstream<'_, '_>) -> Filled {
-        if self.held.is_empty() || !self.held.is_live() {
-            return Filled::AtEnd;
-        }
-        let (mut samples_left, end) = (POLL_SAMPLES_MAX, self.read.position());
+    /// Moves the free lanes behind the head on.
+    fn fill_behind<S: LogSource>(
+        &mut self,
+        source: &mut S,
+        lanes: &mut Lanes,
+        gate: Gate<'_>,
+        to: &mut Downstream<'_, '_>,
+    ) -> Filled {
+        let (mut samples_left, end) = (POLL_SAMPLES_MAX, source.place_of(self.read.position()));
+        let mut section = Section {
+            source,
+            reader: 0,
+            end,
+        };
         for _ in 0..POLL_READS_MAX {
-            let Some(read) = self.held.second_pass(end) else {
+            lanes.merge(end);
+            let Some(from) = lanes.behind() else {
                 return Filled::AtEnd;
             };
-            if read.position() >= end {
-                self.held.end_pass(end);
-                continue;
-            }
             if !to.make_room() {
                 return Filled::NoRoom;
             }
-            if samples_left == 0 {
+            // What was read ahead may be older records of the same targets.
+            if samples_left == 0 || !self.ahead.is_empty() {
                 return Filled::More;
             }
-            let entry = match source.next(read.position()) {
-                Next::End => {
-                    self.held.end_pass(end);
-                    continue;
-                }
-                Next::Pending => return Filled::Pending,
-                Next::Skip { next } => {
-                    self.held.move_second_pass(ReadPoint::at(next));
-                    continue;
-                }
+            let entry = match section.next(from) {
                 Next::Record(entry) => entry,
+                Next::Skip { next } => {
+                    lanes.move_to(next, None);
+                    continue;
+                }
+                Next::Pending | Next::End => return Filled::Pending,
             };
-            if !self.held.wants(entry.scrape.target.key, entry.position) || entry.position >= end {
-                self.held.move_second_pass(ReadPoint::at(entry.end));
-                samples_left = samples_left.saturating_sub(1);
-                continue;
+            let (mut read, mut work) = (ReadPoint::at(entry.end), 1);
+            if lanes.free_take(Record::of(&entry), gate) {
+                let is_its = |begun: &mut ReadPoint| begun.position() == entry.position;
+                let begun = self.begun.extract_if(.., is_its).next();
+                let taken = begun.map_or(0, |begun| begun.samples_taken_of(entry.position));
+                (read, work) = to.add(&entry, taken);
+                work = work.max(10);
+                to.batcher.mark_out_of_log_order();
+                self.begun
+                    .extend((read.position() < entry.end).then_some(read));
             }
-            let (read, samples) = to.add(&entry, read.samples_taken_of(entry.position));
-            to.batcher.mark_out_of_log_order();
-            self.held.move_second_pass(read);
-            if read.position() >= entry.end {
-                self.held.note_taken(&entry);
-            }
-            samples_left = samples_left.saturating_sub(samples.max(10));
+            lanes.move_to(read.position(), Some(entry.scrape.timestamp_ms));
+            samples_left = samples_left.saturating_sub(work);
         }
         Filled::More
     }
 
-    /// Whether more records may be read ahead. Not before a stop, because those that were sent
-    /// ahead of the cursor would be sent again. Nor while records are held back, because these
-    /// could overtake them.
-    fn may_read_ahead(&self, to: &Downstream<'_, '_>) -> bool {
-        !to.batcher.is_flushing() && self.held.is_empty()
-    }
-
     /// Whether the log's next record has to go through `ahead`.
-    fn is_backlog(&self, entry: &Entry, to: &Downstream<'_, '_>) -> bool {
+    fn is_backlog(&self, entry: &Entry, lanes: &Lanes, to: &Downstream<'_, '_>) -> bool {
         !self.ahead.is_empty()
             || (to.now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BACKLOG_AGE_MS
-                && self.may_read_ahead(to)
+                && may_read_ahead(lanes, to)
                 && to.sender.form().message == Message::V1
                 && self.read.samples_taken_of(entry.position) == 0)
     }
@@ -278,7 +289,7 @@ impl Reader {
         batcher: &mut Batcher,
         sender: &mut Sender,
     ) {
-        self.held.lose(until);
+        self.begun.retain(|begun| begun.position() >= until);
         let (samples_max, exemplars) = (sender.size().batch_samples(), batcher.sends_exemplars());
         for (position, samples) in self.ahead.lose(until, samples_max, exemplars) {
             // The log counts a loss only from the latest record that was put in a request, so
@@ -296,79 +307,23 @@ impl Reader {
         }
     }
 
-    /// Holds back these targets' records from `from` on, until `let_go` is called for the handover.
-    pub(super) fn hold(
-        &mut self,
-        handover: u64,
-        targets: &[u64],
-        from: Position,
-        sender: &mut Sender,
-    ) {
-        // A handover that is resumed after a restart may begin before the read position. The
-        // records in between are already acknowledged, so do not hold them back, or they would be
-        // sent again later.
-        let from = match self.held.is_live() {
-            true => from.max(self.read.position()),
-            false => from,
-        };
-        for target in targets {
-            self.held.hold(handover, *target, from);
-            if self.held.is_live() {
-                sender.lane_mut().note_held(*target, from);
-            }
-        }
-    }
-
-    pub(super) fn let_go(&mut self, handover: u64) {
-        self.held.let_go(handover);
-    }
-
-    pub(super) fn set_live(&mut self, is_live: bool) {
-        self.held.set_live(is_live);
-    }
-
-    pub(super) fn is_holding(&self) -> bool {
-        !self.held.is_empty()
-    }
-
-    /// Whether a held record before `end` belongs to a target that has since moved to another node.
-    pub(super) fn holds_awaited(&self, end: Position, is_here: &dyn Fn(u64) -> bool) -> bool {
-        self.held.lacks(end, is_here)
-    }
-
-    /// Whether records were passed that are in no batch yet. During a stop, those that wait for
-    /// their previous owners do not count.
-    pub(super) fn has_unsent(&self, is_flushing: bool) -> bool {
-        !self.ahead.is_empty() || self.held.has_unsent(is_flushing)
-    }
-
-    /// Where the normal pass goes on.
+    /// Where the head goes on.
     pub(super) fn position(&self) -> Position {
         self.read.position()
     }
 
-    /// Where the records that were read ahead begin.
-    pub(super) fn ahead_since(&self) -> Option<Position> {
-        self.ahead.since()
+    /// Whether the head has put a part of its next record into batches.
+    pub(super) fn is_within_record(&self) -> bool {
+        self.read.samples_taken_of(self.read.position()) > 0
     }
 
-    /// The position before which every record has been given to the batcher.
-    pub(super) fn low_water(&self) -> Position {
-        let passed = self.held.first().into_iter().chain(self.ahead.since());
-        passed.fold(self.read.position(), Position::min)
+    pub(super) fn ahead(&self) -> &ReadAhead {
+        &self.ahead
     }
+}
 
-    /// The time of the oldest record that was passed and is in no batch yet.
-    pub(super) fn oldest_ms(&self) -> Option<i64> {
-        (self
-            .held
-            .oldest_ms()
-            .into_iter()
-            .chain(self.ahead.oldest_ms()))
-        .min()
-    }
-
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.ahead.memory_bytes()
-    }
+/// Whether more records may be read ahead. Not before a stop, because those that were sent ahead of
+/// the cursor would be sent again. Nor while a lane catches up, which has to wait for them.
+fn may_read_ahead(lanes: &Lanes, to: &Downstream<'_, '_>) -> bool {
+    !to.batcher.is_flushing() && lanes.behind().is_none() && !lanes.select_all()
 }

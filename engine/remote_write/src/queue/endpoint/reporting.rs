@@ -1,0 +1,252 @@
+//! Sums up a queue's streams for the shard, for other nodes, and for the metrics and the pages.
+
+use super::EndpointQueue;
+use super::tenant::Tenant;
+use crate::queue::batcher::OpenBatch;
+use crate::queue::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
+use crate::queue::stats::{LastAnswer, QueueStats};
+use crate::queue::stream::Stream;
+use crate::queue::{Notice, Now, RefusedSeries};
+use ringscrape_wal::scrape::Position;
+
+const REFUSED_SHOWN_MAX: usize = 20;
+const NOTICES_MAX: usize = 32;
+/// A stop does not wait for a tenant that has failed for this long.
+const DOWN_AFTER_MS: i64 = 2_000;
+
+impl EndpointQueue {
+    /// The tenants for which `is_so` holds, or `None` if it does for an endpoint without tenants.
+    fn tenants_that(&self, is_so: impl Fn(&Tenant) -> bool) -> Option<Vec<&str>> {
+        let found = self.tenants.iter().filter(|one| is_so(one));
+        let found = Vec::from_iter(found.map(|one| &*one.id));
+        (self.has_tenants() || found.is_empty()).then_some(found)
+    }
+
+    /// The tenants that lack records before `end`, or `None` if the endpoint as a whole does. See
+    /// `ShardQueue::has_sent`.
+    pub fn lacking(
+        &self,
+        end: Position,
+        at_end: bool,
+        is_here: &dyn Fn(u64) -> bool,
+    ) -> Option<Vec<&str>> {
+        let (dealt, gate) = (self.dealer.head, self.fences.gate(""));
+        let is_lacking = match self.has_tenants() {
+            true => dealt < end && (!at_end || self.dealer.is_fenced),
+            // A target may move on before it has a record here, and its next owner waits only for
+            // this node.
+            false => (gate.closed().filter(|fence| fence.from < end)).any(|fence| {
+                (fence.targets.iter()).any(|target| gate.is_awaited(*target, fence.from, is_here))
+            }),
+        };
+        let lacking = self.tenants_that(|tenant| {
+            tenant.streams.iter().any(|stream| {
+                (!at_end && stream.head(dealt) < end.min(stream.range.end))
+                    || stream.oldest_unheld().is_some_and(|oldest| oldest < end)
+                    || (stream.lanes).are_awaited(end, self.fences.gate(&tenant.id), is_here)
+            })
+        });
+        lacking.filter(|_| !is_lacking)
+    }
+
+    /// The tenants whose newest samples are stalled or wait for records from before `before_ms`, or
+    /// `None` if those of the endpoint as a whole do.
+    pub fn behind(&self, before_ms: i64) -> Option<Vec<&str>> {
+        self.tenants_that(|tenant| {
+            let newest = tenant.streams.iter().rfind(|one| !one.is_paused);
+            newest.is_some_and(|stream| {
+                let open_ms = stream.open().and_then(OpenBatch::oldest_ms);
+                stream.sending().is_behind(before_ms) || open_ms.is_some_and(|ms| ms < before_ms)
+            })
+        })
+    }
+
+    /// Whether everything read is acknowledged. After `flush`, records at fences do not count.
+    pub fn is_drained(&self) -> bool {
+        self.streams().all(|stream| match self.is_flushing {
+            true => stream.oldest_unheld().is_none(),
+            false => stream.oldest().is_none(),
+        })
+    }
+
+    /// Whether a fence is closed, or a lane has yet to merge.
+    pub(in crate::queue) fn is_holding(&self) -> bool {
+        !self.fences.is_empty() || self.streams().any(|one| one.lanes.oldest().is_some())
+    }
+
+    /// Whether a fence is closed in the log being read, and no stop is under way.
+    pub(in crate::queue) fn awaits_release(&self) -> bool {
+        !self.is_flushing && self.fences.gate("").closed().next().is_some()
+    }
+
+    /// Whether all that is read and unacknowledged belongs to tenants that keep failing.
+    pub fn has_only_failing_tenants(&self, now: Now) -> bool {
+        let is_down = |answer: &LastAnswer| now.unix_ms - answer.since_ms >= DOWN_AFTER_MS;
+        let is_futile = |stream: &Stream| {
+            let is_down = stream.is_failing && stream.sending().answers().0.is_some_and(is_down);
+            is_down || stream.is_paused || stream.oldest_unheld().is_none()
+        };
+        self.has_tenants() && self.streams().all(is_futile)
+    }
+
+    /// Whether a response leads to the next request.
+    pub fn is_searching(&self) -> bool {
+        match self.has_tenants() {
+            true => self.turns.awaits_answer,
+            false => self.is_split || self.tenants[0].newest().sending().is_searching(),
+        }
+    }
+
+    pub(super) fn requests_in_flight(&self) -> u32 {
+        match self.has_tenants() {
+            true => self.turns.in_flight.len() as u32,
+            false => self.streams().map(|one| one.sending().in_flight()).sum(),
+        }
+    }
+
+    /// The queue's counters and gauges.
+    pub fn stats(&self) -> QueueStats {
+        let mut stats = self.pipeline.sender.stats();
+        stats.requests_in_flight = self.requests_in_flight();
+        stats.timestamp_ms_oldest_pending = self.streams().filter_map(Stream::oldest_ms).min();
+        for stream in self.streams() {
+            stream.sending().add_to(&mut stats);
+            let open = stream.open().map_or(0, OpenBatch::samples);
+            stats.samples_pending += stream.inbox.samples() + u64::from(open);
+        }
+        stats
+    }
+
+    /// The counters and gauges of tenants, replicas and `fresh_first`.
+    pub fn routing_stats(&self, now: Now) -> RoutingStats {
+        let late = (self.tenants.iter()).filter(|one| self.has_tenants() && one.is_late());
+        let worst = || {
+            let mut orders = [Order::WindowTooSmall, Order::FreshFirst, Order::Unknown].into_iter();
+            let found = orders.find(|order| self.tenants.iter().any(|one| one.order == *order));
+            found.unwrap_or(Order::OldestFirst)
+        };
+        let counted = self.pipeline.sender.counted();
+        RoutingStats {
+            tenants: self.dealer.seats.count(),
+            late_tenants: late.map(|one| self.stats_of(one, now)).collect(),
+            unroutable: self.dealer.unroutable.map(|(samples, _)| samples),
+            order: self.window_ms().map(|_| worst()),
+            deduplicated: counted.deduplicated,
+            has_come_too_late: counted.has_come_too_late,
+            dropped: counted.dropped,
+        }
+    }
+
+    /// The tenant of the targets whose label has this value, which is empty if they lack it. `None`
+    /// without `tenant`.
+    pub fn tenant(&self, value: &str, now: Now) -> Option<Result<TenantStats, Unroutable>> {
+        let settings = self.routing.tenants.as_ref()?;
+        Some(self.find(value).and_then(|index| match index {
+            Some(index) => Ok(self.stats_of(&self.tenants[index], now)),
+            None if self.dealer.seats.count() >= settings.count_max as usize => {
+                Err(Unroutable::TooMany)
+            }
+            None => Ok(TenantStats {
+                id: settings.name_of(value).to_owned(),
+                lag_ms: 0,
+                answer: None,
+            }),
+        }))
+    }
+
+    fn stats_of(&self, tenant: &Tenant, now: Now) -> TenantStats {
+        let lag_ms = (tenant.oldest_ms()).map_or(0, |at_ms| now.unix_ms.saturating_sub(at_ms));
+        TenantStats {
+            id: self.settings().name_of(&tenant.id).to_owned(),
+            lag_ms: lag_ms.max(0) as u64,
+            answer: tenant.answers().0.cloned(),
+        }
+    }
+
+    /// The latest response and the latest error response.
+    pub fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+        match self.has_tenants() {
+            true => (self.turns.answers.0.as_ref(), self.turns.answers.1.as_ref()),
+            false => self.tenants[0].answers(),
+        }
+    }
+
+    /// Keeps the response that a tenant has just got, with the tenant's name if it is an error.
+    pub(super) fn collect_answer(&mut self, index: usize, now: Now) {
+        let tenant = &self.tenants[index];
+        if let Some(settings) = &self.routing.tenants
+            && let Some(answer) = tenant.answers().0.filter(|it| it.at_ms == now.unix_ms)
+        {
+            let mut answer = answer.clone();
+            if answer.status / 100 != 2 {
+                let name = settings.name_of(&tenant.id);
+                answer.text = format!("tenant {name}: {}", answer.text).into();
+                self.turns.answers.1 = Some(answer.clone());
+            }
+            self.turns.answers.0 = Some(answer);
+        }
+    }
+
+    /// Takes over a tenant's notices, and adds its name to them.
+    pub(super) fn collect_notices(&mut self, index: usize) {
+        let streams = self.tenants[index].streams.iter_mut();
+        for mut notice in Vec::from_iter(streams.flat_map(|one| one.batches.closed.take_notices()))
+        {
+            if let Some(settings) = &self.routing.tenants {
+                let name = settings.name_of(&self.tenants[index].id);
+                match &mut notice {
+                    Notice::Recovered if self.streams().any(|one| one.is_failing) => continue,
+                    Notice::Recovered => {}
+                    Notice::ConfigFault { reason: text, .. }
+                    | Notice::Retrying { answer: text }
+                    | Notice::FellBack { answer: text }
+                    | Notice::NotWritten { answer: text, .. }
+                    | Notice::Dropped { answer: text, .. } => {
+                        *text = format!("tenant {name}: {text}");
+                    }
+                }
+            }
+            if self.notices.len() < NOTICES_MAX {
+                self.notices.push(notice);
+            }
+        }
+    }
+
+    /// The notices for the operator since the last call.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        if !self.has_tenants() {
+            self.collect_notices(0);
+        }
+        std::mem::take(&mut self.notices)
+    }
+
+    /// The events since the last call.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Some of the series that are left out because the receiver refuses them.
+    pub fn refused_series(&self) -> Vec<RefusedSeries> {
+        let of_each = self.tenants.iter().map(|one| one.newest().sending());
+        let shown = of_each.flat_map(|lane| lane.refused_series(REFUSED_SHOWN_MAX));
+        shown.take(REFUSED_SHOWN_MAX).collect()
+    }
+
+    /// Up to `count_max` such series of the target with this key.
+    pub fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
+        let of_each = self.tenants.iter().map(|one| one.newest().sending());
+        (of_each.flat_map(|lane| lane.refused_series_of(target, count_max))).collect()
+    }
+
+    /// The memory used by the caches and the records that are in no closed batch, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let own: usize = self.streams().map(Stream::memory_bytes).sum();
+        self.pipeline.batcher.memory_bytes() + own
+    }
+
+    /// The size of the bodies of all closed batches.
+    #[cfg(test)]
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.streams().map(|one| one.sending().bytes()).sum()
+    }
+}

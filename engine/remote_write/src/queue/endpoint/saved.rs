@@ -1,0 +1,208 @@
+//! Saves and restores the streams' positions in the log, as a cursor and its parts.
+//!
+//! | Part | Has |
+//! |---|---|
+//! | `LABEL=?` | the position that the tenants share which keep up |
+//! | `LABEL=ID` | the cursor of the first stream of a tenant that is behind |
+//! | `backlog end`, `fresh` | where the first stream ends, and the cursor of the second |
+//! | `backlog end 2`, `fresh 2` | the same for the second and the third, and so on |
+//!
+//! With tenants, the last two kinds begin with `LABEL=ID` and a space.
+
+use super::EndpointQueue;
+use super::tenant::{Tenant, tenant_of};
+use crate::queue::Now;
+use crate::queue::routing_reports::Order;
+use ringscrape_model::routing::is_tenant_id;
+use ringscrape_wal::cursor::Part;
+use ringscrape_wal::definition::Target;
+use ringscrape_wal::scrape::Position;
+
+/// Stands for all tenants without a position of their own. It is no valid id.
+const OTHERS: &str = "?";
+/// How often the tenants' positions are worked out, which takes a look at each.
+const CHECKPOINT_MS: u64 = 250;
+
+type Cursor = (Position, Position);
+
+/// The positions at the latest checkpoint.
+#[derive(Debug, Default)]
+pub(super) struct Saved {
+    cursor: Cursor,
+    /// The position of all tenants that have none of their own.
+    shared: Position,
+    parts: Option<Vec<Part>>,
+    due_ms: u64,
+}
+
+fn part(name: String, (low_water, highest_sent): Cursor) -> Part {
+    Part {
+        name: name.into(),
+        low_water,
+        highest_sent,
+    }
+}
+
+/// `parts` are sorted by name.
+fn find(parts: &[Part], name: &str) -> Option<Cursor> {
+    let found = parts.binary_search_by(|part| (*part.name).cmp(name));
+    (found.ok()).map(|at| (parts[at].low_water, parts[at].highest_sent))
+}
+
+/// The names of the parts for the stream with this `number`, which is not 0. `owner` is the name of
+/// the tenant's own part, if there are tenants.
+fn names(owner: &str, number: usize) -> [String; 2] {
+    ["backlog end", "fresh"].map(|word| match number {
+        1 => format!("{owner} {word}").trim_start().to_owned(),
+        _ => format!("{owner} {word} {number}").trim_start().to_owned(),
+    })
+}
+
+/// For each stream after the first: the end of the one before it, and its cursor.
+fn later_streams(parts: &[Part], owner: &str) -> impl Iterator<Item = (Position, Cursor)> {
+    (1..).map_while(move |number| {
+        let [end, fresh] = names(owner, number);
+        Some((find(parts, &end)?.0, find(parts, &fresh)?))
+    })
+}
+
+/// Whether the record of `target` at `position` has never been in a request, by the `parts` of an
+/// endpoint's cursor, which are sorted by name. `by_cursor` is what the cursor itself says.
+pub fn is_unsent(parts: &[Part], target: &Target, position: Position, by_cursor: bool) -> bool {
+    let Some(first) = parts.first() else {
+        return by_cursor;
+    };
+    let (mut owner, mut is_unsent) = (String::new(), by_cursor);
+    if let Some((label, _)) = first.name.split_once('=') {
+        owner = format!("{label}={}", tenant_of(label, target));
+        let own = find(parts, &owner).or_else(|| find(parts, &format!("{label}={OTHERS}")));
+        is_unsent = own.map_or(by_cursor, |(low, highest)| position >= low.max(highest));
+    }
+    let mut later = later_streams(parts, &owner);
+    is_unsent && !later.any(|(end, (low, highest))| (end..low.max(highest)).contains(&position))
+}
+
+impl EndpointQueue {
+    /// The log position before which everything is acknowledged, and the end of the latest record
+    /// that was put in a request in its turn.
+    pub fn cursor(&self) -> Cursor {
+        match self.has_tenants() {
+            true => self.saved.cursor,
+            false => self.tenants[0].streams[0].cursor(self.dealer.head),
+        }
+    }
+
+    /// Whether this kind of queue keeps parts with its cursor.
+    pub fn has_parts(&self) -> bool {
+        self.has_tenants() || self.window_ms().is_some()
+    }
+
+    /// The parts to save with the cursor, if they may have changed.
+    pub fn take_parts(&mut self) -> Option<Vec<Part>> {
+        if self.has_tenants() || !self.is_split {
+            return self.saved.parts.take();
+        }
+        // This removes them once the backlog is sent.
+        self.saved.parts = Some(Vec::new());
+        Some(self.later_parts(&self.tenants[0], "").collect())
+    }
+
+    fn later_parts(&self, tenant: &Tenant, owner: &str) -> impl Iterator<Item = Part> {
+        (tenant.streams.windows(2).zip(1..)).flat_map(move |(pair, number)| {
+            let ([end_name, name], end) = (names(owner, number), pair[0].range.end);
+            let cursor = pair[1].cursor(self.dealer.head);
+            [part(end_name, (end, end)), part(name, cursor)]
+        })
+    }
+
+    pub(super) fn checkpoint_if_due(&mut self, has_sent: bool, now: Now) {
+        // A sealed log is left as soon as it is sent, and a stop may come at any poll.
+        let is_urgent = self.is_flushing || self.fences.is_suspended;
+        // A cap counts as lost all that the positions do not show as sent.
+        let caps = &self.options.endpoint.queue;
+        let is_capped = caps.disk_usage_bytes_max > 0 || caps.sample_age_limit_ms > 0;
+        if is_urgent || (is_capped && has_sent) || now.monotonic_ms >= self.saved.due_ms {
+            self.saved.due_ms = now.monotonic_ms + CHECKPOINT_MS;
+            self.checkpoint();
+            self.forget_idle(now);
+        }
+    }
+
+    /// Works out the cursor and the parts of an endpoint with tenants.
+    pub(super) fn checkpoint(&mut self) {
+        let (head, before) = (self.dealer.head, self.saved.shared);
+        let cursors = Vec::from_iter(self.tenants.iter().map(|one| one.streams[0].cursor(head)));
+        let all = || self.tenants.iter().zip(cursors.iter().copied());
+        let keeping_up = all().filter(|(one, (low, _))| !one.is_late() && *low >= before);
+        let shared = (keeping_up.map(|(_, (low, _))| low)).fold(head, Position::min);
+        let shared = shared.max(before);
+        let name = |id: &str| format!("{}={id}", self.settings().label);
+        let (mut parts, mut cursor) = (Vec::new(), (shared, self.saved.cursor.1));
+        for (tenant, own) in all() {
+            cursor = (cursor.0.min(own.0), cursor.1.max(own.1));
+            if own.0 < shared || tenant.is_split() {
+                let owner = name(&tenant.id);
+                parts.extend(self.later_parts(tenant, &owner));
+                parts.push(part(owner, own));
+            }
+        }
+        if !parts.is_empty() {
+            parts.push(part(name(OTHERS), (shared, shared)));
+        }
+        (self.saved.cursor, self.saved.shared, self.saved.parts) = (cursor, shared, Some(parts));
+    }
+
+    /// Continues in a log at its saved positions. No samples may be pending, and no earlier process
+    /// can have sent the records after `run_start`.
+    pub fn go_on_in(&mut self, cursor: Cursor, parts: &[Part], run_start: Position, now: Now) {
+        let mut parts = parts.to_vec();
+        parts.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        let mut before = std::mem::take(&mut self.tenants);
+        self.dealer.indexes.clear();
+        self.turns.in_flight.clear();
+        (self.options.highest_sent, self.options.run_start) = (cursor.1, run_start);
+        (self.is_split, self.dealer.is_fenced) = (false, false);
+        let Some(prefix) = (self.routing.tenants.as_ref()).map(|it| format!("{}=", it.label))
+        else {
+            self.saved.parts = self.has_parts().then(Vec::new);
+            self.add_tenant(None, cursor, now);
+            // What is known of the receiver still holds.
+            if let Some(mut known) = before.pop().and_then(|mut one| one.streams.pop()) {
+                known.batches.closed.go_on_in(cursor.1, run_start);
+                self.tenants[0].streams[0].batches = known.batches;
+            }
+            return self.restore_streams(0, later_streams(&parts, ""), cursor.0, now);
+        };
+        let others = find(&parts, &format!("{prefix}{OTHERS}"));
+        let shared = others.map_or(cursor.0, |(low, _)| low.max(cursor.0));
+        self.dealer.head = shared;
+        (self.saved.cursor, self.saved.shared, self.saved.parts) = (cursor, shared, None);
+        for own in &parts {
+            let id = own.name.strip_prefix(&prefix);
+            let id = id.filter(|id| id.is_empty() || is_tenant_id(id));
+            // A tenant with a backlog is not subject to the limit, which may have been lowered.
+            if let Some(seat) = id.and_then(|id| self.dealer.seats.take(id, u32::MAX)) {
+                let from = (own.low_water.max(cursor.0), own.highest_sent);
+                let index = self.add_tenant(Some(seat), from, now);
+                self.restore_streams(index, later_streams(&parts, &own.name), cursor.0, now);
+            }
+        }
+    }
+
+    /// Nothing is left before `low_water`.
+    fn restore_streams(
+        &mut self,
+        index: usize,
+        later: impl Iterator<Item = (Position, Cursor)>,
+        low_water: Position,
+        now: Now,
+    ) {
+        for (end, (low, highest_sent)) in later {
+            if self.window_ms().is_some() {
+                self.split(index, end, (low.max(low_water), highest_sent), now);
+                // Nothing new is sent until the backlog's age is known.
+                self.set_order(index, Order::Unknown);
+            }
+        }
+    }
+}

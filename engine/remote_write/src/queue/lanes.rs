@@ -1,0 +1,249 @@
+//! Tracks which records of the log a stream has yet to take, as lanes.
+//!
+//! A *lane* is a cursor with a selector. The *head* is the foremost lane, and selects all targets.
+//! A record that it may not take splits off a lane that stays behind: at a fence until that opens,
+//! or for want of memory. A lane that is free reads the log again, and merges with the head when it
+//! gets there.
+//!
+//! **A record is taken by the last of the lanes that select it.** So each is taken once, and those
+//! of a target in order, however fences overlap.
+
+use super::EVERY_TARGET;
+use super::fences::{Gate, IsHere};
+use crate::read::source::{LogSource, Next};
+use ringscrape_wal::outline::Outline;
+use ringscrape_wal::scrape::Position;
+use ringscrape_wal::tail::Entry;
+use std::collections::BTreeMap;
+
+/// The end of a range that has none.
+pub(super) const NO_END: Position = Position {
+    segment: u64::MAX,
+    offset: 0,
+};
+
+/// What lanes need to know of a record.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Record {
+    pub(super) target: u64,
+    pub(super) position: Position,
+    pub(super) timestamp_ms: i64,
+}
+
+impl Record {
+    pub(super) fn of(entry: &Entry) -> Self {
+        Self {
+            target: entry.scrape.target.key,
+            position: entry.position,
+            timestamp_ms: entry.scrape.timestamp_ms,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Lane {
+    /// Each target with the position from which it is selected; `None` for all targets.
+    targets: Option<BTreeMap<u64, Position>>,
+    next: Position,
+    /// About the time of the record at `next`, if known.
+    timestamp_ms: Option<i64>,
+    /// The fence at which it waits.
+    fence: Option<u64>,
+}
+
+impl Lane {
+    fn selects(&self, record: Record) -> bool {
+        let has = |targets: &BTreeMap<u64, Position>| {
+            (targets.get(&record.target)).is_some_and(|from| *from <= record.position)
+        };
+        self.next <= record.position && self.targets.as_ref().is_none_or(has)
+    }
+}
+
+/// The lanes behind a stream's head. Usually there are none.
+#[derive(Debug, Default)]
+pub(super) struct Lanes(Vec<Lane>);
+
+impl Lanes {
+    /// Whether the head takes this record. If a fence holds it back, a lane stays there.
+    #[inline]
+    pub(super) fn head_takes(&mut self, record: Record, gate: Gate<'_>) -> bool {
+        if self.0.iter().any(|lane| lane.selects(record)) {
+            return false;
+        }
+        let Some(fence) = gate.holding(record.target, record.position) else {
+            return true;
+        };
+        match fence.is_for_every_target() {
+            true => self.split_all(record.position, Some(record.timestamp_ms), Some(fence.id)),
+            false => self.split_target(record, Some(fence.id)),
+        }
+        false
+    }
+
+    /// Whether the free lanes take this record, which is the next one that they come to.
+    pub(super) fn free_take(&mut self, record: Record, gate: Gate<'_>) -> bool {
+        let mut selecting = self.0.iter().filter(|lane| lane.selects(record)).peekable();
+        if selecting.peek().is_none() || selecting.any(|lane| lane.fence.is_some()) {
+            return false;
+        }
+        let Some(fence) = gate.holding(record.target, record.position) else {
+            return true;
+        };
+        if fence.is_for_every_target() {
+            self.move_to(record.position, Some(record.timestamp_ms));
+            let arrived = self.free().filter(|lane| lane.next == record.position);
+            arrived.for_each(|lane| lane.fence = Some(fence.id));
+        } else {
+            self.split_target(record, Some(fence.id));
+        }
+        false
+    }
+
+    /// Leaves the records of all targets from `next` on to a new lane.
+    pub(super) fn split_all(&mut self, next: Position, ms: Option<i64>, fence: Option<u64>) {
+        self.0.push(Lane {
+            targets: None,
+            next,
+            timestamp_ms: ms,
+            fence,
+        });
+    }
+
+    /// Leaves this record and all later ones of its target to the lane that waits at `fence`, or
+    /// else to a free one.
+    pub(super) fn split_target(&mut self, record: Record, fence: Option<u64>) {
+        let (position, timestamp_ms) = (record.position, Some(record.timestamp_ms));
+        for lane in self.0.iter_mut().filter(|lane| lane.fence == fence) {
+            let Some(targets) = &mut lane.targets else {
+                continue;
+            };
+            if position < lane.next {
+                // The other targets must not go back with the lane.
+                (targets.values_mut()).for_each(|from| *from = lane.next.max(*from));
+                (lane.next, lane.timestamp_ms) = (position, timestamp_ms);
+            }
+            let from = targets.entry(record.target).or_insert(position);
+            *from = position.min(*from);
+            return;
+        }
+        self.0.push(Lane {
+            targets: Some([(record.target, position)].into()),
+            next: position,
+            timestamp_ms,
+            fence,
+        });
+    }
+
+    fn free(&mut self) -> impl Iterator<Item = &mut Lane> {
+        self.0.iter_mut().filter(|lane| lane.fence.is_none())
+    }
+
+    /// Notes that the log has been read from `behind` up to `to`, for all free lanes on the way.
+    pub(super) fn move_to(&mut self, to: Position, timestamp_ms: Option<i64>) {
+        for lane in self.free().filter(|lane| lane.next <= to) {
+            (lane.next, lane.timestamp_ms) = (to, timestamp_ms.or(lane.timestamp_ms));
+        }
+    }
+
+    /// Merges the free lanes that have reached the `head` with it.
+    pub(super) fn merge(&mut self, head: Position) {
+        (self.0).retain(|lane| lane.fence.is_some() || lane.next < head);
+    }
+
+    /// Frees the lanes whose fences have opened.
+    pub(super) fn release(&mut self, gate: Gate<'_>) {
+        for lane in &mut self.0 {
+            (lane.fence).take_if(|id| gate.closed().all(|fence| fence.id != *id));
+        }
+    }
+
+    /// Changes all positions. `change` must keep their order.
+    pub(super) fn map_positions(&mut self, change: impl Fn(Position) -> Position) {
+        for Lane { targets, next, .. } in &mut self.0 {
+            let froms = targets.iter_mut().flat_map(BTreeMap::values_mut);
+            froms.chain([next]).for_each(|at| *at = change(*at));
+        }
+    }
+
+    /// Where the log has to be read again, for the last of the free lanes.
+    pub(super) fn behind(&self) -> Option<Position> {
+        let free = self.0.iter().filter(|lane| lane.fence.is_none());
+        free.map(|lane| lane.next).min()
+    }
+
+    /// The position of the last lane.
+    pub(super) fn oldest(&self) -> Option<Position> {
+        self.0.iter().map(|lane| lane.next).min()
+    }
+
+    /// The time at which the last lane is, of those that wait at fences or else of the free ones.
+    pub(super) fn oldest_ms(&self, are_held: bool) -> Option<i64> {
+        let lanes = self.0.iter().filter(|it| it.fence.is_some() == are_held);
+        lanes.filter_map(|lane| lane.timestamp_ms).min()
+    }
+
+    /// Whether a lane selects all targets, so that the head would take nothing.
+    pub(super) fn select_all(&self) -> bool {
+        self.0.iter().any(|lane| lane.targets.is_none())
+    }
+
+    /// Whether another node waits for a record before `end` that is held back.
+    pub(super) fn are_awaited(&self, end: Position, gate: Gate<'_>, is_here: IsHere<'_>) -> bool {
+        self.0.iter().any(|lane| {
+            let is_awaited = |(target, from): (&u64, &Position)| {
+                let from = lane.next.max(*from);
+                from < end && gate.is_awaited(*target, from, is_here)
+            };
+            match &lane.targets {
+                Some(targets) => targets.iter().any(is_awaited),
+                None => is_awaited((&EVERY_TARGET, &lane.next)),
+            }
+        })
+    }
+}
+
+/// The log before `end`, for a lane that is not the foremost and so needs a `reader` of its own.
+pub(super) struct Section<'a, S> {
+    pub(super) source: &'a mut S,
+    pub(super) reader: usize,
+    pub(super) end: Position,
+}
+
+impl<S: LogSource> LogSource for Section<'_, S> {
+    fn next(&mut self, from: Position) -> Next {
+        self.next_by(self.reader, from)
+    }
+
+    fn next_by(&mut self, reader: usize, from: Position) -> Next {
+        if from >= self.end {
+            return Next::End;
+        } else if self.source.place_of(from) >= self.end {
+            return Next::Skip { next: self.end };
+        }
+        match self.source.next_by(reader, from) {
+            Next::Record(entry) if entry.position < self.end => Next::Record(entry),
+            Next::Skip { next } if next < self.end => Next::Skip { next },
+            Next::Pending => Next::Pending,
+            _ => Next::Skip { next: self.end },
+        }
+    }
+
+    fn outline(&mut self, _: Option<usize>, from: Position) -> Option<Outline> {
+        let is_before = from < self.end && self.source.place_of(from) < self.end;
+        let outline = is_before.then(|| self.source.outline(Some(self.reader), from))??;
+        (outline.position < self.end).then_some(outline)
+    }
+
+    fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
+        self.source.read_outlined(outline, is_grouped)
+    }
+
+    fn close_outlined(&mut self) {
+        self.source.close_outlined();
+    }
+
+    fn place_of(&self, position: Position) -> Position {
+        self.source.place_of(position)
+    }
+}
