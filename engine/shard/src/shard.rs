@@ -414,8 +414,7 @@ impl Shard {
     /// Sleeps until the next deadline or poll of the sockets, or until a message, an awaited
     /// response or the end of a file operation arrives.
     async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
-        let scrape_at_ms = self.scrapes.due_ms();
-        let idle = Duration::from_millis(scrape_at_ms.saturating_sub(self.turn_began_ms));
+        let idle = Duration::from_millis(self.next_record_ms().saturating_sub(self.turn_began_ms));
         let mut write_at = self.log_tasks.driver().poll_before(Instant::now(), idle);
         if self.has_disk_work() {
             executor::run_tasks().await;

@@ -161,8 +161,8 @@ impl<D: Disk> Driver<D> {
         self.0.poll(now, Duration::ZERO)
     }
 
-    /// Like `poll`, for a thread that has nothing else to wake up for during `idle`. Work that
-    /// would soon wake it is done now.
+    /// Like `poll`, for a thread that will append nothing during `idle`. Work that would soon
+    /// wake it is done now.
     pub(crate) fn poll_before(&self, now: Instant, idle: Duration) -> Option<Instant> {
         self.0.poll(now, idle)
     }
@@ -218,8 +218,6 @@ impl<D: Disk> Shared<D> {
                 unsynced,
                 has_finished_segment: !self.closing.borrow().is_empty(),
                 written_end: log.written_end(),
-                end: log.end(),
-                low_water: log.cursors().low_water(log.end()),
                 needed_from: log.needed_from(),
                 idle,
             }

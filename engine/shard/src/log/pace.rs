@@ -1,24 +1,21 @@
 //! Decides when the log's next write, sync and housekeeping round (deleting segments, saving
 //! cursors) are due.
 //!
-//! Each write or sync wakes the thread several times. Both are therefore rare while all endpoints
-//! keep up: a record that the receivers have acknowledged need not survive a crash.
+//! Each write or sync wakes the thread several times. So a write waits for the last scrapes before
+//! its deadline, and syncs are rare while all endpoints keep up: a record that the receivers have
+//! acknowledged need not survive a power cut.
 
 use super::SyncPolicy;
 use ringscrape_wal::scrape::Position;
 use std::time::{Duration, Instant};
 
-/// How long appended records wait for the next write.
-const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// The write interval while an endpoint lags or writing is suspended.
-const WRITE_INTERVAL_LAGGING: Duration = Duration::from_millis(250);
-/// The write interval with `SyncPolicy::Always`.
-const WRITE_INTERVAL_SYNCED: Duration = Duration::from_millis(50);
+/// How long a record waits for its write. The shard may put a wake-up off by 50 ms to join it with
+/// a scrape, and the record must be in the file within 250 ms.
+const WRITE_DELAY: Duration = Duration::from_millis(190);
+/// The same with `SyncPolicy::Always`.
+const WRITE_DELAY_SYNCED: Duration = Duration::from_millis(50);
 /// With this many bytes pending, a write starts immediately.
 const WRITE_BYTES: u64 = 1 << 20;
-/// How often lag is checked. An endpoint lags if it has not yet acknowledged everything that was in
-/// the log at the previous check.
-const LAG: Duration = Duration::from_millis(500);
 /// How many sync intervals may pass while no written record is needed any more. Such records only
 /// tell the next run which series each target had.
 const ACKNOWLEDGED_SYNC_INTERVALS: u32 = 10;
@@ -42,12 +39,9 @@ pub(super) struct LogState {
     /// Some of them are in a finished segment, which stays open until it is synced.
     pub(super) has_finished_segment: bool,
     pub(super) written_end: Position,
-    pub(super) end: Position,
-    /// The position before which every endpoint has acknowledged all of its records.
-    pub(super) low_water: Option<Position>,
-    /// `low_water`, or an earlier position from which aggregation would have to read again.
+    /// The position before which neither an endpoint nor aggregation needs a record.
     pub(super) needed_from: Option<Position>,
-    /// How long the thread has nothing else to wake up for.
+    /// How long no record will be appended.
     pub(super) idle: Duration,
 }
 
@@ -64,14 +58,12 @@ pub(super) struct DueWork {
 #[derive(Debug)]
 pub(super) struct Pace {
     policy: SyncPolicy,
-    wrote_at: Instant,
+    /// Since when bytes have waited for a write, or a suspended log for the next attempt.
+    pending_since: Option<Instant>,
     synced_at: Instant,
     kept_at: Instant,
     /// When housekeeping last found moved cursors to save.
-    saved_at: Instant,
-    /// The time of the last lag check, and the log's end at that time.
-    mark: (Instant, Position),
-    lagging: bool,
+    saved_at: Option<Instant>,
     /// Since when written records have been needed and unsynced, and their end.
     at_risk: Option<(Instant, Position)>,
 }
@@ -80,12 +72,10 @@ impl Pace {
     pub(super) fn new(policy: SyncPolicy, now: Instant) -> Self {
         Self {
             policy,
-            wrote_at: now,
+            pending_since: None,
             synced_at: now,
             kept_at: now,
-            saved_at: now,
-            mark: (now, Position::default()),
-            lagging: true,
+            saved_at: None,
             at_risk: None,
         }
     }
@@ -93,47 +83,46 @@ impl Pace {
     /// Returns which of writing, syncing and housekeeping are due at `now`, and records them as
     /// done.
     pub(super) fn due(&mut self, now: Instant, view: LogState) -> DueWork {
-        if now >= self.mark.0 + LAG {
-            self.lagging = view.low_water.is_none_or(|mark| mark < self.mark.1);
-            self.mark = (now, view.end);
-        }
         let write_at = self.write_at(now, view);
         // After a quiet second, save moved cursors at once. With few requests, the saved cursors
         // then tell exactly which records a killed process had sent.
-        let since = if view.cursors_moved {
-            self.saved_at
-        } else {
-            self.kept_at
+        let keep_at = match view.cursors_moved {
+            true => self.saved_at.map_or(now, |at| at + HOUSEKEEPING_INTERVAL),
+            false => self.kept_at + HOUSEKEEPING_INTERVAL,
         };
-        let keep_at = since + HOUSEKEEPING_INTERVAL;
         let sync_at = match self.policy {
             SyncPolicy::Every(interval) => self.sync_at(now, view, interval),
             SyncPolicy::Always | SyncPolicy::Never => None,
         };
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        // Waiting would gather no more records, and cost a wake-up.
+        let is_complete = |at| at <= now + view.idle && !view.suspended;
+        let write = write_at.is_some_and(|at| at <= now || is_complete(at));
         let due = DueWork {
-            write: is_due(write_at),
-            sync: is_due(sync_at),
+            write,
+            sync: sync_at.is_some_and(|at| at <= now),
             housekeep: view.adopted && keep_at <= now + view.idle.min(HOUSEKEEPING_LEAD_MAX),
             // Do not wake up merely to delete expired segments.
-            next: [write_at, sync_at, view.cursors_moved.then_some(keep_at)]
-                .into_iter()
-                .flatten()
-                .filter(|at| *at > now)
-                .min(),
+            next: [
+                write_at.filter(|_| !write),
+                sync_at,
+                view.cursors_moved.then_some(keep_at),
+            ]
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > now)
+            .min(),
         };
         if due.sync {
             (self.synced_at, self.at_risk) = (now, None);
         }
-        // Housekeeping begins with a write. Counting it keeps the two in step.
-        let keeps_writing = due.housekeep && view.pending_bytes > 0 && !view.suspended;
-        if due.write || keeps_writing {
-            self.wrote_at = now;
+        // Housekeeping begins with a write.
+        if due.write || due.housekeep {
+            self.pending_since = None;
         }
         if due.housekeep {
             self.kept_at = now;
             if view.cursors_moved {
-                self.saved_at = now;
+                self.saved_at = Some(now);
             }
         }
         due
@@ -161,18 +150,17 @@ impl Pace {
     }
 
     /// When the pending bytes must be written, or `None` if there are none.
-    fn write_at(&self, now: Instant, view: LogState) -> Option<Instant> {
-        let interval = match self.policy {
-            SyncPolicy::Always => WRITE_INTERVAL_SYNCED,
-            _ if self.lagging || view.suspended => WRITE_INTERVAL_LAGGING,
-            _ => WRITE_INTERVAL,
-        };
-        match view.pending_bytes {
-            _ if view.suspended => Some(self.wrote_at + interval),
-            0 => None,
-            WRITE_BYTES.. => Some(now),
-            _ => Some(self.wrote_at + interval),
+    fn write_at(&mut self, now: Instant, view: LogState) -> Option<Instant> {
+        if view.pending_bytes == 0 && !view.suspended {
+            self.pending_since = None;
+            return None;
         }
+        let since = *self.pending_since.get_or_insert(now);
+        Some(match self.policy {
+            _ if view.pending_bytes >= WRITE_BYTES && !view.suspended => now,
+            SyncPolicy::Always => since + WRITE_DELAY_SYNCED,
+            _ => since + WRITE_DELAY,
+        })
     }
 }
 
@@ -194,8 +182,6 @@ mod tests {
             unsynced: false,
             has_finished_segment: false,
             written_end: position(1_000),
-            end: position(1_000),
-            low_water: Some(position(1_000)),
             needed_from: Some(position(1_000)),
             idle: Duration::ZERO,
         }
@@ -218,21 +204,31 @@ mod tests {
             .collect()
     }
 
-    #[test]
-    fn writes_are_rare_while_endpoints_follow_and_frequent_while_one_lags() {
-        let follows = |at: u64| LogState {
-            end: position(at as u32),
-            low_water: Some(position(at.saturating_sub(300) as u32)),
-            ..view()
-        };
-        assert_eq!(writes(follows, 5_000), [250, 1_000, 2_000, 3_000, 4_000]);
-        let lags = |at: u64| LogState {
-            end: position(at as u32),
-            low_water: Some(position(0)),
-            ..view()
-        };
-        // It takes a second to detect that the endpoint lags; only then do writes become frequent.
-        assert_eq!(writes(lags, 2_000), [250, 1_000, 1_250, 1_500, 1_750]);
+    proptest! {
+        /// The thread wakes up for scrapes and for `next`, and may or may not know of the next scrape.
+        #[test]
+        fn a_record_is_written_within_the_delay_and_with_no_needless_wake_up(
+            pauses in prop::collection::vec(1..600_u64, 1..60),
+            knows_next: bool,
+        ) {
+            let mut now = Instant::now();
+            let mut pace = Pace::new(SyncPolicy::default(), now);
+            let mut oldest = None;
+            for pause in pauses.into_iter().map(ms) {
+                let since = *oldest.get_or_insert(now);
+                prop_assert!(now <= since + WRITE_DELAY);
+                let idle = if knows_next { pause } else { Duration::ZERO };
+                let due = pace.due(now, LogState { idle, ..view() });
+                now += pause;
+                if due.write || due.housekeep {
+                    oldest = None;
+                } else if let Some(at) = due.next.filter(|at| *at <= now) {
+                    prop_assert!(!knows_next && at == since + WRITE_DELAY);
+                    prop_assert!(pace.due(at, view()).write);
+                    oldest = None;
+                }
+            }
+        }
     }
 
     /// Times of the writes and syncs, in ms after the start, of a log whose positions are times.
@@ -245,8 +241,6 @@ mod tests {
             let view = LogState {
                 unsynced: writes.last().is_some() && writes.last() >= syncs.last(),
                 written_end: position(writes.last().copied().unwrap_or(0)),
-                end: position(at),
-                low_water: Some(position(acknowledged(at))),
                 needed_from: Some(position(acknowledged(at))),
                 ..view()
             };
@@ -262,7 +256,7 @@ mod tests {
         let [_, syncs] = writes_and_syncs(1_000, |at| at.saturating_sub(300));
         assert_eq!(syncs, [10_000, 20_000]);
         let [_, syncs] = writes_and_syncs(1_000, |at| at.saturating_sub(300).min(21_100));
-        assert_eq!(syncs, [10_000, 20_000, 22_510, 23_510, 24_510]);
+        assert_eq!(syncs, [10_000, 20_000, 21_800, 22_800, 23_800, 24_800]);
     }
 
     proptest! {
@@ -301,10 +295,10 @@ mod tests {
     #[test]
     fn a_write_joins_the_last_scrapes_before_its_time() {
         let between_scrapes = |at: u64| LogState {
-            idle: ms(if at.is_multiple_of(300) { 300 } else { 0 }),
+            idle: ms(if at.is_multiple_of(80) { 80 } else { 0 }),
             ..view()
         };
-        assert_eq!(writes(between_scrapes, 3_000), [250, 900, 1_800, 2_700]);
+        assert_eq!(writes(between_scrapes, 700), [160, 320, 480, 640]);
     }
 
     #[test]

@@ -28,18 +28,21 @@ fn acknowledged_for(seconds: u32, seed: u64) -> (TestDisk, Model, Run) {
 }
 
 #[test]
-fn acknowledged_records_are_written_each_second_and_synced_every_ten() {
+fn acknowledged_records_are_written_four_times_a_second_and_synced_every_ten() {
     let (disk, mut model, mut run) = acknowledged_for(12, 1);
     let (syncs, operations) = (run.stats().syncs, disk.operations());
     scrape(&mut run, &mut model, 30, true);
     assert_eq!(run.stats().syncs - syncs, 3);
     // Writes of records and cursors, and syncs of both.
-    assert_eq!(disk.operations() - operations, 2 * 30 + 2 * 3);
+    assert_eq!(disk.operations() - operations, (4 + 1) * 30 + 2 * 3);
 }
 
 #[test]
 fn nothing_is_sent_again_after_a_kill_although_the_cursors_are_unsynced() {
-    let (disk, mut model, run) = acknowledged_for(18, 2);
+    let (disk, mut model, mut run) = acknowledged_for(15, 2);
+    run.until("the cursors are written", |run| {
+        !run.log.borrow().cursors().is_unwritten()
+    });
     assert!(run.log.borrow().cursors().dirty());
     run.crash(&mut model);
     drain(&disk.after_kill(), &mut model, SyncPolicy::default());
