@@ -4,6 +4,9 @@ pub(crate) mod destinations;
 mod watch;
 
 use ringscrape_shard::OldShardLog;
+use ringscrape_shard::log::shard_dir;
+use ringscrape_wal::recovery::{next_segment, segment_path};
+use ringscrape_wal::storage::FsStorage;
 use serde::de::DeserializeOwned;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, Write};
@@ -188,7 +191,26 @@ impl Storage {
             }
         }
         former.sort_unstable_by(|a, b| (a.generation, &a.dir).cmp(&(b.generation, &b.dir)));
+        self.number_on(&former, shard_count)?;
         Ok(former)
+    }
+
+    /// Makes the segment numbers of new logs begin above those of the `former` ones, so that saved
+    /// fences and other nodes' marks keep their meaning. An empty segment file does that.
+    fn number_on(&self, former: &[OldShardLog], shard_count: usize) -> Result<(), StorageError> {
+        // The shard that has to read a directory reports it if it cannot.
+        let next = |dir: &Path| next_segment(&FsStorage, dir).ok();
+        let Some(above) = former.iter().filter_map(|log| next(&log.dir)).max() else {
+            return Ok(());
+        };
+        for dir in (0..shard_count).map(|shard| shard_dir(&self.path, shard)) {
+            std::fs::create_dir_all(&dir).map_err(io("create", &dir))?;
+            if next(&dir) == Some(1) {
+                let file = segment_path(&dir, above.saturating_add(1));
+                File::create(&file).map_err(io("create", &file))?;
+            }
+        }
+        Ok(())
     }
 
     /// The shard count with which the log in `path` was written.
@@ -315,6 +337,21 @@ fn number_after(name: &str, prefix: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segment_numbers_rise_from_one_shard_count_to_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Storage::lock(dir.path()).unwrap();
+        let mut highest = 0;
+        for shard_count in [2, 3, 1] {
+            storage.former_logs(shard_count, false).unwrap();
+            let dirs = Vec::from_iter((0..shard_count).map(|shard| shard_dir(dir.path(), shard)));
+            let first = |dir: &PathBuf| ringscrape_shard::log::prepare(dir).unwrap();
+            assert!(dirs.iter().all(|dir| first(dir) > highest));
+            highest += 50;
+            File::create(segment_path(&dirs[shard_count - 1], highest)).unwrap();
+        }
+    }
 
     #[test]
     fn a_second_holder_is_refused_and_told_who_has_it() {

@@ -1,15 +1,18 @@
 //! Opens a log directory left from a run with a different number of shards, and keeps it until all
 //! of its records are sent.
 
+use crate::caps::Cap;
 use crate::cursor::CursorSet;
 use crate::error::{Damage, ReadError};
 use crate::format::{CURSOR_FILE, QUARANTINE_DIR};
+use crate::log::{EndpointCap, Loss};
 use crate::recovery::{Recovered, recover, recover_readable, samples_between, write_cursors};
 use crate::scrape::Position;
 use crate::segment::header::file_name;
-use crate::segments::{Deletion, DeletionCause, Segments, start_of};
+use crate::segments::{Deletion, DeletionCause, SegmentInfo, Segments, start_of};
+use crate::share::{Owner, samples_for};
 use crate::storage::{Storage, ignore_not_found, list, remove};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +32,8 @@ pub struct Backlog {
     set_aside: BTreeSet<u64>,
     unreadable: Vec<ReadError>,
     end: Position,
+    /// An endpoint's samples in a segment, once `cut` has counted them.
+    counted: BTreeMap<(Box<str>, u64), u64>,
 }
 
 impl Backlog {
@@ -64,6 +69,7 @@ impl Backlog {
             to_delete: Vec::new(),
             set_aside: BTreeSet::new(),
             unreadable: found.unreadable,
+            counted: BTreeMap::new(),
         }
     }
 
@@ -174,6 +180,59 @@ impl Backlog {
         }
         self.deletions.extend(deletions);
         lost
+    }
+
+    /// Moves an endpoint's cursor past its oldest segments while its backlog exceeds `cap`, as
+    /// `ShardLog::cut` does. Samples that were put in a request are counted by the sender. Blocking.
+    #[doc(hidden)]
+    pub fn cut(&mut self, cap: &EndpointCap, now_ms: i64) -> Vec<Loss> {
+        let endpoint = &cap.endpoint;
+        let Some(cursor) = self.cursors.get(endpoint) else {
+            return Vec::new();
+        };
+        let (low_water, sent) = (cursor.low_water, cursor.highest_sent.max(cursor.low_water));
+        let mut names = self.cursors.former(endpoint);
+        names.extend(cap.former.iter().chain([endpoint]).cloned());
+        let all_until = self.cursors.backfill_until(endpoint).unwrap_or_default();
+        let owner = [Owner { names, all_until }];
+        let count = |info: &SegmentInfo, from| {
+            let counted = samples_for(&*self.storage, &self.dir, info.segment, from, &owner);
+            counted
+                .ok()
+                .and_then(|samples| samples.first().copied())
+                .unwrap_or(info.samples)
+        };
+        let mut bytes_of = |info: &SegmentInfo| {
+            let own = self.counted.entry((endpoint.clone(), info.segment));
+            let own = *own.or_insert_with(|| count(info, 0));
+            u64::from(info.bytes) * own.min(info.samples) / info.samples.max(1)
+        };
+        let is_held = |info: &&SegmentInfo| Position::new(info.segment, info.data_end) > low_water;
+        let held = || self.segments.iter().filter(is_held);
+        let mut bytes: u64 = cap.bytes_max.map_or(0, |_| held().map(&mut bytes_of).sum());
+        let mut losses = Vec::new();
+        for info in held() {
+            let is_old = |max| now_ms.saturating_sub(info.last_ms()) > max;
+            let cap = match cap.bytes_max.is_some_and(|max| bytes > max) {
+                true => Cap::EndpointBytes,
+                false if cap.age_ms_max.is_some_and(is_old) => Cap::EndpointAge,
+                false => break,
+            };
+            bytes = bytes.saturating_sub(bytes_of(info));
+            let from = sent.clamp(
+                Position::new(info.segment, 0),
+                Position::new(info.segment, info.data_end),
+            );
+            let until = start_of(info.segment + 1);
+            self.cursors.advance(endpoint, until, until);
+            losses.push(Loss {
+                endpoint: endpoint.clone(),
+                cap,
+                until,
+                samples: count(info, from.offset),
+            });
+        }
+        losses
     }
 
     /// Returns and clears the list of segments that `release` has deleted since the last call.

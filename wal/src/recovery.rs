@@ -62,6 +62,12 @@ pub fn next_segment(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError>
     Ok(last.max(cursors).unwrap_or(0).saturating_add(1))
 }
 
+/// The file of a segment of the log in `dir`.
+#[doc(hidden)]
+pub fn segment_path(dir: &Path, segment: u64) -> std::path::PathBuf {
+    dir.join(crate::segment::header::file_name(segment))
+}
+
 /// Moves the cursors of `endpoints` past all records of a directory that has no writer, because
 /// another node sends those records. Blocking.
 ///

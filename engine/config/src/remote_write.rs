@@ -117,8 +117,8 @@ pub(crate) const QUEUE: Section = Section::new(
         ),
         key("max_disk_usage", "size", "0 = none (not in Prometheus)").doc(
             "How much unsent data the log may hold for this endpoint, counting closed segments in \
-             the whole process. Records that are only for other endpoints, and logs left by a \
-             different number of shards, do not count. Above the limit the oldest samples are \
+             the whole process. Records that are only for other endpoints \
+             do not count. Above the limit the oldest samples are \
              deleted and counted. From 80 % on, a log line and `ringscrape_wal_cap_ratio` warn of \
              it.",
         ),

@@ -1,356 +1,184 @@
-//! Feeds one endpoint's queue, first from the logs written with an earlier shard count and then
-//! from this run's (live) log. Exchanges the queue's requests and responses with the task
-//! that posts them.
+//! Feeds one endpoint's queue from one log: the live one, or a sealed one of an earlier shard count.
 
 use super::filter::Filter;
-use super::old_logs::{OldShardLogs, Stage, UNREADABLE_WAIT_MS};
-use super::routing::Throttle;
-use crate::interface::{Channel, Requests, ShardIndex};
+use super::old_logs::UNREADABLE_WAIT_MS;
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::{
-    EndpointQueue, EndpointReader, Left, Outgoing, Progress, left,
-};
-use ringscrape_remote_write::post::PosterReply;
+use ringscrape_remote_write::internal::{EVERY_TARGET, EndpointQueue, EndpointReader, Outgoing};
 use ringscrape_remote_write::{Now, Polled};
-use ringscrape_wal::cursor::acknowledged_in;
-use ringscrape_wal::error::ReadError;
+use ringscrape_wal::error::{Damage, ReadError};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::Segments;
-use ringscrape_wal::storage::Storage;
-use std::path::Path;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::sync::mpsc;
 use tracing::{error, warn};
 
-/// One endpoint's queue, log reader and channels.
+/// The id of the fence at which a log waits for those of earlier shard counts.
+const OLDER_LOGS: u64 = u64::MAX;
+
+/// Where a feeder's records come from.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    Live(&'a ShardLog),
+    Sealed(&'a Segments),
+}
+
+/// Who waits for the logs of earlier shard counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waiting {
+    /// The log is not even read, which saves a second pass over it.
+    All,
+    SomeTenants,
+    Nobody,
+}
+
+/// One endpoint's queue and reader for one log.
 pub(super) struct Feeder {
-    pub(super) endpoint: Arc<Endpoint>,
     pub(super) queue: EndpointQueue,
-    pub(super) throttle: Throttle,
     pub(super) reader: EndpointReader,
     pub(super) filter: Filter,
-    /// Which log the endpoint is reading or waiting for: one written with an earlier shard count,
-    /// or this run's.
-    pub(super) stage: Stage,
-    pub(super) requests: Box<dyn Requests>,
-    /// The current response channel, followed by replaced ones that still have requests in flight.
-    pub(super) answers: Vec<mpsc::UnboundedReceiver<PosterReply>>,
-    pub(super) allowance: u32,
-    /// The limit of requests in flight for all shards together.
-    pub(super) bound: u32,
-    /// Requests that did not fit into the channel. The next poll sends them first.
-    pub(super) unsent: Vec<Outgoing>,
-    pub(super) read_error_quiet_until_ms: u64,
-    /// The position at which reading fails, and since when.
-    pub(super) stuck: Option<(Position, u64)>,
-    pub(super) progress: Progress,
+    pub(super) waiting: Waiting,
     /// Whether the last poll reached the end of the log.
     pub(super) at_end: bool,
-    /// Before this position in the live log, records are sent even if they were logged for other
-    /// endpoints (`start_at: oldest`).
-    pub(super) backfill_until: Option<Position>,
-    /// The identities that the endpoint had before a change of its configuration. Records logged
-    /// for them are sent too.
-    pub(super) former: Vec<Box<str>>,
+    /// Whether any poll has.
+    pub(super) has_reached_end: bool,
+    read_error_quiet_until_ms: u64,
+    /// The position at which reading fails, and since when.
+    stuck: Option<(Position, u64)>,
 }
 
 impl Feeder {
-    pub(super) fn new(
-        endpoint: Arc<Endpoint>,
-        queue: EndpointQueue,
-        stage: Stage,
-        (storage, dir): (&Arc<dyn Storage>, &Path),
-        channel: Channel,
-    ) -> Self {
+    pub(super) fn new(queue: EndpointQueue, reader: EndpointReader) -> Self {
         Self {
             queue,
-            throttle: Throttle::default(),
-            reader: reader(&endpoint.identity, storage, dir),
+            reader,
             filter: Filter::default(),
-            stage,
-            requests: channel.requests,
-            answers: vec![channel.answers],
-            allowance: 1,
-            bound: endpoint.queue.requests_in_flight_min,
-            unsent: Vec::new(),
+            waiting: Waiting::All,
+            at_end: false,
+            has_reached_end: false,
             read_error_quiet_until_ms: 0,
             stuck: None,
-            progress: Progress::default(),
-            at_end: false,
-            backfill_until: None,
-            former: Vec::new(),
-            endpoint,
         }
     }
 
-    /// Whether the queue can go on with these settings, or a new one has to start at the cursor.
-    pub(super) fn can_change_to(&self, to: &Endpoint) -> bool {
-        EndpointQueue::can_change(&self.endpoint, to)
-            && !self.queue.is_stuck_with_old_labels(&self.endpoint, to)
+    /// Says which records belong to the endpoint: those for its `identity` and its `former` ones,
+    /// and all before `backfill_until` (`start_at: oldest`).
+    pub(super) fn set_wanted(
+        &mut self,
+        identity: &str,
+        former: Vec<Box<str>>,
+        backfill_until: Option<Position>,
+    ) {
+        self.queue.set_former(&former);
+        let all = || former.iter().cloned().chain([identity.into()]).collect();
+        self.filter.set_backfilled(backfill_until.map(|_| all()));
+        self.reader.set_former(former);
+        self.reader
+            .set_all_until(backfill_until.unwrap_or_default());
     }
 
-    /// The endpoint's backlog in all logs.
-    pub(super) fn left(&self, log: &ShardLog, old_logs: &OldShardLogs) -> Left {
-        let endpoint = &self.endpoint.identity;
-        // The saved cursor is ahead of the queue's if a size or age limit has deleted unsent
-        // records.
-        let saved = log.cursors().get(endpoint).map(|cursor| cursor.low_water);
-        let saved = saved.unwrap_or_default();
-        let low_water = match self.stage {
-            Stage::Live => self.queue.cursor().0.max(saved),
-            _ => saved,
+    /// Lets the tenants go that are not `lacking` in older logs. `None` stands for all tenants.
+    pub(super) fn follow_older_logs(&mut self, lacking: Option<&[String]>) {
+        let Some(lacking) = lacking else {
+            return;
         };
-        let mut left = left(log.segments().iter(), low_water);
-        if log.suspended() {
-            left.samples += log.unwritten_samples_from(low_water);
+        if self.waiting == Waiting::All && !lacking.is_empty() {
+            (self.queue).hold(OLDER_LOGS, &[EVERY_TARGET], self.queue.cursor().0);
+            self.waiting = Waiting::SomeTenants;
         }
-        left.and(old_logs.left(endpoint))
-    }
-
-    /// Tells the log reader which records belong to this endpoint. That differs by log: each stores
-    /// its own list of the endpoint's previous identities, and its own position before which the
-    /// endpoint gets all records.
-    pub(super) fn set_wanted(&mut self, old_logs: &OldShardLogs) {
-        let mut identities = self.former.clone();
-        let mut until = self.backfill_until;
-        if let Stage::Reading(dir) = self.stage {
-            let (marked, marked_until) = old_logs.marks(dir, &self.endpoint.identity);
-            // Positions hold only in their own log.
-            identities.retain(|entry| acknowledged_in(entry).is_none());
-            identities.extend(marked);
-            until = marked_until;
+        if self.waiting == Waiting::SomeTenants {
+            let tenants = Vec::from_iter(lacking.iter().map(String::as_str));
+            self.queue.let_go(OLDER_LOGS, &tenants);
         }
-        self.queue.set_former(&identities);
-        let backfilled = until.map(|_| {
-            let mut all = identities.clone();
-            all.push(self.endpoint.identity.as_str().into());
-            all
-        });
-        self.filter.set_backfilled(backfilled);
-        self.reader.set_former(identities);
-        self.reader.set_all_until(until.unwrap_or_default());
+        if lacking.is_empty() {
+            self.waiting = Waiting::Nobody;
+        }
     }
 
-    /// Whether all records of all logs are acknowledged.
-    pub(super) fn is_drained(&self) -> bool {
-        self.stage == Stage::Live && self.at_end && self.queue.is_drained()
-    }
-
-    /// Whether a stop need not wait for this endpoint any longer.
-    pub(super) fn may_stop(&self, now: Now) -> bool {
-        let is_read = self.stage == Stage::Live && self.at_end;
-        self.is_drained() || (is_read && self.queue.has_only_failing_tenants(now))
-    }
-
-    /// Polls the queue with the log that is being sent: an old one or the live one.
     pub(super) fn read(
         &mut self,
-        log: &ShardLog,
-        old_logs: &OldShardLogs,
+        (endpoint, source): (&Endpoint, Source<'_>),
         now: Now,
         free: u32,
         out: &mut Vec<Outgoing>,
     ) -> Polled {
-        match self.stage {
-            Stage::Live => {
-                if self.backfill_until.is_some() {
-                    // Read `backfill_until` again, because log positions change when records are
-                    // rewritten after a disk failure.
-                    self.backfill_until = log.cursors().backfill_until(&self.endpoint.identity);
-                    self.set_wanted(old_logs);
-                }
-                let source = &mut self
-                    .filter
-                    .over(&self.endpoint, true, self.reader.over(log));
+        let polled = match source {
+            _ if self.waiting == Waiting::All => return Polled::default(),
+            Source::Live(log) => {
+                let source = &mut self.filter.over(endpoint, true, self.reader.over(log));
                 self.queue.poll(source, now, free, out)
             }
-            Stage::Reading(dir) if let Some(segments) = old_logs.segments(dir) => {
-                let source =
-                    &mut self
-                        .filter
-                        .over(&self.endpoint, false, self.reader.over_files(segments));
+            Source::Sealed(segments) => {
+                let source = self.reader.over_files(segments);
+                let source = &mut self.filter.over(endpoint, false, source);
                 self.queue.poll(source, now, free, out)
             }
-            // The directory is gone, but batches that were already read must be sent.
-            Stage::Reading(dir) if old_logs.is_deleted(dir) => {
-                let nothing = Segments::default();
-                let source =
-                    &mut self
-                        .filter
-                        .over(&self.endpoint, false, self.reader.over_files(&nothing));
-                self.queue.poll(source, now, free, out)
-            }
-            _ => Polled::default(),
-        }
-    }
-
-    pub(super) fn move_cursor(&mut self, log: &mut ShardLog, old_logs: &mut OldShardLogs) {
-        let (low_water, highest_sent) = self.queue.cursor();
-        let endpoint = &self.endpoint.identity;
-        if let Some(parts) = self.queue.take_parts() {
-            match self.stage {
-                Stage::Live => log.cursors_mut().set_parts(endpoint, &parts),
-                Stage::Reading(dir) => old_logs.set_parts(dir, endpoint, &parts),
-                Stage::Opening(_) | Stage::Waiting(_) => {}
-            }
-        }
-        match self.stage {
-            Stage::Live => {
-                log.cursors_mut().advance(endpoint, low_water, highest_sent);
-                let place = log.place_of(low_water);
-                if self.backfill_until.is_some_and(|until| place >= until) {
-                    self.backfill_until = None;
-                    log.cursors_mut().end_backfill(endpoint);
-                }
-            }
-            Stage::Reading(dir) => old_logs.advance(dir, endpoint, (low_water, highest_sent)),
-            Stage::Opening(_) | Stage::Waiting(_) => {}
-        }
-    }
-
-    /// Moves on if the endpoint has finished its current log or wait: to the next log, or to
-    /// waiting for the other shards. Returns whether it moved on.
-    pub(super) fn advance_stage(
-        &mut self,
-        log: &ShardLog,
-        old_logs: &mut OldShardLogs,
-        run_start: Position,
-        live_dir: &Path,
-        now: Now,
-    ) -> bool {
-        let is_read = match self.stage {
-            Stage::Reading(dir) => self.at_end || old_logs.is_deleted(dir),
-            Stage::Live => self.at_end,
-            Stage::Opening(_) | Stage::Waiting(_) => true,
         };
-        let reads = matches!(self.stage, Stage::Reading(_) | Stage::Live);
-        if !is_read || (reads && !(self.queue.is_drained() && self.unsent.is_empty())) {
-            return false;
-        }
-        let endpoint = &self.endpoint.identity;
-        let stage = old_logs.next_stage(self.stage, endpoint);
-        if stage == self.stage {
-            return false;
-        }
-        let (cursor, run_start, dir) = match stage {
-            // Treat all records of an old log as possibly sent already by the run that wrote it.
-            Stage::Reading(dir) => (
-                old_logs.cursor(dir, endpoint),
-                Position::new(u64::MAX, 0),
-                old_logs.path(dir),
-            ),
-            Stage::Live => {
-                let cursor = log.cursors().get(endpoint);
-                let marks = cursor.map(|cursor| (cursor.low_water, cursor.highest_sent));
-                (marks, run_start, live_dir)
-            }
-            Stage::Opening(_) | Stage::Waiting(_) => (None, run_start, live_dir),
-        };
-        if let Some(cursor) = cursor {
-            let parts = match stage {
-                Stage::Reading(dir) => old_logs.parts(dir, endpoint),
-                _ => log.cursors().parts(endpoint),
-            };
-            self.queue.go_on_in(cursor, &parts, run_start, now);
-            self.reader = reader(endpoint, &old_logs.storage, dir);
-        }
-        self.stage = stage;
-        self.queue.set_live(stage == Stage::Live);
-        self.set_wanted(old_logs);
-        self.at_end = false;
-        true
+        self.at_end = polled.at_end;
+        self.has_reached_end |= polled.at_end;
+        polled
     }
 
-    /// Tracks read errors. A part of an old log that stays unreadable is eventually skipped,
-    /// because it blocks all later samples.
-    pub(super) fn note_read_error(
-        &mut self,
-        error: Option<&ReadError>,
-        old_logs: &mut OldShardLogs,
-        now: Now,
-    ) {
-        // Keep the time at which reading began to fail, even if this poll read nothing, as happens
-        // while the directory is being maintained.
+    /// The tenants with unsent records before `end`, or `None` if the endpoint as a whole has some.
+    pub(super) fn lacking(
+        &self,
+        end: Position,
+        is_here: &dyn Fn(u64) -> bool,
+    ) -> Option<Vec<&str>> {
+        match end <= self.queue.cursor().0 {
+            true => Some(Vec::new()),
+            false => self.queue.lacking(end, self.at_end, is_here),
+        }
+    }
+
+    /// Whether all records of the log are acknowledged.
+    pub(super) fn is_drained(&self) -> bool {
+        self.at_end && self.queue.is_drained()
+    }
+
+    /// Whether a stop need not wait for this queue any longer.
+    pub(super) fn may_stop(&self, now: Now) -> bool {
+        self.is_drained() || (self.at_end && self.queue.has_only_failing_tenants(now))
+    }
+
+    /// Logs and returns the damage that the reader has skipped.
+    pub(super) fn take_damage(&mut self, dir: &std::path::Path) -> Vec<Damage> {
+        let all = self.reader.take_damage();
+        for damage in &all {
+            warn!(
+                dir = %dir.display(), segment = damage.segment, from = damage.from,
+                to = damage.to, kind = ?damage.kind, "skipped a damaged part of the log"
+            );
+        }
+        all
+    }
+
+    /// Logs a read error, at most once in ten seconds, because reading is retried constantly.
+    pub(super) fn take_read_error(&mut self, endpoint: &str, now: Now) -> Option<ReadError> {
+        let error = self.reader.take_error()?;
+        if now.monotonic_ms >= self.read_error_quiet_until_ms {
+            self.read_error_quiet_until_ms = now.monotonic_ms + 10_000;
+            warn!(endpoint, %error, "cannot read the log for this endpoint; trying again");
+        }
+        Some(error)
+    }
+
+    /// Gives up a segment of a sealed log that stays unreadable, because it blocks all later
+    /// samples. Returns its number.
+    pub(super) fn skip_unreadable(&mut self, endpoint: &str, now: Now) -> Option<u64> {
         let stuck_at = self.reader.stuck_at();
         if self.stuck.map(|(at, _)| at) != stuck_at {
             self.stuck = stuck_at.map(|at| (at, now.monotonic_ms));
         }
-        let Some(error) = error else {
-            return;
-        };
-        self.report_read_error(error, now);
-        if let Stage::Reading(dir) = self.stage
-            && let Some((_, since_ms)) = self.stuck
-            && now.monotonic_ms >= since_ms + UNREADABLE_WAIT_MS
-            && !is_resource_shortage(&error.source)
-            && let Some(segment) = self.reader.give_up()
-        {
-            old_logs.set_aside(dir, segment);
-            error!(
-                endpoint = self.endpoint.identity, %error,
-                "cannot read part of the log of a previous shard count: skipping it, counting it \
-                 as damaged and moving its file to the quarantine directory"
-            );
+        let (error, (_, since_ms)) = self.take_read_error(endpoint, now).zip(self.stuck)?;
+        if now.monotonic_ms < since_ms + UNREADABLE_WAIT_MS || is_resource_shortage(&error.source) {
+            return None;
         }
-    }
-
-    /// Logs a read error, at most once in ten seconds, because reading is retried constantly.
-    pub(super) fn report_read_error(&mut self, error: &ReadError, now: Now) {
-        if now.monotonic_ms >= self.read_error_quiet_until_ms {
-            self.read_error_quiet_until_ms = now.monotonic_ms + 10_000;
-            warn!(endpoint = self.endpoint.identity, %error,
-                "cannot read the log for this endpoint; trying again");
-        }
-    }
-
-    pub(super) fn take_answers(&mut self, now: Now) {
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        self.poll_answers(&mut context, now);
-    }
-
-    /// Handles all available responses and returns whether there were any.
-    pub(super) fn poll_answers(&mut self, context: &mut Context<'_>, now: Now) -> bool {
-        let mut any = false;
-        let (queue, allowance, bound) = (&mut self.queue, &mut self.allowance, &mut self.bound);
-        let mut first = true;
-        self.answers.retain_mut(|answers| {
-            let is_current = std::mem::take(&mut first);
-            loop {
-                match answers.poll_recv(context) {
-                    Poll::Ready(Some(PosterReply::Ended {
-                        id,
-                        result,
-                        elapsed_us,
-                    })) => {
-                        any = true;
-                        queue.on_result(id, &result, elapsed_us, now);
-                    }
-                    Poll::Ready(Some(PosterReply::Allowance {
-                        requests,
-                        bound: of_all,
-                    })) if is_current => {
-                        any = true;
-                        (*allowance, *bound) = (requests, of_all);
-                    }
-                    Poll::Ready(Some(PosterReply::Allowance { .. })) => {}
-                    // The posting task was replaced, or the process is stopping.
-                    Poll::Ready(None) => return is_current,
-                    Poll::Pending => return true,
-                }
-            }
-        });
-        any
-    }
-
-    pub(super) fn send_unsent(&mut self, shard: ShardIndex) {
-        while !self.unsent.is_empty() {
-            let request = self.unsent.remove(0);
-            if let Some(request) = self.requests.offer(shard, request) {
-                return self.unsent.insert(0, request);
-            }
-        }
+        let segment = self.reader.give_up()?;
+        error!(
+            endpoint, %error,
+            "cannot read part of the log of a previous shard count: skipping it, counting it as \
+             damaged and moving its file to the quarantine directory"
+        );
+        Some(segment)
     }
 }
 
@@ -360,8 +188,4 @@ fn is_resource_shortage(error: &std::io::Error) -> bool {
         error.raw_os_error(),
         Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)
     )
-}
-
-pub(super) fn reader(identity: &str, storage: &Arc<dyn Storage>, dir: &Path) -> EndpointReader {
-    EndpointReader::new(identity, storage.clone(), dir.to_path_buf())
 }

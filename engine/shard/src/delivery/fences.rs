@@ -1,10 +1,11 @@
 //! Keeps a target's samples in order between nodes: holds them back at fences, and tells what is
 //! unsent before marks.
 //!
-//! Both have one position for each shard of the log that made them.
+//! Both have one position for each shard of the log that made them. Segment numbers rise from one
+//! shard count to the next. So the positions lie after all records of earlier logs, and before
+//! those of later ones, and can be applied to any log.
 
-use super::feeder::Feeder;
-use super::old_logs::Stage;
+use super::outlet::{BEYOND, Outlet};
 use super::{Delivery, routing};
 use ringscrape_assignment::shard_of;
 use ringscrape_remote_write::Now;
@@ -14,11 +15,44 @@ use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// Targets whose records wait for their previous owner.
+pub(super) struct Fence {
+    targets: Vec<Arc<[u64]>>,
+    /// Empty if this run has made the fence.
+    from: Vec<Position>,
+    pub(super) live_targets: Arc<[u64]>,
+    pub(super) live_from: Position,
+    /// What lacked at the latest release.
+    pub(super) lacking: Option<Vec<String>>,
+}
+
+impl Fence {
+    pub(super) fn all_targets(&self) -> Vec<u64> {
+        distinct(&self.targets).collect()
+    }
+
+    pub(super) fn position_in(&self, entry: Option<usize>) -> Position {
+        position_in(entry, &self.from)
+    }
+}
+
+fn distinct(targets: &[Arc<[u64]>]) -> impl Iterator<Item = u64> {
+    BTreeSet::from_iter(targets.iter().flat_map(|keys| keys.iter().copied())).into_iter()
+}
+
+/// Where a fence or a mark lies in a sealed log. `entry` is the shard that wrote the log. A log that
+/// `f3ba5ddf` has set aside may share its segment numbers with the live one. It then has no entry,
+/// and counts as older than any position. Segment 0 stands for the start of the live log.
+pub(super) fn position_in(entry: Option<usize>, positions: &[Position]) -> Position {
+    let own = entry.and_then(|shard| positions.get(shard).or(positions.first()));
+    own.copied().filter(|own| own.segment > 0).unwrap_or(BEYOND)
+}
+
 impl Delivery {
     /// This shard's position in a list. One of another shard count lies before its whole log.
     fn own_position(&self, positions: &[Position]) -> Position {
-        match positions.len() == self.shard_count {
-            true => positions[self.shard],
+        match positions.len() == self.site.shard_count {
+            true => positions[self.site.shard],
             false => Position::default(),
         }
     }
@@ -32,39 +66,37 @@ impl Delivery {
         from: Option<&[Position]>,
         log: &ShardLog,
     ) -> Position {
-        let from = from.map_or(log.end(), |from| self.own_position(from));
-        let is_own =
-            |key: &u64| *key == EVERY_TARGET || shard_of(*key, self.shard_count) == self.shard;
-        let targets: Arc<[u64]> = match targets.len() == self.shard_count {
-            true => targets[self.shard].clone(),
-            false => {
-                let keys = targets.iter().flat_map(|keys| keys.iter().copied());
-                BTreeSet::from_iter(keys.filter(is_own))
-                    .into_iter()
-                    .collect()
-            }
+        let live_from = from.map_or(log.end(), |from| self.own_position(from));
+        let is_own = |key: &u64| {
+            *key == EVERY_TARGET || shard_of(*key, self.site.shard_count) == self.site.shard
         };
-        for feeder in &mut self.feeders {
-            feeder.queue.hold(handover, &targets, from);
-        }
-        self.held_back.insert(handover, (targets, from));
-        from
+        let fence = Fence {
+            live_targets: match targets.len() == self.site.shard_count {
+                true => targets[self.site.shard].clone(),
+                false => distinct(targets).filter(is_own).collect(),
+            },
+            live_from,
+            targets: targets.to_vec(),
+            from: from.unwrap_or_default().to_vec(),
+            lacking: None,
+        };
+        (self.outlets.iter_mut()).for_each(|outlet| outlet.hold(handover, &fence));
+        self.site.fences.insert(handover, fence);
+        live_from
     }
 
     /// Releases the records held back for a handover, for all endpoints and tenants except those in
     /// `lacking`, which still lack the previous owner's samples.
     pub fn release(&mut self, handover: u64, lacking: &[String], now: Now) {
-        for feeder in &mut self.feeders {
-            let is_its = |identity: &str| {
-                identity == feeder.endpoint.identity
-                    || feeder.former.iter().any(|one| **one == *identity)
-            };
-            if let Some(tenants) = routing::lacking_tenants(is_its, lacking) {
-                feeder.queue.let_go(handover, &tenants);
+        for outlet in &mut self.outlets {
+            if let Some(tenants) = outlet.tenants_in(lacking) {
+                (outlet.feeders_mut()).for_each(|one| one.queue.let_go(handover, &tenants));
             }
         }
         if lacking.is_empty() {
-            self.held_back.remove(&handover);
+            self.site.fences.remove(&handover);
+        } else if let Some(fence) = self.site.fences.get_mut(&handover) {
+            fence.lacking = Some(lacking.to_vec());
         }
         // The released samples have already been delayed.
         self.hurry(now);
@@ -90,12 +122,11 @@ impl Delivery {
         self.hurry(now);
         let of_mark = |mark: &Vec<Position>| {
             let end = log.place_of(self.own_position(mark));
-            let entries = |feeder: &Feeder| {
-                let tenants = feeder.queue.lacking(end, feeder.at_end, is_here);
-                let tenants = tenants.filter(|_| feeder.stage == Stage::Live);
-                routing::lacking_entries(&feeder.endpoint.identity, tenants)
+            let entries = |outlet: &Outlet| {
+                let tenants = outlet.lacking((mark, end), &self.old_logs, is_here);
+                routing::lacking_entries(&outlet.endpoint.identity, tenants)
             };
-            self.feeders.iter().flat_map(entries).collect()
+            self.outlets.iter().flat_map(entries).collect()
         };
         (!self.has_queued_endpoints()).then(|| marks.iter().map(of_mark).collect())
     }
@@ -103,11 +134,10 @@ impl Delivery {
     /// The endpoints or tenants that are stalled, or are sending samples from before `before_ms`.
     /// `None` while endpoints wait to be applied.
     pub fn behind(&self, before_ms: i64) -> Option<Vec<String>> {
-        let entries = |feeder: &Feeder| {
-            let tenants = feeder.queue.behind(before_ms);
-            let tenants = tenants.filter(|_| feeder.stage == Stage::Live);
-            routing::lacking_entries(&feeder.endpoint.identity, tenants)
+        let entries = |outlet: &Outlet| {
+            let tenants = outlet.behind(before_ms, &self.old_logs);
+            routing::lacking_entries(&outlet.endpoint.identity, tenants)
         };
-        (!self.has_queued_endpoints()).then(|| self.feeders.iter().flat_map(entries).collect())
+        (!self.has_queued_endpoints()).then(|| self.outlets.iter().flat_map(entries).collect())
     }
 }

@@ -1,15 +1,20 @@
-//! Drives the queues of all endpoints: builds requests from the shard's log, and advances the
+//! Drives the queues of all endpoints: builds requests from the shard's logs, and advances the
 //! cursors as responses arrive.
 
 pub mod aggregating;
 mod feeder;
 mod fences;
 mod filter;
+mod line;
 mod notices;
 mod old_logs;
+mod outlet;
 pub(crate) mod receivers;
 pub mod routing;
 mod succession;
+#[cfg(test)]
+mod tests;
+mod totals;
 
 pub use old_logs::{Job, JobDone};
 
@@ -17,20 +22,22 @@ use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, Link, ShardIndex};
 use crate::log::shard_dir;
-use feeder::{Feeder, reader};
+use feeder::Feeder;
+use fences::Fence;
 use filter::RunningRules;
-use notices::{Notices, report};
-use old_logs::{OldShardLogs, Stage};
-use ringscrape_config::StartAt;
-use ringscrape_remote_write::internal::{Cause, EndpointQueue, Outgoing};
+use notices::Notices;
+use old_logs::OldShardLogs;
+use outlet::Outlet;
+use ringscrape_config::{Endpoint, StartAt};
+use ringscrape_remote_write::internal::{EndpointQueue, EndpointReader, Form};
 use ringscrape_remote_write::{Now, QueueOptions};
-use ringscrape_wal::caps::Cap;
-use ringscrape_wal::log::{EndpointCap, ShardLog};
+use ringscrape_wal::cursor::CursorSet;
+use ringscrape_wal::log::{EndpointCap, Loss, ShardLog};
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::Storage;
 use routing::Quotas;
 use std::collections::{BTreeMap, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use succession::Continued;
@@ -41,14 +48,13 @@ use tracing::{error, warn};
 /// applies per endpoint, to all shards together.
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 
-/// The pause before requests that did not fit into the channel are offered again.
-const UNSENT_RETRY_MS: u64 = 10;
-
 /// What the deliveries of one process share. Clones refer to the same state.
 #[derive(Clone, Default)]
 pub struct Commons {
     quotas: Arc<Quotas>,
     notices: Arc<Notices>,
+    /// By storage path.
+    boards: Arc<routing::Registry<PathBuf, old_logs::Board>>,
 }
 
 /// Sends one shard's logs to all endpoints. It has no clock, thread or runtime of its own.
@@ -64,33 +70,76 @@ pub struct Commons {
 /// 5. To stop, call `flush`, poll until `may_stop`, and call `finish`.
 ///
 /// All shards of a process get clones of one `Commons`. After a change of the shard count, the new
-/// logs' segment numbers must begin above those of all earlier logs. Once all shards have reported
-/// the same `FromShard::OldLogsSent`, call `old_logs_sent` on each.
+/// logs' segment numbers must begin above those of all earlier logs.
 pub struct Delivery {
-    storage: Arc<dyn Storage>,
+    site: Site,
+    run_start: Position,
+    old_logs: OldShardLogs,
+    /// The number of missing segments that were skipped for endpoints that are gone.
+    skipped: u64,
+    outlets: Vec<Outlet>,
+    /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
+    /// positions.
+    links: Option<Vec<Link>>,
+}
+
+/// What applies to all queues of a shard.
+struct Site {
     shard: usize,
     shard_count: usize,
-    run_start: Position,
+    storage: Arc<dyn Storage>,
+    /// The live log's directory.
     dir: PathBuf,
-    quotas: Arc<Quotas>,
-    notices: Arc<Notices>,
-    old_logs: OldShardLogs,
-    /// The number of missing segments that were skipped by log readers that have since been
-    /// dropped.
-    skipped: u64,
-    feeders: Vec<Feeder>,
-    polled: Vec<Outgoing>,
-    /// For each handover id: the targets whose samples are held back, and the log position from
-    /// which they are held back.
-    held_back: BTreeMap<u64, (Arc<[u64]>, Position)>,
+    commons: Commons,
+    /// By the id of their handover.
+    fences: BTreeMap<u64, Fence>,
     /// The endpoints that were down when the previous run ended.
     were_down: Arc<[String]>,
     trusts_cursors: bool,
     keeps_refused: bool,
+    is_flushing: bool,
     rules: Option<RunningRules>,
-    /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
-    /// positions.
-    links: Option<Vec<Link>>,
+}
+
+impl Site {
+    fn reader(&self, identity: &str, dir: &Path) -> EndpointReader {
+        EndpointReader::new(identity, self.storage.clone(), dir.to_owned())
+    }
+
+    /// Makes a feeder that begins at the endpoint's cursor in the log in `dir`. No earlier run can
+    /// have sent what follows `run_start`.
+    fn feeder(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        form: Option<Form>,
+        (dir, cursors, run_start): (&Path, &mut CursorSet, Position),
+        now: Now,
+    ) -> Option<Feeder> {
+        let identity = &endpoint.identity;
+        let cursor = cursors.get(identity)?;
+        let options = QueueOptions {
+            endpoint: endpoint.clone(),
+            low_water: cursor.low_water,
+            highest_sent: cursor.highest_sent,
+            run_start,
+            isolation_requests_per_s: ISOLATION_REQUESTS_PER_S / self.shard_count as f64,
+        };
+        let sharing = (
+            routing::seats(&self.commons.quotas, endpoint),
+            self.shard_count,
+        );
+        let mut queue = EndpointQueue::new(options, &cursors.parts(identity), sharing, now);
+        if !queue.has_parts() {
+            cursors.set_parts(identity, &[]);
+        }
+        if let Some(form) = form {
+            queue.know_form(form);
+        }
+        if self.trusts_cursors || self.were_down.contains(identity) {
+            queue.trust_cursor();
+        }
+        Some(Feeder::new(queue, self.reader(identity, dir)))
+    }
 }
 
 impl Delivery {
@@ -100,42 +149,44 @@ impl Delivery {
         storage: Arc<dyn Storage>,
         run_start: Position,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
-        Commons { quotas, notices }: Commons,
+        commons: Commons,
     ) -> Self {
+        let board = routing::shared(&commons.boards, options.storage_path.clone());
         Self {
-            shard: options.shard,
-            shard_count: options.shard_count,
             run_start,
-            dir: shard_dir(&options.storage_path, options.shard),
-            old_logs: OldShardLogs::of(options, storage.clone(), reports),
-            storage,
-            quotas,
-            notices,
+            old_logs: OldShardLogs::new(options, storage.clone(), board, reports),
+            site: Site {
+                shard: options.shard,
+                shard_count: options.shard_count,
+                storage,
+                dir: shard_dir(&options.storage_path, options.shard),
+                commons,
+                fences: BTreeMap::new(),
+                were_down: Arc::default(),
+                trusts_cursors: false,
+                keeps_refused: false,
+                is_flushing: false,
+                rules: None,
+            },
             links: None,
             skipped: 0,
-            feeders: Vec::new(),
-            polled: Vec::new(),
-            held_back: BTreeMap::new(),
-            were_down: Arc::default(),
-            trusts_cursors: false,
-            keeps_refused: false,
-            rules: None,
+            outlets: Vec::new(),
         }
     }
 
     /// See `Message::WereDown`.
     pub fn set_were_down(&mut self, endpoints: Arc<[String]>) {
-        self.were_down = endpoints;
+        self.site.were_down = endpoints;
     }
 
     /// See `Message::TrustCursors`.
     pub fn trust_cursors(&mut self) {
-        self.trusts_cursors = true;
+        self.site.trusts_cursors = true;
     }
 
     /// See `Message::KeepRefused`.
     pub fn keep_refused(&mut self) {
-        self.keeps_refused = true;
+        self.site.keeps_refused = true;
     }
 
     /// Stores a new list of endpoints until the log is recovered. The control loop sends an
@@ -187,13 +238,12 @@ impl Delivery {
             }
         }
         log.cursors_mut().configure(identities, start, now.unix_ms);
-        let logs = &mut self.old_logs;
-        logs.set_endpoints(named.clone(), now.unix_ms);
-        let mut before = std::mem::take(&mut self.feeders);
+        self.old_logs.set_endpoints(named.clone(), now.unix_ms);
+        let mut before = std::mem::take(&mut self.outlets);
         for ((link, named), continued) in links.into_iter().zip(named).zip(continued) {
             let identity = link.endpoint.identity.as_str();
-            let known = before.iter().position(|feeder| {
-                let have = feeder.endpoint.identity.as_str();
+            let known = before.iter().position(|outlet| {
+                let have = outlet.endpoint.identity.as_str();
                 have == identity
                     || matches!(&continued, Continued::Renamed(from) if **from == *have)
             });
@@ -201,90 +251,49 @@ impl Delivery {
             known.take_if(|one| {
                 continued == Continued::Merged || !one.can_change_to(&link.endpoint)
             });
-            let mut feeder = match known {
-                Some(mut feeder) => {
-                    if continued != Continued::Unchanged {
-                        let dir = match feeder.stage {
-                            Stage::Reading(dir) => logs.path(dir),
-                            _ => &self.dir,
-                        };
-                        feeder.reader = reader(identity, &self.storage, dir);
-                    }
-                    if *feeder.endpoint != *link.endpoint {
-                        feeder.queue.reconfigure(link.endpoint.clone(), now);
-                        feeder.endpoint = link.endpoint;
-                    }
-                    if let Some(channel) = link.channel {
-                        feeder.requests = channel.requests;
-                        feeder.answers.insert(0, channel.answers);
-                    }
-                    feeder
+            let mut outlet = match (known, link.channel) {
+                (Some(mut outlet), channel) => {
+                    channel
+                        .into_iter()
+                        .for_each(|one| outlet.line.switch_to(one));
+                    outlet
                 }
-                None => {
-                    let Some(channel) = link.channel else {
-                        error!(
-                            endpoint = identity,
-                            "BUG: a new endpoint has no request channel"
-                        );
+                (None, Some(channel)) => {
+                    let place = (&*self.site.dir, log.cursors_mut(), self.run_start);
+                    let Some(live) = self.site.feeder(&link.endpoint, link.form, place, now) else {
                         continue;
                     };
-                    let Some(cursor) = log.cursors().get(identity) else {
-                        continue;
-                    };
-                    let options = QueueOptions {
-                        endpoint: link.endpoint.clone(),
-                        low_water: cursor.low_water,
-                        highest_sent: cursor.highest_sent,
-                        run_start: self.run_start,
-                        isolation_requests_per_s: ISOLATION_REQUESTS_PER_S
-                            / self.shard_count as f64,
-                    };
-                    let seats = routing::seats(&self.quotas, &link.endpoint);
-                    let sharing = (seats, self.shard_count);
-                    let parts = log.cursors().parts(identity);
-                    let mut queue = EndpointQueue::new(options, &parts, sharing, now);
-                    if !queue.has_parts() {
-                        log.cursors_mut().set_parts(identity, &[]);
-                    }
-                    if let Some(form) = link.form {
-                        queue.know_form(form);
-                    }
-                    if self.trusts_cursors || self.were_down.contains(&link.endpoint.identity) {
-                        queue.trust_cursor();
-                    }
-                    // Tell the queue now which targets' samples to hold back, while it is still at
-                    // its cursor in this run's log and has not switched to an old log.
-                    for (handover, (targets, from)) in &self.held_back {
-                        queue.hold(*handover, targets, *from);
-                    }
-                    let stage = logs.first_stage();
-                    queue.set_live(stage == Stage::Live);
-                    Feeder::new(
-                        link.endpoint,
-                        queue,
-                        stage,
-                        (&self.storage, &self.dir),
-                        channel,
-                    )
+                    let mut outlet = Outlet::new(link.endpoint.clone(), live, channel, link.form);
+                    (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
+                    outlet
+                }
+                (None, None) => {
+                    error!(
+                        endpoint = identity,
+                        "BUG: a new endpoint has no request channel"
+                    );
+                    continue;
                 }
             };
-            let identity = feeder.endpoint.identity.as_str();
             let mut former = named.former;
             former.extend(log.cursors().inheritance(identity));
             former.retain(|former| !configured.contains(former));
-            feeder.former = former;
-            feeder.backfill_until = log.cursors().backfill_until(identity);
-            feeder.set_wanted(logs);
-            feeder.throttle.configure(&self.quotas, &feeder.endpoint);
-            self.feeders.push(feeder);
+            outlet.configure(
+                (link.endpoint, former),
+                &self.site,
+                (log, &self.old_logs),
+                now,
+            );
+            self.outlets.push(outlet);
         }
         log.set_endpoint_caps(self.endpoint_caps());
+        self.old_logs.set_endpoint_caps(self.endpoint_caps());
         for gone in before {
-            self.skipped += gone.reader.segments_missing();
+            self.skipped += gone.segments_missing();
             let identity = &gone.endpoint.identity;
             if log.cursors().get(identity).is_none() {
                 continue;
-            } else if gone.is_drained() {
+            } else if gone.is_drained(&self.old_logs) {
                 log.cursors_mut().let_go(identity);
             } else {
                 warn!(
@@ -298,13 +307,15 @@ impl Delivery {
 
     /// This shard's share of each endpoint's size and age limits.
     fn endpoint_caps(&self) -> Vec<EndpointCap> {
-        let caps = self.feeders.iter().map(|feeder| {
-            let queue = &feeder.endpoint.queue;
-            let bytes_max = queue.disk_usage_bytes_max.div_ceil(self.shard_count as u64);
+        let caps = self.outlets.iter().map(|outlet| {
+            let queue = &outlet.endpoint.queue;
+            let bytes_max = queue
+                .disk_usage_bytes_max
+                .div_ceil(self.site.shard_count as u64);
             let age_ms_max = i64::try_from(queue.sample_age_limit_ms).ok();
             EndpointCap {
-                endpoint: feeder.endpoint.identity.as_str().into(),
-                former: feeder.former.clone(),
+                endpoint: outlet.endpoint.identity.as_str().into(),
+                former: outlet.former.clone(),
                 bytes_max: Some(bytes_max).filter(|max| *max > 0),
                 age_ms_max: age_ms_max.filter(|max| *max > 0),
             }
@@ -313,26 +324,16 @@ impl Delivery {
             .collect()
     }
 
-    /// Tells the queues about samples that were deleted by their size or age limits.
-    fn take_losses(&mut self, log: &mut ShardLog) {
-        for loss in log.take_losses() {
-            let cause = match loss.cap {
-                Cap::EndpointAge => Cause::TooOld,
-                _ => Cause::DiskUsage,
-            };
-            let mut queues = self.feeders.iter_mut();
-            let feeder = queues.find(|feeder| *feeder.endpoint.identity == *loss.endpoint);
-            if let Some(feeder) = feeder {
-                let until = match feeder.stage {
-                    Stage::Live => log.place_of(loss.until),
-                    // The queue is reading a log of an earlier shard count, so it has nothing to
-                    // skip. The endpoint's cursor in this run's log has already moved past the
-                    // deleted samples.
-                    _ => Position::default(),
-                };
-                feeder.queue.lose_by(until, cause, loss.samples);
-            }
+    /// Tells a queue about samples that were deleted by its size or age limit.
+    fn lose(&mut self, log: line::LogIndex, loss: &Loss, until: Position) {
+        let mut outlets = self.outlets.iter_mut();
+        if let Some(outlet) = outlets.find(|one| *one.endpoint.identity == *loss.endpoint) {
+            outlet.lose(log, loss, until);
         }
+    }
+
+    fn feeders_mut(&mut self) -> impl Iterator<Item = &mut Feeder> {
+        self.outlets.iter_mut().flat_map(Outlet::feeders_mut)
     }
 
     /// Handles responses, reads the log, sends requests and advances the cursors. Returns the
@@ -340,69 +341,12 @@ impl Delivery {
     /// `next_record_ms`.
     pub fn poll(&mut self, log: &mut ShardLog, next_record_ms: u64, now: Now) -> u64 {
         let mut wake_at_ms = u64::MAX;
-        self.take_losses(log);
-        let old_logs = &mut self.old_logs;
-        for feeder in &mut self.feeders {
-            feeder.take_answers(now);
-            feeder.send_unsent(self.shard);
-            feeder.queue.expect_none_before(next_record_ms);
-            let free = match feeder.unsent.is_empty() {
-                true => feeder.queue.requests_free(feeder.allowance),
-                false => 0,
-            };
-            let free = feeder.throttle.allows(free, now.monotonic_ms);
-            feeder.filter.set_rules(self.rules.as_ref());
-            let polled = feeder.read(log, old_logs, now, free, &mut self.polled);
-            wake_at_ms = wake_at_ms.min(feeder.throttle.spend(&self.polled, now.monotonic_ms));
-            feeder.unsent.append(&mut self.polled);
-            feeder.send_unsent(self.shard);
-            if !(self.keeps_refused && feeder.queue.routing_stats(now).has_come_too_late) {
-                feeder.move_cursor(log, old_logs);
-            }
-            let dir = match feeder.stage {
-                Stage::Reading(dir) => old_logs.path(dir),
-                _ => &self.dir,
-            };
-            for damage in feeder.reader.take_damage() {
-                log.count_damage(std::slice::from_ref(&damage));
-                warn!(
-                    dir = %dir.display(), segment = damage.segment, from = damage.from,
-                    to = damage.to, kind = ?damage.kind, "skipped a damaged part of the log"
-                );
-            }
-            let error = feeder.reader.take_error();
-            feeder.note_read_error(error.as_ref(), old_logs, now);
-            for notice in feeder.queue.take_notices() {
-                report(
-                    &self.notices,
-                    &feeder.endpoint,
-                    self.shard,
-                    &notice,
-                    now.monotonic_ms,
-                );
-            }
-            for event in feeder.queue.take_events() {
-                routing::report(&feeder.endpoint, self.shard, &event);
-            }
-            feeder.at_end = polled.at_end;
-            if feeder.progress.is_due(now.monotonic_ms) {
-                let left = feeder.left(log, old_logs);
-                feeder.progress.read(now.monotonic_ms, left.samples);
-                if feeder.stage == Stage::Live {
-                    feeder.queue.review(left.samples, log.end(), now);
-                }
-            }
-            let missing = feeder.reader.segments_missing();
-            if feeder.advance_stage(log, old_logs, self.run_start, &self.dir, now) {
-                self.skipped += missing;
-                wake_at_ms = now.monotonic_ms;
-            }
-            if !feeder.unsent.is_empty() {
-                wake_at_ms = wake_at_ms.min(now.monotonic_ms + UNSENT_RETRY_MS);
-            } else if polled.more {
-                wake_at_ms = now.monotonic_ms;
-            }
-            wake_at_ms = wake_at_ms.min(polled.wake_at_ms.unwrap_or(u64::MAX));
+        for loss in log.take_losses() {
+            self.lose(None, &loss, log.place_of(loss.until));
+        }
+        for outlet in &mut self.outlets {
+            let logs = (&mut *log, &mut self.old_logs);
+            wake_at_ms = wake_at_ms.min(outlet.poll(&self.site, logs, next_record_ms, now));
         }
         wake_at_ms
     }
@@ -411,9 +355,10 @@ impl Delivery {
     /// responses are left for the next call of `poll`.
     pub(crate) fn poll_answers(&mut self, context: &mut Context<'_>, now: Now) -> Poll<()> {
         let mut ready = Poll::Pending;
-        for feeder in &mut self.feeders {
-            let is_awaited = !feeder.at_end || feeder.queue.is_searching();
-            if is_awaited && feeder.poll_answers(context, now) {
+        for outlet in &mut self.outlets {
+            let is_awaited = |one: &Feeder| !one.at_end || one.queue.is_searching();
+            let is_awaited = !outlet.sealed.is_empty() || is_awaited(&outlet.live);
+            if is_awaited && outlet.poll_answers(context, now) {
                 ready = Poll::Ready(());
             }
         }
@@ -422,7 +367,8 @@ impl Delivery {
 
     /// Sends batches without delay from now on, for shutdown.
     pub fn flush(&mut self) {
-        for feeder in &mut self.feeders {
+        self.site.is_flushing = true;
+        for feeder in self.feeders_mut() {
             feeder.queue.flush();
         }
     }
@@ -430,61 +376,68 @@ impl Delivery {
     /// For a while, sends partly filled batches sooner than usual, because targets have moved
     /// between nodes.
     pub fn hurry(&mut self, now: Now) {
-        for feeder in &mut self.feeders {
+        for feeder in self.feeders_mut() {
             feeder.queue.hurry(now);
         }
     }
 
     /// Whether everything logged has been acknowledged, except by tenants that keep failing.
     pub fn may_stop(&self, now: Now) -> bool {
-        self.feeders.iter().all(|feeder| feeder.may_stop(now))
+        self.outlets
+            .iter()
+            .flat_map(Outlet::feeders)
+            .all(|feeder| feeder.may_stop(now))
     }
 
     /// The counters and gauges of each endpoint.
     pub fn endpoint_figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
-        let figures = |feeder: &Feeder| {
-            let stats = feeder.queue.stats();
-            let queue = &feeder.endpoint.queue;
+        let figures = |outlet: &Outlet| {
+            let stats = outlet.stats();
+            let queue = &outlet.endpoint.queue;
             EndpointFigures {
-                left: feeder.left(log, &self.old_logs),
-                samples_fewer_per_s: feeder.progress.samples_fewer_per_s(),
-                is_drained: feeder.is_drained(),
-                segment: (log.cursors().get(&feeder.endpoint.identity))
+                left: outlet.left(log, &self.old_logs),
+                samples_fewer_per_s: outlet.progress.samples_fewer_per_s(),
+                is_drained: outlet.is_drained(&self.old_logs),
+                segment: (log.cursors().get(&outlet.endpoint.identity))
                     .map_or(0, |cursor| cursor.low_water.segment),
                 inflow: Default::default(),
-                requests_bound: feeder.bound,
+                requests_bound: outlet.line.bound,
                 requests_bounds: (queue.requests_in_flight_min, queue.requests_in_flight_max),
-                identity: feeder.endpoint.identity.clone(),
-                url: feeder.endpoint.display_url(),
+                identity: outlet.endpoint.identity.clone(),
+                url: outlet.endpoint.display_url(),
                 lag_ms: stats.lag_ms(now_ms),
-                answer: feeder.queue.answers().0.cloned(),
-                error: feeder.queue.answers().1.cloned(),
-                refused: feeder.queue.refused_series(),
+                answer: outlet.answers().0.cloned(),
+                error: outlet.answers().1.cloned(),
+                refused: outlet
+                    .feeders()
+                    .flat_map(|one| one.queue.refused_series())
+                    .collect(),
                 stats,
             }
         };
-        self.feeders.iter().map(figures).collect()
+        self.outlets.iter().map(figures).collect()
     }
 
     /// Completes the figures of the scrapes and the log.
     pub fn add_figures(&self, figures: &mut ShardFigures, log: &ShardLog, now_ms: i64) {
-        let sum = |of: fn(&Feeder) -> u64| self.feeders.iter().map(of).sum::<u64>();
-        figures.damaged += self.skipped + sum(|feeder| feeder.reader.segments_missing());
+        let missing = self.outlets.iter().map(Outlet::segments_missing);
+        figures.damaged += self.skipped + missing.sum::<u64>();
         figures.endpoints = self.endpoint_figures(log, now_ms);
         figures.former_unreadable = self.old_logs.unreadable();
         figures.former_dirs = self.old_logs.dirs_left();
-        let cached_bytes = sum(|feeder| feeder.queue.memory_bytes() as u64);
+        let feeders = self.outlets.iter().flat_map(Outlet::feeders);
+        let cached_bytes = feeders.map(|one| one.queue.memory_bytes() as u64).sum();
         figures.memory.insert("remote_write", cached_bytes);
     }
 
     /// The losses, tenants and limits of each endpoint.
     pub fn routing_figures(&self, now: Now) -> Vec<routing::Figures> {
-        let figures = |feeder: &Feeder| routing::Figures {
-            endpoint: feeder.endpoint.clone(),
-            stats: feeder.queue.routing_stats(now),
-            limit_reached: feeder.throttle.reached,
+        let figures = |outlet: &Outlet| routing::Figures {
+            endpoint: outlet.endpoint.clone(),
+            stats: outlet.routing_stats(now),
+            limit_reached: outlet.line.throttle.reached,
         };
-        self.feeders.iter().map(figures).collect()
+        self.outlets.iter().map(figures).collect()
     }
 
     /// The next piece of blocking work on a log of an earlier shard count, if one is due.
@@ -494,6 +447,9 @@ impl Delivery {
 
     /// Takes the result of a job. The live `log` counts what was damaged or deleted unsent.
     pub fn finish_job(&mut self, done: JobDone, log: &mut ShardLog, now: Now) {
+        for loss in &done.losses {
+            self.lose(Some(done.dir), loss, loss.until);
+        }
         self.old_logs.finish_job(done, log, now);
     }
 
@@ -516,7 +472,7 @@ impl Delivery {
     /// since the last call.
     pub(crate) fn take_caught_up(&mut self) -> bool {
         let mut any = false;
-        for feeder in &mut self.feeders {
+        for feeder in self.feeders_mut() {
             if feeder.reader.take_caught_up() {
                 feeder.queue.sweep_derived();
                 any = true;
@@ -527,7 +483,7 @@ impl Delivery {
 
     /// Frees the queues' cached data for `Block`s (shared series definitions) that no longer exist.
     pub fn sweep(&mut self) {
-        for feeder in &mut self.feeders {
+        for feeder in self.feeders_mut() {
             feeder.filter.sweep();
             feeder.queue.sweep_derived();
         }

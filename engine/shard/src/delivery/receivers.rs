@@ -47,27 +47,31 @@ impl Delivery {
         now: Now,
     ) -> Vec<Receiver> {
         let is_recent = |error: &&LastAnswer| now.unix_ms - error.at_ms < ERROR_AGE_MS_MAX;
-        let feeders = self.feeders.iter().filter(|feeder| {
-            (entry.route.endpoints.iter()).any(|identity| **identity == feeder.endpoint.identity)
+        let outlets = self.outlets.iter().filter(|outlet| {
+            (entry.route.endpoints.iter()).any(|identity| **identity == outlet.endpoint.identity)
         });
-        Vec::from_iter(feeders.map(|feeder| {
+        Vec::from_iter(outlets.map(|outlet| {
             let mut rules = aggregating.views();
-            rules.retain(|rule| rule.endpoint.identity == feeder.endpoint.identity);
-            let tenants = feeder.endpoint.routing().tenants.as_ref();
+            rules.retain(|rule| rule.endpoint.identity == outlet.endpoint.identity);
+            let tenants = outlet.endpoint.routing().tenants.as_ref();
             let value = tenants.map_or("", |one| entry.target.labels.get(&one.label));
-            let tenant = feeder.queue.tenant(value, now);
-            let (answer, error) = feeder.queue.answers();
-            let has_refused = |_: &&LastAnswer| feeder.queue.stats().samples_failed() > 0;
+            let tenant = outlet
+                .feeders()
+                .filter_map(|one| one.queue.tenant(value, now));
+            let tenant = tenant.max_by_key(|tenant| tenant.as_ref().ok().map(|one| one.lag_ms));
+            let (answer, error) = outlet.answers();
+            let has_refused = |_: &&LastAnswer| outlet.stats().samples_failed() > 0;
             let mut receiver = Receiver {
                 tenant: None,
                 rules,
-                endpoint: feeder.endpoint.clone(),
+                endpoint: outlet.endpoint.clone(),
                 answer: answer.cloned(),
                 error: error.filter(is_recent).filter(has_refused).cloned(),
-                lag_ms: feeder.queue.stats().lag_ms(now.unix_ms),
-                refused: feeder
-                    .queue
-                    .refused_series_of(entry.target.key.0, REFUSED_MAX),
+                lag_ms: outlet.stats().lag_ms(now.unix_ms),
+                refused: outlet
+                    .feeders()
+                    .flat_map(|one| one.queue.refused_series_of(entry.target.key.0, REFUSED_MAX))
+                    .collect(),
             };
             receiver.tenant = tenant.map(|tenant| {
                 let tenant = tenant.map_err(|cause| cause.advice())?;

@@ -3,14 +3,12 @@
 
 mod batching;
 mod clock_steps;
-mod old_logs;
 pub(super) mod outage;
 
 use super::jobs::Change;
 use crate::options::{RunError, files_for_shards};
 pub(super) use batching::merged;
 pub(super) use clock_steps::ClockSteps;
-use old_logs::OldLogProgress;
 use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
@@ -46,7 +44,6 @@ pub(crate) struct Shards {
     ready: Vec<bool>,
     running: usize,
     access: AccessLoader,
-    old_logs: OldLogProgress,
     inspector: Inspector,
     /// When a shard was last sent targets.
     assigned_at: Instant,
@@ -80,7 +77,6 @@ impl Shards {
             threads,
             reports,
             access: AccessLoader::default(),
-            old_logs: OldLogProgress::default(),
             inspector: Inspector::default(),
             assigned_at: Instant::now(),
             targets_warned_of: 0,
@@ -142,15 +138,11 @@ impl Shards {
     ) -> Result<Option<ForCluster>, RunError> {
         match report {
             FromShard::Ready => self.ready[shard] = true,
-            FromShard::Resolve(_) => {}
+            FromShard::Resolve(_) | FromShard::OldLogsSent { .. } => {}
             FromShard::Access(key) => {
                 let mailbox = self.threads[shard].mailbox.clone();
                 self.access.ask(key, mailbox, Message::Access);
             }
-            FromShard::OldLogsSent {
-                endpoint,
-                generation,
-            } => self.old_log_sent(shard, endpoint, generation).await,
             FromShard::OldLogScrapes(scrapes) => self.route_old_scrapes(scrapes).await,
             FromShard::Stalled => return Ok(Some(ForCluster::Paused(shard))),
             FromShard::HandOver { to, scrapes } => {
@@ -316,19 +308,6 @@ impl Shards {
         groups.filter(|(_, group)| !group.is_empty())
     }
 
-    /// Records that a shard has sent its part of the logs written with an earlier shard count. Once
-    /// all have, lets them send newer samples.
-    async fn old_log_sent(&mut self, shard: ShardIndex, endpoint: String, generation: u64) {
-        let log = (endpoint.clone(), generation);
-        if self.old_logs.sent(log, shard, self.threads.len()) {
-            let message = || Message::OldLogsSent {
-                endpoint: endpoint.clone(),
-                generation,
-            };
-            self.broadcast(message).await;
-        }
-    }
-
     /// Passes the last scrapes found in an old log to the shards that now have their targets.
     async fn route_old_scrapes(&self, scrapes: Vec<Arc<Scrape>>) {
         for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
@@ -361,21 +340,12 @@ impl Shards {
         while self.running > 0
             && let Some((shard, report)) = self.reports.recv().await
         {
-            match report {
-                FromShard::Stopped(stopped) => {
-                    self.running -= 1;
-                    if let Err(reason) = stopped {
-                        error!(shard, reason, "a shard did not stop cleanly");
-                        result = Err(RunError::Shard { shard, reason });
-                    }
+            if let FromShard::Stopped(stopped) = report {
+                self.running -= 1;
+                if let Err(reason) = stopped {
+                    error!(shard, reason, "a shard did not stop cleanly");
+                    result = Err(RunError::Shard { shard, reason });
                 }
-                // Keep handling `OldLogsSent` during shutdown. Otherwise a shard would never learn
-                // that the others have sent their old logs, and would wait until its deadline.
-                FromShard::OldLogsSent {
-                    endpoint,
-                    generation,
-                } => self.old_log_sent(shard, endpoint, generation).await,
-                _ => {}
             }
         }
         result

@@ -157,7 +157,7 @@ impl Aggregating {
                 self.jobs_hash = jobs_hash;
                 let is_clustered = rules.iter().any(|rule| rule.naming.node.is_some());
                 scrapes.moves().set(!rules.is_empty(), is_clustered);
-                delivery.rules = Some(rules::running(&rules));
+                delivery.site.rules = Some(rules::running(&rules));
             }
             Content::Loaded {
                 serial,
@@ -225,7 +225,7 @@ impl Aggregating {
         self.pass_on_handovers(scrapes, more);
         let tasks = &mut self.tasks;
         for task in tasks.iter_mut() {
-            task.close_if_complete(delivery.shard, now_ms);
+            task.close_if_complete(delivery.site.shard, now_ms);
         }
         log.keep_from(tasks.iter().map(Task::needs_log_from).min());
         log.keep_unread_from(tasks.iter().map(Task::unread_from).min());

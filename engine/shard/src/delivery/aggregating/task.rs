@@ -4,7 +4,6 @@ use super::BEGINNING;
 use super::merging::Job;
 use super::rules::Rule;
 use crate::delivery::Delivery;
-use crate::delivery::feeder::reader;
 use crate::targets::Targets;
 use ahash::AHashMap;
 use ringscrape_aggregation::{Collector, Conditions, Ending, LastValues, Merger, NOTES_ROUTE};
@@ -140,12 +139,12 @@ impl Task {
             return;
         }
         let identity = &self.rule.endpoint.identity;
-        let feeder = (delivery.feeders.iter()).find(|own| own.endpoint.identity == *identity);
-        if feeder.is_none() && self.ending.is_none() {
+        let outlet = (delivery.outlets.iter()).find(|own| own.endpoint.identity == *identity);
+        if outlet.is_none() && self.ending.is_none() {
             return;
         }
-        let mut own = reader(identity, &delivery.storage, &delivery.dir);
-        let former = feeder.iter().flat_map(|feeder| feeder.former.clone());
+        let mut own = delivery.site.reader(identity, &delivery.site.dir);
+        let former = outlet.iter().flat_map(|outlet| outlet.former.clone());
         own.set_former(former.chain([NOTES_ROUTE.into()]));
         own.set_all_until(log.cursors().backfill_until(identity).unwrap_or_default());
         self.reader = Some(own);
@@ -169,8 +168,8 @@ impl Task {
         // The queue no longer sends the inputs in its backlog, so a new rule begins with them.
         let is_new = parts.is_empty() && self.rule.after_ms.is_none();
         let mut collector = new(self.cursor.filter(|_| is_new).unwrap_or(self.added_at));
-        let place = (delivery.shard, delivery.shard_count);
-        let is_here = |key| shard_of(key, delivery.shard_count) == delivery.shard;
+        let place = (delivery.site.shard, delivery.site.shard_count);
+        let is_here = |key| shard_of(key, delivery.site.shard_count) == delivery.site.shard;
         if !parts.is_empty()
             && let Err(error) = collector.restore(&parts, place, &is_here, now_ms)
         {

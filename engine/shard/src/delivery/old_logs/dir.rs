@@ -3,8 +3,7 @@
 use ringscrape_remote_write::internal::{Left, left};
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::error::ReadError;
-use ringscrape_wal::scrape::Position;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use tracing::error;
 
@@ -15,36 +14,39 @@ pub(super) const RETRY_MS: u64 = 10_000;
 pub(crate) const UNREADABLE_WAIT_MS: u64 = 120_000;
 
 #[derive(Debug)]
-pub(super) struct Dir {
-    pub(super) generation: u64,
-    pub(super) path: PathBuf,
+pub(crate) struct Dir {
+    pub(crate) generation: u64,
+    pub(crate) path: PathBuf,
     /// The open log. `None` before it is opened, during maintenance, and after it is fully sent.
-    pub(super) log: Option<Backlog>,
-    /// For each endpoint: its previous identities, and the position before which it gets all
-    /// records (`start_at: oldest`). Copied from the log, so that they stay available during
-    /// maintenance.
-    pub(super) marks: HashMap<String, Marks>,
+    pub(crate) log: Option<Backlog>,
+    /// The shard that wrote it.
+    pub(crate) shard: Option<usize>,
+    /// The endpoints that have all its records.
+    pub(super) sent_to: BTreeSet<String>,
+    /// Whether it was opened without some segments, which cannot be read.
+    pub(crate) lacks_segments: bool,
     /// Each endpoint's backlog when the log was last open.
     left: HashMap<Box<str>, Left>,
-    pub(super) is_done: bool,
+    pub(crate) is_done: bool,
     pub(super) retry_at_ms: u64,
     /// When opening first failed.
     pub(super) failing_since_ms: Option<u64>,
     /// Whether the directory has been unreadable for so long that endpoints no longer wait for it.
-    pub(super) is_skipped: bool,
+    pub(crate) is_skipped: bool,
     /// The number of unreadable files.
     pub(super) unreadable: u64,
 }
 
-pub(super) type Marks = (Vec<Box<str>>, Option<Position>);
-
 impl Dir {
     pub(super) fn new(generation: u64, path: &Path) -> Self {
+        let name = path.file_name().and_then(|name| name.to_str());
         Self {
             generation,
             path: path.to_owned(),
             log: None,
-            marks: HashMap::new(),
+            shard: name.and_then(|name| name.strip_prefix("shard-")?.parse().ok()),
+            sent_to: BTreeSet::new(),
+            lacks_segments: false,
             left: HashMap::new(),
             is_done: false,
             retry_at_ms: 0,

@@ -5,6 +5,7 @@
 use crate::log::live::CURSOR_KEEP_MS;
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::error::{Damage, ReadError};
+use ringscrape_wal::log::{EndpointCap, Loss};
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Scrape;
 use ringscrape_wal::segments::DeletionCause;
@@ -31,9 +32,16 @@ pub(super) enum Work {
     },
     Maintain {
         backlog: Box<Backlog>,
-        bytes_max: Option<u64>,
-        oldest_ms: Option<i64>,
+        limits: Limits,
     },
+}
+
+/// The size and age limits for one directory.
+#[derive(Debug, Default)]
+pub(super) struct Limits {
+    pub(super) bytes_max: Option<u64>,
+    pub(super) oldest_ms: Option<i64>,
+    pub(super) endpoints: Vec<EndpointCap>,
 }
 
 impl Job {
@@ -45,11 +53,9 @@ impl Job {
                 last_ms,
                 without_unreadable,
             } => open_dir(self.storage, &path, last_ms, without_unreadable),
-            Work::Maintain {
-                backlog,
-                bytes_max,
-                oldest_ms,
-            } => maintain(*backlog, &*self.storage, self.unix_ms, bytes_max, oldest_ms),
+            Work::Maintain { backlog, limits } => {
+                maintain(*backlog, &*self.storage, self.unix_ms, &limits)
+            }
         };
         JobDone {
             dir: self.dir,
@@ -61,7 +67,8 @@ impl Job {
 /// The result of a [`Job`].
 #[derive(Debug, Default)]
 pub struct JobDone {
-    pub(super) dir: usize,
+    pub(crate) dir: usize,
+    pub(crate) losses: Vec<Loss>,
     pub(super) log: Option<Backlog>,
     pub(super) is_done: bool,
     pub(super) lost: Vec<(DeletionCause, u64)>,
@@ -116,11 +123,15 @@ pub(super) fn maintain(
     mut backlog: Backlog,
     storage: &dyn Storage,
     now_ms: i64,
-    bytes_max: Option<u64>,
-    oldest_ms: Option<i64>,
+    limits: &Limits,
 ) -> JobDone {
     backlog.cursors_mut().expire(now_ms, CURSOR_KEEP_MS);
-    let lost = backlog.retain(bytes_max, oldest_ms);
+    let losses = limits
+        .endpoints
+        .iter()
+        .flat_map(|cap| backlog.cut(cap, now_ms))
+        .collect();
+    let lost = backlog.retain(limits.bytes_max, limits.oldest_ms);
     let (is_done, error) = match backlog.release() {
         Ok(is_done) => (is_done, None),
         Err(error) => (false, Some(error)),
@@ -133,6 +144,7 @@ pub(super) fn maintain(
         log: Some(backlog),
         is_done,
         lost,
+        losses,
         error,
         ..JobDone::default()
     }

@@ -1,11 +1,9 @@
-//! Manages the logs written with an earlier shard count: they are sent before this run's log (the
-//! live log), then deleted.
+//! Keeps the sealed logs, which were written with an earlier shard count, until they are sent.
 //!
 //! When the shard count changes, targets move between shards, and their old samples must arrive
-//! before their new ones. Each old directory is sent by one shard. An endpoint gets no live samples
-//! until every shard has reported, through the control loop, that the endpoint has all old ones.
-//! Each change of the shard count leaves one generation of old directories, and each generation is
-//! likewise sent by all shards before the next begins.
+//! before their new ones. Each change leaves one generation of directories, and each directory is
+//! sent by one shard. A log waits, endpoint by endpoint and tenant by tenant, for all logs of earlier
+//! generations, whose progress is on the `Board`.
 //!
 //! An unreadable directory delays live samples for at most `UNREADABLE_WAIT_MS`. After that its
 //! readable files are sent and the others stay on disk. A directory that cannot even be listed is
@@ -14,50 +12,34 @@
 //! Opening a directory, deleting its segments and saving its cursors run on the blocking thread.
 //! The directory is not read during that time.
 
+mod board;
 mod dir;
 mod maintenance;
-#[cfg(test)]
-mod tests;
 
 use super::succession::{Identities, continue_cursors};
 use crate::interface::options::{OldShardLog, ShardOptions};
 use crate::interface::{FromShard, HANDOVERS_PER_MESSAGE_MAX, ShardIndex};
 use crate::log::live::RESTORE_AGE_MS_MAX;
-use dir::{Dir, Marks, RETRY_MS};
-use maintenance::Work;
+use dir::{Dir, RETRY_MS};
+use maintenance::{Limits, Work};
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Left;
 use ringscrape_wal::backlog::Backlog;
-use ringscrape_wal::cursor::Part;
-use ringscrape_wal::log::ShardLog;
+use ringscrape_wal::caps::{Cap, CapUse};
+use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::{Position, Scrape};
-use ringscrape_wal::segments::Segments;
 use ringscrape_wal::storage::Storage;
-use std::collections::{BTreeSet, HashMap};
-use std::path::Path;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
+pub(super) use board::Board;
 pub(super) use dir::UNREADABLE_WAIT_MS;
 pub use maintenance::{Job, JobDone};
 
 /// How often cursors are saved and segments deleted in old directories.
 const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
-
-/// An endpoint's progress through the sequence of old logs, which ends at the live log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
-    /// Waits for the old log directory with this index to be opened.
-    Opening(usize),
-    /// Reads the old log directory with this index.
-    Reading(usize),
-    /// Waits until all shards have sent this generation of old logs (those left by one change of
-    /// the shard count).
-    Waiting(u64),
-    /// Reads this run's log.
-    Live,
-}
 
 /// The retention limits that apply to old logs.
 #[derive(Debug, Clone, Copy)]
@@ -71,73 +53,60 @@ struct Caps {
 /// One shard's state for sending the logs written with an earlier shard count.
 #[derive(Debug)]
 pub(crate) struct OldShardLogs {
-    pub(super) storage: Arc<dyn Storage>,
+    storage: Arc<dyn Storage>,
     shard: ShardIndex,
     shard_count: usize,
     caps: Caps,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
-    /// The number of old directories of all shards at startup.
-    dirs_count: usize,
-    /// The generation numbers of all old directories, oldest first. Each change of the shard count
-    /// leaves one generation.
-    generations: Vec<u64>,
+    endpoint_caps: Vec<EndpointCap>,
+    board: Arc<Board>,
+    /// The logs of all shards, oldest first.
+    all: Arc<[OldShardLog]>,
     /// The directories that this shard sends, oldest first.
-    dirs: Vec<Dir>,
+    pub(super) dirs: Vec<Dir>,
     /// The configured endpoints.
     endpoints: Vec<Identities>,
-    /// The (endpoint, generation of old logs) pairs that all shards have finished sending.
+    /// The (endpoint, generation) pairs of which the shard was told that all shards have sent them.
     sent: BTreeSet<(String, u64)>,
-    /// The (endpoint, generation of old logs) pairs that this shard has reported as sent.
+    /// The (endpoint, generation) pairs that this shard has reported as sent.
     reported: BTreeSet<(String, u64)>,
     /// The last scrapes of targets, waiting to be forwarded to the targets' new shards.
     last: Vec<Arc<Scrape>>,
     /// The number of jobs running on the blocking thread.
     working: u32,
-    /// The (directory, endpoint) pairs for which a directory that was skipped as unreadable has
-    /// become readable and was sent late.
-    read_late: BTreeSet<(usize, String)>,
 }
 
 impl OldShardLogs {
-    pub(super) fn of(
+    pub(super) fn new(
         options: &ShardOptions,
         storage: Arc<dyn Storage>,
+        board: Arc<Board>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Self {
-        let caps = Caps {
-            bytes_max: options.retention_bytes_max * options.shard_count as u64,
-            age_ms_max: options.retention_age_ms_max,
-        };
         let (shard, shard_count) = (options.shard, options.shard_count);
-        Self::new(shard, shard_count, &options.former, caps, storage, reports)
-    }
-
-    fn new(
-        shard: ShardIndex,
-        shard_count: usize,
-        logs: &[OldShardLog],
-        caps: Caps,
-        storage: Arc<dyn Storage>,
-        reports: mpsc::Sender<(ShardIndex, FromShard)>,
-    ) -> Self {
-        let mut generations: Vec<u64> = logs.iter().map(|log| log.generation).collect();
-        generations.dedup();
-        let own = logs.iter().skip(shard).step_by(shard_count);
+        let own = options.former.iter().skip(shard).step_by(shard_count);
+        let dirs = Vec::from_iter(own.map(|log| Dir::new(log.generation, &log.dir)));
+        for dir in &dirs {
+            board.change(&dir.path, |entry| *entry = Default::default());
+        }
         Self {
             storage,
             shard,
             shard_count,
-            caps,
+            caps: Caps {
+                bytes_max: options.retention_bytes_max * shard_count as u64,
+                age_ms_max: options.retention_age_ms_max,
+            },
             reports,
-            dirs_count: logs.len(),
-            generations,
-            dirs: own.map(|log| Dir::new(log.generation, &log.dir)).collect(),
+            endpoint_caps: Vec::new(),
+            board,
+            all: options.former.clone(),
+            dirs,
             endpoints: Vec::new(),
             sent: BTreeSet::new(),
             reported: BTreeSet::new(),
             last: Vec::new(),
             working: 0,
-            read_late: BTreeSet::new(),
         }
     }
 
@@ -160,25 +129,14 @@ impl OldShardLogs {
     /// Sets the configured endpoints. Cursors of removed endpoints are kept for a day.
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<Identities>, unix_ms: i64) {
         self.endpoints = endpoints;
-        for named in &self.endpoints {
-            // Old logs that were sent to an endpoint under its previous identity need not be sent
-            // again.
-            let of_former =
-                |(name, _): &&(String, u64)| named.former.iter().any(|former| **former == **name);
-            let sent: Vec<u64> = self
-                .sent
-                .iter()
-                .filter(of_former)
-                .map(|one| one.1)
-                .collect();
-            let sent = sent.into_iter().map(|age| (named.identity.clone(), age));
-            self.sent.extend(sent);
+        for log in self.dirs.iter_mut().flat_map(|dir| &mut dir.log) {
+            configure(log, &self.endpoints, unix_ms);
         }
-        for dir in &mut self.dirs {
-            if let Some(log) = &mut dir.log {
-                dir.marks = configure(log, &self.endpoints, unix_ms);
-            }
-        }
+    }
+
+    /// Sets this shard's share of each endpoint's size and age limits.
+    pub(super) fn set_endpoint_caps(&mut self, caps: Vec<EndpointCap>) {
+        self.endpoint_caps = caps;
     }
 
     /// Records that all shards have sent this generation of old logs (those left by one change of
@@ -187,88 +145,61 @@ impl OldShardLogs {
         self.sent.insert((endpoint, generation));
     }
 
-    pub(super) fn first_stage(&self) -> Stage {
-        self.stage_of(0, 0)
-    }
-
-    /// Returns what an endpoint reads or waits for after it has finished `stage`, or `stage` itself
-    /// if it must keep waiting.
-    pub(super) fn next_stage(&mut self, stage: Stage, endpoint: &str) -> Stage {
-        match stage {
-            Stage::Opening(dir) if self.cursor(dir, endpoint).is_some() => Stage::Reading(dir),
-            Stage::Opening(dir) if self.dirs[dir].is_done || self.dirs[dir].is_skipped => {
-                self.after(dir)
-            }
-            Stage::Opening(_) => stage,
-            Stage::Live => self.late(endpoint).map_or(stage, Stage::Reading),
-            Stage::Reading(dir) => {
-                if self.dirs[dir].is_skipped {
-                    self.read_late.insert((dir, endpoint.to_owned()));
-                }
-                self.after(dir)
-            }
-            Stage::Waiting(generation) => {
-                let what = (endpoint.to_owned(), generation);
-                if self.sent.contains(&what) {
-                    let at = self
-                        .generations
-                        .partition_point(|other| *other <= generation);
-                    let dir = self
-                        .dirs
-                        .partition_point(|dir| dir.generation <= generation);
-                    return self.stage_of(at, dir);
-                }
-                if !self.reported.contains(&what) {
-                    // Do not wait for room in the channel: the control loop may be waiting for this
-                    // shard.
-                    let message = FromShard::OldLogsSent {
-                        endpoint: endpoint.to_owned(),
-                        generation,
-                    };
-                    if self.reports.try_send((self.shard, message)).is_ok() {
-                        self.reported.insert(what);
-                    }
-                }
-                stage
-            }
-        }
-    }
-
-    /// Finds a directory that was skipped as unreadable, but is readable now and has unsent records
-    /// for the endpoint.
-    fn late(&self, endpoint: &str) -> Option<usize> {
-        let is_late = |(index, dir): &(usize, &Dir)| {
-            let cursor = dir.log.as_ref().filter(|_| dir.is_skipped);
-            let cursor = cursor.and_then(|log| Some((log.cursors().get(endpoint)?, log.end())));
-            cursor.is_some_and(|(cursor, end)| cursor.low_water < end)
-                && !self.read_late.contains(&(*index, endpoint.to_owned()))
+    /// The tenants that lack records of any shard's logs before `generation`, or `None` if the
+    /// endpoint as a whole does.
+    pub(super) fn lacking_before(&self, generation: u64, endpoint: &str) -> Option<Vec<String>> {
+        let is_awaited = |log: &&OldShardLog| {
+            log.generation < generation
+                && !self.sent.contains(&(endpoint.to_owned(), log.generation))
         };
-        let late = self.dirs.iter().enumerate().find(is_late)?;
-        Some(late.0)
+        let older = self.all.iter().filter(is_awaited);
+        self.board.lacking(endpoint, older.map(|log| &*log.dir))
     }
 
-    fn after(&self, dir: usize) -> Stage {
-        let generation = self.dirs[dir].generation;
-        match self.dirs.get(dir + 1) {
-            Some(next) if next.generation == generation => Stage::Opening(dir + 1),
-            _ => Stage::Waiting(generation),
+    /// Tells all shards which of an endpoint's tenants have to wait for a directory, and notes
+    /// whether the endpoint has all its records.
+    pub(super) fn publish(
+        &mut self,
+        dir: usize,
+        endpoint: &str,
+        lacking: Option<Vec<&str>>,
+        is_sent: bool,
+    ) {
+        let dir = &mut self.dirs[dir];
+        self.board.change(&dir.path, |entry| match lacking {
+            Some(tenants) => {
+                let tenants = tenants.into_iter().map(str::to_owned).collect();
+                entry.lacking.insert(endpoint.to_owned(), tenants);
+            }
+            None => drop(entry.lacking.remove(endpoint)),
+        });
+        if is_sent {
+            dir.sent_to.insert(endpoint.to_owned());
         }
     }
 
-    /// What an endpoint does first for the generation of old logs with index `at`: open a
-    /// directory, wait for the other shards, or read the live log if no generation is left. `dir`
-    /// is this shard's first directory of that generation or a later one.
-    fn stage_of(&self, at: usize, dir: usize) -> Stage {
-        match (self.generations.get(at), self.dirs.get(dir)) {
-            (None, _) => Stage::Live,
-            (Some(generation), Some(next)) if next.generation == *generation => Stage::Opening(dir),
-            (Some(generation), _) => Stage::Waiting(*generation),
+    /// Reports the generations of which this shard has sent its part. The engine does not need
+    /// that, but programs that run shards themselves may wait for it.
+    fn report_sent(&mut self) {
+        for logs in self.all.chunk_by(|a, b| a.generation == b.generation) {
+            for Identities { identity, .. } in &self.endpoints {
+                let generation = logs[0].generation;
+                let mut own = self.dirs.iter().filter(|dir| dir.generation == generation);
+                let what = (identity.clone(), generation);
+                if self.reported.contains(&what) || !own.all(|dir| dir.sent_to.contains(identity)) {
+                    continue;
+                }
+                let endpoint = identity.clone();
+                let message = FromShard::OldLogsSent {
+                    endpoint,
+                    generation,
+                };
+                // Do not wait for room in the channel: its reader may be waiting for this shard.
+                if self.reports.try_send((self.shard, message)).is_ok() {
+                    self.reported.insert(what);
+                }
+            }
         }
-    }
-
-    /// Whether a directory is fully sent and deleted.
-    pub(super) fn is_deleted(&self, dir: usize) -> bool {
-        self.dirs[dir].is_done
     }
 
     /// An endpoint's backlog in all of this shard's old directories.
@@ -277,59 +208,17 @@ impl OldShardLogs {
         dirs.fold(Left::default(), Left::and)
     }
 
-    pub(super) fn path(&self, dir: usize) -> &Path {
-        &self.dirs[dir].path
-    }
-
-    /// A directory's segments, or `None` while it is not open.
-    pub(super) fn segments(&self, dir: usize) -> Option<&Segments> {
-        self.dirs[dir].log.as_ref().map(Backlog::segments)
-    }
-
-    /// For an open directory, the position before which an endpoint has acknowledged everything,
-    /// and the highest position sent to it.
-    pub(super) fn cursor(&self, dir: usize, endpoint: &str) -> Option<(Position, Position)> {
-        let log = self.dirs[dir].log.as_ref()?;
-        let cursor = log.cursors().get(endpoint)?;
-        Some((cursor.low_water, cursor.highest_sent))
-    }
-
-    /// Returns two things that a directory stores for an endpoint: its previous identities, and the
-    /// position before which it gets all records, even those logged for other endpoints (`start_at:
-    /// oldest`).
-    pub(super) fn marks(&self, dir: usize, endpoint: &str) -> (Vec<Box<str>>, Option<Position>) {
-        self.dirs[dir]
-            .marks
-            .get(endpoint)
-            .cloned()
-            .unwrap_or_default()
-    }
-
-    /// Marks a partly unreadable segment, so that it is moved to the quarantine directory once its
-    /// readable records are sent.
-    pub(super) fn set_aside(&mut self, dir: usize, segment: u64) {
-        if let Some(log) = &mut self.dirs[dir].log {
-            log.set_aside(segment);
-        }
-    }
-
-    /// Advances an endpoint's cursor in a directory.
-    pub(super) fn advance(&mut self, dir: usize, endpoint: &str, marks: (Position, Position)) {
-        if let Some(log) = &mut self.dirs[dir].log {
-            log.cursors_mut().advance(endpoint, marks.0, marks.1);
-        }
-    }
-
-    /// The parts of an endpoint's cursor in an open directory.
-    pub(super) fn parts(&self, dir: usize, endpoint: &str) -> Vec<Part> {
-        let log = self.dirs[dir].log.as_ref();
-        log.map_or_else(Vec::new, |log| log.cursors().parts(endpoint))
-    }
-
-    pub(super) fn set_parts(&mut self, dir: usize, endpoint: &str, parts: &[Part]) {
-        if let Some(log) = &mut self.dirs[dir].log {
-            log.cursors_mut().set_parts(endpoint, parts);
-        }
+    /// What an open directory stores for an endpoint: its previous identities, and the position
+    /// before which it gets all records, even those logged for others (`start_at: oldest`).
+    pub(super) fn marks(
+        &self,
+        dir: usize,
+        endpoint: &str,
+    ) -> Option<(Vec<Box<str>>, Option<Position>)> {
+        let cursors = self.dirs[dir].log.as_ref()?.cursors();
+        let mut former = cursors.inheritance(endpoint);
+        former.retain(|former| self.endpoints.iter().all(|one| *one.identity != **former));
+        Some((former, cursors.backfill_until(endpoint)))
     }
 
     /// Sends the targets' last scrapes to the control loop, which forwards them to their shards.
@@ -369,8 +258,11 @@ impl OldShardLogs {
                 dir.report_skipped(unreadable);
             }
         }
+        dir.lacks_segments = maintained.log.as_ref().is_some_and(Backlog::lacks_segments);
+        let bytes = (maintained.log.as_ref()).map_or(0, |log| log.segments().bytes());
+        self.board.change(&dir.path, |entry| entry.bytes = bytes);
         if maintained.is_done {
-            let as_far = match maintained.log.as_ref().is_some_and(Backlog::lacks_segments) {
+            let as_far = match dir.lacks_segments {
                 true => ", except for its unreadable segments",
                 false => "",
             };
@@ -382,7 +274,7 @@ impl OldShardLogs {
         dir.is_done = maintained.is_done;
         dir.log = maintained.log.take().filter(|_| !maintained.is_done);
         if let Some(log) = &mut dir.log {
-            dir.marks = configure(log, &self.endpoints, now.unix_ms);
+            configure(log, &self.endpoints, now.unix_ms);
         }
         self.last.append(&mut maintained.last);
     }
@@ -392,7 +284,7 @@ impl OldShardLogs {
         for dir in &mut self.dirs {
             if let Some(log) = dir.log.take()
                 && let Some(error) =
-                    maintenance::maintain(log, &*self.storage, unix_ms, None, None).error
+                    maintenance::maintain(log, &*self.storage, unix_ms, &Limits::default()).error
             {
                 warn!(%error, "cannot save the cursors of the log of a previous shard count");
             }
@@ -403,21 +295,16 @@ impl OldShardLogs {
     /// The `live` log shares one size limit with the old logs.
     pub(super) fn take_job(&mut self, live: &ShardLog, now: Now) -> Option<Job> {
         self.report_last();
+        self.report_sent();
         let is_due = |dir: &Dir| !dir.is_done && now.monotonic_ms >= dir.retry_at_ms;
         let index = self.dirs.iter().position(is_due)?;
-        let dir = &mut self.dirs[index];
-        let live_bytes = live.segments().bytes() * self.shard_count as u64;
-        let is_newest = self.generations.last() == Some(&dir.generation);
-        let work = match dir.take_log() {
+        let log = self.dirs[index].take_log();
+        let dir = &self.dirs[index];
+        let is_newest = self.all.last().map(|log| log.generation) == Some(dir.generation);
+        let work = match log {
             Some(backlog) => Work::Maintain {
+                limits: self.limits(&backlog, live, now),
                 backlog: Box::new(backlog),
-                bytes_max: Some(self.caps.bytes_max)
-                    .filter(|max| *max > 0)
-                    .map(|max| max.saturating_sub(live_bytes) / self.dirs_count as u64),
-                oldest_ms: i64::try_from(self.caps.age_ms_max)
-                    .ok()
-                    .filter(|age| *age > 0)
-                    .map(|age| now.unix_ms.saturating_sub(age)),
             },
             None => Work::Open {
                 path: dir.path.clone(),
@@ -425,7 +312,7 @@ impl OldShardLogs {
                 without_unreadable: dir.is_wait_over(now.monotonic_ms),
             },
         };
-        dir.retry_at_ms = u64::MAX;
+        self.dirs[index].retry_at_ms = u64::MAX;
         self.working += 1;
         Some(Job {
             dir: index,
@@ -434,11 +321,38 @@ impl OldShardLogs {
             work,
         })
     }
+
+    /// The limits for one sealed log. The sealed logs share, by their sizes, what the live logs
+    /// leave of each size limit. This shard's `live` log stands for the others.
+    fn limits(&self, log: &Backlog, live: &ShardLog, now: Now) -> Limits {
+        let share = log.segments().bytes() as f64 / self.board.bytes().max(1) as f64;
+        let part_of = |rest: u64| (rest as f64 * share).ceil() as u64;
+        let (shards, uses) = (self.shard_count as u64, live.cap_uses(now.unix_ms));
+        let of_endpoint = |cap: &EndpointCap| {
+            let is_its =
+                |one: &&CapUse| one.cap == Cap::EndpointBytes && one.endpoint == cap.endpoint;
+            let free = 1.0 - uses.iter().find(is_its).map_or(0.0, |one| one.ratio);
+            EndpointCap {
+                bytes_max: (cap.bytes_max)
+                    .map(|max| part_of((max as f64 * shards as f64 * free) as u64)),
+                ..cap.clone()
+            }
+        };
+        Limits {
+            bytes_max: Some(self.caps.bytes_max)
+                .filter(|max| *max > 0)
+                .map(|max| part_of(max.saturating_sub(live.segments().bytes() * shards))),
+            oldest_ms: i64::try_from(self.caps.age_ms_max)
+                .ok()
+                .filter(|age| *age > 0)
+                .map(|age| now.unix_ms.saturating_sub(age)),
+            endpoints: self.endpoint_caps.iter().map(of_endpoint).collect(),
+        }
+    }
 }
 
-/// Configures the endpoints' cursors in `log`. Returns each endpoint's previous identities, and the
-/// position before which it gets all records (`start_at: oldest`).
-fn configure(log: &mut Backlog, endpoints: &[Identities], unix_ms: i64) -> HashMap<String, Marks> {
+/// Configures the endpoints' cursors in `log`.
+fn configure(log: &mut Backlog, endpoints: &[Identities], unix_ms: i64) {
     // Until the endpoints are known, nothing may be deleted.
     if !endpoints.is_empty() {
         let begin = log.begin();
@@ -446,13 +360,4 @@ fn configure(log: &mut Backlog, endpoints: &[Identities], unix_ms: i64) -> HashM
         let configured = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
         log.cursors_mut().configure(configured, begin, unix_ms);
     }
-    let is_free = |former: &str| !endpoints.iter().any(|one| one.identity == former);
-    let marks = |endpoint: &Identities| {
-        let identity = &endpoint.identity;
-        let mut former = log.cursors().inheritance(identity);
-        former.retain(|former| is_free(former));
-        let marks = (former, log.cursors().backfill_until(identity));
-        (identity.clone(), marks)
-    };
-    endpoints.iter().map(marks).collect()
 }

@@ -1,0 +1,44 @@
+//! Lets the shards of one storage directory see how far each other's sealed logs are sent.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// What is known of each sealed log, by its directory. Only the shard that sends a log writes to
+/// its entry.
+#[derive(Debug, Default)]
+pub(crate) struct Board(Mutex<BTreeMap<PathBuf, Entry>>);
+
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    pub(super) bytes: u64,
+    /// For each endpoint, the tenants with unsent records. One that is missing lacks everything.
+    pub(super) lacking: BTreeMap<String, Vec<String>>,
+}
+
+impl Board {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Entry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn change(&self, dir: &Path, change: impl FnOnce(&mut Entry)) {
+        change(self.lock().entry(dir.to_owned()).or_default());
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.lock().values().map(|entry| entry.bytes).sum()
+    }
+
+    /// The tenants that lack records of any of these logs, or `None` if the whole endpoint does.
+    pub(super) fn lacking<'a>(
+        &self,
+        endpoint: &str,
+        dirs: impl Iterator<Item = &'a Path>,
+    ) -> Option<Vec<String>> {
+        let (entries, mut all) = (self.lock(), Vec::new());
+        for dir in dirs {
+            all.extend_from_slice(entries.get(dir)?.lacking.get(endpoint)?);
+        }
+        Some(all)
+    }
+}

@@ -1,0 +1,453 @@
+//! Tests the sending of sealed logs, with real files and a simulated clock and receiver.
+
+use super::old_logs::UNREADABLE_WAIT_MS;
+use super::{Commons, Delivery};
+use crate::executor::Io;
+use crate::interface::figures::ShardFigures;
+use crate::interface::{Channel, FromShard, Link, ShardIndex};
+use crate::log::SyncPolicy;
+use crate::{OldShardLog, ShardOptions};
+use ringscrape_assignment::shard_of;
+use ringscrape_config::Config;
+use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_remote_write::post::PosterReply;
+use ringscrape_remote_write::{DropCause, Now, SendResult};
+use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Layout, Route, Run, Target};
+use ringscrape_wal::log::{LogOptions, ShardLog, Write};
+use ringscrape_wal::recovery::segment_path;
+use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::storage::FsStorage;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+const START_MS: i64 = 1_700_000_000_000;
+const LIVE_SEGMENT: u64 = 100;
+const TENANTS: &str = "tenant: {label: job}";
+
+/// A scrape of a target of `job`. A request is recognised by its number of samples.
+fn record(key: u64, job: &str, samples: u32) -> Arc<Scrape> {
+    let series = |index: u32| {
+        [
+            b"\x0a\x0d\x0a\x08__name__\x12\x01".as_slice(),
+            &[b'a' + index as u8],
+        ]
+        .concat()
+    };
+    let entry = |index: u32| BlockEntry {
+        bytes_end: 15 * index,
+        holes_end: 0,
+    };
+    let labels = BlockLabels {
+        bytes: (0..samples).flat_map(series).collect(),
+        entries: (1..=samples).map(entry).collect(),
+        holes: [].into(),
+    };
+    let run = Run {
+        block: Block::new(labels, [].into()),
+        from: 0,
+        to: samples,
+    };
+    Arc::new(Scrape {
+        target: Target::new(key, [("job".into(), job.into())].into()),
+        route: Route::new(["e"]),
+        timestamp_ms: START_MS + i64::from(samples),
+        layout: Layout::new([run].into()),
+        values: vec![Default::default(); samples as usize],
+        stale: Box::default(),
+        sides: None,
+    })
+}
+
+struct Shard {
+    delivery: Delivery,
+    log: ShardLog,
+    requests: mpsc::Receiver<Outgoing>,
+    answers: mpsc::UnboundedSender<PosterReply>,
+    reports: mpsc::Receiver<(ShardIndex, FromShard)>,
+}
+
+struct Node {
+    root: tempfile::TempDir,
+    former: Vec<OldShardLog>,
+    shards: Vec<Shard>,
+    now_ms: u64,
+    /// The tenant whose requests fail; empty for an endpoint without tenants.
+    failing: Option<&'static str>,
+    /// The samples of each accepted request.
+    received: Vec<u32>,
+}
+
+impl Node {
+    fn new() -> Self {
+        Self {
+            root: tempfile::tempdir().unwrap(),
+            former: Vec::new(),
+            shards: Vec::new(),
+            now_ms: 1,
+            failing: None,
+            received: Vec::new(),
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now {
+            monotonic_ms: self.now_ms,
+            unix_ms: START_MS + self.now_ms as i64,
+        }
+    }
+
+    /// Adds a sealed log of one segment. Returns its directory and the position after each record.
+    fn seal(
+        &mut self,
+        generation: u64,
+        segment: u64,
+        records: &[Arc<Scrape>],
+    ) -> (PathBuf, Vec<Position>) {
+        let shard = self
+            .former
+            .iter()
+            .filter(|log| log.generation == generation)
+            .count();
+        let dir = self
+            .root
+            .path()
+            .join(format!("former-{generation:06}/shard-{shard:03}"));
+        std::fs::create_dir_all(&dir).unwrap();
+        let mut log = ShardLog::new(LogOptions::default(), segment);
+        let append = |record: &Arc<Scrape>| {
+            log.append(record.clone(), 0);
+            log.end()
+        };
+        let ends = records.iter().map(append).collect();
+        log.close();
+        let mut file = Vec::new();
+        for write in log.take_writes(0) {
+            if let Write::Bytes { bytes, .. } = write {
+                file.extend(bytes);
+            }
+        }
+        std::fs::write(segment_path(&dir, segment), file).unwrap();
+        self.former.push(OldShardLog {
+            generation,
+            dir: dir.clone(),
+        });
+        (dir, ends)
+    }
+
+    /// Starts the shards, with an endpoint that has these `keys`.
+    fn start(&mut self, shard_count: usize, keys: &str) {
+        let text = format!(
+            "remote_write: [{{name: e, url: 'http://e/', metadata_config: {{send: false}}, {keys}}}]"
+        );
+        let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
+        let commons = Commons::default();
+        for shard in 0..shard_count {
+            let options = ShardOptions {
+                shard,
+                shard_count,
+                io: Io::Epoll,
+                core: None,
+                former: self.former.clone().into(),
+                storage_path: self.root.path().to_owned(),
+                sync: SyncPolicy::Never,
+                retention_bytes_max: 0,
+                retention_age_ms_max: 0,
+                connections_max: 1,
+                standstill_ms: 0,
+            };
+            let mut log = ShardLog::new(LogOptions::default(), LIVE_SEGMENT);
+            log.adopt(Default::default());
+            let (reporting, reports) = mpsc::channel(64);
+            let mut delivery = Delivery::new(
+                &options,
+                Arc::new(FsStorage),
+                log.end(),
+                reporting,
+                commons.clone(),
+            );
+            let (offered, requests) = mpsc::channel::<Outgoing>(64);
+            let (answers, answered) = mpsc::unbounded_channel();
+            delivery.queue_endpoints(vec![Link {
+                endpoint: config.remote_write[0].clone(),
+                channel: Some(Channel {
+                    requests: Box::new(offered),
+                    answers: answered,
+                }),
+                form: None,
+            }]);
+            delivery.apply_endpoints(&mut log, self.now());
+            self.shards.push(Shard {
+                delivery,
+                log,
+                requests,
+                answers,
+                reports,
+            });
+        }
+    }
+
+    fn scrape(&mut self, key: u64, job: &str, samples: u32) {
+        let shard = shard_of(key, self.shards.len());
+        self.shards[shard].log.append(record(key, job, samples), 0);
+    }
+
+    /// Returns the samples of the requests that are accepted in this time.
+    fn run(&mut self, ms: u64) -> Vec<u32> {
+        for _ in 0..ms / 100 {
+            self.now_ms += 100;
+            let now = self.now();
+            for shard in self.shards.iter_mut().rev() {
+                shard.delivery.poll(&mut shard.log, u64::MAX, now);
+                while let Some(job) = shard.delivery.take_job(&shard.log, now) {
+                    shard.delivery.finish_job(job.run(), &mut shard.log, now);
+                }
+                while let Ok(Outgoing { tenant, request }) = shard.requests.try_recv() {
+                    let fails = self.failing == Some(tenant.as_deref().unwrap_or(""));
+                    self.received
+                        .extend(Some(request.samples).filter(|count| !fails && *count > 0));
+                    let result = SendResult::Status {
+                        code: if fails { 503 } else { 204 },
+                        retry_after_ms: None,
+                        reason: String::new(),
+                        written: None,
+                    };
+                    let answer = PosterReply::Ended {
+                        id: request.id,
+                        result,
+                        elapsed_us: 1,
+                    };
+                    shard.answers.send(answer).unwrap();
+                }
+            }
+        }
+        std::mem::take(&mut self.received)
+    }
+
+    fn figures(&self) -> ShardFigures {
+        let (Shard { delivery, log, .. }, mut figures) = (&self.shards[0], ShardFigures::default());
+        delivery.add_figures(&mut figures, log, self.now().unix_ms);
+        figures
+    }
+
+    fn is_drained(&self) -> bool {
+        self.figures().endpoints[0].is_drained
+    }
+
+    fn has_reported_sent(&mut self) -> bool {
+        let mut reports = std::iter::from_fn(|| self.shards[0].reports.try_recv().ok());
+        reports.any(|(_, report)| matches!(report, FromShard::OldLogsSent { .. }))
+    }
+
+    fn hold_back(&mut self, targets: &[Arc<[u64]>], from: &[Position]) {
+        for shard in &mut self.shards {
+            shard.delivery.hold_back(1, targets, Some(from), &shard.log);
+        }
+    }
+
+    fn lacks(&mut self, mark: &[Position]) -> bool {
+        let now = self.now();
+        self.shards.iter_mut().any(|shard| {
+            let lacking = shard
+                .delivery
+                .lacking(&[mark.to_vec()], &shard.log, &|_| false, now);
+            !lacking.unwrap()[0].is_empty()
+        })
+    }
+}
+
+#[test]
+fn a_targets_samples_keep_their_order_over_several_generations() {
+    for keys in ["", TENANTS] {
+        for shard_count in [1, 2, 5] {
+            let mut node = Node::new();
+            node.seal(1, 1, &[]);
+            node.seal(1, 1, &[record(7, "a", 1)]);
+            node.seal(2, 5, &[record(7, "a", 2)]);
+            node.seal(4, 9, &[]);
+            node.seal(4, 9, &[record(7, "a", 3)]);
+            node.start(shard_count, keys);
+            node.scrape(7, "a", 4);
+            assert_eq!(
+                node.run(10_000),
+                [1, 2, 3, 4],
+                "{shard_count} shards, {keys}"
+            );
+            assert!(node.former.iter().all(|log| !log.dir.exists()));
+            assert!(node.is_drained() && node.has_reported_sent());
+        }
+    }
+}
+
+#[test]
+fn a_failing_tenant_holds_up_only_its_own_samples() {
+    let mut node = Node::new();
+    node.seal(1, 1, &[record(1, "a", 1), record(2, "b", 11)]);
+    node.seal(2, 5, &[record(1, "a", 2), record(2, "b", 12)]);
+    node.start(3, TENANTS);
+    node.scrape(1, "a", 3);
+    node.scrape(2, "b", 13);
+    node.failing = Some("a");
+    assert_eq!(node.run(10_000), [11, 12, 13]);
+    node.failing = None;
+    assert_eq!(node.run(60_000), [1, 2, 3]);
+}
+
+#[test]
+fn counters_and_the_backlog_cover_all_logs() {
+    let mut node = Node::new();
+    node.seal(1, 1, &[record(1, "a", 1)]);
+    node.seal(1, 1, &[record(2, "a", 2)]);
+    node.start(1, "");
+    node.scrape(1, "a", 4);
+    node.failing = Some("");
+    node.run(2_000);
+    let endpoint = node.figures().endpoints.remove(0);
+    assert!(endpoint.left.samples > 4 && endpoint.lag_ms > 1_000 && endpoint.answer.is_some());
+    node.failing = None;
+    node.run(60_000);
+    let endpoint = node.figures().endpoints.remove(0);
+    assert_eq!((endpoint.stats.samples_sent, endpoint.left.samples), (7, 0));
+}
+
+#[test]
+fn a_fence_and_a_mark_outlive_their_shard_count() {
+    for (keys, shard_count) in [("", 1), ("", 2), ("", 3), (TENANTS, 3)] {
+        let mut node = Node::new();
+        node.seal(1, 1, &[record(7, "a", 1)]);
+        let (_, empty) = node.seal(2, 5, &[record(8, "a", 0)]);
+        let (_, ends) = node.seal(2, 5, &[record(7, "a", 2), record(7, "a", 3)]);
+        node.start(shard_count, keys);
+        let (before, after) = ([empty[0], ends[0]], [empty[0], ends[1]]);
+        node.hold_back(&[[].into(), [7].into()], &before);
+        node.scrape(7, "a", 4);
+        assert!(node.lacks(&before));
+        assert_eq!(node.run(10_000), [1, 2]);
+        // Or two nodes that have both changed their count would wait for each other.
+        assert!(!node.lacks(&before) && !node.lacks(&[Position::new(1, u32::MAX)]));
+        assert!(
+            node.lacks(&after) && node.lacks(&vec![Position::new(LIVE_SEGMENT, 0); shard_count])
+        );
+        let now = node.now();
+        (node.shards.iter_mut()).for_each(|shard| shard.delivery.release(1, &[], now));
+        assert_eq!(node.run(10_000), [3, 4]);
+        assert!(!node.lacks(&after));
+    }
+}
+
+#[test]
+fn a_fence_holds_in_later_logs_when_its_own_is_gone() {
+    let mut node = Node::new();
+    node.seal(2, 9, &[record(7, "a", 1)]);
+    node.start(3, "");
+    node.hold_back(&[[].into(), [7].into()], &[Position::new(5, 64); 2]);
+    assert!(node.run(5_000).is_empty());
+    let mut node = Node::new();
+    node.start(3, "");
+    node.hold_back(&[[].into(), [7].into()], &[Position::new(5, 64); 2]);
+    node.scrape(7, "a", 1);
+    node.scrape(8, "a", 2);
+    assert_eq!(node.run(5_000), [2]);
+}
+
+#[test]
+fn a_log_that_shares_its_numbers_with_the_live_one_is_older_than_any_fence() {
+    let mut node = Node::new();
+    node.seal(1, LIVE_SEGMENT + 5, &[record(7, "a", 1)]);
+    node.start(1, "");
+    node.hold_back(&[[7].into()], &[Position::new(LIVE_SEGMENT, 0)]);
+    node.scrape(7, "a", 2);
+    assert_eq!(node.run(5_000), [1]);
+}
+
+#[test]
+fn an_endpoints_limits_apply_to_sealed_logs() {
+    let mut node = Node::new();
+    let records = Vec::from_iter((0..5).map(|key| record(key, "a", 3)));
+    let (dir, _) = node.seal(1, 1, &[record(9, "a", 1)]);
+    let (later, _) = node.seal(2, 5, &records);
+    node.start(1, "queue_config: {sample_age_limit: 10s}");
+    node.failing = Some("");
+    node.run(15_000);
+    let stats = node.figures().endpoints.remove(0).stats;
+    assert_eq!(stats.samples_dropped[DropCause::TooOld as usize], 16);
+    assert!(!dir.exists() && !later.exists());
+}
+
+/// A node with one sample in a sealed log and two in the live one, and the former's directory.
+fn with_one_sealed_log() -> (Node, PathBuf) {
+    let mut node = Node::new();
+    let (dir, _) = node.seal(1, 1, &[record(7, "a", 1)]);
+    node.start(1, "");
+    node.scrape(7, "a", 2);
+    (node, dir)
+}
+
+/// Makes a directory unreadable until the result is called.
+fn hide(dir: PathBuf) -> impl FnOnce() {
+    let away = dir.with_extension("away");
+    std::fs::rename(&dir, &away).unwrap();
+    std::fs::write(&dir, "no directory").unwrap();
+    move || {
+        std::fs::remove_file(&dir).unwrap();
+        std::fs::rename(&away, &dir).unwrap();
+    }
+}
+
+#[test]
+fn a_directory_that_can_be_read_in_time_comes_first() {
+    let (mut node, dir) = with_one_sealed_log();
+    let restore = hide(dir);
+    assert!(node.run(UNREADABLE_WAIT_MS - 1_000).is_empty());
+    assert_eq!(node.figures().former_unreadable, 1);
+    restore();
+    assert_eq!(node.run(15_000), [1, 2]);
+    assert_eq!(node.figures().former_unreadable, 0);
+}
+
+#[test]
+fn a_directory_that_cannot_be_read_is_passed_over_and_sent_when_it_can() {
+    let (mut node, dir) = with_one_sealed_log();
+    let restore = hide(dir.clone());
+    assert_eq!(node.run(UNREADABLE_WAIT_MS + 15_000), [2]);
+    let figures = node.figures();
+    assert_eq!((figures.former_unreadable, figures.former_dirs), (1, 1));
+    assert!(!node.is_drained() && !node.has_reported_sent());
+    restore();
+    assert_eq!(node.run(15_000), [1]);
+    assert!(node.is_drained() && node.has_reported_sent() && !dir.exists());
+}
+
+#[test]
+fn the_readable_part_of_a_directory_is_sent_and_the_rest_stays() {
+    let (mut node, dir) = with_one_sealed_log();
+    let broken = segment_path(&dir, 2);
+    symlink(&broken, &broken).unwrap();
+    assert!(node.run(UNREADABLE_WAIT_MS).is_empty());
+    assert_eq!(node.run(15_000), [1, 2]);
+    assert_eq!(
+        node.figures().former_unreadable,
+        1,
+        "until somebody mends it"
+    );
+    assert!(!node.is_drained() && !node.has_reported_sent());
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
+    assert!(broken.symlink_metadata().is_ok());
+}
+
+#[test]
+fn a_segment_that_fails_after_it_was_opened_is_given_up() {
+    let (mut node, dir) = with_one_sealed_log();
+    node.run(100);
+    let broken = segment_path(&dir, 1);
+    std::fs::remove_file(&broken).unwrap();
+    symlink(&broken, &broken).unwrap();
+    assert!(node.run(UNREADABLE_WAIT_MS).is_empty());
+    assert_eq!(node.run(5_000), [2]);
+    assert!(
+        segment_path(&dir.join("quarantine"), 1)
+            .symlink_metadata()
+            .is_ok()
+    );
+}
