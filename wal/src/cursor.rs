@@ -4,6 +4,8 @@ use crate::moved::{Rewrite, Rewrites};
 use crate::scrape::Position;
 
 mod marks;
+#[doc(hidden)]
+pub mod orphans;
 mod parts;
 mod slots;
 mod takeover;
@@ -55,6 +57,7 @@ pub struct CursorSet {
     /// Maps the old positions of records that were rewritten after a disk failure to their new
     /// ones, because senders may still use the old positions.
     moved: Rewrites,
+    orphans: orphans::Orphans,
 }
 
 impl CursorSet {
@@ -168,6 +171,7 @@ impl CursorSet {
                 .removed_at_ms
                 .is_some_and(|at| now_ms.saturating_sub(at) >= keep_ms);
             if old {
+                self.orphans.lose(cursor);
                 gone.push(cursor.endpoint.clone());
             }
             !old

@@ -224,6 +224,14 @@ impl Shard {
             self.sleep(Duration::from_millis(1)).await?;
         }
         self.delivery.finish(sending_now());
+        for (endpoint, samples) in self.delivery.orphans(&self.log.borrow()) {
+            tracing::error!(
+                endpoint,
+                samples,
+                "stopping with a backlog that no endpoint continues; no peer sends it, so keep \
+                 this disk"
+            );
+        }
         Ok(())
     }
 

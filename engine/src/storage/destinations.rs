@@ -13,13 +13,7 @@ const MODE: u32 = 0o600;
 /// Lets `endpoints` continue those that last used the storage directory. Blocks on the disk.
 pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) {
     let before: Vec<Destination> = read_json(&storage_path.join(FILE));
-    for endpoint in Destination::pass_on(&before, endpoints) {
-        warn!(
-            endpoint,
-            "no endpoint continues this one of the previous run; its unsent samples, if any, are \
-             kept for 24 h, and go to an endpoint that is added with this as its `name`"
-        );
-    }
+    Destination::pass_on(&before, endpoints);
     if Destination::of_all(endpoints) != before {
         save(storage_path, endpoints);
     }

@@ -106,6 +106,13 @@ groups:
     annotations:
       summary: "Unsent samples were deleted ({{ $labels.cause }})."
       description: "Repair the receiver or the disk, or raise the cap."
+  - alert: RingscrapeBacklogWithoutEndpoint
+    expr: ringscrape_wal_orphaned_samples > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "No endpoint continues {{ $labels.remote_name }}, which has unsent samples."
+      description: "Add that name to former_names of the endpoint that is to get them. They are deleted after 24 hours."
   - alert: RingscrapeLogNotWritten
     expr: increase(ringscrape_wal_not_durable_records_total[5m]) > 0
     for: 5m

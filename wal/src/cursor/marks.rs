@@ -50,7 +50,7 @@ impl CursorSet {
     }
 
     /// The identities in an endpoint's marks, each with the position up to which it is acknowledged.
-    pub(super) fn acknowledged(&self, endpoint: &str) -> Vec<(Box<str>, Position)> {
+    pub(crate) fn acknowledged(&self, endpoint: &str) -> Vec<(Box<str>, Position)> {
         let prefix = former_mark(endpoint, "");
         let of_mark = |mark: &Cursor| {
             let former = &mark.endpoint[prefix.len()..];

@@ -95,13 +95,22 @@ pub struct Survey {
     /// Sample counts, keyed by the start of each minute (milliseconds since the Unix epoch).
     minutes: BTreeMap<i64, u64>,
     dir: String,
+    /// The endpoint that continues each former identity in this directory, and how far that
+    /// identity is acknowledged.
+    heirs: BTreeMap<Box<str>, (Box<str>, Position)>,
 }
 
 impl Survey {
     /// Switches to another directory, whose cursors apply to the records added next.
     pub fn begin_dir(&mut self, name: &str, cursors: &CursorSet) {
         name.clone_into(&mut self.dir);
+        self.heirs.clear();
         for cursor in cursors.iter() {
+            for (former, until) in cursors.acknowledged(&cursor.endpoint) {
+                if former == cursor.endpoint || cursors.get(&former).is_none() {
+                    self.heirs.insert(former, (cursor.endpoint.clone(), until));
+                }
+            }
             let endpoint = self.endpoints.entry(cursor.endpoint.clone()).or_default();
             endpoint.cursors.insert(self.dir.clone(), cursor.clone());
         }
@@ -126,7 +135,17 @@ impl Survey {
             target.series = head.values;
         }
         target.sum.record(head);
+        let mut counted = Vec::new();
         for identity in head.route.identities() {
+            let identity = match self.heirs.get(identity) {
+                Some((_, until)) if head.position < *until => continue,
+                Some((heir, _)) => heir,
+                None => identity,
+            };
+            if counted.contains(&identity) {
+                continue;
+            }
+            counted.push(identity);
             if !self.endpoints.contains_key(identity) {
                 self.endpoints
                     .insert(identity.clone(), EndpointSum::default());

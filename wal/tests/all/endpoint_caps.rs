@@ -169,3 +169,30 @@ fn records_for_a_former_name_and_a_backfill_are_its_own() {
     }
     assert_eq!(used(&pair).round() as u64, all);
 }
+
+#[test]
+fn the_backlog_of_a_removed_endpoint_is_shown_until_it_is_taken_over_or_counted_as_lost() {
+    for (seconds, is_taken_over, expected) in [(30, false, 30), (30, true, 30), (5, false, 0)] {
+        let mut pair = Pair::new(EndpointCap {
+            endpoint: "a".into(),
+            former: Vec::new(),
+            bytes_max: None,
+            age_ms_max: None,
+        });
+        (0..seconds).for_each(|_| pair.second());
+        let (log, now_ms) = (&mut pair.bench.log, pair.now_ms + 60_000);
+        log.cursors_mut().remove("a", pair.now_ms);
+        while let Some(orphan) = log.cursors().uncounted_orphan(log.segments(), now_ms) {
+            let samples = orphan.count(&pair.bench.storage, dir()).unwrap();
+            log.cursors_mut().set_counted(&orphan, samples);
+        }
+        let cursors = log.cursors_mut();
+        let shown = Vec::from_iter((expected > 0).then_some(("a", expected)));
+        assert_eq!(Vec::from_iter(cursors.orphans()), shown);
+        assert!(!is_taken_over || cursors.take_over("a", "b"));
+        cursors.expire(now_ms, 1);
+        assert_eq!(cursors.orphans().count(), 0);
+        let lost = if is_taken_over { 0 } else { expected };
+        assert_eq!(cursors.orphaned_samples_lost(), lost);
+    }
+}

@@ -291,16 +291,8 @@ impl Delivery {
         for gone in before {
             self.skipped += gone.segments_missing();
             let identity = &gone.endpoint.identity;
-            if log.cursors().get(identity).is_none() {
-                continue;
-            } else if gone.is_drained(&self.old_logs) {
+            if gone.is_drained(&self.old_logs) && log.cursors().get(identity).is_some() {
                 log.cursors_mut().let_go(identity);
-            } else {
-                warn!(
-                    endpoint = identity.as_str(),
-                    "the endpoint was removed from the configuration with samples still unsent; \
-                     they are kept on disk for 24 h in case it is added again"
-                );
             }
         }
     }
@@ -424,10 +416,24 @@ impl Delivery {
         figures.damaged += self.skipped + missing.sum::<u64>();
         figures.endpoints = self.endpoint_figures(log, now_ms);
         figures.former_unreadable = self.old_logs.unreadable();
+        figures.orphans = self.orphans(log);
+        let lost = self.old_logs.orphans().map(|(_, lost)| lost);
+        figures.orphaned_samples_lost = lost.sum::<u64>() + log.cursors().orphaned_samples_lost();
         figures.former_dirs = self.old_logs.dirs_left();
         let feeders = self.outlets.iter().flat_map(Outlet::feeders);
         let cached_bytes = feeders.map(|one| one.queue.memory_bytes() as u64).sum();
         figures.memory.insert("remote_write", cached_bytes);
+    }
+
+    /// The samples of each backlog without a successor, in all logs.
+    pub(crate) fn orphans(&self, log: &ShardLog) -> BTreeMap<String, u64> {
+        let old = self.old_logs.orphans().flat_map(|(orphans, _)| orphans);
+        let old = old.map(|(endpoint, samples)| (endpoint.as_str(), *samples));
+        let mut all = BTreeMap::new();
+        for (endpoint, samples) in old.chain(log.cursors().orphans()) {
+            *all.entry(endpoint.to_owned()).or_default() += samples;
+        }
+        all
     }
 
     /// The losses, tenants and limits of each endpoint.

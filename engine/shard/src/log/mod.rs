@@ -9,6 +9,8 @@ pub(crate) mod live;
 mod pace;
 pub mod restore;
 
+use ringscrape_wal::cursor::CursorSet;
+use ringscrape_wal::cursor::orphans::{Orphan, remedy};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::recovery;
 use ringscrape_wal::storage::{FsStorage, Storage};
@@ -88,3 +90,15 @@ fn prepare_in(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError> {
 
 #[cfg(test)]
 mod tests;
+
+/// Stores the size of a removed endpoint's backlog, and logs a new one.
+pub(crate) fn note_orphan(cursors: &mut CursorSet, orphan: &Orphan, samples: u64) {
+    if cursors.set_counted(orphan, samples) {
+        tracing::warn!(
+            endpoint = &*orphan.endpoint,
+            samples,
+            "no endpoint continues this one, and its unsent samples are kept for 24 h: {}",
+            remedy(&orphan.endpoint)
+        );
+    }
+}

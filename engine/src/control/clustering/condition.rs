@@ -2,9 +2,11 @@
 
 use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
+use ringscrape_metrics::shard_sums::orphans;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{EndpointFigures, Exposition};
 use ringscrape_shard::internal::Message;
+use ringscrape_wal::cursor::orphans::remedy;
 
 pub(super) const LOG_FAILS: &str = "cannot write its log: check its disk";
 
@@ -58,7 +60,14 @@ impl Condition {
                     node.problems.push(LOG_FAILS.to_owned());
                 }
             }
-            let own = figures.await?.into_iter().flat_map(|shard| shard.endpoints);
+            let figures = figures.await?;
+            for (endpoint, samples) in orphans(&figures) {
+                node.problems.push(format!(
+                    "keeps {samples} unsent samples of a removed endpoint for a day: {}",
+                    remedy(endpoint)
+                ));
+            }
+            let own = figures.into_iter().flat_map(|shard| shard.endpoints);
             for endpoint in own.chain(self.adopted) {
                 node.lag_ms = node.lag_ms.max(endpoint.lag_ms);
                 node.backlog_samples += endpoint.left.samples.max(endpoint.stats.samples_pending);

@@ -235,6 +235,7 @@ fn overview(shards: &[ShardFigures]) -> OverviewView {
         samples_lost: sum(|shard| {
             shard.log.samples_dropped_bytes
                 + shard.log.samples_dropped_age
+                + shard.orphaned_samples_lost
                 + shard.log.samples_dropped_not_durable
         }),
         endpoints: by_identity(shards).values().map(endpoint_view).collect(),

@@ -5,6 +5,7 @@ use super::pace::Backlog;
 use super::report::{self, DamageView, SumView};
 use super::{Failure, OutputFormat, moment, print};
 use crate::text::{Text, count, or_dash, size, span};
+use ringscrape_wal::cursor::orphans::{BACKLOG_AGE_MS, remedy};
 use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::format::QUARANTINE_DIR;
 use ringscrape_wal::scrape::Position;
@@ -87,6 +88,8 @@ struct EndpointView {
     /// saved.
     unacknowledged_samples: u64,
     cursors: Vec<CursorView>,
+    /// How to send the backlog, if the endpoint was removed without a successor.
+    remedy: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -228,8 +231,11 @@ fn endpoint_view(endpoint: &str, sum: &EndpointSum, newest_ms: i64) -> EndpointV
         0 => 0,
         _ => newest_ms.saturating_sub(sum.unsent.oldest_ms),
     };
+    let mut removals = sum.cursors.values().filter_map(|one| one.removed_at_ms);
+    let is_orphan = removals.any(|at| at.saturating_sub(sum.unsent.oldest_ms) >= BACKLOG_AGE_MS);
     EndpointView {
         endpoint: endpoint.to_owned(),
+        remedy: is_orphan.then(|| remedy(endpoint)),
         unsent: SumView::from(&sum.unsent),
         behind_seconds: behind_ms as f64 / 1e3,
         seconds_left: None,
@@ -373,4 +379,13 @@ fn endpoints(out: &mut Text, view: &StatsView) {
     });
     let head = "ENDPOINT, >UNSENT, >SAMPLES, >ON THE WAY, >BEHIND, >DONE IN, OLDEST UNSENT, STATE";
     out.table(head, rows);
+    for one in &view.endpoints {
+        if let Some(remedy) = &one.remedy {
+            let samples = count(one.unsent.samples, "unsent sample");
+            writeln!(
+                out,
+                "a removed endpoint leaves {samples} for a day: {remedy}"
+            );
+        }
+    }
 }

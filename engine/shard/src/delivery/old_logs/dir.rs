@@ -27,6 +27,8 @@ pub(crate) struct Dir {
     pub(crate) lacks_segments: bool,
     /// Each endpoint's backlog when the log was last open.
     left: HashMap<Box<str>, Left>,
+    /// The backlogs without a successor at the last maintenance, and the samples of expired ones.
+    pub(super) orphans: (Vec<(String, u64)>, u64),
     pub(crate) is_done: bool,
     pub(super) retry_at_ms: u64,
     /// When opening first failed.
@@ -48,6 +50,7 @@ impl Dir {
             sent_to: BTreeSet::new(),
             lacks_segments: false,
             left: HashMap::new(),
+            orphans: Default::default(),
             is_done: false,
             retry_at_ms: 0,
             failing_since_ms: None,

@@ -3,6 +3,7 @@
 //! These functions block on the disk.
 
 use crate::log::live::CURSOR_KEEP_MS;
+use crate::log::note_orphan;
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::error::{Damage, ReadError};
 use ringscrape_wal::log::{EndpointCap, Loss};
@@ -125,6 +126,11 @@ pub(super) fn maintain(
     now_ms: i64,
     limits: &Limits,
 ) -> JobDone {
+    while let Some(orphan) = (backlog.cursors()).uncounted_orphan(backlog.segments(), now_ms)
+        && let Ok(samples) = orphan.count(storage, backlog.dir())
+    {
+        note_orphan(backlog.cursors_mut(), &orphan, samples);
+    }
     backlog.cursors_mut().expire(now_ms, CURSOR_KEEP_MS);
     let losses = limits
         .endpoints

@@ -115,6 +115,11 @@ impl OldShardLogs {
         self.dirs.iter().filter(|dir| !dir.is_done).count() as u64
     }
 
+    /// For each directory, its backlogs without a successor and the samples of expired ones.
+    pub(super) fn orphans(&self) -> impl Iterator<Item = &(Vec<(String, u64)>, u64)> {
+        self.dirs.iter().map(|dir| &dir.orphans)
+    }
+
     /// The number of unreadable old directories and files.
     pub(super) fn unreadable(&self) -> u64 {
         let of_dir = |dir: &Dir| dir.unreadable + u64::from(dir.failing_since_ms.is_some());
@@ -270,6 +275,10 @@ impl OldShardLogs {
                 dir = %dir.path.display(),
                 "finished sending a log of a previous shard count{as_far}"
             );
+        }
+        if let Some(cursors) = maintained.log.as_ref().map(Backlog::cursors) {
+            let orphans = cursors.orphans().map(|(name, count)| (name.into(), count));
+            dir.orphans = (orphans.collect(), cursors.orphaned_samples_lost());
         }
         dir.is_done = maintained.is_done;
         dir.log = maintained.log.take().filter(|_| !maintained.is_done);

@@ -1,8 +1,8 @@
 //! Deletes segments that are acknowledged or exceed a size or age limit, and saves the cursors.
 
 use super::Shared;
-use crate::log::SyncPolicy;
 use crate::log::disk::{Disk, Failed};
+use crate::log::{SyncPolicy, note_orphan};
 use ringscrape_remote_write::internal::is_unsent;
 use ringscrape_wal::caps::{Cap, CapAlarm};
 use ringscrape_wal::cursor::Part;
@@ -38,6 +38,7 @@ impl<D: Disk> Shared<D> {
             return;
         }
         self.enforce_endpoint_caps(now_ms).await;
+        self.count_orphans(now_ms).await;
         let deletions = {
             let mut log = self.log.borrow_mut();
             log.cursors_mut()
@@ -66,6 +67,22 @@ impl<D: Disk> Shared<D> {
             warn!(dir = %self.dir().display(), error = %failed.error, "cannot sync the log's directory");
         }
         self.save_cursors().await;
+    }
+
+    /// Counts the backlogs of removed endpoints, to show them and to know what their end loses.
+    async fn count_orphans(&self, now_ms: i64) {
+        let next = |log: &ShardLog| log.cursors().uncounted_orphan(log.segments(), now_ms);
+        for _ in 0..COUNTS_PER_TURN_MAX {
+            let Some(orphan) = next(&self.log.borrow()) else {
+                return;
+            };
+            let dir = self.options.dir.clone();
+            let count = move |storage: &dyn Storage| (orphan.count(storage, &dir), orphan);
+            let (Ok(samples), orphan) = self.disk.blocking(count).await else {
+                return;
+            };
+            note_orphan(self.log.borrow_mut().cursors_mut(), &orphan, samples);
+        }
     }
 
     /// Moves each endpoint's cursor past the data that exceeds its own size or age limit. Files are
