@@ -8,7 +8,6 @@ use crate::{Endpoint, routing};
 use ringscrape_model::http_client::{Auth, Source, is_secret_header};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use url::Url;
 use xxhash_rust::xxh3::Xxh3;
@@ -43,7 +42,8 @@ impl Destination {
         endpoints.iter().map(|one| Self::of(one)).collect()
     }
 
-    fn of(endpoint: &Endpoint) -> Self {
+    /// Describes an endpoint.
+    pub fn of(endpoint: &Endpoint) -> Self {
         let (url, client) = (Url::parse(&endpoint.url).ok(), &endpoint.http_client);
         let in_url = url.as_ref().map(|url| (url.username(), url.password()));
         let unnamed = identity(&endpoint.url, &endpoint.headers);
@@ -51,22 +51,21 @@ impl Destination {
         let mut former = endpoint.former_identities.clone();
         // A name keeps the URL's query, which may hold a token, out of files and messages.
         former.retain(|one| *one != unnamed || !one.contains('?'));
-        let headers = (&endpoint.headers, &client.headers);
         Self {
             identity: endpoint.identity.clone(),
             former,
             name: is_named.then(|| routing::name(endpoint).to_owned()),
             is_one_of_urls: endpoint.routing().spread.is_some(),
-            url: hash(identity(&endpoint.url, &[])),
+            url: hash([&*identity(&endpoint.url, &[])]),
             tenant: tenant(endpoint, url.as_ref()),
             user: match &client.auth {
                 Some(Auth::Basic { username, .. }) => {
-                    (*username != Source::default()).then(|| hash(username))
+                    (*username != Source::default()).then(|| hash([text(username)]))
                 }
-                Some(Auth::OAuth2(client)) => Some(hash(&client.client_id)),
-                _ => in_url.and_then(|(user, _)| (!user.is_empty()).then(|| hash(user))),
+                Some(Auth::OAuth2(client)) => Some(hash([&*client.client_id])),
+                _ => in_url.and_then(|(user, _)| (!user.is_empty()).then(|| hash([user]))),
             },
-            credentials: hash((in_url, headers, &client.auth, &client.tls.identity)),
+            credentials: credentials(endpoint, in_url.unwrap_or_default()),
             content: content_hash(endpoint),
         }
     }
@@ -83,10 +82,15 @@ impl Destination {
     }
 
     /// Whether the endpoint belongs to stored configurations. These have different owners, so only
-    /// their former identities say which continues which.
+    /// their former identities say which continues which, except within one configuration.
     pub fn is_stored(&self) -> bool {
+        Self::is_stored_identity(&self.identity)
+    }
+
+    /// Like `is_stored`.
+    pub fn is_stored_identity(identity: &str) -> bool {
         let is_hash = |word: &str| word.len() == 16 && u64::from_str_radix(word, 16).is_ok();
-        let mut words = self.identity.split([' ', '+']);
+        let mut words = identity.split([' ', '+']);
         words.any(|word| word.strip_prefix('#').is_some_and(is_hash))
     }
 
@@ -108,6 +112,33 @@ impl Destination {
 
     fn differs_in_url(&self, other: &Self) -> bool {
         self.name == other.name && self.has_same_owner(other)
+    }
+
+    /// Like `successors`, for two versions of one stored configuration. Their endpoints are treated
+    /// as unnamed ones of a file, which keep their identity with new credentials and settings.
+    pub fn successors_in_stored(before: &[Self], now: &[Self]) -> Vec<Option<usize>> {
+        let place = |one: &Self| (one.url, one.tenant, one.user);
+        let is_unique = |one: &Self| {
+            let count = |all: &[Self]| all.iter().filter(|it| place(it) == place(one)).count();
+            count(before).max(count(now)) == 1
+        };
+        let unnamed = |one: &Self| Self {
+            identity: match is_unique(one) {
+                true => format!("{:?}", place(one)),
+                false => format!("{:?} {}", place(one), hash([&*one.identity])),
+            },
+            name: one.name.clone().filter(|_| one.is_one_of_urls),
+            ..one.clone()
+        };
+        let [before, now] = [before, now].map(|all| Vec::from_iter(all.iter().map(unnamed)));
+        let mut found = Self::successors(&before, &now);
+        // With equal URLs, tenants and users, only the credentials may tell the owners apart.
+        for (old, found) in before.iter().zip(&mut found) {
+            let is_clear =
+                |new: &Self| is_unique(old) && is_unique(new) || new.identity == old.identity;
+            found.take_if(|at| !is_clear(&now[*at]));
+        }
+        found
     }
 
     /// For each endpoint of `before`, the index of the one in `now` that continues it.
@@ -174,12 +205,44 @@ impl Destination {
     }
 }
 
-/// Another compiler may hash differently. Then an endpoint that has changed is not recognised, and
-/// its backlog stays where it is.
-fn hash(value: impl Hash) -> u64 {
+/// The result is saved and compared between nodes, so it must never change.
+fn hash<'a>(texts: impl IntoIterator<Item = &'a str>) -> u64 {
     let mut hasher = Xxh3::new();
-    value.hash(&mut hasher);
-    hasher.finish()
+    for text in texts {
+        hasher.update(text.as_bytes());
+        hasher.update(&[0xff]);
+    }
+    hasher.digest()
+}
+
+fn text(source: &Source) -> &str {
+    match source {
+        Source::Inline(secret) => secret.expose(),
+        Source::File { path, .. } => path.to_str().unwrap_or_default(),
+    }
+}
+
+fn credentials(endpoint: &Endpoint, (user, password): (&str, Option<&str>)) -> u64 {
+    let client = &endpoint.http_client;
+    // This covers the other ways to authenticate, and the client's remaining keys with them.
+    let digest = client.digest.unwrap_or_default().to_string();
+    let auth = match &client.auth {
+        _ if client.tls.identity.is_some() => ["", &digest],
+        None => ["", ""],
+        Some(Auth::Basic { username, password }) => [text(username), text(password)],
+        Some(Auth::Authorization { kind, credentials }) => [kind, text(credentials)],
+        Some(_) => ["", &digest],
+    };
+    let headers = endpoint
+        .headers
+        .iter()
+        .map(|(name, value)| [&**name, value]);
+    let more = client
+        .headers
+        .iter()
+        .map(|one| [&*one.name, text(&one.value)]);
+    let all = [[user, password.unwrap_or_default()], auth].into_iter();
+    hash(all.chain(headers).chain(more).flatten())
 }
 
 fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> u64 {
@@ -196,13 +259,18 @@ fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> u64 {
     // VictoriaMetrics and Amazon have the tenant in the path, and the former's default is 0.
     let path = url.and_then(Url::path_segments).into_iter().flatten();
     let mut path = path.skip_while(|part| !matches!(*part, "insert" | "workspaces"));
-    hash((
-        Vec::from_iter(headers.map(|(_, value)| value)),
-        Vec::from_iter(more.map(|one| &one.value)),
-        Vec::from_iter(query.filter(|(name, _)| chooses(name))),
-        path.nth(1).unwrap_or("0"),
-        (endpoint.routing().tenants.as_ref()).map(|one| (&one.label, &one.default)),
-    ))
+    let query = Vec::from_iter(query.filter(|(name, _)| chooses(name)));
+    let mut texts = vec![path.nth(1).unwrap_or("0")];
+    texts.extend(headers.map(|(_, value)| &**value));
+    texts.extend(more.map(|one| text(&one.value)));
+    texts.extend(query.iter().flat_map(|(name, value)| [&**name, value]));
+    if let Some(tenants) = &endpoint.routing().tenants {
+        texts.extend([
+            &*tenants.label,
+            tenants.default.as_deref().unwrap_or_default(),
+        ]);
+    }
+    hash(texts)
 }
 
 #[cfg(test)]

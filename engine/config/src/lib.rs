@@ -77,7 +77,6 @@ pub use {
     reference::key_paths,
     ring::RingSettings,
     rule_list::read_rules,
-    settings_hash::content_hash,
     variables::{has_references, of_process as environment_variable, parse_with_references},
 };
 

@@ -115,7 +115,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
 
 /// Hashes the settings that decide which series an endpoint makes of a log. Its address, its
 /// credentials and the pace of its requests do not count.
-pub fn content_hash(endpoint: &Endpoint) -> u64 {
+pub(crate) fn content_hash(endpoint: &Endpoint) -> u64 {
     let mut hash = StableHasher(Xxh3::new());
     hash.relabel(&endpoint.write_relabel_configs);
     hash.labels(&endpoint.external_labels);

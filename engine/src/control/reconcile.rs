@@ -120,7 +120,7 @@ impl Control {
             return Ok(());
         };
         let desired = Desired::of_stored(catalog, names, &mut self.routes);
-        let is_unsettled = self.routes.note(catalog, names);
+        let is_unsettled = self.routes.note(catalog, names, clock::now_ms());
         if is_unsettled || !self.routes.are_linked(&desired.routes) {
             return self.apply_all().await;
         }
@@ -138,7 +138,10 @@ impl Control {
     async fn apply_all(&mut self) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
         let (config, catalog) = (self.sources.config(), self.sources.catalog());
-        let mut desired = Desired::settled(config, catalog, &mut self.routes, now_ms);
+        if let Some(catalog) = catalog.filter(|_| self.sources.knows_stored()) {
+            self.routes.settle(catalog, now_ms);
+        }
+        let mut desired = Desired::of(config, catalog, &mut self.routes);
         let yielding = desired.add_monitors(config, &self.discovery.shared(), &mut self.jobs);
         let links = self.endpoints.apply(
             &config.remote_write,

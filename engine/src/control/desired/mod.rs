@@ -1,11 +1,10 @@
 //! Computes the jobs and endpoints that should run, from the configuration file, the stored
 //! configurations and `kubernetes_monitors`.
 
-mod passwords;
 mod routes;
+mod succession;
 
 use super::jobs::{Configured, Jobs, Yielding};
-pub(super) use passwords::senders_of;
 use ringscrape_config::{Config, Endpoint, ScrapeConfig};
 use ringscrape_discovery::Discovery;
 use ringscrape_kubernetes::MonitorJobs;
@@ -14,6 +13,7 @@ use ringscrape_wal::definition::Route;
 pub(super) use routes::Routes;
 use std::collections::HashSet;
 use std::sync::Arc;
+pub(super) use succession::senders_of;
 
 /// The jobs and endpoints of all configurations, or of some stored ones.
 #[derive(Default)]
@@ -46,21 +46,6 @@ impl Desired {
                 desired.add_stored(name, known, routes);
             }
         }
-        desired
-    }
-
-    /// Like [`Desired::of`], after deciding which stored endpoints take over the backlog of others.
-    pub(super) fn settled(
-        config: &Config,
-        catalog: Option<&Catalog>,
-        routes: &mut Routes,
-        now_ms: i64,
-    ) -> Self {
-        let stored = catalog.iter().flat_map(|catalog| catalog.known());
-        let stored = stored.filter_map(|(name, one)| Some((&**name, &*one.running()?.endpoints)));
-        let draining = routes.passwords.settle(stored, now_ms);
-        let mut desired = Self::of(config, catalog, routes);
-        desired.endpoints.extend(draining);
         desired
     }
 
@@ -108,7 +93,7 @@ impl Desired {
     fn add_stored(&mut self, name: &Arc<str>, known: &CatalogEntry, routes: &mut Routes) {
         if let Some(instance) = known.running() {
             let endpoints = instance.endpoints.iter();
-            let endpoints = Vec::from_iter(endpoints.map(|one| routes.passwords.resolve(one)));
+            let endpoints = Vec::from_iter(endpoints.map(|one| routes.succession.resolve(one)));
             let route = routes.of(&endpoints);
             self.endpoints.extend(endpoints);
             self.add(Some(name), &instance.scrape_configs, route);

@@ -1,7 +1,7 @@
 //! Interns routes (sets of endpoints), so that configurations with the same endpoints share one
 //! `Route`.
 
-use super::passwords::Passwords;
+use super::succession::{Stored, Succession};
 use ringscrape_config::Endpoint;
 use ringscrape_model::division::Division;
 use ringscrape_service::apply::{Catalog, CatalogEntry};
@@ -16,15 +16,15 @@ pub(in crate::control) struct Routes {
     by_endpoints: HashMap<Box<[Box<str>]>, Arc<Route>>,
     /// The ids of the routes whose endpoints have been sent to the shards.
     linked: HashSet<Id>,
-    /// Decides the identities of stored endpoints whose password has changed.
-    pub(super) passwords: Passwords,
+    /// Decides the identities of stored endpoints that have changed.
+    pub(super) succession: Succession,
 }
 
 impl Routes {
     /// Creates an empty set, with what `storage_path` remembers of stored endpoints.
     pub(in crate::control) fn open(storage_path: &Path) -> Self {
         Self {
-            passwords: Passwords::open(storage_path),
+            succession: Succession::open(storage_path),
             ..Self::default()
         }
     }
@@ -54,14 +54,24 @@ impl Routes {
 
     /// Notes which endpoints the named configurations use. Returns whether one of them may have to
     /// take over another's backlog.
-    pub(in crate::control) fn note(&self, catalog: &Catalog, names: &[Arc<str>]) -> bool {
+    pub(in crate::control) fn note(
+        &self,
+        catalog: &Catalog,
+        names: &[Arc<str>],
+        now_ms: i64,
+    ) -> bool {
         let mut is_unsettled = false;
         for name in names {
-            if let Some(instance) = catalog.known().get(name).and_then(CatalogEntry::running) {
-                is_unsettled |= self.passwords.note(name, &instance.endpoints);
-            }
+            let entry = catalog.known().get_key_value(name);
+            is_unsettled |= self.succession.note(name, entry.map(stored), now_ms);
         }
         is_unsettled
+    }
+
+    /// Decides which stored endpoints take over the backlog of others. A configuration that
+    /// `catalog` lacks counts as deleted.
+    pub(in crate::control) fn settle(&mut self, catalog: &Catalog, now_ms: i64) {
+        (self.succession).settle(catalog.known().iter().map(stored), now_ms);
     }
 
     /// Drops unused routes.
@@ -80,6 +90,10 @@ impl Routes {
     pub(in crate::control) fn are_linked(&self, routes: &[Arc<Route>]) -> bool {
         routes.iter().all(|route| self.linked.contains(&route.id))
     }
+}
+
+fn stored<'a>((name, entry): (&'a Arc<str>, &'a CatalogEntry)) -> Stored<'a> {
+    (name, entry.running().map(|instance| &*instance.endpoints))
 }
 
 #[cfg(test)]

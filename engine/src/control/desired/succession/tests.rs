@@ -20,15 +20,21 @@ fn with_password(password: &str) -> Arc<Endpoint> {
     ))
 }
 
-fn settle(passwords: &mut Passwords, all: &[(&str, &Arc<Endpoint>)]) -> Vec<Arc<Endpoint>> {
-    let all = all
-        .iter()
-        .map(|(name, one)| (*name, std::slice::from_ref(*one)));
-    passwords.settle(all, 0)
+/// Entries with one name are the endpoints of one configuration.
+fn settle(succession: &mut Succession, all: &[(&str, &Arc<Endpoint>)]) {
+    let mut by_name = BTreeMap::<&str, Vec<_>>::new();
+    for (name, endpoint) in all {
+        by_name.entry(name).or_default().push(Arc::clone(endpoint));
+    }
+    succession.settle(by_name.iter().map(|(name, all)| (*name, Some(&**all))), 0);
+}
+
+fn note(succession: &Succession, name: &str, endpoint: &Arc<Endpoint>) -> bool {
+    succession.note(name, Some((name, Some(std::slice::from_ref(endpoint)))), 0)
 }
 
 #[test]
-fn only_new_tuning_or_a_new_password_of_the_same_user_keeps_the_backlog() {
+fn the_backlog_stays_with_its_tenant_and_user() {
     for (settings, is_kept) in [
         (
             "url: 'http://r/', basic_auth: {username: u, password: N}",
@@ -49,20 +55,23 @@ fn only_new_tuning_or_a_new_password_of_the_same_user_keeps_the_backlog() {
             "url: 'http://u:N@r/', http_headers: {X-Tenant: {secrets: [N]}}",
             false,
         ),
-        ("url: 'http://u:N@r/N'", false),
+        ("url: 'http://u:N@r/N'", true),
+        ("url: 'http://rN/', bearer_token: t", true),
+        ("url: 'http://rN/', bearer_token: tN", false),
+        ("url: 'http://u:p@r/insert/N/'", false),
         ("url: 'http://u:N@r/?tenant=N'", false),
         ("url: 'http://u:N@r/', headers: {X-Scope-OrgID: N}", false),
         ("url: 'http://r/', authorization: {credentials: N}", true),
         ("url: 'http://r/', queue_config: {max_shards: N}", true),
-        ("url: 'http://r/', downsampling_interval: Nm", false),
+        ("url: 'http://r/', downsampling_interval: Nm", true),
     ] {
         let [old, new] = ["1", "2"].map(|word| endpoint(&settings.replace('N', word)));
-        let mut passwords = Passwords::default();
-        settle(&mut passwords, &[("a", &old)]);
-        assert_eq!(settle(&mut passwords, &[("a", &new)]), []);
+        let mut succession = Succession::default();
+        settle(&mut succession, &[("a", &old)]);
+        settle(&mut succession, &[("a", &new)]);
         let former = Vec::from_iter(is_kept.then(|| old.identity.clone()));
         assert_eq!(
-            passwords.resolve(&new).former_identities,
+            succession.resolve(&new).former_identities,
             former,
             "{settings}"
         );
@@ -73,41 +82,74 @@ fn only_new_tuning_or_a_new_password_of_the_same_user_keeps_the_backlog() {
 fn no_configuration_takes_the_backlog_of_another() {
     let [old, new] = ["one", "two"].map(with_password);
     for writers in [&["b"][..], &["a", "b"]] {
-        let mut passwords = Passwords::default();
-        settle(&mut passwords, &[(writers[0], &old)]);
+        let mut succession = Succession::default();
+        settle(&mut succession, &[(writers[0], &old)]);
         for name in writers {
-            assert!(!passwords.note(name, std::slice::from_ref(&old)));
+            assert!(!note(&succession, name, &old));
         }
-        assert_eq!(settle(&mut passwords, &[("a", &new)]), []);
-        assert_eq!(passwords.resolve(&new), new);
+        settle(&mut succession, &[("a", &new)]);
+        assert_eq!(succession.resolve(&new), new);
     }
 }
 
 #[test]
 fn a_shared_backlog_gets_the_new_password_once_all_have_changed() {
     let [old, new] = ["one", "two"].map(with_password);
-    let mut passwords = Passwords::default();
-    settle(&mut passwords, &[("a", &old), ("b", &old)]);
-    assert_eq!(settle(&mut passwords, &[("a", &new), ("b", &old)]), []);
-    assert!(passwords.note("b", std::slice::from_ref(&new)));
-    let lent = settle(&mut passwords, &[("a", &new), ("b", &new)]);
-    assert_eq!(lent, [renamed(&new, &old.identity, &[])]);
+    let mut succession = Succession::default();
+    settle(&mut succession, &[("a", &old), ("b", &old)]);
+    settle(&mut succession, &[("a", &new), ("b", &old)]);
+    assert!(note(&succession, "b", &new));
+    assert_eq!(succession.resolve(&new), new);
+    settle(&mut succession, &[("a", &new), ("b", &new)]);
+    assert_eq!(succession.resolve(&new).former_identities, [&*old.identity]);
+}
+
+#[test]
+fn a_new_configuration_gets_nothing_of_a_deleted_one_with_its_name() {
+    let [old, new] = ["one", "two"].map(with_password);
+    for (is_noted, steps) in [(true, &[&new][..]), (false, &[&new]), (true, &[&old, &new])] {
+        let mut succession = Succession::default();
+        settle(&mut succession, &[("a", &old)]);
+        match is_noted {
+            true => assert!(!succession.note("a", None, 0)),
+            false => settle(&mut succession, &[]),
+        }
+        for endpoint in steps {
+            settle(&mut succession, &[("a", endpoint)]);
+        }
+        assert_eq!(succession.resolve(&new), new);
+    }
+}
+
+#[tokio::test]
+async fn the_file_of_an_earlier_release_is_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, old, new] = ["one", "two", "three"].map(with_password);
+    let file = serde_json::json!({&old.identity: {
+        "account": 7, "writers": {"a": null}, "former": [[first.identity, 0]], "is_ambiguous": false
+    }});
+    std::fs::write(dir.path().join(FILE), file.to_string()).unwrap();
+    let mut succession = Succession::open(dir.path());
+    settle(&mut succession, &[("a", &old)]);
+    settle(&mut succession, &[("a", &new)]);
+    let former = [&*old.identity, &*first.identity];
+    assert_eq!(succession.resolve(&new).former_identities, former);
 }
 
 #[test]
 fn a_retired_identity_returns_only_to_its_own_configuration() {
     let [old, new] = ["one", "two"].map(with_password);
-    let mut passwords = Passwords::default();
+    let mut succession = Succession::default();
     for endpoint in [&old, &new, &old] {
-        settle(&mut passwords, &[("a", endpoint)]);
+        settle(&mut succession, &[("a", endpoint)]);
     }
     let former = std::slice::from_ref(&new.identity);
     assert_eq!(
-        passwords.resolve(&old),
+        succession.resolve(&old),
         renamed(&old, &old.identity, former)
     );
-    settle(&mut passwords, &[("a", &old), ("b", &new)]);
-    let other = passwords.resolve(&new);
+    settle(&mut succession, &[("a", &old), ("b", &new)]);
+    let other = succession.resolve(&new);
     assert!(other.identity != new.identity && other.former_identities.is_empty());
 }
 
@@ -115,19 +157,19 @@ fn a_retired_identity_returns_only_to_its_own_configuration() {
 async fn a_password_may_change_while_the_node_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let [old, new] = ["hush-one", "hush-two"].map(with_password);
-    settle(&mut Passwords::open(dir.path()), &[("a", &old)]);
+    settle(&mut Succession::open(dir.path()), &[("a", &old)]);
     let file = dir.path().join(FILE);
     while !file.exists() {
         tokio::task::yield_now().await;
     }
     assert!(!std::fs::read_to_string(&file).unwrap().contains("hush"));
-    let mut next = Passwords::open(dir.path());
+    let mut next = Succession::open(dir.path());
     settle(&mut next, &[("a", &new)]);
     assert_eq!(next.resolve(&new).former_identities, [&*old.identity]);
 }
 
 #[test]
-fn endpoints_that_differ_only_in_password_neither_lend_nor_inherit() {
+fn endpoints_that_differ_only_in_password_do_not_inherit() {
     let [one, two, three, four] = ["one", "two", "three", "four"].map(with_password);
     let cases: [[&[&Arc<Endpoint>]; 2]; 5] = [
         [&[&one, &two], &[&three, &four]],
@@ -137,30 +179,27 @@ fn endpoints_that_differ_only_in_password_neither_lend_nor_inherit() {
         [&[&one], &[&three, &four]],
     ];
     for steps in cases {
-        let mut passwords = Passwords::default();
+        let mut succession = Succession::default();
         for step in steps {
             let all = Vec::from_iter(step.iter().map(|endpoint| ("a", *endpoint)));
-            assert_eq!(settle(&mut passwords, &all), []);
+            settle(&mut succession, &all);
             for endpoint in step {
-                assert_eq!(passwords.resolve(endpoint), **endpoint);
+                assert_eq!(succession.resolve(endpoint), **endpoint);
             }
         }
     }
-    let mut passwords = Passwords::default();
-    settle(&mut passwords, &[("a", &one), ("b", &two)]);
-    assert!(passwords.note("a", &[one, two]));
 }
 
 #[test]
 fn former_identities_are_forgotten_after_a_week() {
     let all = ["one", "two", "three"].map(with_password);
-    let mut passwords = Passwords::default();
+    let mut succession = Succession::default();
     for (index, now_ms) in [(0, 0), (1, 0), (2, 1), (2, REMEMBERED_MS)] {
-        passwords.settle([("a", &all[index..=index])].into_iter(), now_ms);
+        succession.settle([("a", Some(&all[index..=index]))].into_iter(), now_ms);
     }
-    let former = &passwords.resolve(&all[2]).former_identities;
+    let former = &succession.resolve(&all[2]).former_identities;
     assert_eq!(*former, [&*all[1].identity]);
-    assert_eq!(passwords.resolve(&all[0]), all[0]);
+    assert_eq!(succession.resolve(&all[0]), all[0]);
 }
 
 #[test]
