@@ -186,11 +186,13 @@ impl Destination {
     }
 
     /// Gives each endpoint of `now` the identities of the one in `before` that it continues.
-    pub fn pass_on(before: &[Self], now: &mut [Arc<Endpoint>]) {
-        let described = Self::of_all(now);
+    /// Returns the identities that none continues.
+    pub fn pass_on<'a>(before: &'a [Self], now: &mut [Arc<Endpoint>]) -> Vec<&'a str> {
+        let (described, mut ended) = (Self::of_all(now), Vec::new());
         let present: HashSet<&str> = described.iter().map(Self::identity).collect();
         for (old, successor) in before.iter().zip(Self::successors(before, &described)) {
             let Some(heir) = successor.map(|at| &mut now[at]) else {
+                ended.push(old.identity());
                 continue;
             };
             for former in [&old.identity]
@@ -202,6 +204,7 @@ impl Destination {
                 }
             }
         }
+        ended
     }
 }
 

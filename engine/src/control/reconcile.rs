@@ -138,7 +138,9 @@ impl Control {
     async fn apply_all(&mut self) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
         let (config, catalog) = (self.sources.config(), self.sources.catalog());
-        if let Some(catalog) = catalog.filter(|_| self.sources.knows_stored()) {
+        // Until the store has answered, an empty catalog does not mean that all are deleted.
+        let knows_stored = self.sources.knows_stored();
+        if let Some(catalog) = catalog.filter(|one| knows_stored || !one.known().is_empty()) {
             self.routes.settle(catalog, now_ms);
         }
         let mut desired = Desired::of(config, catalog, &mut self.routes);

@@ -2,6 +2,7 @@
 
 use super::{read_json, write_synced};
 use ringscrape_config::{Destination, Endpoint};
+use ringscrape_wal::cursor::orphans::remedy;
 use std::path::Path;
 use std::sync::Arc;
 use tracing::warn;
@@ -13,7 +14,14 @@ const MODE: u32 = 0o600;
 /// Lets `endpoints` continue those that last used the storage directory. Blocks on the disk.
 pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) {
     let before: Vec<Destination> = read_json(&storage_path.join(FILE));
-    Destination::pass_on(&before, endpoints);
+    for endpoint in Destination::pass_on(&before, endpoints) {
+        warn!(
+            endpoint,
+            "no endpoint continues this one of the previous run; its unsent samples, if any, are \
+             kept for 24 h: {}",
+            remedy(endpoint)
+        );
+    }
     if Destination::of_all(endpoints) != before {
         save(storage_path, endpoints);
     }

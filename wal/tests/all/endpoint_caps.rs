@@ -172,7 +172,8 @@ fn records_for_a_former_name_and_a_backfill_are_its_own() {
 
 #[test]
 fn the_backlog_of_a_removed_endpoint_is_shown_until_it_is_taken_over_or_counted_as_lost() {
-    for (seconds, is_taken_over, expected) in [(30, false, 30), (30, true, 30), (5, false, 0)] {
+    // Each second has one scrape of 19 samples for it.
+    for (seconds, is_taken_over, expected) in [(30, false, 570), (30, true, 570), (5, false, 0)] {
         let mut pair = Pair::new(EndpointCap {
             endpoint: "a".into(),
             former: Vec::new(),
