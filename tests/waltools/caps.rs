@@ -1,9 +1,10 @@
 //! Fills a size-limited write-ahead log while a receiver is down, and checks that a warning comes
 //! before any loss and that the loss is counted.
 
+use std::process::Command;
 use std::time::Duration;
 
-use ringscrape_tests::engine::{Engine, Running};
+use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
 use ringscrape_tests::recorder::{Answer, Recorder};
 use ringscrape_tests::{net, wait};
 
@@ -52,6 +53,82 @@ fn a_cap_is_announced_at_80_percent_and_the_warning_ends() {
         (ratio() < 0.7 && log.contains("below the cap again")).then_some(())
     });
     assert!(running.process.terminate(LIMIT).success());
+}
+
+#[test]
+fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_loss() {
+    let (exporter, recorder) = (crate::noisy_exporter(SERIES), Recorder::start());
+    let config = format!(
+        "global: {{scrape_interval: 250ms, scrape_timeout: 250ms}}\n\
+         remote_write:\n- {{url: '{}', name: main, queue_config: {{max_backoff: 200ms}}, \
+         write_relabel_configs: [{{source_labels: [__name__], regex: up, action: drop}}]}}\n\
+         scrape_configs:\n- job_name: one\n  static_configs: [{{targets: ['{}']}}]\n",
+        recorder.url("w"),
+        exporter.address()
+    );
+    let flags = ["--shards=1", "--storage.retention-bytes=500000"];
+    let running = Running::start_temp(Engine::Ringscrape, &config, &flags).ready();
+    let total = |text: &str, name: &str, label: &str| sum_of_metric(text, name, &[label]);
+    let until = |what: &str, is_so: &dyn Fn([f64; 6], f64) -> bool| {
+        wait::until(
+            what,
+            LIMIT,
+            || running.metrics(),
+            || {
+                let text = running.metrics();
+                let books = [
+                    "logged",
+                    "acknowledged",
+                    "pending",
+                    "filtered",
+                    "lost",
+                    "doubtful",
+                ]
+                .map(|account| total(&text, "ringscrape_remote_storage_books", account));
+                assert_eq!(books[0], books[1..].iter().sum::<f64>(), "{books:?}");
+                let is_exact =
+                    books[0] == total(&text, "prometheus_remote_storage_samples_in_total", "");
+                let deleted = total(&text, "ringscrape_wal_lost_samples_total", "");
+                (is_exact && is_so(books, deleted)).then_some(())
+            },
+        )
+    };
+    let check = || {
+        let mut command = Command::new(ringscrape());
+        command.args([
+            "cluster",
+            "status",
+            "--check",
+            "--address",
+            &format!("http://{}", running.address),
+        ]);
+        command.output().unwrap()
+    };
+    until("samples arrive", &|[
+        _,
+        acknowledged,
+        _,
+        filtered,
+        lost,
+        _,
+    ],
+                              _| {
+        acknowledged > 0.0 && filtered > 0.0 && lost == 0.0
+    });
+    assert!(check().status.success());
+    recorder.set_unavailable(true);
+    until("the cap deletes samples", &|[.., lost, _], deleted| {
+        lost > 0.0 && lost <= deleted
+    });
+    recorder.set_unavailable(false);
+    until(
+        "the rest is sent",
+        &|[logged, _, pending, _, lost, _], deleted| {
+            pending == 0.0 && lost > 0.0 && lost <= deleted && lost < logged
+        },
+    );
+    let told = check();
+    assert!(!told.status.success() && String::from_utf8_lossy(&told.stdout).contains("has lost"));
 }
 
 /// Series per scrape, including the `number` series that counts scrapes.

@@ -8,7 +8,7 @@ use ringscrape_remote_write::internal::Dropped;
 pub fn write_endpoints(out: &mut Exposition, shards: &[ShardFigures], speeds: &mut Speeds) {
     let parts = shards.iter().flat_map(|shard| &shard.endpoints);
     let dropped = parts.map(|one| (&*one.identity, Dropped::of_groups(&one.stats)));
-    write_all(out, shards, dropped, speeds);
+    write_all(out, (shards, &[]), dropped, speeds);
 }
 
 /// Aggregates the shards' counters into the scrape and write-ahead log metrics.

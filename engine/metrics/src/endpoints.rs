@@ -2,8 +2,9 @@
 
 use crate::table::*;
 use crate::{EndpointFigures, Exposition, ShardFigures};
-use ringscrape_remote_write::internal::{Dropped, LATENCY_BUCKETS_S, seconds_left};
+use ringscrape_remote_write::internal::{Books, Dropped, LATENCY_BUCKETS_S, seconds_left};
 use ringscrape_remote_write::{Compression, LastAnswer, Message};
+use ringscrape_shard::internal::routing::Figures;
 use std::collections::BTreeMap;
 
 pub use crate::compat::write_endpoints as write;
@@ -85,23 +86,46 @@ impl Speed {
     }
 }
 
+/// Each endpoint's books, and its samples that were resent with proof, summed over the shards.
+#[doc(hidden)]
+pub fn books_by_identity(queues: &[Vec<Figures>]) -> BTreeMap<&str, (Books, u64)> {
+    let mut all = BTreeMap::<_, (Books, u64)>::new();
+    for (name, books, resent) in queues.iter().flatten().map(Figures::books) {
+        let sum = all.entry(name).or_default();
+        sum.0.add(&books);
+        sum.1 += resent;
+    }
+    all
+}
+
 /// Writes the metrics of all endpoints. `dropped` has each queue's endpoint and losses.
 #[doc(hidden)]
 pub fn write_all<'a>(
     out: &mut Exposition,
-    shards: &[ShardFigures],
+    (shards, queues): (&[ShardFigures], &[Vec<Figures>]),
     dropped: impl Iterator<Item = (&'a str, Dropped)>,
     speeds: &mut Speeds,
 ) {
     let mut sums = BTreeMap::<_, Dropped>::new();
     dropped.for_each(|(name, own)| sums.entry(name).or_default().add(&own));
-    let endpoints = by_identity(shards);
+    let (endpoints, books) = (by_identity(shards), books_by_identity(queues));
     speeds
         .0
         .retain(|name, _| endpoints.contains_key(name.as_str()));
     for (name, parts) in endpoints {
         let labels = [("remote_name", name), ("url", &*parts.0[0].url)];
         totals(out, &labels, &parts);
+        let (books, resent) = books.get(name).copied().unwrap_or_default();
+        for (account, samples) in books.each() {
+            out.sample(
+                &RW_BOOKS,
+                &[labels[0], labels[1], ("account", account)],
+                samples as f64,
+            );
+        }
+        out.sample(&RW_RESENT, &labels, resent as f64);
+        let doubtful = parts.sum(&|p| p.stats.samples_resent) - resent;
+        out.sample(&RW_DOUBTFUL, &labels, doubtful as f64);
         for (cause, samples) in sums.get(name).into_iter().flat_map(Dropped::each) {
             let metric = match cause.group().is_failure() {
                 true => &RW_REFUSED,
@@ -133,7 +157,6 @@ fn totals(out: &mut Exposition, labels: &[(&str, &str)], parts: &EndpointParts<'
     sum(&RW_METADATA, |p| p.stats.metadata_sent);
     sum(&RW_METADATA_FAILED, |p| p.stats.metadata_failed);
     sum(&RW_RETRIED, |p| p.stats.samples_retried);
-    sum(&RW_RESENT, |p| p.stats.samples_resent);
     sum(&RW_BYTES, |p| p.stats.bytes_sent);
     sum(&RW_FAILED, |p| p.stats.samples_failed());
     sum(&RW_SERIES_REFUSED, |p| p.stats.series_refused);

@@ -41,6 +41,7 @@ pub mod internal {
     pub use crate::compress::{fuzz, request::Form};
     pub use crate::post::route::{Posting, Route};
     pub use crate::post::shared::{ShardPoster, SharedPoster};
+    pub use crate::queue::books::Books;
     pub use crate::queue::causes::{Cause, Dropped};
     pub use crate::queue::endpoint::*;
     pub use crate::queue::outgoing::Outgoing;

@@ -82,10 +82,13 @@ groups:
       summary: "{{ $labels.url }} is {{ $value | humanizeDuration }} behind."
       description: "Samples wait on disk. The overview page shows the last error of the receiver."
   - alert: RingscrapeSamplesRefused
-    # After a restart, a backlog may be refused before the counter's first scrape.
+    # A counter may be above 0 at its first scrape, also after a restart. So the alerts on losses
+    # look for a rise, for a new series and for a new process.
     expr: |
       increase(ringscrape_remote_storage_samples_refused_total[10m]) > 0
-      or (ringscrape_remote_storage_samples_refused_total > 0
+      or (max_over_time(ringscrape_remote_storage_samples_refused_total[10m]) > 0
+        unless ringscrape_remote_storage_samples_refused_total offset 10m)
+      or (max_over_time(ringscrape_remote_storage_samples_refused_total[10m]) > 0
         and on (job, instance) time() - process_start_time_seconds < 600)
     labels: {severity: warning}
     annotations:
@@ -101,11 +104,30 @@ groups:
   - alert: RingscrapeSamplesLost
     expr: |
       increase(ringscrape_wal_lost_samples_total[10m]) > 0
-      or (increase(prometheus_remote_storage_samples_dropped_total{cause=~"too_old|max_disk_usage"}[10m]) > 0)
+      or (max_over_time(ringscrape_wal_lost_samples_total[10m]) > 0
+        unless ringscrape_wal_lost_samples_total offset 10m)
+      or (max_over_time(ringscrape_wal_lost_samples_total[10m]) > 0
+        and on (job, instance) time() - process_start_time_seconds < 600)
+      or increase(prometheus_remote_storage_samples_dropped_total{cause=~"too_old|max_disk_usage|malformed|.*tenants?"}[10m]) > 0
+      or (max_over_time(prometheus_remote_storage_samples_dropped_total{cause=~"too_old|max_disk_usage|malformed|.*tenants?"}[10m]) > 0
+        unless prometheus_remote_storage_samples_dropped_total{cause=~"too_old|max_disk_usage|malformed|.*tenants?"} offset 10m)
+      or (max_over_time(prometheus_remote_storage_samples_dropped_total{cause=~"too_old|max_disk_usage|malformed|.*tenants?"}[10m]) > 0
+        and on (job, instance) time() - process_start_time_seconds < 600)
     labels: {severity: critical}
     annotations:
-      summary: "Unsent samples were deleted ({{ $labels.cause }})."
-      description: "Repair the receiver or the disk, or raise the cap."
+      summary: "Unsent samples were dropped ({{ $labels.cause }})."
+      description: "Repair the receiver, the disk or the tenant's label, or raise the cap."
+  - alert: RingscrapeSamplesDoubtful
+    expr: |
+      increase(ringscrape_remote_storage_samples_doubtful_total[10m]) > 0
+      or (max_over_time(ringscrape_remote_storage_samples_doubtful_total[10m]) > 0
+        unless ringscrape_remote_storage_samples_doubtful_total offset 10m)
+      or (max_over_time(ringscrape_remote_storage_samples_doubtful_total[10m]) > 0
+        and on (job, instance) time() - process_start_time_seconds < 600)
+    labels: {severity: info}
+    annotations:
+      summary: "{{ $labels.url }} may lack samples."
+      description: "They were refused as out of order, but may have arrived before a crash or a timeout."
   - alert: RingscrapeBacklogWithoutEndpoint
     expr: ringscrape_wal_orphaned_samples > 0
     for: 10m

@@ -79,13 +79,33 @@ tests:
       exp_annotations:
         summary: "Job shop is under a series_budget that is 95% full."
         description: "Above 100% its largest targets lose series. Drop series, or raise the budget."
+# One loss: in a running process, in a new series, just before a restart, and just after one.
 - interval: 1m
   input_series:
-  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="once"}', values: 0x10 500x30}
-  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="restarted"}', values: _x11 500x30}
-  - {series: 'process_start_time_seconds{instance="restarted"}', values: _x11 630x30}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="once"}', values: 0x20 1x30}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="new"}', values: _x21 1x30}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="before"}', values: _x20 1 0x30}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{instance="after"}', values: 1x50}
+  - {series: 'ringscrape_remote_storage_samples_doubtful_total{instance="once"}', values: 0x20 1x30}
+  - {series: 'ringscrape_remote_storage_samples_doubtful_total{instance="new"}', values: _x21 1x30}
+  - {series: 'ringscrape_remote_storage_samples_doubtful_total{instance="before"}', values: _x20 1 0x30}
+  - {series: 'ringscrape_remote_storage_samples_doubtful_total{instance="after"}', values: 1x50}
+  - {series: 'ringscrape_wal_lost_samples_total{instance="once"}', values: 0x20 1x30}
+  - {series: 'ringscrape_wal_lost_samples_total{instance="new"}', values: _x21 1x30}
+  - {series: 'ringscrape_wal_lost_samples_total{instance="before"}', values: _x20 1 0x30}
+  - {series: 'ringscrape_wal_lost_samples_total{instance="after"}', values: 1x50}
+  - {series: 'prometheus_remote_storage_samples_dropped_total{instance="once",cause="no_tenant"}', values: 0x20 1x30}
+  - {series: 'prometheus_remote_storage_samples_dropped_total{instance="new",cause="no_tenant"}', values: _x21 1x30}
+  - {series: 'prometheus_remote_storage_samples_dropped_total{instance="before",cause="no_tenant"}', values: _x20 1 0x30}
+  - {series: 'prometheus_remote_storage_samples_dropped_total{instance="after",cause="no_tenant"}', values: 1x50}
+  - {series: 'prometheus_remote_storage_samples_dropped_total{cause="write_relabelled"}', values: 0+9x50}
+  - {series: 'process_start_time_seconds{instance="after"}', values: 0x20 1230x30}
   promql_expr_test:
-  - expr: count(ALERTS{alertname="RingscrapeSamplesRefused",alertstate="firing"})
-    eval_time: 13m
-    exp_samples: [{labels: '{}', value: 2}]
-  - {expr: ALERTS, eval_time: 30m, exp_samples: []}
+  - {expr: ALERTS, eval_time: 18m, exp_samples: []}
+  - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+    eval_time: 27m
+    exp_samples:
+    - {labels: '{alertname="RingscrapeSamplesRefused",severity="warning"}', value: 4}
+    - {labels: '{alertname="RingscrapeSamplesDoubtful",severity="info"}', value: 4}
+    - {labels: '{alertname="RingscrapeSamplesLost",severity="critical"}', value: 8}
+  - {expr: ALERTS, eval_time: 40m, exp_samples: []}

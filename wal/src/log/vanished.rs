@@ -7,6 +7,7 @@ use crate::error::WriteFailure;
 use crate::format::FRAMES_START;
 use crate::scrape::Position;
 use crate::segments::{OnDisk, lost_range};
+use crate::tail::Entry;
 
 #[doc(hidden)]
 impl ShardLog {
@@ -52,6 +53,11 @@ impl ShardLog {
     /// The number of unsent samples that would be lost if the process ended now.
     pub fn samples_only_in_memory(&self) -> u64 {
         self.unwritten_samples_from(self.cursors.low_water(self.end()).unwrap_or_default())
+    }
+
+    /// The records in memory from `from` on.
+    pub fn tail_from(&self, from: Position) -> impl Iterator<Item = &Entry> {
+        self.tail.iter_from(self.place_of(from))
     }
 
     /// The number of samples from `low_water` on that no file holds.

@@ -247,7 +247,8 @@ impl Node {
             dropped: self.metric("prometheus_remote_storage_samples_dropped_total")
                 + self.metric("ringscrape_wal_lost_samples_total")
                 + self.metric("ringscrape_samples_dropped_total"),
-            resent: self.metric("ringscrape_remote_storage_samples_resent_total"),
+            resent: self.metric("ringscrape_remote_storage_samples_resent_total")
+                + self.metric("ringscrape_remote_storage_samples_doubtful_total"),
             slots: self.metric("ringscrape_slots_missed_total")
                 + self.metric("ringscrape_takeover_missed_slots_total"),
         };

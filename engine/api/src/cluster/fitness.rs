@@ -20,7 +20,8 @@ const HEARD_MS: i64 = 300_000;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FitnessView {
-    /// Sorted by name. A process without a cluster is listed only while it has problems.
+    /// Sorted by name. A process without a cluster is listed only once it has problems, or has
+    /// lost or doubtful samples.
     pub nodes: Vec<NodeFitness>,
 }
 
@@ -35,6 +36,12 @@ pub struct NodeFitness {
     pub is_unfit: bool,
     /// The node's problems, each worded to complete a sentence that begins with the node's name.
     pub problems: Vec<String>,
+    /// What may be wrong, worded like `problems`. It does not fail `cluster status --check`.
+    pub warnings: Vec<String>,
+    /// The samples that the node has counted as lost since its start.
+    pub samples_lost: u64,
+    /// The samples of which it cannot tell whether they have arrived, since its start.
+    pub samples_doubtful: u64,
     /// The age of the node's oldest unsent sample, including samples that it deliberately holds
     /// back.
     pub lag_ms: u64,
@@ -54,7 +61,9 @@ pub(super) async fn list(State(context): State<Context>) -> Result<Response, Res
         if let Some(queries) = &context.more_queries {
             nodes.push(ask_on(queries, MoreQuery::Fitness).await?);
         }
-        nodes.retain(|node| !node.problems.is_empty());
+        nodes.retain(|node| {
+            !node.problems.is_empty() || node.samples_lost + node.samples_doubtful > 0
+        });
         return Ok(success(&FitnessView { nodes }));
     };
     // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets

@@ -158,9 +158,12 @@ export function cluster(main) {
   return { refresh, pause_ms: 2000 };
 }
 
-/** One notice for each problem that a node of the cluster reports. */
+/** One notice for each problem or warning that a node of the cluster reports. */
 export function problemNotices(nodes) {
-  return nodes.flatMap((node) => node.problems.map((text) => notice(`${node.name} ${text}.`, true)));
+  return nodes.flatMap((node) => [
+    ...node.problems.map((text) => notice(`${node.name} ${text}.`, true)),
+    ...(node.warnings ?? []).map((text) => notice(`${node.name} ${text}.`)),
+  ]);
 }
 
 /** Runs a question of the reader's and shows its answer, or why there is none. */

@@ -61,13 +61,15 @@ export function overview(main, refreshNow) {
     const failed = Object.entries(view.scrapes).filter(([result]) => result !== "ok");
     const scrapes = Object.values(view.scrapes).reduce((sum, one) => sum + one, 0);
     const failures = failed.reduce((sum, [, one]) => sum + one, 0);
+    const own = nodes.find((node) => node.name === list.thisNode);
     figures.show([
       ["Targets", count(view.targets), `${count(list.matched)} down${nodes.length > 1 ? " in the cluster" : ""}`],
       ["Samples per second", compact(view.samplesPerSecond),
         `${compact(view.samplesTotal)} since the start`],
       ["Scrapes", compact(scrapes), `${compact(failures)} failed`],
       ["Missed slots", count(view.slotsMissed), "since the start"],
-      ["Samples lost", count(view.samplesLost), "deleted unsent"],
+      ["Samples lost", count(own?.samplesLost ?? view.samplesLost),
+        `${count(own?.samplesDoubtful ?? 0)} more are doubtful`],
       ["Running for", span(now - view.startedMs),
         `version ${view.version}, ${counted(view.shards, "shard")}`],
     ]);
@@ -76,9 +78,7 @@ export function overview(main, refreshNow) {
     refusals.hidden = series.length === 0;
     refused.show(series, (one) => one.series, "None.");
     down.show(list.targets, (one) => one.key, "None.");
-    const late = view.endpoints.filter((one) => one.lagMs > 60_000);
-    fill(notices, reloadNotice(info), problemNotices(nodes), late.map((one) => notice(
-      `${one.name} is ${span(one.lagMs)} behind: it is slow or does not answer.`, true)),
+    fill(notices, reloadNotice(info), problemNotices(nodes),
     sources.some((one) => one.state === "failing") ? notice(["A source of targets is failing: see ",
       pageLink("service-discovery", {}, "service discovery"), "."], true) : null,
     view.notDone.length > 0

@@ -1,5 +1,6 @@
 //! Lists the causes for which a queue drops samples, and counts them.
 
+use super::books::Tally;
 use super::stats::{DropCause, QueueStats};
 use std::ops::{Deref, DerefMut};
 
@@ -78,6 +79,7 @@ impl Dropped {
 pub(crate) struct Counters {
     released: QueueStats,
     pub(crate) dropped: Dropped,
+    pub(crate) tally: Tally,
     /// The samples that an HA tracker has acknowledged and discarded.
     pub(crate) deduplicated: u64,
     /// Whether the receiver has refused a sample as out of order or too old.

@@ -24,6 +24,7 @@
 
 pub(crate) mod batch;
 mod batcher;
+pub(crate) mod books;
 pub(crate) mod causes;
 pub(crate) mod cut;
 pub(crate) mod endpoint;

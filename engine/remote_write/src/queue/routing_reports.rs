@@ -102,4 +102,6 @@ pub struct RoutingStats {
     pub has_come_too_late: bool,
     /// The dropped samples by their exact causes.
     pub dropped: super::causes::Dropped,
+    /// See `Tally`.
+    pub tally: super::books::Tally,
 }

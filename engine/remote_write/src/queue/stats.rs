@@ -119,7 +119,8 @@ pub struct QueueStats {
     pub samples_retried: u64,
     /// Samples dropped or omitted, indexed by `DropCause`.
     pub samples_dropped: [u64; DropCause::ALL.len()],
-    /// Resent samples that the receiver already had, as after a restart or a lost response.
+    /// Samples that were refused as out of order after an attempt that may have delivered them, as
+    /// before a crash or with a lost response.
     pub samples_resent: u64,
     /// Requests that the receiver stored only in part.
     pub requests_partly_stored: u64,

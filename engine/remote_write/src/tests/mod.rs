@@ -6,6 +6,7 @@ mod arrival;
 mod backlog;
 mod bench;
 mod beside_plain;
+mod books;
 mod catch_up;
 mod compress;
 mod compress_choice;

@@ -21,7 +21,7 @@ pub use old_logs::{Job, JobDone};
 use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, Link, ShardIndex};
-use crate::log::shard_dir;
+use crate::log::{ledger::Ledger, resting::doubt_end, shard_dir};
 use feeder::Feeder;
 use fences::Fence;
 use filter::RunningRules;
@@ -29,7 +29,7 @@ use notices::Notices;
 use old_logs::OldShardLogs;
 use outlet::Outlet;
 use ringscrape_config::{Endpoint, StartAt};
-use ringscrape_remote_write::internal::{EndpointQueue, EndpointReader, Form};
+use ringscrape_remote_write::internal::{Books, EndpointQueue, EndpointReader, Form};
 use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::log::{EndpointCap, Loss, ShardLog};
@@ -121,7 +121,7 @@ impl Site {
             endpoint: endpoint.clone(),
             low_water: cursor.low_water,
             highest_sent: cursor.highest_sent,
-            run_start,
+            run_start: doubt_end(cursors, identity, run_start),
             isolation_requests_per_s: ISOLATION_REQUESTS_PER_S / self.shard_count as f64,
         };
         let sharing = (
@@ -265,6 +265,8 @@ impl Delivery {
                     };
                     let mut outlet = Outlet::new(link.endpoint.clone(), live, channel, link.form);
                     (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
+                    outlet.ledger =
+                        Ledger::new(outlet.left(log, &self.old_logs).samples, log.end());
                     outlet
                 }
                 (None, None) => {
@@ -438,10 +440,14 @@ impl Delivery {
 
     /// The losses, tenants and limits of each endpoint.
     pub fn routing_figures(&self, now: Now) -> Vec<routing::Figures> {
-        let figures = |outlet: &Outlet| routing::Figures {
-            endpoint: outlet.endpoint.clone(),
-            stats: outlet.routing_stats(now),
-            limit_reached: outlet.line.throttle.reached,
+        let figures = |outlet: &Outlet| {
+            let stats = outlet.routing_stats(now);
+            routing::Figures {
+                endpoint: outlet.endpoint.clone(),
+                books: outlet.ledger.books(Books::of(&outlet.stats(), &stats)),
+                stats,
+                limit_reached: outlet.line.throttle.reached,
+            }
         };
         self.outlets.iter().map(figures).collect()
     }

@@ -6,9 +6,10 @@ use super::line::{Line, LogIndex};
 use super::old_logs::OldShardLogs;
 use super::{Site, notices, routing, totals};
 use crate::interface::Channel;
+use crate::log::ledger::{Ledger, Standing};
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::internal::{
-    Cause, EndpointQueue, Form, Left, Outgoing, Progress, RoutingStats, left,
+    Books, Cause, EndpointQueue, Form, Left, Outgoing, Progress, RoutingStats, left,
 };
 use ringscrape_remote_write::{LastAnswer, Now, QueueStats};
 use ringscrape_wal::caps::Cap;
@@ -59,6 +60,7 @@ pub(super) struct Outlet {
     /// endpoints (`start_at: oldest`).
     backfill_until: Option<Position>,
     pub(super) progress: Progress,
+    pub(super) ledger: Ledger,
     polled: Vec<Outgoing>,
 }
 
@@ -81,6 +83,7 @@ impl Outlet {
             form,
             backfill_until: None,
             progress: Progress::default(),
+            ledger: Ledger::default(),
             polled: Vec::new(),
         }
     }
@@ -168,6 +171,7 @@ impl Outlet {
             log.count_damage(&damage);
         }
         self.live.take_read_error(identity, now);
+        self.keep_books(log, old_logs, now);
         if self.progress.is_due(now.monotonic_ms) {
             let left = self.left(log, old_logs);
             self.progress.read(now.monotonic_ms, left.samples);
@@ -176,6 +180,25 @@ impl Outlet {
             }
         }
         wake_at_ms
+    }
+
+    /// Counts the endpoint's new records, and balances its books now and then.
+    fn keep_books(&mut self, log: &ShardLog, old_logs: &OldShardLogs, now: Now) {
+        let is_its = |name: &str| {
+            name == self.endpoint.identity || self.former.iter().any(|one| **one == *name)
+        };
+        (self.ledger).count(log, |route| route.endpoints.iter().any(|name| is_its(name)));
+        let is_drained = self.is_drained(old_logs);
+        if self.ledger.is_due(is_drained, now.monotonic_ms) {
+            let has_only_live = self.sent.len() == old_logs.dirs.len();
+            let standing = Standing {
+                books: Books::of(&self.stats(), &self.routing_stats(now)),
+                low_water: has_only_live.then(|| self.live.queue.cursor().0),
+                is_drained,
+                is_shaped: self.endpoint.shaping().is_some(),
+            };
+            self.ledger.balance(log, standing, now.monotonic_ms);
+        }
     }
 
     /// Sends the sealed logs, and lets the later logs follow them tenant by tenant.

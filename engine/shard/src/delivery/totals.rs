@@ -74,6 +74,7 @@ pub(super) fn add_routing_counters(sum: &mut RoutingStats, more: &RoutingStats) 
         deduplicated,
         has_come_too_late,
         dropped,
+        tally,
         tenants: _,
         late_tenants: _,
         order: _,
@@ -82,4 +83,6 @@ pub(super) fn add_routing_counters(sum: &mut RoutingStats, more: &RoutingStats) 
     sum.deduplicated += deduplicated;
     sum.has_come_too_late |= has_come_too_late;
     sum.dropped.add(dropped);
+    sum.tally.resent_with_proof += tally.resent_with_proof;
+    sum.tally.passed_over += tally.passed_over;
 }

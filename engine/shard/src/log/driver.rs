@@ -20,6 +20,7 @@ use super::files::FileSystem;
 use super::folder::Folder;
 use super::gate::Gate;
 use super::pace::{LogState, Pace};
+use super::resting::Resting;
 use futures_util::future::join4;
 use ringscrape_wal::caps::CapAlarms;
 use ringscrape_wal::log::{ShardLog, Write};
@@ -72,6 +73,7 @@ struct Shared<D: Disk> {
     /// The number of running operations, including recovery.
     active: Cell<u32>,
     pace: RefCell<Pace>,
+    resting: RefCell<Resting>,
     /// Whether it is time to delete segments and save the cursors.
     housekeeping_due: Cell<bool>,
     /// For which endpoints a warning has been logged that their backlog is close to a size or age
@@ -139,6 +141,7 @@ impl<D: Disk> Driver<D> {
             // Start at 1: `run` begins by recovering the log, which counts as a running operation.
             active: Cell::new(1),
             pace: RefCell::new(pace),
+            resting: RefCell::default(),
             housekeeping_due: Cell::new(false),
             cap_alarms: RefCell::new(CapAlarms::default()),
             cursor_file: RefCell::new(None),
@@ -307,6 +310,7 @@ impl<D: Disk> Shared<D> {
             );
         }
         self.close_files().await;
+        (self.resting.borrow_mut()).mark(self.log.borrow_mut().cursors_mut(), true);
         self.save_cursors().await;
         self.close_cursor_file().await;
     }

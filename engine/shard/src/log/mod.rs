@@ -5,8 +5,10 @@ pub mod driver;
 pub mod files;
 pub(crate) mod folder;
 mod gate;
+pub(crate) mod ledger;
 pub(crate) mod live;
 mod pace;
+pub(crate) mod resting;
 pub mod restore;
 
 use ringscrape_wal::cursor::CursorSet;

@@ -49,7 +49,7 @@ impl Clustering {
         let reply = move |reply| drop(answer.send(reply));
         if bytes == ringscrape_api::cluster::fitness::QUESTION {
             let node = (self.timeline.me().to_string(), self.problems(jobs));
-            let node = self.condition().complete(node, shards).await;
+            let node = self.condition().complete(node, shards);
             task::spawn(async move {
                 let text = node.await.and_then(|node| serde_json::to_vec(&node).ok());
                 reply(text.ok_or_else(|| "a shard does not answer".to_owned()));
@@ -153,6 +153,7 @@ impl Clustering {
     pub(in crate::control) fn condition(&self) -> Condition {
         Condition {
             causes: self.fitness.causes(),
+            losses: self.fitness.losses.clone(),
             relayed: self.serving.links.relayed(),
             recent_crashes: self.runs.recent_crashes(),
             slots_missed_by_restart: self.slots_missed_by_restart,

@@ -1,11 +1,14 @@
 //! Presents this node's health: as metrics, and as the answer to `/api/v1/cluster/fitness`.
 
+use super::losses::Losses;
 use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_metrics::shard_sums::orphans;
 use ringscrape_metrics::table::*;
-use ringscrape_metrics::{EndpointFigures, Exposition};
+use ringscrape_metrics::{EndpointFigures, Exposition, ShardFigures};
+use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
+use ringscrape_shard::internal::routing::Figures;
 use ringscrape_wal::cursor::orphans::remedy;
 
 pub(super) const LOG_FAILS: &str = "cannot write its log: check its disk";
@@ -16,6 +19,7 @@ pub(in crate::control) struct Condition {
     /// Each reason for giving up targets (the `cause` label), and whether it currently applies to
     /// this node.
     pub(super) causes: [(&'static str, bool); 5],
+    pub(super) losses: Losses,
     pub(super) relayed: u64,
     pub(super) recent_crashes: usize,
     pub(super) slots_missed_by_restart: u64,
@@ -27,6 +31,20 @@ pub(in crate::control) struct Condition {
 }
 
 impl Condition {
+    /// That of a process without a cluster.
+    pub(in crate::control) fn alone(losses: Losses) -> Self {
+        Self {
+            losses,
+            ..Self::default()
+        }
+    }
+
+    /// Notes the time of new losses, so that they do not count as recent when first asked for.
+    pub(in crate::control) fn note_losses(&self, figures: (&[ShardFigures], &[Vec<Figures>])) {
+        let node = &mut NodeFitness::default();
+        (self.losses).describe(node, figures, &self.adopted, clock::monotonic_ms());
+    }
+
     pub(in crate::control) fn write(&self, out: &mut Exposition) {
         for (cause, is_so) in self.causes {
             out.sample(&CLUSTER_UNFIT, &[("cause", cause)], u8::from(is_so).into());
@@ -42,13 +60,13 @@ impl Condition {
 
     /// Asks the shards for their part of the node's health data. The returned future gives `None`
     /// if a shard does not answer.
-    pub(in crate::control) async fn complete(
+    pub(in crate::control) fn complete(
         self,
         (name, problems): (String, Vec<String>),
         shards: &Shards,
     ) -> impl Future<Output = Option<NodeFitness>> + Send + use<> {
         let conditions = collect(shards.ask_aside(Message::Condition));
-        let figures = collect(shards.ask(Message::Figures).await);
+        let figures = collect(shards.ask_aside(Message::Metrics));
         async move {
             let mut node = NodeFitness::default();
             (node.name, node.problems, node.adopted_logs) = (name, problems, self.origins);
@@ -60,18 +78,20 @@ impl Condition {
                     node.problems.push(LOG_FAILS.to_owned());
                 }
             }
-            let figures = figures.await?;
-            for (endpoint, samples) in orphans(&figures) {
+            let (shards, queues): (Vec<_>, Vec<_>) = figures.await?.into_iter().unzip();
+            for (endpoint, samples) in orphans(&shards) {
                 node.problems.push(format!(
                     "keeps {samples} unsent samples of a removed endpoint for a day: {}",
                     remedy(endpoint)
                 ));
             }
-            let own = figures.into_iter().flat_map(|shard| shard.endpoints);
-            for endpoint in own.chain(self.adopted) {
-                node.lag_ms = node.lag_ms.max(endpoint.lag_ms);
-                node.backlog_samples += endpoint.left.samples.max(endpoint.stats.samples_pending);
-            }
+            let own = shards.iter().flat_map(|shard| &shard.endpoints);
+            node.lag_ms = own
+                .chain(&self.adopted)
+                .map(|one| one.lag_ms)
+                .fold(0, u64::max);
+            let now_ms = clock::monotonic_ms();
+            (self.losses).describe(&mut node, (&shards, &queues), &self.adopted, now_ms);
             Some(node)
         }
     }

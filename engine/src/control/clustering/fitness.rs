@@ -4,6 +4,7 @@
 mod round;
 
 use super::gossip::GossipPeers;
+use super::losses::Losses;
 use super::relay::Links;
 use super::runs::Runs;
 use crate::control::jobs::{Jobs, Update, discovered};
@@ -35,6 +36,7 @@ pub(super) struct Fitness {
     links: Links,
     runs: Runs,
     checks: Checks<Update>,
+    pub(super) losses: Losses,
     pub(super) rounds: mpsc::Receiver<Round>,
     finished: mpsc::Sender<Round>,
     /// The shards' health counters, summed.
@@ -49,6 +51,7 @@ impl Fitness {
         let (finished, rounds) = mpsc::channel(1);
         Self {
             checks: Checks::new(runs.is_crash_looping(), clock::monotonic_ms()),
+            losses: Losses::default(),
             peers,
             links,
             runs,

@@ -38,7 +38,7 @@ impl Reporter<'_> {
                 self.jobs.lists(),
             )
         });
-        let condition = clustering.map(|one| one.condition());
+        let (condition, is_clustered) = (self.condition(), clustering.is_some());
         let shared = self.shards.shared().clone();
         let speeds = self.readings.speeds.clone();
         let asked = self.shards.ask_aside(Message::Metrics);
@@ -65,7 +65,8 @@ impl Reporter<'_> {
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
                 let mut dropped = Vec::from_iter(routing.iter().flatten().map(|one| one.dropped()));
-                if let (Some(condition), Some(first)) = (&condition, shards.first_mut()) {
+                condition.note_losses((&shards, &routing));
+                if let Some(first) = shards.first_mut().filter(|_| is_clustered) {
                     condition.write(&mut out);
                     for one in &condition.adopted {
                         dropped.push((&one.identity, Dropped::of_groups(&one.stats)));
@@ -74,7 +75,7 @@ impl Reporter<'_> {
                 }
                 ringscrape_metrics::endpoints::write_all(
                     &mut out,
-                    &shards,
+                    (&shards, &routing),
                     dropped.into_iter(),
                     &mut speeds,
                 );

@@ -6,7 +6,7 @@
 mod metrics;
 mod rate;
 
-use super::clustering::{Clustering, Condition};
+use super::clustering::{Clustering, Condition, Losses};
 use super::jobs::Jobs;
 use super::shards::{Shards, flatten, reply_with};
 use super::sources::Sources;
@@ -22,7 +22,7 @@ use ringscrape_api::{Health, MoreQuery, ProcessStatus, TargetStatus, TargetsView
 use ringscrape_cluster::member::JobId;
 use ringscrape_discovery::Discovery;
 use ringscrape_metrics::ShardFigures;
-use ringscrape_metrics::endpoints::{EndpointParts, Speeds, by_identity};
+use ringscrape_metrics::endpoints::{EndpointParts, Speeds, books_by_identity, by_identity};
 use ringscrape_metrics::shard_sums::sum_by_name;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
@@ -54,6 +54,8 @@ pub(super) struct Readings {
     started_ms: i64,
     samples: Arc<Mutex<Rate>>,
     speeds: Arc<Mutex<Speeds>>,
+    /// Those of a process without a cluster.
+    losses: Losses,
 }
 
 impl Readings {
@@ -63,6 +65,7 @@ impl Readings {
             started_ms,
             samples: Arc::new(Mutex::new(Rate::new(started_ms))),
             speeds: Arc::default(),
+            losses: Losses::default(),
         }
     }
 }
@@ -77,6 +80,11 @@ fn host_name() -> Arc<str> {
 }
 
 impl Reporter<'_> {
+    fn condition(&self) -> Condition {
+        let alone = || Condition::alone(self.readings.losses.clone());
+        self.clustering.map_or_else(alone, Clustering::condition)
+    }
+
     /// Who owns which targets.
     pub(super) fn fleet(&self) -> Fleet {
         if let Some(clustering) = self.clustering {
@@ -124,9 +132,13 @@ impl Reporter<'_> {
         let (started_ms, targets) = (self.readings.started_ms, self.jobs.active_count() as u64);
         let samples = self.readings.samples.clone();
         let not_done = self.sources.config().not_done.clone();
-        let asked = self.shards.ask(Message::Figures).await;
-        reply_with(asked, answer, move |shards| {
-            let mut view = overview(&shards);
+        let asked = self.shards.ask(Message::Metrics).await;
+        reply_with(asked, answer, move |answers| {
+            let (shards, queues): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+            let (mut view, books) = (overview(&shards), books_by_identity(&queues));
+            for endpoint in &mut view.endpoints {
+                endpoint.left_samples = books.get(&*endpoint.name).map_or(0, |own| own.0.pending);
+            }
             (view.started_ms, view.targets) = (started_ms, targets);
             view.now_ms = clock::now_ms();
             view.not_done = not_done;
@@ -140,8 +152,12 @@ impl Reporter<'_> {
         match query {
             MoreQuery::Fitness(answer) => {
                 let node = (self.readings.host.to_string(), Vec::new());
-                let node = Condition::default().complete(node, self.shards).await;
-                task::spawn(async move { drop(node.await.map(|node| answer.send(node))) });
+                let node = self.condition().complete(node, self.shards);
+                task::spawn(async move {
+                    if let Some(node) = node.await {
+                        drop(answer.send(node));
+                    }
+                });
             }
             MoreQuery::Lists(answer) => drop(answer.send(self.jobs.lists())),
             MoreQuery::Targets {
@@ -255,7 +271,6 @@ fn endpoint_view(parts: &EndpointParts<'_>) -> EndpointView {
         url: parts.0[0].url.clone(),
         lag_ms: parts.lag_ms(),
         left_bytes: parts.sum(&|part| part.left.bytes),
-        left_samples: parts.sum(&|part| part.left.samples),
         left_seconds: parts.seconds_left(),
         pending: parts.sum(&|part| part.stats.samples_pending),
         sent: parts.sum(&|part| part.stats.samples_sent),
@@ -265,6 +280,7 @@ fn endpoint_view(parts: &EndpointParts<'_>) -> EndpointView {
         last_error: parts.latest(|part| &part.error).map(answer_view),
         series_refused: parts.sum(&|part| part.stats.series_refused),
         refused: refused.collect(),
+        ..EndpointView::default()
     }
 }
 
@@ -324,7 +340,7 @@ mod tests {
             panic!("{:?}", view.endpoints);
         };
         assert_eq!((endpoint.lag_ms, endpoint.sent), (70_000, 30));
-        assert_eq!((endpoint.left_bytes, endpoint.left_samples), (200, 30));
+        assert_eq!(endpoint.left_bytes, 200);
         assert_eq!(endpoint.left_seconds, Some(10.0));
         let answer = endpoint.last_answer.as_ref();
         assert_eq!(answer.map(|one| (one.status, one.since_ms)), Some((400, 7)));

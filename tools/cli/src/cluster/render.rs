@@ -27,6 +27,11 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
     for fault in faults(view, fitness) {
         writeln!(out, "! {fault}");
     }
+    for node in &fitness.nodes {
+        for text in &node.warnings {
+            writeln!(out, "warning: {} {text}", node.name);
+        }
+    }
     if !view.waits_for.is_empty() {
         writeln!(out, "{} waits for {}", view.this_node, view.waits_for);
     }

@@ -41,6 +41,8 @@ struct SendView {
 struct EndpointView {
     acknowledged: u64,
     refused: u64,
+    /// Refused, but perhaps sent just before the node was killed.
+    doubtful: u64,
     has_unsent: bool,
 }
 
@@ -57,8 +59,8 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
     for part in figures.map_err(|error| other(&error))? {
         let endpoint = view.endpoints.entry(part.identity).or_default();
         endpoint.acknowledged += part.stats.samples_sent;
-        // Other nodes have sent newer samples, so a refusal does not show that these have arrived.
-        endpoint.refused += part.stats.samples_failed() + part.stats.samples_resent;
+        endpoint.refused += part.stats.samples_failed();
+        endpoint.doubtful += part.stats.samples_resent;
         endpoint.has_unsent |= !part.is_drained;
     }
     // Every shard saves a position (cursor) for every endpoint, so the first shard's cursors are
@@ -77,7 +79,7 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
         .filter(|path| path.extension().is_none());
     view.adopted = complete.map(|path| path.display().to_string()).collect();
     print(format, &view, render);
-    let is_complete = |one: &EndpointView| one.refused == 0 && !one.has_unsent;
+    let is_complete = |one: &EndpointView| one.refused + one.doubtful == 0 && !one.has_unsent;
     match view.endpoints.values().all(is_complete)
         && view.not_configured.is_empty()
         && view.adopted.is_empty()
@@ -98,11 +100,16 @@ fn render(out: &mut Text, view: &SendView) {
             name.clone(),
             one.acknowledged.to_string(),
             one.refused.to_string(),
+            one.doubtful.to_string(),
             rest.to_owned(),
         ]
     });
-    out.table("ENDPOINT, >ACKNOWLEDGED, >REFUSED, REST", rows);
-    if view.endpoints.values().any(|one| one.refused > 0) {
+    out.table("ENDPOINT, >ACKNOWLEDGED, >REFUSED, >DOUBTFUL, REST", rows);
+    if view
+        .endpoints
+        .values()
+        .any(|one| one.refused + one.doubtful > 0)
+    {
         writeln!(
             out,
             "! any samples that were out of order or too old stay in the log; give the receiver an \

@@ -88,6 +88,7 @@ impl Batcher {
                 });
             }
             let mut dropped = self.deriver.by_rules(scrape, &target, 0..len, len - series);
+            sender.counters().tally.passed_over += u64::from(len - series - dropped);
             dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, sender, now);
             (sender.counters()).drop_samples(Cause::Relabelled, dropped.into());
         }

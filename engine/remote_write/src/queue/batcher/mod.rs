@@ -189,6 +189,10 @@ impl Batcher {
         }
         let unsent = counts.relabel_dropped - left_out;
         let mut relabelled = (self.deriver).by_rules(scrape, &target, from..counts.end, unsent);
+        let unfit = counts.too_old + counts.custom_buckets + counts.malformed;
+        let counted = counts.samples + relabelled + left_out + unfit;
+        sender.counters().tally.passed_over +=
+            u64::from((counts.end - from).saturating_sub(counted));
         relabelled -=
             self.drop_oversized(scrape, &target, from..counts.end, relabelled, sender, now);
         let stats = sender.counters();

@@ -132,6 +132,7 @@ impl EndpointQueue {
             unroutable: self.dealer.unroutable.map(|(samples, _)| samples),
             order: self.window_ms().map(|_| worst()),
             deduplicated: counted.deduplicated,
+            tally: counted.tally,
             has_come_too_late: counted.has_come_too_late,
             dropped: counted.dropped,
         }

@@ -253,7 +253,7 @@ impl Sender {
         *highest = (*highest).max(newest);
         let rest = payload.series - outcome.written;
         if rest > 0 && self.has_arrived_before(&payload, result) {
-            let unsent = self.unsent_and_too_old(&payload, result);
+            let unsent = self.unsent(&payload, result);
             // The receiver has written the newest samples, if any.
             let unsent = unsent.saturating_sub(outcome.written);
             self.stats.samples_resent += u64::from(rest - unsent);

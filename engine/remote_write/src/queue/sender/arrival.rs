@@ -1,8 +1,9 @@
 //! Finds out whether samples that are refused as out of order were stored by an earlier attempt.
 //!
 //! A request is sent again if its response was lost, and so are the last records before a restart.
-//! Such samples must not count as failed. But a series that really is out of order draws the same
-//! refusal, and must not take the valid samples around it along.
+//! Such samples are doubtful, not lost: another node may have sent the newer ones. Only a sample
+//! that the receiver names as a duplicate is known to have arrived. A series that really is out of
+//! order draws the same refusal, and must not take the valid samples around it along.
 //!
 //! So a single series is sent as a test, `up` if there is one. If the receiver refuses that too, it
 //! has newer samples. Prometheus stores a request completely or not at all, so two tests decide for
@@ -135,7 +136,7 @@ impl Sender {
             return;
         }
         // A duplicate shows only that this sample has arrived. Its record may have gone in parts.
-        if test.scope == Scope::Record && result.text().contains("duplicate sample") {
+        if test.scope == Scope::Record && is_duplicate(result) {
             return self.test_accepted(sequence, test);
         }
         let rest = &self.lane.window.get(sequence).payloads[0];
@@ -164,8 +165,8 @@ impl Sender {
         }
     }
 
-    /// Counts all but the newest of a target's records in the first payload as resent. A receiver
-    /// takes the newest sample of a series twice, so the others are simply sent again.
+    /// Counts all but the newest of a target's records in the first payload as doubtful. A
+    /// receiver takes the newest sample of a series twice, so the others are simply sent again.
     fn drop_older_records(&mut self, sequence: u64, target: u64) {
         let payload = self.take_payload(sequence);
         let own = payload.slices.iter().filter(|slice| slice.target == target);
@@ -178,14 +179,17 @@ impl Sender {
         self.end_payload(sequence);
     }
 
-    /// Counts the first payload as resent, or as failed if it is too old and may never have gone.
+    /// Counts the first payload as doubtful, or as lost if some of it is `unsent`.
     fn drop_resent(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let payload = &self.lane.window.get(sequence).payloads[0];
-        if self.unsent_and_too_old(payload, result) > 0 {
+        if self.unsent(payload, result) > 0 {
             return self.give_up(sequence, Cause::OutOfOrder, result, now);
         }
         let payload = self.take_payload(sequence);
         self.stats.samples_resent += u64::from(payload.series);
+        // The answer to several samples does not say which of them it means.
+        self.stats.tally.resent_with_proof +=
+            u64::from(payload.series == 1 && is_duplicate(result));
         self.end_payload(sequence);
     }
 
@@ -198,19 +202,25 @@ impl Sender {
         let before = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
         is_out_of_order(reason)
             && (payload.may_have_arrived || payload.slices.iter().any(before))
-            && self.unsent_and_too_old(payload, result) < payload.series
+            && self.unsent(payload, result) < payload.series
     }
 
-    /// If the receiver complains of age, the number of samples not known to have been sent before.
-    /// A backlog that waited through a restart is too old without ever having arrived.
-    pub(super) fn unsent_and_too_old(&self, payload: &Payload, result: &SendResult) -> u32 {
-        let slices = payload.slices.iter();
-        let unsent = slices.filter(|slice| !self.lane.sent.was_sent(slice.position));
-        match is_too_old(result) && !payload.may_have_arrived {
-            true => unsent.map(|slice| slice.series).sum(),
-            false => 0,
-        }
+    /// The number of samples that are lost if they are refused, because they cannot have been sent
+    /// before. If the receiver complains of age, so are all that are not known to have been: a
+    /// backlog that waited through a restart is too old without ever having arrived.
+    pub(super) fn unsent(&self, payload: &Payload, result: &SendResult) -> u32 {
+        let is_unsent = |slice: &&RecordSlice| match is_too_old(result) {
+            _ if payload.may_have_arrived => false,
+            true => !self.lane.sent.was_sent(slice.position),
+            false => !self.lane.sent.may_be_resent(slice),
+        };
+        let unsent = payload.slices.iter().filter(is_unsent);
+        unsent.map(|slice| slice.series).sum()
     }
+}
+
+fn is_duplicate(result: &SendResult) -> bool {
+    result.text().contains("duplicate sample")
 }
 
 fn is_too_old(result: &SendResult) -> bool {

@@ -2,7 +2,9 @@
 
 use ringscrape_config::Endpoint;
 use ringscrape_model::routing::split_member;
-use ringscrape_remote_write::internal::{Dropped, Order, RoutingStats, TenantStats, Unroutable};
+use ringscrape_remote_write::internal::{
+    Books, Dropped, Order, RoutingStats, TenantStats, Unroutable,
+};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,6 +18,7 @@ const LATE_MAX: usize = 20;
 pub struct Figures {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) stats: RoutingStats,
+    pub(crate) books: Books,
     /// The requests after which the shard had to wait for `rate_limit`.
     pub(crate) limit_reached: u64,
 }
@@ -24,6 +27,15 @@ impl Figures {
     /// The endpoint's identity, and what its queue has dropped.
     pub fn dropped(&self) -> (&str, Dropped) {
         (&self.endpoint.identity, self.stats.dropped)
+    }
+
+    /// The endpoint's identity and books, and how many samples were resent with proof.
+    pub fn books(&self) -> (&str, Books, u64) {
+        (
+            &self.endpoint.identity,
+            self.books,
+            self.stats.tally.resent_with_proof,
+        )
     }
 }
 

@@ -43,6 +43,7 @@ impl<D: Disk> Shared<D> {
             let mut log = self.log.borrow_mut();
             log.cursors_mut()
                 .expire(now_ms, self.options.cursor_keep_ms);
+            self.resting.borrow_mut().mark(log.cursors_mut(), false);
             let end = log.end();
             let mut deletions = match log.cursors().low_water(end) {
                 Some(low_water) => log.release(low_water),

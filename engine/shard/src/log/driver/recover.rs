@@ -2,8 +2,10 @@
 
 use super::Shared;
 use crate::log::disk::Disk;
+use crate::log::resting::Resting;
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::recovery;
+use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::Storage;
 use std::path::Path;
 use std::time::Duration;
@@ -43,6 +45,8 @@ impl<D: Disk> Shared<D> {
                         bytes = recovered.segments.bytes(),
                         "log opened"
                     );
+                    let resting = Resting::new(&recovered.cursors, Position::new(before, 0));
+                    self.resting.replace(resting);
                     self.log.borrow_mut().adopt(recovered);
                     return;
                 }

@@ -1,0 +1,80 @@
+//! Sorts a queue's counters into the accounts that together hold every logged sample.
+
+use super::causes::Cause;
+use super::routing_reports::RoutingStats;
+use super::stats::QueueStats;
+
+/// What has become of an endpoint's samples.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Books {
+    /// Counted at the log, and so independent of the other accounts, which add up to it.
+    pub logged: u64,
+    /// The receiver has said that it has them.
+    pub acknowledged: u64,
+    /// Still to be sent, or waiting for a response.
+    pub pending: u64,
+    /// Left out because the configuration says so.
+    pub filtered: u64,
+    /// Refused, deleted, or without a tenant.
+    pub lost: u64,
+    /// Refused as out of order after an attempt that may have delivered them.
+    pub doubtful: u64,
+}
+
+impl Books {
+    /// The accounts of the samples that a queue has read. It does not know `logged`.
+    pub fn of(stats: &QueueStats, more: &RoutingStats) -> Self {
+        let mut books = Self {
+            logged: 0,
+            acknowledged: stats.samples_sent + more.tally.resent_with_proof,
+            pending: stats.samples_pending,
+            filtered: more.tally.passed_over,
+            lost: more.unroutable.iter().sum(),
+            doubtful: stats.samples_resent - more.tally.resent_with_proof,
+        };
+        for (cause, samples) in more.dropped.each() {
+            match cause {
+                Cause::Relabelled | Cause::CustomBuckets => books.filtered += samples,
+                _ => books.lost += samples,
+            }
+        }
+        books
+    }
+
+    /// The samples that will not be sent again.
+    pub fn settled(&self) -> u64 {
+        self.acknowledged + self.filtered + self.lost + self.doubtful
+    }
+
+    /// Adds the books of another queue.
+    pub fn add(&mut self, other: &Self) {
+        self.logged += other.logged;
+        self.acknowledged += other.acknowledged;
+        self.pending += other.pending;
+        self.filtered += other.filtered;
+        self.lost += other.lost;
+        self.doubtful += other.doubtful;
+    }
+
+    /// Each account with its name.
+    pub fn each(&self) -> [(&'static str, u64); 6] {
+        [
+            ("logged", self.logged),
+            ("acknowledged", self.acknowledged),
+            ("pending", self.pending),
+            ("filtered", self.filtered),
+            ("lost", self.lost),
+            ("doubtful", self.doubtful),
+        ]
+    }
+}
+
+/// The counters that only the books need.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Tally {
+    /// Those of `QueueStats::samples_resent` that the receiver has named as duplicates.
+    pub resent_with_proof: u64,
+    /// Values that are not for this endpoint: those of its other URLs, native histograms that are
+    /// turned off, and those that the scrape or downsampling has marked as not to be sent.
+    pub passed_over: u64,
+}

@@ -1,0 +1,246 @@
+//! Checks that a queue's accounts add up to what was logged, whatever the receiver answers.
+
+use super::bench::{Rng, now_of, queue_options, small, status, written};
+use super::log::Log;
+use super::model::{block, layout, map, scrape, whole};
+use crate::internal::{Books, Cause, EndpointQueue, Outgoing, is_unsent};
+use crate::{SendResult, encode::positions};
+use proptest::prelude::*;
+use ringscrape_model::relabel::{Action, RuleConfig, Rules};
+use ringscrape_model::routing::Tenants;
+use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_wal::cursor::Part;
+use ringscrape_wal::scrape::{OptionalColumns, Position, Scrape};
+use std::sync::Arc;
+
+struct World {
+    rng: Rng,
+    endpoint: Endpoint,
+    log: Log,
+    queue: EndpointQueue,
+    in_flight: Vec<Outgoing>,
+    parts: Vec<Part>,
+    now_ms: u64,
+    /// The samples that this run has found or logged.
+    logged: u64,
+}
+
+fn random_endpoint(rng: &mut Rng) -> Endpoint {
+    let mut endpoint = small();
+    if rng.chance(50) {
+        endpoint.protobuf_message = ProtobufMessage::Version2;
+    }
+    if rng.chance(50) {
+        let drop = RuleConfig {
+            source_labels: Some(vec!["__name__".into()]),
+            regex: Some("m[13]".into()),
+            action: Action::Drop,
+            ..RuleConfig::default()
+        };
+        endpoint.write_relabel_configs = Rules::new(vec![drop]).unwrap();
+    }
+    endpoint.queue.retry_on_http_429 = rng.chance(50);
+    endpoint.queue.sample_age_limit_ms = [0, 0, 20_000][rng.below(3) as usize];
+    let tenants = rng.chance(30).then(|| Tenants {
+        label: "team".into(),
+        header: "X-Scope-OrgID".into(),
+        default: None,
+        count_max: 2,
+    });
+    endpoint.with_settings(|own| own.routing.tenants = tenants)
+}
+
+fn start(
+    endpoint: &Endpoint,
+    cursor: (Position, Position),
+    end: Position,
+    ms: u64,
+) -> EndpointQueue {
+    let options = queue_options(endpoint.clone(), cursor, end);
+    EndpointQueue::new(options, &[], (Arc::default(), 1), now_of(ms))
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let (mut rng, log) = (Rng(seed), Log::new());
+        let endpoint = random_endpoint(&mut rng);
+        Self {
+            queue: start(&endpoint, (log.end(), log.end()), log.end(), 0),
+            rng,
+            endpoint,
+            log,
+            in_flight: Vec::new(),
+            parts: Vec::new(),
+            now_ms: 0,
+            logged: 0,
+        }
+    }
+
+    fn scrape(&mut self, target: &Scrape) {
+        let skipping = || OptionalColumns {
+            skipped: vec![0],
+            ..OptionalColumns::default()
+        };
+        self.logged += u64::from(positions(target));
+        self.log.append(Scrape {
+            timestamp_ms: now_of(self.now_ms).unix_ms,
+            values: vec![1.0; target.layout.len as usize],
+            sides: self.rng.chance(10).then(skipping).map(Box::new),
+            ..target.clone()
+        });
+    }
+
+    fn random_answer(&mut self, samples: u64) -> SendResult {
+        match self.rng.below(11) {
+            0 => SendResult::TimedOut,
+            1 => SendResult::Unreached("connection refused".to_owned()),
+            2 => status(503, ""),
+            3 => status(429, ""),
+            4 => status(413, ""),
+            5 => status(400, "out of order sample"),
+            6 => status(400, "duplicate sample for timestamp"),
+            7 => status(400, "too old sample"),
+            8 => status(400, "label value too long"),
+            9 => status(409, "add 1 samples: out of order"),
+            _ => written(204, "", self.rng.below(samples + 1)),
+        }
+    }
+
+    fn step(&mut self, faults_percent: u64) {
+        self.now_ms += self.rng.below(2_000);
+        let now = now_of(self.now_ms);
+        for Outgoing { request, .. } in std::mem::take(&mut self.in_flight) {
+            let answer = match self.rng.chance(faults_percent) {
+                true => self.random_answer(request.samples.into()),
+                false => written(204, "", request.samples.into()),
+            };
+            self.queue.on_result(request.id, &answer, 1_000, now);
+        }
+        let free = self.queue.requests_free(4);
+        (self.queue).poll(&mut self.log, now, free, &mut self.in_flight);
+        if let Some(parts) = self.queue.take_parts() {
+            self.parts = parts;
+        }
+    }
+
+    fn restart(&mut self) {
+        let cursor = self.queue.cursor();
+        self.in_flight.clear();
+        self.parts.clear();
+        self.log.segment += 1;
+        self.queue = start(&self.endpoint, cursor, self.log.end(), self.now_ms);
+        let found = self
+            .log
+            .entries
+            .iter()
+            .filter(|one| one.position >= cursor.0);
+        self.logged = found.map(|one| u64::from(positions(&one.scrape))).sum();
+    }
+
+    /// Deletes the whole log, and counts the records that were in no request, as a cap does. The
+    /// queue counts its batches. Those two can miss the rest of a record that was begun, and can
+    /// overlap in what was filtered. Returns how much at most, of which `Ledger` takes care.
+    fn cut(&mut self) -> (u64, u64) {
+        let (low_water, highest_sent) = self.queue.cursor();
+        let (mut begun, mut unsent) = (0, 0);
+        for one in self
+            .log
+            .entries
+            .drain(..)
+            .filter(|one| one.position >= low_water)
+        {
+            let by_cursor = one.position >= highest_sent;
+            match is_unsent(&self.parts, &one.scrape.target, one.position, by_cursor) {
+                true => unsent += u64::from(positions(&one.scrape)),
+                false => begun += u64::from(positions(&one.scrape)),
+            }
+        }
+        self.log.segment += 1;
+        (self.queue).lose_by(self.log.end(), Cause::DiskUsage, unsent);
+        (begun, unsent)
+    }
+
+    fn books(&self) -> Books {
+        let more = self.queue.routing_stats(now_of(self.now_ms));
+        Books::of(&self.queue.stats(), &more)
+    }
+}
+
+fn targets() -> Vec<Scrape> {
+    let target = |(key, len): (u64, usize)| {
+        let series = Vec::from_iter((0..len).map(|at| map(&[("__name__", &format!("m{at}"))])));
+        let block = block(&["i".to_owned(), "team".to_owned()], &series, &[]);
+        let team = format!("t{}", key % 3);
+        let labels = [("i", &*key.to_string()), ("team", &team)];
+        scrape(key, &labels, &layout(&[whole(&block)]))
+    };
+    (0..).zip([1, 4, 5, 7, 9]).map(target).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(256) })]
+
+    #[test]
+    fn every_logged_sample_is_in_one_account(seed: u64) {
+        let (mut world, targets) = (World::new(seed), targets());
+        let faults_percent = [0, 10, 40, 90][world.rng.below(4) as usize];
+        let is_capped = world.rng.chance(30);
+        let (mut missed_max, mut twice_max) = (0, 0);
+        for _ in 0..150 {
+            match world.rng.below(100) {
+                0 => {
+                    world.restart();
+                    (missed_max, twice_max) = (0, 0);
+                }
+                1 if is_capped => {
+                    let (begun, unsent) = world.cut();
+                    (missed_max, twice_max) = (missed_max + begun, twice_max + unsent);
+                }
+                2..50 => {
+                    let target = &targets[world.rng.below(5) as usize];
+                    world.scrape(target);
+                }
+                _ => world.step(faults_percent),
+            }
+            prop_assert!(world.books().settled() <= world.logged + twice_max);
+        }
+        world.queue.flush();
+        (0..1_000).for_each(|_| world.step(0));
+        let books = world.books();
+        prop_assert_eq!(books.pending, 0);
+        let expected = world.logged - missed_max..=world.logged + twice_max;
+        prop_assert!(expected.contains(&books.settled()), "{books:?} {expected:?}");
+    }
+}
+
+#[test]
+fn only_a_duplicate_proves_an_arrival_and_what_cannot_have_been_sent_is_lost() {
+    let (duplicate, older) = ("duplicate sample for timestamp", "out of order sample");
+    for (text, may_be_sent, accounts) in [
+        (duplicate, true, (1, 0, 0)),
+        (older, true, (0, 1, 0)),
+        (older, false, (0, 0, 1)),
+    ] {
+        let mut world = World::new(1);
+        let begin = world.log.end();
+        world.log.append(Scrape {
+            values: vec![1.0],
+            ..targets().remove(0)
+        });
+        let sent_end = if may_be_sent { world.log.end() } else { begin };
+        world.queue = start(&small(), (begin, begin), sent_end, 0);
+        for second in 0..200 {
+            let (now, mut requests) = (now_of(second * 1_000), Vec::new());
+            world.queue.poll(&mut world.log, now, 1, &mut requests);
+            for Outgoing { request, .. } in requests {
+                (world.queue).on_result(request.id, &status(400, text), 1_000, now);
+            }
+        }
+        let books = world.books();
+        assert_eq!(
+            (books.acknowledged, books.doubtful, books.lost),
+            accounts,
+            "{text}"
+        );
+    }
+}

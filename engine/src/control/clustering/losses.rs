@@ -1,0 +1,144 @@
+//! Words a node's losses and late receivers as the problems that `--check` and the pages show.
+
+use ringscrape_api::cluster::fitness::NodeFitness;
+use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
+use ringscrape_metrics::{EndpointFigures, ShardFigures};
+use ringscrape_remote_write::internal::{Books, Dropped, RoutingStats};
+use ringscrape_shard::internal::routing::{Figures, summarize};
+use ringscrape_wal::error::DamageKind;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// How long a loss is a problem. After that it is only a figure, so that no restart is needed.
+const RECENT_MS: u64 = 3_600_000;
+/// From this lag on, an endpoint or a tenant is a problem.
+const LATE_MS: u64 = 60_000;
+
+/// A count, and when it was first seen to have risen to that.
+#[derive(Debug, Default)]
+struct Rising(u64, Option<u64>);
+
+impl Rising {
+    fn is_recent(&mut self, count: u64, now_ms: u64) -> bool {
+        if std::mem::replace(&mut self.0, count) < count {
+            self.1 = Some(now_ms);
+        }
+        count > 0 && self.1.is_some_and(|at_ms| now_ms < at_ms + RECENT_MS)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    lost: Rising,
+    doubtful: Rising,
+    damaged: Rising,
+}
+
+/// Remembers when this node last lost something.
+#[derive(Debug, Clone, Default)]
+pub(in crate::control) struct Losses(Arc<Mutex<Seen>>);
+
+impl Losses {
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the backlog, the losses and their problems to `node`. `now_ms` is monotonic.
+    pub(super) fn describe(
+        &self,
+        node: &mut NodeFitness,
+        (shards, queues): (&[ShardFigures], &[Vec<Figures>]),
+        adopted: &[EndpointFigures],
+        now_ms: u64,
+    ) {
+        let mut books = Books::default();
+        (books_by_identity(queues).values()).for_each(|(own, _)| books.add(own));
+        for one in adopted {
+            let more = RoutingStats {
+                dropped: Dropped::of_groups(&one.stats),
+                ..RoutingStats::default()
+            };
+            let own = Books::of(&one.stats, &more);
+            let pending = own.pending.max(one.left.samples);
+            books.add(&Books { pending, ..own });
+        }
+        let (mut deleted, mut damaged) = (0, 0);
+        for shard @ ShardFigures { log, .. } in shards {
+            deleted += log.samples_dropped_bytes + log.samples_dropped_age;
+            deleted += log.samples_dropped_not_durable + shard.orphaned_samples_lost;
+            damaged += log.damaged_places - log.damage[DamageKind::TornTail as usize];
+        }
+        // The books have most of what the log has deleted, but later.
+        node.samples_lost = books.lost.max(deleted);
+        (node.backlog_samples, node.samples_doubtful) = (books.pending, books.doubtful);
+        let mut seen = self.seen();
+        if seen.lost.is_recent(books.lost + deleted, now_ms) {
+            let samples = node.samples_lost;
+            (node.problems).push(format!(
+                "has lost {samples} samples, some within the last hour"
+            ));
+        }
+        if seen.damaged.is_recent(damaged, now_ms) {
+            let text = "has skipped damaged parts of its log: run `ringscrape wal verify`";
+            node.problems.push(text.to_owned());
+        }
+        if seen.doubtful.is_recent(books.doubtful, now_ms) {
+            node.warnings.push(format!(
+                "cannot tell whether {} samples have arrived: they may have been sent before a \
+                 crash or a timeout, and were then refused as out of order",
+                books.doubtful
+            ));
+        }
+        node.problems.extend(late(shards, queues));
+    }
+}
+
+/// One problem for each endpoint that is behind, which names its latest tenant.
+fn late(shards: &[ShardFigures], queues: &[Vec<Figures>]) -> Vec<String> {
+    let (routed, mut problems) = (summarize(queues), Vec::new());
+    for (name, parts) in by_identity(shards) {
+        let own = routed.iter().filter(|one| one.name == name);
+        let tenants = own.flat_map(|one| &one.tenants).flat_map(|all| &all.late);
+        let tenant = tenants.max_by_key(|one| one.lag_ms);
+        let whose = tenant.map_or(String::new(), |one| format!("the tenant {} of ", one.id));
+        if parts.lag_ms() >= LATE_MS {
+            let seconds = parts.lag_ms() / 1_000;
+            problems.push(format!(
+                "is {seconds} s behind with {whose}the endpoint {name}"
+            ));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_a_problem_for_an_hour_and_doubt_is_a_warning() {
+        let losses = Losses::default();
+        let mut shard = ShardFigures::default();
+        let mut adopted = EndpointFigures::default();
+        for (deleted, doubtful, minute, shown) in [
+            (0, 0, 0, (0, 0)),
+            (0, 5, 1, (0, 1)),
+            (1, 5, 30, (1, 1)),
+            (1, 5, 89, (1, 0)),
+            (1, 5, 90, (0, 0)),
+            (2, 5, 91, (1, 0)),
+        ] {
+            (shard.log.samples_dropped_age, adopted.stats.samples_resent) = (deleted, doubtful);
+            let (mut node, own) = (NodeFitness::default(), [shard.clone()]);
+            losses.describe(&mut node, (&own, &[]), &[adopted.clone()], minute * 60_000);
+            assert_eq!(
+                (node.problems.len(), node.warnings.len()),
+                shown,
+                "{minute}"
+            );
+            assert_eq!(
+                (node.samples_lost, node.samples_doubtful),
+                (deleted, doubtful)
+            );
+        }
+    }
+}
