@@ -178,8 +178,9 @@ impl Custody {
     /// it does during the rollout of a new name or URL.
     fn ask_destinations(&mut self, pair: Pair, mut lacking: Lacking) {
         let own = BTreeSet::from_iter(self.destinations.iter().map(Destination::identity));
-        let mut entries = lacking.iter().flat_map(|(_, entries)| entries);
-        if entries.all(|entry| own.contains(split_lacking(entry).0)) {
+        let entries = lacking.iter().flat_map(|(_, entries)| entries);
+        let mut identities = entries.map(|entry| split_lacking(entry).0);
+        if identities.all(|identity| identity.is_empty() || own.contains(identity)) {
             return self.take_answer(pair, lacking);
         }
         self.ask(pair, Question::Destinations, |this, pair, reply| {

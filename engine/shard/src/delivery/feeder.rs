@@ -75,14 +75,27 @@ impl Feeder {
             .set_all_until(backfill_until.unwrap_or_default());
     }
 
+    /// Leaves it to the queue who waits for the older logs.
+    fn wait_at_fence(&mut self) {
+        if self.waiting == Waiting::All {
+            (self.queue).hold(OLDER_LOGS, &[EVERY_TARGET], self.queue.cursor().0);
+            self.waiting = Waiting::SomeTenants;
+        }
+    }
+
+    /// Lets `fresh_first` go ahead of the older logs, whose unsent records begin at `oldest_ms`.
+    pub(super) fn allow_fresh(&mut self, oldest_ms: i64) {
+        self.wait_at_fence();
+        self.queue.set_awaited(OLDER_LOGS, Some(oldest_ms));
+    }
+
     /// Lets the tenants go that are not `lacking` in older logs. `None` stands for all tenants.
     pub(super) fn follow_older_logs(&mut self, lacking: Option<&[String]>) {
         let Some(lacking) = lacking else {
             return;
         };
-        if self.waiting == Waiting::All && !lacking.is_empty() {
-            (self.queue).hold(OLDER_LOGS, &[EVERY_TARGET], self.queue.cursor().0);
-            self.waiting = Waiting::SomeTenants;
+        if !lacking.is_empty() {
+            self.wait_at_fence();
         }
         if self.waiting == Waiting::SomeTenants {
             let tenants = Vec::from_iter(lacking.iter().map(String::as_str));

@@ -88,7 +88,11 @@ impl Delivery {
     /// Releases the records held back for a handover, for all endpoints and tenants except those in
     /// `lacking`, which still lack the previous owner's samples.
     pub fn release(&mut self, handover: u64, lacking: &[String], now: Now) {
+        let oldest_ms = routing::oldest_in(lacking);
         for outlet in &mut self.outlets {
+            if oldest_ms.is_some() {
+                outlet.live.queue.set_awaited(handover, oldest_ms);
+            }
             if let Some(tenants) = outlet.tenants_in(lacking) {
                 (outlet.feeders_mut()).for_each(|one| one.queue.let_go(handover, &tenants));
             }
@@ -124,7 +128,15 @@ impl Delivery {
             let end = log.place_of(self.own_position(mark));
             let entries = |outlet: &Outlet| {
                 let tenants = outlet.lacking((mark, end), &self.old_logs, is_here);
-                routing::lacking_entries(&outlet.endpoint.identity, tenants)
+                let mut entries = routing::lacking_entries(&outlet.endpoint.identity, tenants);
+                if !entries.is_empty() && outlet.is_fresh_first() {
+                    // The node that asks also waits for the logs that this one waits for.
+                    let awaited = self.site.fences.values();
+                    let awaited = awaited.filter_map(|it| routing::oldest_in(it.lacking.as_ref()?));
+                    let oldest_ms = awaited.chain(outlet.stats().timestamp_ms_oldest_pending);
+                    entries.extend(oldest_ms.min().map(routing::oldest_entry));
+                }
+                entries
             };
             self.outlets.iter().flat_map(entries).collect()
         };

@@ -42,7 +42,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use succession::Continued;
 use tokio::sync::mpsc;
-use tracing::{error, warn};
+use tracing::error;
 
 /// The limit on requests per second for splitting rejected batches to find the bad series. It
 /// applies per endpoint, to all shards together.

@@ -148,7 +148,11 @@ impl Outlet {
         self.line.send(site.shard, None, &mut self.polled);
         let mut wake_at_ms = u64::MAX;
         if self.sent.len() < old_logs.dirs.len() || self.live.waiting != Waiting::Nobody {
-            wake_at_ms = self.poll_sealed(site, log, old_logs, now);
+            if self.is_fresh_first() && self.live.waiting == Waiting::SomeTenants {
+                // New samples get their share of the requests before the sealed logs take the rest.
+                wake_at_ms = self.feed(site, None, Source::Live(log), now);
+            }
+            wake_at_ms = wake_at_ms.min(self.poll_sealed(site, log, old_logs, now));
         }
         if self.backfill_until.is_some() {
             // Positions change when records are rewritten after a disk failure.
@@ -175,8 +179,9 @@ impl Outlet {
         if self.progress.is_due(now.monotonic_ms) {
             let left = self.left(log, old_logs);
             self.progress.read(now.monotonic_ms, left.samples);
-            if self.live.waiting == Waiting::Nobody {
-                self.live.queue.review(left.samples, log.end(), now);
+            if self.live.waiting != Waiting::All {
+                let samples = left.samples - old_logs.left(&self.endpoint.identity).samples;
+                self.live.queue.review(samples, log.end(), now);
             }
         }
         wake_at_ms
@@ -234,14 +239,42 @@ impl Outlet {
             let lacking = self.lacking_in(index, old_logs, |_| BEYOND, &|_| false);
             let is_sent = self.sent.contains(&index) && !dir.lacks_segments;
             old_logs.publish(index, identity, lacking, is_sent);
+            if let Some(oldest_ms) = self.oldest_ms_in(index, old_logs) {
+                old_logs.publish_oldest(index, identity, oldest_ms);
+            }
         }
         if self.live.waiting != Waiting::Nobody {
             (self.live).follow_older_logs(old_logs.lacking_before(u64::MAX, identity).as_deref());
             if self.live.waiting != Waiting::Nobody {
+                if let Some(oldest_ms) = old_logs
+                    .oldest_ms(identity)
+                    .filter(|_| self.is_fresh_first())
+                {
+                    self.live.allow_fresh(oldest_ms);
+                }
                 wake_at_ms = wake_at_ms.min(now.monotonic_ms + SEALED_POLL_MS);
             }
         }
         wake_at_ms
+    }
+
+    pub(super) fn is_fresh_first(&self) -> bool {
+        self.endpoint.routing().fresh_first_window_ms.is_some()
+    }
+
+    /// For `fresh_first`, a time before which a sealed log has no unsent record, if one is known.
+    fn oldest_ms_in(&self, index: usize, old_logs: &OldShardLogs) -> Option<i64> {
+        let dir = self.is_fresh_first().then(|| &old_logs.dirs[index])?;
+        if self.sent.contains(&index) || dir.is_skipped {
+            return Some(i64::MAX);
+        }
+        let feeder = &self.sealed.get(&index)?.feeder;
+        if feeder.waiting != Waiting::All {
+            return feeder.queue.stats().timestamp_ms_oldest_pending;
+        }
+        let mut segments = dir.log.as_ref()?.segments().iter();
+        let first = segments.find(|info| info.segment >= feeder.queue.cursor().0.segment);
+        first.map(|info| info.created_ms)
     }
 
     /// Makes the feeder of a sealed log, if that is open and has unsent records.

@@ -361,6 +361,61 @@ fn a_log_that_shares_its_numbers_with_the_live_one_is_older_than_any_fence() {
     assert_eq!(node.run(5_000), [1]);
 }
 
+/// An hour's window, and one that the samples from `START_MS` have left after a minute.
+const WINDOWS: [(&str, bool); 2] = [
+    ("fresh_first: {out_of_order_time_window: 1h}", true),
+    ("fresh_first: {out_of_order_time_window: 1m}", false),
+];
+
+impl Node {
+    /// Scrapes a target each second for half a minute. Returns whether a request was accepted.
+    fn sends_new_scrapes(&mut self) -> bool {
+        let mut accepted = Vec::new();
+        for _ in 0..30 {
+            let scrape = Scrape {
+                timestamp_ms: self.now().unix_ms,
+                ..Scrape::clone(&record(7, "a", 2))
+            };
+            self.shards[0].log.append(Arc::new(scrape), 0);
+            accepted.extend(self.run(1_000));
+        }
+        !accepted.is_empty()
+    }
+}
+
+#[test]
+fn new_samples_pass_a_sealed_log_only_if_the_window_will_take_that() {
+    for (keys, passes) in WINDOWS {
+        let mut node = Node::new();
+        node.seal(1, 1, &[record(8, "a", 1)]);
+        node.start(1, keys);
+        // Only the sealed log's target waits for another node.
+        node.hold_back(&[[8].into()], &[Position::new(1, 0)]);
+        node.run(60_000);
+        assert_eq!(node.sends_new_scrapes(), passes, "{keys}");
+    }
+}
+
+#[test]
+fn new_samples_pass_a_previous_owner_only_if_the_window_will_take_its_backlog() {
+    for (keys, passes) in WINDOWS {
+        let [mut previous, mut node] = [Node::new(), Node::new()];
+        previous.start(1, keys);
+        previous.failing = Some("");
+        previous.scrape(7, "a", 1);
+        previous.run(60_000);
+        let (now, Shard { delivery, log, .. }) = (previous.now(), &mut previous.shards[0]);
+        let lacking = delivery.lacking(&[vec![log.end()]], log, &|_| false, now);
+        node.now_ms = previous.now_ms;
+        node.start(1, keys);
+        node.hold_back(&[[7].into()], &[Position::new(LIVE_SEGMENT, 0)]);
+        node.shards[0]
+            .delivery
+            .release(1, &lacking.unwrap()[0], now);
+        assert_eq!(node.sends_new_scrapes(), passes, "{keys}");
+    }
+}
+
 #[test]
 fn an_endpoints_limits_apply_to_sealed_logs() {
     let mut node = Node::new();

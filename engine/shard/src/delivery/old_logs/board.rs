@@ -14,6 +14,8 @@ pub(super) struct Entry {
     pub(super) bytes: u64,
     /// For each endpoint, the tenants with unsent records. One that is missing lacks everything.
     pub(super) lacking: BTreeMap<String, Vec<String>>,
+    /// For each endpoint with `fresh_first`, a time before which no record is unsent, once known.
+    pub(super) oldest_ms: BTreeMap<String, i64>,
 }
 
 impl Board {
@@ -27,6 +29,18 @@ impl Board {
 
     pub(super) fn bytes(&self) -> u64 {
         self.lock().values().map(|entry| entry.bytes).sum()
+    }
+
+    /// The time of the endpoint's oldest unsent record in these logs, if that is known of all.
+    pub(super) fn oldest_ms<'a>(
+        &self,
+        endpoint: &str,
+        mut dirs: impl Iterator<Item = &'a Path>,
+    ) -> Option<i64> {
+        let entries = self.lock();
+        dirs.try_fold(i64::MAX, |oldest_ms, dir| {
+            Some(oldest_ms.min(*entries.get(dir)?.oldest_ms.get(endpoint)?))
+        })
     }
 
     /// The tenants that lack records of any of these logs, or `None` if the whole endpoint does.

@@ -161,6 +161,18 @@ impl OldShardLogs {
         self.board.lacking(endpoint, older.map(|log| &*log.dir))
     }
 
+    /// The time of the endpoint's oldest unsent record in any shard's logs, if that is known.
+    pub(super) fn oldest_ms(&self, endpoint: &str) -> Option<i64> {
+        (self.board).oldest_ms(endpoint, self.all.iter().map(|log| &*log.dir))
+    }
+
+    /// Tells all shards that the endpoint lacks no record of a directory before `oldest_ms`.
+    pub(super) fn publish_oldest(&self, dir: usize, endpoint: &str, oldest_ms: i64) {
+        self.board.change(&self.dirs[dir].path, |entry| {
+            entry.oldest_ms.insert(endpoint.to_owned(), oldest_ms);
+        });
+    }
+
     /// Tells all shards which of an endpoint's tenants have to wait for a directory, and notes
     /// whether the endpoint has all its records.
     pub(super) fn publish(

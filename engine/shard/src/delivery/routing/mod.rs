@@ -101,6 +101,18 @@ pub(crate) fn lacking_entries(identity: &str, tenants: Option<Vec<&str>>) -> Vec
     }
 }
 
+/// The entry that tells `fresh_first` the time of the oldest sample that is lacking. It has an
+/// empty identity, so older releases ignore it.
+pub(crate) fn oldest_entry(at_ms: i64) -> String {
+    format!("{SEPARATOR}{at_ms}")
+}
+
+/// The earliest time in the `oldest_entry`s of a list.
+pub(crate) fn oldest_in(lacking: &[String]) -> Option<i64> {
+    let time = |entry: &String| entry.strip_prefix(SEPARATOR)?.parse().ok();
+    lacking.iter().filter_map(time).min()
+}
+
 /// Splits such an entry after the endpoint's identity.
 pub fn split_lacking(entry: &str) -> (&str, &str) {
     entry.split_at(entry.find(SEPARATOR).unwrap_or(entry.len()))
