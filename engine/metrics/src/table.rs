@@ -249,7 +249,7 @@ metrics! {
     WAL_REWRITTEN = Counter "ringscrape_wal_rewritten_records_total" []
         "Scrapes counted in ringscrape_wal_not_durable_records_total that were written after the disk recovered.";
     WAL_LOST = Counter "ringscrape_wal_lost_samples_total" ["cause"]
-        "Samples deleted from the log before every endpoint had acknowledged them, by cause.";
+        "Samples deleted from the log before every endpoint had acknowledged them, by cause. node_gone is the backlog that another node last reported before it stayed away for five minutes, or came back with an empty disk; one node counts it.";
     WAL_ORPHANED = Gauge "ringscrape_wal_orphaned_samples" ["remote_name"]
         "Unsent samples of an endpoint that was removed without a successor. After 24 hours they are deleted and counted in ringscrape_wal_lost_samples_total with the cause no_successor. Absent if there are none.";
     WAL_CAP_RATIO = Gauge "ringscrape_wal_cap_ratio" ["remote_name", "cause"]

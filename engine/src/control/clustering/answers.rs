@@ -82,6 +82,12 @@ impl Clustering {
             // Send an empty reply. Because it does not start with the `requests::TAG` byte, the
             // other node concludes that this release does not support its request.
             None => reply(Ok(Vec::new())),
+            Some((Request::Backlog(backlog), _)) => {
+                reply(Ok(requests::encode(
+                    &self.fitness.backlogs.hear(backlog),
+                    &[],
+                )));
+            }
             Some((Request::Report { digests }, _)) => {
                 let report = self.fitness.report_for(&digests, jobs);
                 reply(Ok(requests::encode(&report, &[])));

@@ -49,6 +49,11 @@ impl Condition {
         for (cause, is_so) in self.causes {
             out.sample(&CLUSTER_UNFIT, &[("cause", cause)], u8::from(is_so).into());
         }
+        out.sample(
+            &WAL_LOST,
+            &[("cause", "node_gone")],
+            self.losses.abandoned() as f64,
+        );
         out.sample(&CLUSTER_RELAYED, &[], self.relayed as f64);
         out.sample(&CLUSTER_LOGS_KEPT, &[], self.origins.len() as f64);
         out.sample(&CLUSTER_CRASHES, &[], self.recent_crashes as f64);

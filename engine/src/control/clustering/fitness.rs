@@ -1,15 +1,18 @@
 //! Measures this node's health, asks the peers for theirs, and logs what
 //! [`ringscrape_cluster::fitness`] decides from that.
 
+mod backlogs;
 mod round;
 
 use super::gossip::GossipPeers;
 use super::losses::Losses;
 use super::relay::Links;
 use super::runs::Runs;
+use super::serving::Serving;
 use crate::control::jobs::{Jobs, Update, discovered};
 use crate::control::shards::{Shards, collect};
 use crate::task;
+use backlogs::Backlogs;
 use futures_util::future::{OptionFuture, join_all, join3};
 use ringscrape_cluster::fitness::{
     Checks, Fault, JobReport, ReceiverReport, Report, Symptom, can_relay, choose_relay,
@@ -37,6 +40,7 @@ pub(super) struct Fitness {
     runs: Runs,
     checks: Checks<Update>,
     pub(super) losses: Losses,
+    pub(super) backlogs: Backlogs,
     pub(super) rounds: mpsc::Receiver<Round>,
     finished: mpsc::Sender<Round>,
     /// The shards' health counters, summed.
@@ -49,9 +53,11 @@ pub(super) struct Fitness {
 impl Fitness {
     pub(super) fn new(peers: Arc<GossipPeers>, links: Links, runs: Runs) -> Self {
         let (finished, rounds) = mpsc::channel(1);
+        let losses = Losses::default();
         Self {
             checks: Checks::new(runs.is_crash_looping(), clock::monotonic_ms()),
-            losses: Losses::default(),
+            backlogs: Backlogs::new(peers.clone(), runs.disk(), losses.clone()),
+            losses,
             peers,
             links,
             runs,
@@ -140,11 +146,18 @@ impl Fitness {
     }
 
     /// Starts a health check if one is due. Its result arrives on the `rounds` channel.
-    pub(super) fn check_if_due(&mut self, shards: &Shards, jobs: &Jobs, discovery: &Discovery) {
+    pub(super) fn check_if_due(
+        &mut self,
+        shards: &Shards,
+        jobs: &Jobs,
+        discovery: &Discovery,
+        serving: &Serving,
+    ) {
         let now_ms = clock::monotonic_ms();
         if self.checks.due_ms().is_none_or(|due_ms| due_ms > now_ms) {
             return;
         }
+        (self.backlogs).start_round(shards, &serving.adopted.figures(), &serving.custodian);
         let sources = discovery.status().sources().into_iter();
         let failing = sources.filter(|source| source.state == State::Failing);
         let failing = failing.flat_map(|source| source.jobs);

@@ -4,6 +4,7 @@ use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
 use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_remote_write::internal::{Books, Dropped, RoutingStats};
+use ringscrape_runtime::clock;
 use ringscrape_shard::internal::routing::{Figures, summarize};
 use ringscrape_wal::error::DamageKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,6 +32,8 @@ struct Seen {
     lost: Rising,
     doubtful: Rising,
     damaged: Rising,
+    /// The backlogs of nodes that are gone.
+    abandoned: Rising,
 }
 
 /// Remembers when this node last lost something.
@@ -40,6 +43,15 @@ pub(in crate::control) struct Losses(Arc<Mutex<Seen>>);
 impl Losses {
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn count_abandoned(&self, samples: u64) {
+        let seen = &mut self.seen().abandoned;
+        *seen = Rising(seen.0 + samples, Some(clock::monotonic_ms()));
+    }
+
+    pub(super) fn abandoned(&self) -> u64 {
+        self.seen().abandoned.0
     }
 
     /// Adds the backlog, the losses and their problems to `node`. `now_ms` is monotonic.
@@ -75,6 +87,13 @@ impl Losses {
             let samples = node.samples_lost;
             (node.problems).push(format!(
                 "has lost {samples} samples, some within the last hour"
+            ));
+        }
+        let abandoned = seen.abandoned.0;
+        node.samples_lost += abandoned;
+        if seen.abandoned.is_recent(abandoned, now_ms) {
+            (node.problems).push(format!(
+                "has seen other nodes go with {abandoned} unsent samples"
             ));
         }
         if seen.damaged.is_recent(damaged, now_ms) {

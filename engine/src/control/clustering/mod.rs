@@ -252,7 +252,8 @@ impl Clustering {
             ClusterEvent::Timer => {
                 self.costs.ask_if_due(shards).await;
                 self.unclaimed.ask_if_due();
-                self.fitness.check_if_due(shards, jobs, discovery);
+                self.fitness
+                    .check_if_due(shards, jobs, discovery, &self.serving);
                 if self.upgrade.identity() != Some(Identity::Labels) {
                     self.upgrade.check();
                 }

@@ -5,6 +5,7 @@
 //! `AskError::Unsupported`.
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
+use ringscrape_cluster::fitness::witness::Backlog;
 use ringscrape_config::Destination;
 use ringscrape_custody::Source;
 use serde::de::DeserializeOwned;
@@ -21,6 +22,8 @@ pub(super) enum Request {
     /// Asks for the node's health report. Groups of jobs whose hashes are in `digests` are left
     /// out, because the requester has the same. The reply is a `Report`.
     Report { digests: Vec<u64> },
+    /// Tells a witness of a backlog, if there is one. The reply is the number of the node's disk.
+    Backlog(Option<Backlog>),
     /// Asks the node to post the payload to a receiver. The reply is an `Outcome`.
     Post(Relayed),
     /// Asks the node to prepare to adopt a log. The reply is a `Result<(), String>`.

@@ -29,6 +29,8 @@ const RECENT: Duration = Duration::from_secs(120);
 #[serde(default)]
 struct Saved {
     is_running: bool,
+    /// A random number, by which peers tell whether the node has come back with its disk.
+    disk: Option<u64>,
     /// When the process was started again after each recent crash.
     crashes_ms: Vec<i64>,
     /// The latest time at which the node is known to have scraped; 0 if it had no share of the
@@ -71,6 +73,9 @@ impl Runs {
             .crashes_ms
             .extend(before.is_running.then_some(now_ms));
         (before.crashes_ms).retain(|at_ms| (now_ms - CRASHES_KEPT_MS..=now_ms).contains(at_ms));
+        before
+            .disk
+            .get_or_insert_with(|| ahash::RandomState::new().hash_one(now_ms));
         let peers = (before.peers.iter()).map(|name| (name.clone(), Some(Instant::now())));
         Self(Arc::new(Shared {
             peers: BTreeMap::from_iter(peers).into(),
@@ -160,6 +165,10 @@ impl Runs {
         self.0.before.endpoints_down.as_slice().into()
     }
 
+    pub(super) fn disk(&self) -> u64 {
+        self.0.before.disk.unwrap_or_default()
+    }
+
     pub(super) fn recent_crashes(&self) -> usize {
         let oldest_ms = clock::now_ms() - CRASHES_KEPT_MS;
         let crashes = self.0.before.crashes_ms.iter();
@@ -177,6 +186,7 @@ impl Shared {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.retain(|_, left_at| left_at.is_none_or(|at| at.elapsed() < RECENT));
         Saved {
+            disk: self.before.disk,
             has_failures: self.has_failures.load(Relaxed),
             peers: peers.keys().cloned().collect(),
             ..Saved::default()

@@ -51,6 +51,7 @@ impl Serving {
             Request::MovedLogs => Question::MovedLogs,
             Request::Forget { node } => Question::Forget(node),
             Request::Report { .. }
+            | Request::Backlog(_)
             | Request::Forward { .. }
             | Request::Owners { .. }
             | Request::PassOn { .. } => return Err("it is stopping".to_owned()),
