@@ -300,11 +300,14 @@ fn counters_and_the_backlog_cover_all_logs() {
     node.seal(1, 1, &[record(1, "a", 1)]);
     node.seal(1, 1, &[record(2, "a", 2)]);
     node.start(1, "");
-    node.scrape(1, "a", 4);
     node.failing = Some("");
     node.run(2_000);
     let endpoint = node.figures().endpoints.remove(0);
-    assert!(endpoint.left.samples > 4 && endpoint.lag_ms > 1_000 && endpoint.answer.is_some());
+    assert!(endpoint.left.bytes > 0);
+    assert!(endpoint.lag_ms > 1_000);
+    assert!(endpoint.answer.is_some());
+    node.scrape(1, "a", 4);
+    assert!(node.figures().endpoints[0].left.bytes > endpoint.left.bytes);
     node.failing = None;
     node.run(60_000);
     let endpoint = node.figures().endpoints.remove(0);
