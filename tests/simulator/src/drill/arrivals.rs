@@ -4,15 +4,16 @@
 use super::job::Change;
 use super::judge::AROUND_MS;
 use super::limits::Limit;
-use super::log::{Source, Wait};
 use super::node::{Handover, Unclaimed, id_of};
 use super::shard::Last;
 use super::targets::{Target, job_id};
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
 use crate::process::name;
+use ringscrape_assignment::shard_of;
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, Verdict};
+use ringscrape_custody::{Source, Targets};
 use std::collections::BTreeMap;
 
 /// For how long a handover is retried if it is refused, and if the new owner is paused.
@@ -41,9 +42,8 @@ impl Drill {
                 }
             }
         }
-        let node = &mut self.nodes[id];
-        while let Some((to, _)) = node.shard.outgoing.first().cloned() {
-            let scrapes = node
+        while let Some((to, _)) = self.nodes[id].shard.outgoing.first().cloned() {
+            let scrapes = self.nodes[id]
                 .shard
                 .outgoing
                 .extract_if(.., |(other, _)| *other == to);
@@ -53,15 +53,15 @@ impl Drill {
                 scrapes: scrapes.map(|(_, last)| last).collect(),
                 since_ms: self.now_ms,
             };
-            node.logs[0].record_mark(handover.id, self.now_ms);
-            node.handovers.push(handover);
+            self.on_custody(id, |custody, _| custody.hand_over(handover.id));
+            self.nodes[id].handovers.push(handover);
         }
     }
 
     fn receive_handover(&mut self, from: NodeId, mut handover: Handover) {
         self.take(
             handover.to,
-            (Some(Source::own_log_of(from)), handover.id),
+            (Some(Source::own_log_of(&name(from))), handover.id),
             &handover.scrapes,
         );
         self.forward_passing(from, &handover);
@@ -89,7 +89,7 @@ impl Drill {
             {
                 self.take(
                     next,
-                    (Some(Source::own_log_of(from)), handover.id),
+                    (Some(Source::own_log_of(&name(from))), handover.id),
                     &[*last],
                 );
                 if !self.nodes[next].jobs[target.job()].version.has(target.key) {
@@ -119,46 +119,29 @@ impl Drill {
     /// Gives last scrapes to a node. It holds back their targets until the log `unsent_in` is sent.
     fn take(&mut self, id: NodeId, (unsent_in, handover): (Option<Source>, u64), scrapes: &[Last]) {
         if let Some(source) = unsent_in {
-            self.follow(
-                id,
-                (source, handover),
-                scrapes.iter().map(|last| last.target),
-                false,
-            );
+            let targets = self.fence(id, &source, scrapes.iter().map(|last| last.target));
+            self.on_custody(id, |it, now| it.receive(source, handover, targets, now));
         }
         scrapes
             .iter()
             .for_each(|last| self.nodes[id].shard.inherit(*last));
     }
 
-    /// Holds back the records of `targets` from now on, until the log `source` is sent.
-    fn follow(
+    /// The keys of the `targets` that are to wait for `source`, by shard.
+    fn fence(
         &mut self,
         id: NodeId,
-        (source, handover): (Source, u64),
-        targets: impl Iterator<Item = Target> + Clone,
-        is_after_crash: bool,
-    ) {
-        let instances = Vec::from_iter(targets.clone().map(|one| one.instance));
+        source: &Source,
+        targets: impl Iterator<Item = Target>,
+    ) -> Targets {
+        let shard_count = self.nodes[id].volume.folders[&None].shard_count;
+        let (mut keys, mut instances) = (vec![Vec::new(); shard_count], Vec::new());
+        for target in targets {
+            keys[shard_of(target.key, shard_count)].push(target.key);
+            instances.push(target.instance);
+        }
         self.note(id, format_args!("holds {instances:?} for {source:?}"));
-        let log = &mut self.nodes[id].logs[0];
-        let wait = Wait {
-            source,
-            source_since_ms: self.now_ms,
-            id: handover,
-            mark: None,
-            keys: targets.map(|one| one.key).collect(),
-            from: log.end(),
-            takeover_ms: is_after_crash.then_some(self.now_ms),
-            is_after_crash,
-            is_expected_back: false,
-            answered_ms: self.now_ms,
-            patient_until_ms: self.now_ms,
-            poll_ms: self.now_ms,
-            pause_ms: 0,
-        };
-        log.waits.push(wait);
-        self.save_waits(id);
+        keys.into_iter().map(Into::into).collect()
     }
 
     /// What a node knows of a target's future owner.
@@ -274,11 +257,7 @@ impl Drill {
     fn pass_on(&mut self, (from, id): (NodeId, u64), to: NodeId, last: Last) {
         let (target, since_ms) = (last.target, self.now_ms);
         if to != from {
-            let wait = self.nodes[from].logs[0]
-                .waits
-                .iter()
-                .find(|wait| wait.id == id);
-            self.take(to, (wait.map(|wait| wait.source), id), &[last]);
+            self.take(to, (self.nodes[from].custody.source_of(id), id), &[last]);
         }
         if self.owner_known_to(to, &target) != Owner::Node(name(to)) {
             let scrapes = vec![last];
@@ -315,8 +294,9 @@ impl Drill {
             }
         }
         for (owner, targets) in by_owner {
-            let from = (Source::own_log_of(owner), self.random.next());
-            self.follow(id, from, targets.into_iter(), true);
+            let source = Source::own_log_of(&name(owner));
+            let targets = self.fence(id, &source, targets.into_iter());
+            self.on_custody(id, |it, now| it.take_over(&source.node, targets, now));
         }
     }
 }

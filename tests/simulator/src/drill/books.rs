@@ -1,10 +1,11 @@
-//! Records every scrape and what became of it, and models a receiver without an out-of-order
-//! window.
+//! Records every scrape, what may have kept it from the receiver, and what the nodes have counted.
 
 use super::Ms;
 use super::limits::Limit;
-use super::targets::{STEADY, Series, Target};
+use super::receiver::{Sample, SeriesId};
+use super::targets::{SERIES_NAMES, Series, Target};
 use crate::network::NodeId;
+use ringscrape_wal::scrape::STALE_NAN_BITS;
 
 /// An index into [`Books::records`].
 pub(super) type RecordId = usize;
@@ -19,26 +20,51 @@ pub(super) struct Record {
     /// The series that have a sample; none if the target is gone.
     pub(super) samples: Series,
     pub(super) markers: Series,
-    pub(super) fate: Fate,
+    /// The nodes that have had it in a log, as bits.
+    pub(super) holders: u8,
+    /// What destroyed it, which matters only if the receiver did not have it by then.
+    pub(super) end: Option<End>,
 }
 
-/// What became of a record.
+/// How a record can be destroyed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
-    Unsent,
-    Delivered,
-    /// The receiver refused it as out of order, which its sender counts.
-    Refused,
-    /// Its process ended before it was written to disk.
-    Unwritten,
+pub(super) enum End {
+    /// Its process ended at this time, before the record was in a file.
+    Unwritten(Ms),
+    /// Its node was killed, and the disk was lost.
+    DiskLost,
+    /// Its node stopped and warned that no peer had taken the log, and the disk was thrown away.
+    NotAdopted,
 }
 
-/// The records of a run, and what the nodes and the receiver made of them.
+impl Record {
+    /// Its samples and staleness markers, if it has this `id`.
+    pub(super) fn all_samples(&self, id: RecordId) -> impl Iterator<Item = Sample> {
+        let names = 0..SERIES_NAMES.len();
+        let names = names.filter(|name| (self.samples | self.markers) >> name & 1 == 1);
+        names.map(move |name| {
+            let series = SeriesId {
+                instance: self.target.instance,
+                is_relabelled: self.target.is_relabelled,
+                name,
+            };
+            let bits = match self.markers >> name & 1 {
+                0 => (id as f64).to_bits(),
+                _ => STALE_NAN_BITS,
+            };
+            (series, self.timestamp_ms, bits)
+        })
+    }
+}
+
+/// The records of a run, and what the nodes made of them.
 #[derive(Debug, Default)]
 pub(super) struct Books {
     pub(super) records: Vec<Record>,
     /// By instance.
     pub(super) accounts: Vec<Account>,
+    /// By store.
+    pub(super) counters: [Counters; 2],
 }
 
 /// What is known about one instance.
@@ -46,12 +72,17 @@ pub(super) struct Books {
 pub(super) struct Account {
     /// The slots that the nodes have counted as missed.
     pub(super) missed: u64,
-    /// The records at the receiver, in order: with the first labels, and after relabelling.
-    pub(super) stored: [Vec<RecordId>; 2],
-    /// The time of the newest successful scrape at the receiver.
-    pub(super) newest_ms: Ms,
     /// The known limits of the product that the nodes have run into with this instance, and when.
     pub(super) limits: Vec<(Limit, Ms)>,
+}
+
+/// The sums of the product's own counters of samples, over all logs that have been closed.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Counters {
+    pub(super) sent: u64,
+    pub(super) resent: u64,
+    pub(super) lost: u64,
+    pub(super) doubtful: u64,
 }
 
 impl Books {
@@ -68,30 +99,9 @@ impl Books {
         self.accounts[target.instance].limits.push((limit, at_ms));
     }
 
-    /// Offers a record to the receiver, which takes it only if it is the newest of its series.
-    pub(super) fn receive(&mut self, id: RecordId) {
-        let record = self.records[id];
-        if record.fate == Fate::Delivered {
-            return;
-        }
-        let account = &mut self.accounts[record.target.instance];
-        let stored = &mut account.stored[usize::from(record.target.is_relabelled)];
-        let is_older = |last: &RecordId| self.records[*last].timestamp_ms < record.timestamp_ms;
-        self.records[id].fate = if stored.last().is_none_or(is_older) {
-            stored.push(id);
-            if record.samples & STEADY != 0 {
-                account.newest_ms = account.newest_ms.max(record.timestamp_ms);
-            }
-            Fate::Delivered
-        } else {
-            Fate::Refused
-        };
-    }
-
-    /// Notes that a record was only in the memory of a process that has ended.
-    pub(super) fn lose(&mut self, id: RecordId) {
-        if self.records[id].fate == Fate::Unsent {
-            self.records[id].fate = Fate::Unwritten;
+    pub(super) fn destroy(&mut self, records: impl IntoIterator<Item = RecordId>, end: End) {
+        for id in records {
+            self.records[id].end.get_or_insert(end);
         }
     }
 }

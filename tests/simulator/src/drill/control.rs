@@ -19,11 +19,17 @@ impl Drill {
     pub(super) fn on_shard(&mut self, id: NodeId, action: impl FnOnce(&mut Shard, &mut Io<'_>)) {
         let are_targets_up = self.fault(Kind::Unreachable, id).is_none();
         let node = &mut self.nodes[id];
+        let (Some(log), Some(folder)) =
+            (node.logs.get_mut(&None), node.volume.folders.get_mut(&None))
+        else {
+            return;
+        };
         let mut io = Io {
             node: id,
             now_ms: self.now_ms,
             are_targets_up,
-            log: &mut node.logs[0],
+            log,
+            logged: &mut folder.records,
             books: &mut self.books,
         };
         action(&mut node.shard, &mut io);

@@ -7,9 +7,12 @@ use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_cluster::fitness::unclaimed::SPREAD_MS;
 use ringscrape_cluster::state::{Event, MemberState};
+use ringscrape_custody::Custody;
 
 /// How often a node probes a peer, and tries its join addresses.
 const PROBE_MS: Ms = DETECTION_MS / 4;
+/// How long a node that had peers looks for them before it founds a cluster.
+const FOUNDING_MS: Ms = 30_000;
 /// The share of table exchanges that fail.
 const LOSS: f64 = 0.05;
 /// An inactive member counts as running if it was heard from within this time.
@@ -30,7 +33,7 @@ impl Drill {
             let others = self.nodes.len() - 1;
             let peer = (id + 1 + (age_ms / PROBE_MS) as usize % others) % self.nodes.len();
             match self.nodes[id].state.digest() {
-                0 => (0..=others).for_each(|peer| self.exchange(id, peer)),
+                0 => self.join(id),
                 _ => self.probe(id, peer),
             }
         }
@@ -40,6 +43,15 @@ impl Drill {
             }
         }
         self.take_events(id);
+    }
+
+    /// Tries all join addresses, and may found a cluster if a node answers or none has for long.
+    fn join(&mut self, id: NodeId) {
+        let answered = (0..self.nodes.len()).filter(|peer| self.exchange(id, *peer).is_some());
+        let (has_answer, node) = (answered.count() > 0, &mut self.nodes[id]);
+        if has_answer || self.now_ms - node.started_ms >= FOUNDING_MS {
+            node.state.join_round_over(now(self.now_ms));
+        }
     }
 
     fn take_events(&mut self, id: NodeId) {
@@ -53,13 +65,13 @@ impl Drill {
                     }
                     continue;
                 }
-                Event::Crashed { name, .. } => self.note_crash(id, id_of(name)),
+                Event::Crashed { name, .. } => self.on_custody(id, |it, now| it.crashed(name, now)),
                 Event::Resumed { .. } => {
                     node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
                 }
                 Event::Died { .. } => {
                     node.gap_from_ms = None;
-                    node.logs[0].record_comeback(self.now_ms);
+                    self.on_custody(id, Custody::came_back);
                 }
                 _ => {}
             }
@@ -136,13 +148,11 @@ impl Drill {
         );
     }
 
-    /// Runs the four frames of a table exchange.
-    fn exchange(&mut self, asker: NodeId, answerer: NodeId) {
-        let Ok([a, b]) = self.nodes.get_disjoint_mut([asker, answerer]) else {
-            return;
-        };
+    /// Runs the four frames of a table exchange, unless it fails.
+    fn exchange(&mut self, asker: NodeId, answerer: NodeId) -> Option<()> {
+        let [a, b] = self.nodes.get_disjoint_mut([asker, answerer]).ok()?;
         if b.phase == Phase::Off || b.paused_ms.is_some() || self.random.chance(LOSS) {
-            return;
+            return None;
         }
         (a.has_news, b.has_news) = (true, true);
         let (a, b, now) = (&mut a.state, &mut b.state, now(self.now_ms));
@@ -164,6 +174,7 @@ impl Drill {
         a.merge(b.requested(&of_a, &wants), now);
         a.heard(&b.summary(Some(&of_a.name), now), Some(0), now);
         a.answered(0, now);
+        Some(())
     }
 
     /// The peers that a node believes to be running, in random order, each with whether it is

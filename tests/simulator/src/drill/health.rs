@@ -8,7 +8,6 @@ use super::{Drill, Ms, SECOND, now};
 use crate::network::NodeId;
 use ringscrape_cluster::fitness::{JobReport, ReceiverReport, Report, can_relay, choose_relay};
 
-const ENDPOINT: &str = "main";
 const ANSWER_TIMEOUT_MS: Ms = 2 * SECOND;
 
 impl Drill {
@@ -16,7 +15,6 @@ impl Drill {
     pub(super) fn check_health(&mut self, id: NodeId) -> bool {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
         if let Some(round) = node.round.take_if(|round| round.over_ms <= now_ms) {
-            self.catch_up(id);
             self.conclude(id, &round);
             return true;
         }
@@ -33,11 +31,14 @@ impl Drill {
     fn report(&self, id: NodeId) -> Report {
         let node = &self.nodes[id];
         let ms_since = |at_ms: Ms| (self.now_ms - at_ms).unsigned_abs();
-        let receiver = ReceiverReport {
-            hash: 1,
-            failing_ms: node.link.failing_since_ms.map(ms_since),
-            worked_ms_ago: node.link.worked_ms.map(ms_since),
-        };
+        let receivers = node.links.iter().map(|(identity, link)| {
+            let report = ReceiverReport {
+                hash: link.hash,
+                failing_ms: link.failing_since_ms.map(ms_since),
+                worked_ms_ago: link.worked_ms.map(ms_since),
+            };
+            (identity.clone(), report)
+        });
         let errors = self
             .fault(Kind::DiscoveryLate, id)
             .filter(|one| one.reports_errors());
@@ -54,7 +55,7 @@ impl Drill {
             (job_id(index).0, report)
         });
         node.checks.report(Report {
-            receivers: [(ENDPOINT.to_owned(), receiver)].into(),
+            receivers: receivers.collect(),
             is_crash_looping: node.is_crash_looping(self.now_ms),
             jobs: jobs.collect(),
             ..node.condition.clone()
@@ -83,9 +84,11 @@ impl Drill {
                 over_ms = self.now_ms + ANSWER_TIMEOUT_MS;
             }
         }
-        let mut reports = peers.iter().flat_map(|(_, report)| report);
-        if reports.any(|peer| can_relay(&own, peer, ENDPOINT)) {
-            self.post_directly(id);
+        for endpoint in self.nodes[id].endpoints.clone() {
+            let mut reports = peers.iter().flat_map(|(_, report)| report);
+            if reports.any(|peer| can_relay(&own, peer, &endpoint.identity)) {
+                self.probe_receiver(id, &endpoint.identity, &endpoint.url);
+            }
         }
         self.nodes[id].round = Some(Round {
             asked,
@@ -95,17 +98,14 @@ impl Drill {
     }
 
     fn conclude(&mut self, id: NodeId, round: &Round) {
-        let is_disk_full = self.is_disk_full(id);
         let node = &mut self.nodes[id];
         (node.condition.targets_up, node.condition.targets_down) = node.shard.up_and_down();
-        node.condition.is_log_failing = is_disk_full;
+        node.condition.is_log_failing = node.own_log().is_suspended();
         let own = self.report(id);
         let node = &mut self.nodes[id];
-        if round.asked.is_full {
-            let chosen = choose_relay((&own, &round.peers), ENDPOINT, node.link.through.as_ref());
-            node.link.through = chosen
-                .copied()
-                .filter(|_| node.link.failing_since_ms.is_some());
+        for (identity, link) in node.links.iter_mut().filter(|_| round.asked.is_full) {
+            let chosen = choose_relay((&own, &round.peers), identity, link.through.as_ref());
+            link.through = chosen.copied().filter(|_| link.failing_since_ms.is_some());
         }
         let peers = Vec::from_iter(round.peers.iter().map(|(_, report)| report.as_ref()));
         let before = Vec::from_iter(node.checks.faults().cloned());

@@ -3,6 +3,12 @@
 /// A case in which a rule is known not to hold. `README.md` says what each may excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
+    /// A killed or paused node returns only after the receiver has newer samples of its targets.
+    ReturnedLate,
+    /// A node stops and warns that no peer has taken its log, and its disk is thrown away.
+    NoAdopter,
+    /// All nodes restart at once, so for a while none scrapes or counts missed slots.
+    AllStopped,
     /// A series ends around a kill or a pause.
     MarkersAfterCrash,
     /// A crash is dated back to the last contact, so the count of missed slots is inexact.

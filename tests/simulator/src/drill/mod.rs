@@ -3,26 +3,33 @@
 //!
 //! `README.md` says which parts are the product's code and which are modelled. In reading order:
 //!
-//! - `plan`, `play`: the faults.
-//! - `targets`, `books`: the targets, their scrapes and the receiver.
-//! - `node`, `job`, `shard`, `log`: the parts of one node.
-//! - `gossip`, `control`, `health`, `arrivals`, `sending`, `process`: what a node does in a step.
+//! - `setup`, `plan`, `play`: the configuration and the faults.
+//! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
+//! - `node`, `job`, `shard`, `disk`, `open_log`: the parts of one node.
+//! - `gossip`, `control`, `health`, `arrivals`, `custodian`, `adoption`, `posting`, `process`: what
+//!   a node does in a step.
 //! - `judge`, `limits`: the checks, and the cases in which they are known to fail.
 
+mod adoption;
 mod arrivals;
 mod books;
 mod control;
+mod custodian;
+mod disk;
 mod gossip;
 mod health;
 mod job;
 mod judge;
 mod limits;
-mod log;
 mod node;
+mod open_log;
 mod plan;
 mod play;
+mod posting;
 mod process;
-mod sending;
+mod receiver;
+mod scrapes;
+mod setup;
 mod shard;
 mod targets;
 
@@ -33,9 +40,14 @@ pub use judge::Outcome;
 use judge::Watch;
 pub use limits::Limit;
 use node::Node;
-use plan::{Fault, NODES};
+use plan::{Fault, Kind, NODES};
+use posting::Flight;
+use receiver::Store;
 use ringscrape_cluster::Now;
+use setup::Setup;
 use std::fmt::{self, Write as _};
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 use targets::World;
 
 /// A time in ms since the Unix epoch, on which all nodes agree, or a duration.
@@ -60,17 +72,22 @@ fn seconds(at_ms: Ms) -> f64 {
 }
 
 /// One run.
-#[derive(Debug)]
 struct Drill {
     now_ms: Ms,
     random: Random,
+    setup: Setup,
     faults: Vec<Fault>,
     /// The node that a rolling restart is at, and since when.
     restarting: Option<(NodeId, Ms)>,
     /// Each killed process's node, and the time.
     kills: Vec<(NodeId, Ms)>,
+    /// From each kill or pause until the node runs again.
+    absences: Vec<(NodeId, Range<Ms>)>,
     world: World,
     nodes: Vec<Node>,
+    flights: Vec<Flight>,
+    /// One for each entry of `remote_write`.
+    stores: Vec<Store>,
     books: Books,
     watch: Watch,
     /// What the nodes did, if that is wanted.
@@ -88,10 +105,12 @@ impl Drill {
     fn new(seed: u64, tells: bool) -> Self {
         let mut random = Random::new(seed);
         let faults = plan::plan(&mut random);
+        let setup = Setup::draw(&mut random);
+        disk::NOW_MS.set(START_MS);
         let world = World::new(&mut random, START_MS);
         let mut books = Books::default();
         books.accounts.resize(world.lives.len(), Default::default());
-        let mut nodes = Vec::from_iter((0..=NODES).map(|id| Node::new(id, false, 0, START_MS)));
+        let mut nodes = Vec::from_iter((0..=NODES).map(|id| Node::new(id, None, 0, START_MS)));
         // The others start once the first node scrapes alone.
         for node in &mut nodes[1..NODES] {
             node.start_ms = Some(START_MS + STEP_MS * random.between(20, 24) as Ms);
@@ -102,6 +121,10 @@ impl Drill {
             faults,
             restarting: None,
             kills: Vec::new(),
+            absences: Vec::new(),
+            flights: Vec::new(),
+            stores: setup.entries.iter().copied().map(Store::new).collect(),
+            setup,
             world,
             nodes,
             books,
@@ -125,6 +148,11 @@ impl Drill {
     }
 
     fn step(&mut self) {
+        disk::NOW_MS.set(self.now_ms);
+        for fault in self.faults.iter().filter(|one| one.kind == Kind::FullDisk) {
+            let id = fault.node.unwrap_or_default();
+            (self.nodes[id].volume.is_full).store(self.is_disk_full(id), Relaxed);
+        }
         // Scrapes come first, because they were due a little earlier. A node that is resumed in
         // this step notices its pause before it scrapes.
         for id in 0..self.nodes.len() {
@@ -140,11 +168,12 @@ impl Drill {
                 if self.nodes[id].is_serving() {
                     self.control(id);
                 }
-                self.send(id);
-                self.write(id);
+                self.tend_custody(id);
+                self.run_logs(id);
                 self.leave(id);
             }
         }
+        self.carry_requests();
         if self.now_ms % SECOND == 0 {
             self.observe();
         }

@@ -1,8 +1,11 @@
 //! Holds one node: what is on its disk, and the state of its process.
 
+use super::custodian::Errands;
+use super::disk::Volume;
 use super::job::Job;
-use super::log::{Log, Source};
-use super::plan::NODES;
+use super::open_log::OpenLog;
+use super::plan::{Fault, NODES};
+use super::posting::Link;
 use super::shard::{Last, Shard};
 use super::targets::{JOBS, ListId, Target};
 use super::{Ms, SECOND, now};
@@ -11,6 +14,10 @@ use crate::process::{address, name};
 use ringscrape_cluster::fitness::{Asking, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
+use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_custody::{Custody, Earlier, Leaving, LogId, Ticket};
+use ringscrape_shard::internal::Commons;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The defaults of `--cluster.detection-time` and `--cluster.forget-after`.
@@ -28,19 +35,14 @@ pub(super) enum Phase {
     Running,
     /// It hands its targets over.
     Leaving(Leaving),
-    /// Its control loop has ended. It sends its log until this time, and then moves it to a peer.
+    /// Its control loop has ended. It sends its log until this time.
     Stopping(Ms),
+    /// It gives its logs away, until this ticket is finished.
+    Departing(Option<Ticket>),
 }
 
-/// A planned leave in progress.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Leaving {
-    pub(super) since_ms: Ms,
-    /// When the node lost its last target.
-    pub(super) sending_since_ms: Option<Ms>,
-    /// Since when the receiver counts as down.
-    pub(super) futile_since_ms: Option<Ms>,
-}
+/// A node, and when its process was started.
+pub(super) type Process = (NodeId, Ms);
 
 /// The content of `runs.json`.
 #[derive(Debug, Clone, Default)]
@@ -48,14 +50,9 @@ pub(super) struct Runs {
     pub(super) is_running: bool,
     pub(super) crashes_ms: Vec<Ms>,
     pub(super) scraping_until_ms: Option<Ms>,
-}
-
-/// The results of direct requests to the receiver, and the peer that is used instead.
-#[derive(Debug, Default)]
-pub(super) struct Link {
-    pub(super) failing_since_ms: Option<Ms>,
-    pub(super) worked_ms: Option<Ms>,
-    pub(super) through: Option<NodeId>,
+    pub(super) endpoints_down: Vec<String>,
+    pub(super) has_failures: bool,
+    pub(super) peers: Vec<String>,
 }
 
 /// The last scrapes of targets on their way to a new owner.
@@ -79,19 +76,6 @@ pub(super) struct Unclaimed {
     pub(super) due_ms: Ms,
 }
 
-/// What became of a stopping node's logs.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Notice {
-    Moved {
-        from: Source,
-        to: Source,
-    },
-    /// The node had nothing left to send.
-    Left(NodeId),
-    /// Unsent records stay on the node's disk.
-    Stays(NodeId),
-}
-
 /// A running health check.
 #[derive(Debug)]
 pub(super) struct Round {
@@ -103,12 +87,12 @@ pub(super) struct Round {
 /// A job's index and its targets.
 pub(super) type Update = (usize, Vec<Target>);
 
-/// A node. `logs`, `runs` and `listed` outlast its process.
-#[derive(Debug)]
+/// A node. `volume` and `listed` outlast its process.
 pub(super) struct Node {
-    /// Its own log, followed by the adopted ones.
-    pub(super) logs: Vec<Log>,
-    pub(super) runs: Runs,
+    id: NodeId,
+    pub(super) volume: Volume,
+    /// Whether the disk is thrown away after the planned stop.
+    pub(super) is_disk_discarded: bool,
     /// The list that its discovery source serves for each job.
     pub(super) listed: [ListId; JOBS],
     /// When to start the process, if it is off.
@@ -119,7 +103,7 @@ pub(super) struct Node {
     pub(super) phase: Phase,
     pub(super) paused_ms: Option<Ms>,
     pub(super) started_ms: Ms,
-    /// Whether it has the configuration of the rollout.
+    /// Whether it has the configuration of the restart.
     pub(super) is_rolled: bool,
     pub(super) before: Runs,
     /// When the previous run crashed, until the slots missed since then are counted.
@@ -142,9 +126,18 @@ pub(super) struct Node {
     pub(super) shard: Shard,
     pub(super) handovers: Vec<Handover>,
     pub(super) unclaimed: Vec<Unclaimed>,
-    /// What stopping nodes have said about their logs, and when.
-    pub(super) notices: Vec<(Ms, Notice)>,
-    pub(super) link: Link,
+
+    pub(super) endpoints: Vec<Arc<Endpoint>>,
+    /// By the endpoints' identities.
+    pub(super) links: BTreeMap<String, Link>,
+    pub(super) commons: Commons,
+    pub(super) logs: BTreeMap<LogId, OpenLog>,
+    pub(super) custody: Custody,
+    pub(super) errands: Errands,
+    /// The logs of which it has warned that no peer took them.
+    pub(super) not_adopted: Vec<LogId>,
+    /// When each other node last had targets.
+    pub(super) peers: BTreeMap<String, Ms>,
 
     pub(super) checks: Checks<Update>,
     pub(super) round: Option<Round>,
@@ -154,7 +147,7 @@ pub(super) struct Node {
 
 impl Node {
     /// A node with an empty disk, whose process would have been started now.
-    pub(super) fn new(id: NodeId, is_rolled: bool, seed: u64, now_ms: Ms) -> Self {
+    pub(super) fn new(id: NodeId, restart: Option<Fault>, seed: u64, now_ms: Ms) -> Self {
         let own = Own {
             name: name(id).into(),
             gossip_address: address(id),
@@ -169,16 +162,18 @@ impl Node {
         };
         let mut state = State::new(own, now(now_ms));
         state.set_forget_after_ms(FORGET_AFTER_MS);
+        let has_new_jobs = restart.is_some_and(|one| one.changes_jobs());
         Self {
-            logs: vec![Log::empty()],
-            runs: Runs::default(),
+            id,
+            volume: Volume::default(),
+            is_disk_discarded: false,
             listed: Default::default(),
             start_ms: None,
             spoke: None,
             phase: Phase::Off,
             paused_ms: None,
             started_ms: now_ms,
-            is_rolled,
+            is_rolled: restart.is_some(),
             before: Runs::default(),
             gap_from_ms: None,
             applied: state.timeline().clone(),
@@ -190,12 +185,18 @@ impl Node {
             proposed: None,
             discovered: Default::default(),
             discover_ms: now_ms + (seed % 500) as Ms,
-            jobs: std::array::from_fn(|job| Job::new(job, 1 + u64::from(is_rolled))),
+            jobs: std::array::from_fn(|job| Job::new(job, 1 + u64::from(has_new_jobs))),
             shard: Shard::default(),
             handovers: Vec::new(),
             unclaimed: Vec::new(),
-            notices: Vec::new(),
-            link: Link::default(),
+            endpoints: Vec::new(),
+            links: BTreeMap::new(),
+            commons: Commons::default(),
+            logs: BTreeMap::new(),
+            custody: Custody::new(&name(id), 1, Earlier::default(), now(now_ms)),
+            errands: Errands::default(),
+            not_adopted: Vec::new(),
+            peers: BTreeMap::new(),
             checks: Checks::new(false, now(now_ms).monotonic_ms),
             round: None,
             condition: Report::default(),
@@ -203,17 +204,33 @@ impl Node {
     }
 
     /// Starts this new process on the disk of the `old` one.
-    pub(super) fn start_after(&mut self, old: &Self) {
+    pub(super) fn start_after(&mut self, old: &mut Self) {
         let now_ms = self.started_ms;
-        let logs = old.logs.iter().map(|log| log.reopened(log.id, now_ms));
-        (self.logs, self.listed, self.spoke) = (logs.collect(), old.listed, old.spoke);
-        self.logs[0].record_comeback(now_ms);
-        (self.runs, self.before) = (old.runs.clone(), old.runs.clone());
+        (self.listed, self.spoke) = (old.listed, old.spoke);
+        self.volume = std::mem::take(&mut old.volume);
+        self.before = self.volume.runs.clone();
+        (self.peers).extend(self.before.peers.iter().map(|peer| (peer.clone(), now_ms)));
         let crashes_ms = &mut self.before.crashes_ms;
-        crashes_ms.extend(old.runs.is_running.then_some(now_ms));
+        crashes_ms.extend(self.before.is_running.then_some(now_ms));
         crashes_ms.retain(|at_ms| now_ms - at_ms <= CRASHES_KEPT_MS);
         self.checks = Checks::new(self.is_crash_looping(now_ms), now(now_ms).monotonic_ms);
         self.phase = Phase::Running;
+    }
+
+    pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
+        for endpoint in endpoints {
+            let link = self.links.entry(endpoint.identity.clone()).or_default();
+            link.hash = endpoint_hash(endpoint);
+        }
+        self.endpoints = endpoints.to_vec();
+    }
+
+    pub(super) fn process(&self) -> Process {
+        (self.id, self.started_ms)
+    }
+
+    pub(super) fn own_log(&mut self) -> &mut OpenLog {
+        self.logs.get_mut(&None).expect("the log is closed")
     }
 
     pub(super) fn is_crash_looping(&self, now_ms: Ms) -> bool {
@@ -227,7 +244,7 @@ impl Node {
 
     /// Whether the process is up, and its control loop has not ended.
     pub(super) fn is_serving(&self) -> bool {
-        self.is_up() && !matches!(self.phase, Phase::Stopping(_))
+        self.is_up() && matches!(self.phase, Phase::Running | Phase::Leaving(_))
     }
 
     /// Whether the node has its share of the targets.

@@ -1,5 +1,7 @@
 //! Turns a seed into two or three overlapping faults.
 
+use super::setup::Setup;
+use super::targets::TENANTS;
 use super::{Ms, SECOND};
 use crate::network::NodeId;
 use crate::random::Random;
@@ -18,6 +20,7 @@ pub(super) enum Kind {
     Join,
     Leave,
     Rollout,
+    RestartAll,
     Kill,
     KillForGood,
     Pause,
@@ -25,6 +28,23 @@ pub(super) enum Kind {
 }
 
 use Kind::*;
+
+/// What a restart changes in the first entry of `remote_write`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Name,
+    Url,
+    Token,
+    Tuning,
+}
+
+/// How the receiver fails for all nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outage {
+    Unreached,
+    Unavailable,
+    RateLimited,
+}
 
 /// The faults that make one node less healthy than its peers.
 pub(super) const SICKNESSES: [Kind; 6] = [
@@ -37,7 +57,18 @@ pub(super) const SICKNESSES: [Kind; 6] = [
 ];
 /// The faults that kill a process.
 pub(super) const KILLS: [Kind; 3] = [Kill, KillForGood, CrashLoop];
-const BRIEF: [Kind; 7] = [Join, Leave, Rollout, Kill, KillForGood, Pause, Targets];
+/// The faults after which processes start with a new configuration. A run has at most one.
+pub(super) const RESTARTS: [Kind; 2] = [Rollout, RestartAll];
+const BRIEF: [Kind; 8] = [
+    Join,
+    Leave,
+    Rollout,
+    RestartAll,
+    Kill,
+    KillForGood,
+    Pause,
+    Targets,
+];
 /// The faults that end or pause a process. No node gets two of them.
 const STOPS: [Kind; 5] = [Leave, Kill, KillForGood, Pause, CrashLoop];
 
@@ -70,9 +101,50 @@ impl Fault {
         self.kind == DiscoveryLate && self.detail & 2 == 0
     }
 
-    /// Whether a rollout changes the targets' labels, and not just other settings of the jobs.
+    /// One of `count` choices, which is independent of those made from another `byte`.
+    fn choice(&self, byte: usize, count: u8) -> usize {
+        usize::from(self.detail.to_le_bytes()[byte] % count)
+    }
+
+    /// Whether a rollout changes the settings of the jobs.
+    pub(super) fn changes_jobs(&self) -> bool {
+        self.kind == Rollout && self.choice(0, 6) < 3
+    }
+
+    /// Whether it changes the targets' labels with them.
     pub(super) fn relabels(&self) -> bool {
-        self.kind == Rollout && self.detail & 3 != 0
+        self.kind == Rollout && self.choice(0, 6) < 2
+    }
+
+    /// Whether a rollout gives each node an empty disk.
+    pub(super) fn discards_disks(&self) -> bool {
+        self.kind == Rollout && self.choice(1, 2) == 1
+    }
+
+    /// Whether all nodes are killed for a restart, instead of stopped.
+    pub(super) fn kills_all(&self) -> bool {
+        self.kind == RestartAll && self.choice(1, 2) == 1
+    }
+
+    pub(super) fn change(&self) -> Option<Change> {
+        let all = [Change::Name, Change::Url, Change::Token, Change::Tuning];
+        all.get(self.choice(2, 6)).copied()
+    }
+
+    /// How many shards a restart adds. The count goes round from 3 to 1.
+    pub(super) fn more_shards(&self) -> usize {
+        self.choice(3, 5).saturating_sub(2)
+    }
+
+    pub(super) fn outage(&self) -> Outage {
+        [Outage::Unreached, Outage::Unavailable, Outage::RateLimited][self.choice(0, 3)]
+    }
+
+    /// Whether an outage affects a URL of a store, and a tenant there. Half of them affect only the
+    /// first of the stores, URLs and tenants.
+    pub(super) fn affects(&self, setup: &Setup, to: (usize, usize), tenant: Option<&str>) -> bool {
+        let is_first_tenant = !setup.entries[to.0].has_tenants || tenant == Some(TENANTS[0]);
+        self.choice(1, 2) == 0 || to == (0, 0) && is_first_tenant
     }
 }
 
@@ -80,6 +152,21 @@ impl fmt::Display for Fault {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [from, until] = [self.from_ms, self.to_ms].map(super::seconds);
         write!(to, "{from}..{until} s {:?}", self.kind)?;
+        if self.kind == ReceiverAll {
+            let part = [" of all", " of the first"][self.choice(1, 2)];
+            write!(to, " {:?}{part}", self.outage())?;
+        } else if RESTARTS.contains(&self.kind) {
+            write!(to, " {:?} +{} shards", self.change(), self.more_shards())?;
+        }
+        let details = [
+            (self.changes_jobs(), " new jobs"),
+            (self.relabels(), " and labels"),
+            (self.discards_disks(), " empty disks"),
+            (self.kills_all(), " killed"),
+        ];
+        for (_, text) in details.iter().filter(|(is_so, _)| *is_so) {
+            to.write_str(text)?;
+        }
         self.node.map_or(Ok(()), |id| write!(to, " node-{id}"))
     }
 }
@@ -93,11 +180,21 @@ pub(super) fn plan(random: &mut Random) -> Vec<Fault> {
     let mut faults = Vec::<Fault>::new();
     for index in 0..random.between(2, 3) {
         // An outage makes every other fault harder to handle, so it is chosen more often.
-        let mut kinds = [&[ReceiverAll; 3][..], &SICKNESSES].concat();
+        let mut kinds = [&[ReceiverAll; 6][..], &SICKNESSES].concat();
         if index > 0 {
-            kinds = [&[ReceiverAll][..], &SICKNESSES, &BRIEF, &BRIEF].concat();
+            kinds = [
+                &[ReceiverAll][..],
+                &SICKNESSES,
+                &BRIEF,
+                &BRIEF,
+                &[Rollout; 3],
+            ]
+            .concat();
         }
         kinds.retain(|kind| faults.iter().all(|fault| fault.kind != *kind));
+        if faults.iter().any(|one| RESTARTS.contains(&one.kind)) {
+            kinds.retain(|kind| !RESTARTS.contains(kind));
+        }
         let kind = kinds[random.below(kinds.len() as u64) as usize];
         let is_stopped = |id| {
             faults
@@ -107,7 +204,7 @@ pub(super) fn plan(random: &mut Random) -> Vec<Fault> {
         let free =
             Vec::from_iter((0..NODES).filter(|id| !(STOPS.contains(&kind) && is_stopped(*id))));
         let node = match kind {
-            ReceiverAll | Rollout | Targets => None,
+            ReceiverAll | Rollout | RestartAll | Targets => None,
             Join => Some(NODES),
             _ => random.pick(&free).copied(),
         };

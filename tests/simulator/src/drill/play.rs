@@ -1,7 +1,7 @@
 //! Applies the planned faults to the nodes and the targets.
 
-use super::node::Phase;
-use super::plan::{Fault, Kind};
+use super::node::{Node, Phase};
+use super::plan::{Fault, Kind, RESTARTS};
 use super::{Drill, Ms, SECOND, STEP_MS};
 use crate::network::NodeId;
 
@@ -14,6 +14,12 @@ impl Drill {
         let affects = |one: &&Fault| one.kind == kind && one.node.is_none_or(|node| node == id);
         let fault = self.faults.iter().find(affects).copied();
         fault.filter(|one| (one.from_ms..one.to_ms).contains(&self.now_ms))
+    }
+
+    /// The restart whose configuration a process gets if it starts now.
+    pub(super) fn restart(&self) -> Option<Fault> {
+        let has_begun = |one: &&Fault| RESTARTS.contains(&one.kind) && one.from_ms <= self.now_ms;
+        self.faults.iter().find(has_begun).copied()
     }
 
     /// Whether a rolling restart is under way, or has ended within this time.
@@ -31,8 +37,40 @@ impl Drill {
         }
         for id in 0..self.nodes.len() {
             let node = &self.nodes[id];
-            if node.phase == Phase::Off && node.start_ms.is_some_and(|at_ms| at_ms <= self.now_ms) {
+            let is_due = node.start_ms.is_some_and(|at_ms| at_ms <= self.now_ms);
+            // Nodes that have stopped together do not all start in one step.
+            let is_late = node.start_ms.is_some_and(|at_ms| at_ms < self.now_ms);
+            if node.phase == Phase::Off && is_due && (!is_late || self.random.chance(0.05)) {
+                self.note_return(id);
                 self.start(id);
+            }
+        }
+    }
+
+    fn crash(&mut self, id: NodeId) {
+        if self.nodes[id].phase != Phase::Off {
+            self.kills.push((id, self.now_ms));
+            self.absences.push((id, self.now_ms..Ms::MAX));
+            self.kill(id);
+        }
+    }
+
+    fn note_return(&mut self, id: NodeId) {
+        for (_, away) in self.absences.iter_mut().filter(|(node, _)| *node == id) {
+            away.end = away.end.min(self.now_ms);
+        }
+    }
+
+    /// Stops or kills all nodes at once, and starts each again within a few seconds.
+    fn restart_all(&mut self, fault: Fault) {
+        for id in 0..self.nodes.len() {
+            if self.nodes[id].phase == Phase::Running {
+                let pause_ms = STEP_MS * self.random.between(4, 100) as Ms;
+                self.nodes[id].start_ms = Some(self.now_ms + pause_ms);
+                match fault.kills_all() {
+                    true => self.crash(id),
+                    false => self.terminate(id),
+                }
             }
         }
     }
@@ -49,7 +87,7 @@ impl Drill {
             }
             Kind::Join if is_first => node.start_ms = Some(now_ms),
             Kind::Leave => {
-                node.start_ms = None;
+                (node.start_ms, node.is_disk_discarded) = (None, true);
                 self.terminate(id);
                 if is_last && self.nodes[id].phase != Phase::Off {
                     self.faults[index].to_ms += STEP_MS;
@@ -57,21 +95,35 @@ impl Drill {
             }
             Kind::Kill | Kind::KillForGood if is_first => {
                 node.start_ms = (fault.kind == Kind::Kill).then_some(fault.to_ms);
-                self.kills.push((id, now_ms));
-                self.kill(id);
+                self.crash(id);
+                if fault.kind == Kind::KillForGood {
+                    self.lose_disk(id, true);
+                }
             }
             Kind::CrashLoop
                 if (now_ms - fault.from_ms) % (3 * SECOND + (fault.detail % 8) as Ms * SECOND)
                     == 0 =>
             {
                 node.start_ms = Some(now_ms + 300);
-                self.kills.push((id, now_ms));
-                self.kill(id);
+                self.crash(id);
             }
-            Kind::Pause if is_first && node.is_up() => node.paused_ms = Some(now_ms),
+            Kind::Pause if is_first && node.is_up() => {
+                node.paused_ms = Some(now_ms);
+                self.absences.push((id, now_ms..fault.to_ms));
+            }
             Kind::Pause if is_last => node.paused_ms = None,
+            Kind::RestartAll if is_first => self.restart_all(fault),
+            // It lasts until the old processes have ended, and a new one has targets.
+            Kind::RestartAll if is_last => {
+                let is_back = |one: &Node| one.is_rolled && one.is_ready(now_ms);
+                let is_old = |one: &Node| !one.is_rolled && one.phase != Phase::Off;
+                let is_over = self.nodes.iter().any(is_back) && !self.nodes.iter().any(is_old);
+                if !is_over && now_ms - fault.from_ms < PATIENCE_MS {
+                    self.faults[index].to_ms += STEP_MS;
+                }
+            }
             Kind::Rollout => {
-                let goes_on = self.roll();
+                let goes_on = self.roll(fault);
                 if goes_on && is_last {
                     self.faults[index].to_ms += STEP_MS;
                 }
@@ -82,7 +134,7 @@ impl Drill {
 
     /// Restarts the next node with the old configuration, once the one before is ready. Returns
     /// whether the rolling restart goes on.
-    fn roll(&mut self) -> bool {
+    fn roll(&mut self, fault: Fault) -> bool {
         if let Some((id, since_ms)) = self.restarting {
             let node = &self.nodes[id];
             let is_gone = node.phase != Phase::Running && node.start_ms.is_none();
@@ -97,6 +149,7 @@ impl Drill {
         self.restarting = next.map(|id| (id, self.now_ms));
         if let Some(id) = next {
             self.nodes[id].start_ms = Some(self.now_ms);
+            self.nodes[id].is_disk_discarded = fault.discards_disks();
             self.terminate(id);
         }
         self.nodes

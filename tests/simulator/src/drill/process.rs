@@ -1,27 +1,24 @@
-//! Models a process's start, its writes to disk and its end, after the engine's
-//! `clustering/{runs,leave,stopping,log_move}.rs`.
+//! Starts a process on its disk, runs its logs, and ends it, like the engine's
+//! `clustering/{runs,leave,stopping}.rs`.
 
-use super::books::Record;
+use super::books::End;
+use super::disk::{Files, Folder, Volume};
 use super::limits::Limit;
-use super::log::Source;
-use super::node::{Leaving, Node, Notice, Phase, Runs};
+use super::node::{DETECTION_MS, Node, Phase, Runs};
+use super::open_log::{OpenLog, set_shard_count};
 use super::plan::Kind;
 use super::shard::{Last, Shard};
-use super::{Drill, Ms, SECOND};
+use super::{Drill, Ms, SECOND, now};
 use crate::network::NodeId;
-use ringscrape_cluster::View;
-use std::collections::BTreeMap;
+use crate::process::name;
+use ringscrape_config::Destination;
+use ringscrape_custody::{Custody, Earlier, Leaving, OwnLog, is_waiting_futile};
+use ringscrape_shard::internal::Delivery;
 
-/// How often records are written while any are unsent.
-const WRITE_MS: Ms = 250;
-const LEAVE_TIMEOUT_MS: Ms = 30 * SECOND;
-/// How long a node keeps running after its leave takes effect.
-const LINGER_MS: Ms = SECOND;
-/// The default of `--remote.flush-deadline`, and the least that is left of it for the last flush.
-const FLUSH_MS: Ms = 10 * SECOND;
-const FLUSH_MS_MIN: Ms = SECOND;
-/// How long a leaving node keeps running once the receiver counts as down.
-const FUTILE_LINGER_MS: Ms = 2_500;
+/// The default of `--remote.flush-deadline`.
+const FLUSH_MS: u64 = 10_000;
+/// How long a peer or a failed request counts as recent.
+const RECENT_MS: Ms = 120 * SECOND;
 
 impl Drill {
     pub(super) fn is_disk_full(&self, id: NodeId) -> bool {
@@ -29,51 +26,94 @@ impl Drill {
     }
 
     pub(super) fn start(&mut self, id: NodeId) {
-        let is_rolled =
-            |one: &super::plan::Fault| one.kind == Kind::Rollout && one.from_ms <= self.now_ms;
-        let is_rolled = self.faults.iter().any(is_rolled);
-        let mut node = Node::new(id, is_rolled, self.random.next(), self.now_ms);
-        node.start_after(&self.nodes[id]);
-        let records = node.logs[0]
-            .records()
-            .map(|record| &self.books.records[record]);
-        let newest =
-            BTreeMap::from_iter(records.map(|record: &Record| (record.target.key, record)));
-        for record in newest.into_values().filter(|record| record.samples != 0) {
-            node.shard.inherit(Last {
-                target: record.target,
-                timestamp_ms: record.timestamp_ms,
-                series: record.samples,
-            });
+        let (now_ms, restart) = (self.now_ms, self.restart());
+        let mut node = Node::new(id, restart, self.random.next(), now_ms);
+        node.start_after(&mut self.nodes[id]);
+        let (shard_count, files) = (self.setup.shard_count(restart), Files::on(&node.volume));
+        let folder = node.volume.folders.entry(None).or_insert(Folder {
+            files,
+            root: "/own".into(),
+            shard_count,
+            ..Folder::default()
+        });
+        let mut endpoints = self.setup.endpoints(restart);
+        Destination::pass_on(&folder.destinations, &mut endpoints);
+        if !self.is_disk_full(id) {
+            folder.destinations = Destination::of_all(&endpoints);
+            set_shard_count(folder, shard_count);
         }
+        let mut log = OpenLog::open(folder, &node.commons, now_ms);
+        log.each(|delivery| delivery.set_were_down(node.before.endpoints_down[..].into()));
+        let until_ms = node.before.scraping_until_ms;
+        if until_ms.is_none_or(|at_ms| now_ms - at_ms - SECOND / 2 >= DETECTION_MS) {
+            log.each(Delivery::trust_cursors);
+        }
+        let earlier = Earlier {
+            fences: folder.fences.clone(),
+            moves: node.volume.moves.clone(),
+            had_failures: node.before.has_failures,
+            peers: node.before.peers.clone(),
+        };
+        node.custody = Custody::new(&name(id), folder.shard_count, earlier, now(now_ms));
+        node.logs.insert(None, log);
+        node.set_endpoints(&endpoints);
         self.nodes[id] = node;
         self.note(id, format_args!("starts"));
+        let destinations = Destination::of_all(&endpoints);
+        self.on_custody(id, |custody, _| custody.set_destinations(destinations));
+        (self.nodes[id].own_log()).connect(&endpoints, self.setup.requests_max, now_ms);
+        for log in Vec::from_iter(self.nodes[id].volume.folders.keys().flatten().cloned()) {
+            self.open_adopted(id, &log);
+        }
     }
 
-    /// Writes what is due. While the disk is full, records are sent at once instead.
-    pub(super) fn write(&mut self, id: NodeId) {
-        let age_ms = self.now_ms - self.nodes[id].started_ms;
-        if age_ms % WRITE_MS != 0 {
-            return;
-        } else if self.is_disk_full(id) {
-            self.nodes[id].logs[0].hurry(self.now_ms);
-            return;
-        }
+    pub(super) fn run_logs(&mut self, id: NodeId) {
+        self.send(id);
         let node = &mut self.nodes[id];
-        node.logs[0].write();
-        if age_ms % SECOND == 0 {
-            node.logs.iter_mut().for_each(|log| log.save_cursor());
-            let is_scraping = node.has_joined && node.is_ready(self.now_ms);
-            let until_ms = node.runs.scraping_until_ms;
-            node.runs = Runs {
-                is_running: true,
-                crashes_ms: node.before.crashes_ms.clone(),
-                // Until this run scrapes, it keeps the time of the previous one.
-                scraping_until_ms: match is_scraping {
-                    true => Some(self.now_ms),
-                    false => until_ms.filter(|at_ms| *at_ms < node.started_ms),
-                },
+        for (log, open) in &mut node.logs {
+            for record in open.take_restored().filter(|_| log.is_none()) {
+                let record = &self.books.records[record];
+                node.shard.inherit(Last {
+                    target: record.target,
+                    timestamp_ms: record.timestamp_ms,
+                    series: record.samples,
+                });
+            }
+        }
+        if (self.now_ms - self.nodes[id].started_ms) % SECOND == 0 {
+            self.finish_adopted(id);
+            self.save_runs(id, true);
+        }
+    }
+
+    /// Writes `runs.json`.
+    fn save_runs(&mut self, id: NodeId, is_running: bool) {
+        let (now_ms, is_full) = (self.now_ms, self.is_disk_full(id));
+        let node = &mut self.nodes[id];
+        let members = node.applied.view_at(now_ms).members().iter();
+        (node.peers).extend(members.map(|member| (member.name.to_string(), now_ms)));
+        node.peers.remove(&name(id));
+        node.peers.retain(|_, at_ms| now_ms - *at_ms < RECENT_MS);
+        let mut failures = node.links.values().filter_map(|link| link.failed_ms);
+        let mut runs = Runs {
+            has_failures: failures.any(|at_ms| now_ms - at_ms < RECENT_MS),
+            peers: node.peers.keys().cloned().collect(),
+            is_running,
+            ..Runs::default()
+        };
+        if is_running {
+            let down = (node.links.iter())
+                .filter(|(_, link)| link.failing_since_ms.is_some() && link.through.is_none());
+            runs.endpoints_down = down.map(|(identity, _)| identity.clone()).collect();
+            runs.crashes_ms.clone_from(&node.before.crashes_ms);
+            // Until this run scrapes, it keeps the time of the previous one.
+            runs.scraping_until_ms = match node.has_joined && node.is_ready(now_ms) {
+                true => Some(now_ms),
+                false => (node.volume.runs.scraping_until_ms).filter(|at| *at < node.started_ms),
             };
+        }
+        if !is_full {
+            node.volume.runs = runs;
         }
     }
 
@@ -82,7 +122,9 @@ impl Drill {
         let node = &mut self.nodes[id];
         if std::mem::replace(&mut node.phase, Phase::Off) != Phase::Off {
             node.paused_ms = None;
-            node.logs[0].lose_unwritten(&mut self.books);
+            for log in std::mem::take(&mut node.logs).into_values() {
+                log.end(&mut self.books, self.now_ms);
+            }
             for last in node.unclaimed.iter().flat_map(|one| &one.handover.scrapes) {
                 self.books
                     .note_limit(&last.target, Limit::UnclaimedLost, self.now_ms);
@@ -91,14 +133,27 @@ impl Drill {
         }
     }
 
+    /// Replaces the disk of a node that is off. After a planned stop, only the logs that the node
+    /// has warned of may be lost with it.
+    pub(super) fn lose_disk(&mut self, id: NodeId, was_killed: bool) {
+        let node = &mut self.nodes[id];
+        let empty = Volume {
+            is_full: node.volume.is_full.clone(),
+            ..Volume::default()
+        };
+        for (log, folder) in std::mem::replace(&mut node.volume, empty).folders {
+            if was_killed {
+                self.books.destroy(folder.records, End::DiskLost);
+            } else if node.not_adopted.contains(&log) {
+                self.books.destroy(folder.records, End::NotAdopted);
+            }
+        }
+    }
+
     /// Begins a planned leave.
     pub(super) fn terminate(&mut self, id: NodeId) {
         if self.nodes[id].phase == Phase::Running {
-            self.nodes[id].phase = Phase::Leaving(Leaving {
-                since_ms: self.now_ms,
-                sending_since_ms: None,
-                futile_since_ms: None,
-            });
+            self.nodes[id].phase = Phase::Leaving(Leaving::new(FLUSH_MS, now(self.now_ms)));
             self.note(id, format_args!("leaves"));
             self.propose(id);
         }
@@ -107,120 +162,56 @@ impl Drill {
     /// Advances a planned leave.
     pub(super) fn leave(&mut self, id: NodeId) {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let is_futile = |node: &Node| is_waiting_futile(&node.logs[&None].figures(now_ms), now_ms);
         match node.phase {
             Phase::Leaving(mut leaving) => {
-                if !has_left(node, &mut leaving, now_ms) {
-                    node.phase = Phase::Leaving(leaving);
-                    return;
+                let (now, is_busy) = (now(now_ms), !node.handovers.is_empty());
+                let is_over = leaving.is_overdue(now)
+                    || !Leaving::has_share(node.state.timeline(), now)
+                        && !is_busy
+                        && !node.shard.has_ending()
+                        && leaving.is_over(node.custody.is_awaited(), is_futile(node), now);
+                node.phase = Phase::Leaving(leaving);
+                if is_over {
+                    self.stop_shards(id, now_ms + leaving.flush_left_ms(now) as Ms);
                 }
-                let used_ms = leaving
-                    .sending_since_ms
-                    .map_or(0, |since_ms| now_ms - since_ms);
-                node.phase = Phase::Stopping(now_ms + (FLUSH_MS - used_ms).max(FLUSH_MS_MIN));
-                self.on_shard(id, Shard::stop);
-                self.nodes[id].logs[0].hurry(now_ms);
-                self.note(id, format_args!("stops"));
             }
             Phase::Stopping(until_ms) => {
-                let log = &node.logs[0];
-                if now_ms >= until_ms || log.is_flushed() || log.is_waiting_futile(now_ms) {
-                    self.finish(id);
+                if now_ms >= until_ms || node.own_log().may_stop(now_ms) || is_futile(node) {
+                    self.depart(id);
                 }
             }
-            Phase::Off | Phase::Running => {}
+            Phase::Departing(None) => {
+                self.save_runs(id, false);
+                self.say_goodbye(id);
+                self.kill(id);
+                if self.nodes[id].is_disk_discarded {
+                    self.lose_disk(id, false);
+                }
+            }
+            Phase::Off | Phase::Running | Phase::Departing(Some(_)) => {}
         }
     }
 
-    /// Moves the unsent logs to peers, and ends the process.
-    fn finish(&mut self, id: NodeId) {
-        let can_write = !self.is_disk_full(id);
+    fn stop_shards(&mut self, id: NodeId, until_ms: Ms) {
+        self.note(id, format_args!("stops"));
+        self.nodes[id].phase = Phase::Stopping(until_ms);
+        self.on_shard(id, Shard::stop);
+        self.nodes[id].own_log().each(Delivery::flush);
+        for log in Vec::from_iter(self.nodes[id].logs.keys().skip(1).cloned()) {
+            self.close_log(id, &log);
+        }
+    }
+
+    fn depart(&mut self, id: NodeId) {
+        self.close_log(id, &None);
         let node = &mut self.nodes[id];
-        if can_write {
-            node.logs[0].write();
-            node.logs.iter_mut().for_each(|log| log.save_cursor());
-            node.runs = Runs::default();
-        }
-        if node.logs.len() == 1 && !node.logs[0].has_unsent() {
-            self.announce(id, Notice::Left(id));
-        }
-        for index in (1..self.nodes[id].logs.len()).rev() {
-            if self.move_log(id, index) {
-                self.nodes[id].logs.remove(index);
-            }
-        }
-        let has_unsent = self.nodes[id].logs[0].has_unsent();
-        let does_log_stay = has_unsent && !self.move_log(id, 0);
-        if has_unsent && !does_log_stay && can_write {
-            self.nodes[id].logs[0].mark_sent();
-        }
-        if does_log_stay || self.nodes[id].logs.len() > 1 {
-            self.announce(id, Notice::Stays(id));
-        }
-        self.say_goodbye(id);
-        self.kill(id);
+        let folder = &node.volume.folders[&None];
+        let own = (!folder.lacking.is_empty()).then(|| OwnLog {
+            id: format!("{:016x}", self.random.next()),
+            kept: vec![Default::default(); folder.shard_count].into(),
+        });
+        node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
+        self.on_custody(id, |_, _| {});
     }
-
-    /// Copies a log to a peer, and tells the others. Returns whether all active ones know.
-    fn move_log(&mut self, id: NodeId, index: usize) -> bool {
-        let running = self.running(id);
-        let takes = |&&(peer, is_active): &&(NodeId, bool)| {
-            is_active && self.nodes[peer].is_serving() && !self.is_disk_full(peer)
-        };
-        let Some(&(adopter, _)) = running.iter().find(takes) else {
-            self.note(id, format_args!("finds no node for its log"));
-            return false;
-        };
-        let log = &self.nodes[id].logs[index];
-        let from = Source {
-            node: id,
-            log: log.id,
-        };
-        let to = Source {
-            node: adopter,
-            log: log.id.or(Some(self.random.next())),
-        };
-        let copy = log.reopened(to.log, self.now_ms);
-        self.nodes[adopter].logs.push(copy);
-        self.note(id, format_args!("moves {from:?} to {to:?}"));
-        self.announce(id, Notice::Moved { from, to })
-    }
-
-    /// Tells a stopping node's notice to the running nodes. Returns whether all active ones got it.
-    fn announce(&mut self, id: NodeId, notice: Notice) -> bool {
-        let mut have_all = true;
-        for (peer, is_active) in self.running(id).into_iter().chain([(id, false)]) {
-            if self.nodes[peer].is_up() {
-                self.nodes[peer].notices.push((self.now_ms, notice));
-                self.apply_notice(peer, notice, Ms::MAX);
-            } else {
-                have_all &= !is_active;
-            }
-        }
-        have_all
-    }
-}
-
-/// Whether all targets are handed over and their new owners know that the log is sent, or the time
-/// for that has run out.
-fn has_left(node: &Node, leaving: &mut Leaving, now_ms: Ms) -> bool {
-    if now_ms - leaving.since_ms > LEAVE_TIMEOUT_MS {
-        return true;
-    }
-    let (timeline, since_ms) = (node.state.timeline(), now_ms - LINGER_MS);
-    let has_me = |view: &View| view.index_of(timeline.me()).is_some();
-    let mut views = timeline.views().iter();
-    let is_active = has_me(timeline.view_at(since_ms))
-        || views.any(|(from_ms, view)| *from_ms > since_ms && has_me(view));
-    if is_active || !node.handovers.is_empty() || node.shard.has_ending() {
-        return false;
-    }
-    let (log, sending_since_ms) = (
-        &node.logs[0],
-        *leaving.sending_since_ms.get_or_insert(now_ms),
-    );
-    let futile_since_ms = leaving.futile_since_ms.unwrap_or(now_ms);
-    leaving.futile_since_ms = log.is_waiting_futile(now_ms).then_some(futile_since_ms);
-    log.are_marks_closed()
-        || now_ms - sending_since_ms >= FLUSH_MS
-        || (leaving.futile_since_ms).is_some_and(|since_ms| now_ms - since_ms >= FUTILE_LINGER_MS)
 }

@@ -2,9 +2,9 @@
 //! A scrape takes no time.
 
 use super::Ms;
-use super::books::{Books, Fate, Record};
+use super::books::{Books, Record, RecordId};
 use super::limits::Limit;
-use super::log::Log;
+use super::open_log::OpenLog;
 use super::targets::{AUTOMATIC, INTERVAL_MS, Series, Target};
 use crate::network::NodeId;
 use ringscrape_assignment::{Ending, OwnSlots, Until};
@@ -47,22 +47,26 @@ pub(super) struct Io<'a> {
     pub(super) node: NodeId,
     pub(super) now_ms: Ms,
     pub(super) are_targets_up: bool,
-    pub(super) log: &'a mut Log,
+    pub(super) log: &'a mut OpenLog,
+    /// The records in the log's folder.
+    pub(super) logged: &'a mut Vec<RecordId>,
     pub(super) books: &'a mut Books,
 }
 
 impl Io<'_> {
     fn append(&mut self, target: Target, timestamp_ms: Ms, samples: Series, markers: Series) {
-        let record = self.books.add(Record {
+        let id = self.books.add(Record {
             target,
             node: self.node,
             logged_ms: self.now_ms,
             timestamp_ms,
             samples,
             markers,
-            fate: Fate::Unsent,
+            holders: 1 << self.node,
+            end: None,
         });
-        self.log.append(record, target.key, self.now_ms);
+        self.log.append(id, &self.books.records[id]);
+        self.logged.push(id);
     }
 }
 

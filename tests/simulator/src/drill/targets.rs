@@ -18,6 +18,10 @@ pub(super) const STEADY: Series = 2;
 /// A series that comes and goes.
 const PASSING: Series = 4;
 
+/// The names of the three, by bit. The queue knows a scrape's own `up` by the name that follows it.
+pub(super) const SERIES_NAMES: [&str; 3] = ["up", "scrape_duration_seconds", "passing"];
+pub(super) const TENANTS: [&str; 3] = ["a", "b", "c"];
+
 /// An instance at one URL and with one set of labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Target {
@@ -51,6 +55,10 @@ impl Target {
 
 pub(super) fn job_of(instance: usize) -> usize {
     instance % JOBS
+}
+
+pub(super) fn tenant_of(instance: usize) -> &'static str {
+    TENANTS[instance % TENANTS.len()]
 }
 
 pub(super) fn job_id(job: usize) -> JobId {

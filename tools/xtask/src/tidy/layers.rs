@@ -52,7 +52,10 @@ const MAY_USE: &[(&str, &str)] = &[
     ),
     ("micro", "base wal cluster engine"),
     ("tests", "wal cluster"),
-    ("simulator", "base cluster assignment"),
+    (
+        "simulator",
+        "base wal cluster config assignment remote-write shard custody",
+    ),
     ("xtask", ""),
 ];
 

@@ -2,12 +2,14 @@
 //! can break.
 
 use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
-use crate::drill::books::{Fate, Record};
+use crate::drill::books::Record;
 use crate::drill::limits::Limit;
+use crate::drill::node::id_of;
 use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES};
 use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
-use crate::drill::{Drill, Ms, SECOND};
+use crate::drill::{Drill, Ms, SECOND, now};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// A node that reaches none of its targets steps back only if it has at least this many.
 const TARGETS_DOWN_MIN: u64 = 4;
@@ -42,7 +44,7 @@ impl Drill {
             noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + 2 * INTERVAL_MS);
         noted.map(|(limit, _)| *limit).or_else(|| match rule {
             Stale => self.excuse_stale(instance, from_ms, watch),
-            Unsent => self.blocked_by(watch),
+            FalseMarker if self.all_stopped().contains(&from_ms) => Some(Limit::AllStopped),
             NoMarker
                 if self.is_around(&[Kind::FullDisk], from_ms)
                     && self.has_lost_after(instance, from_ms) =>
@@ -70,6 +72,12 @@ impl Drill {
         })
     }
 
+    /// From a restart of all nodes until the first scrapes after it.
+    pub(super) fn all_stopped(&self) -> Range<Ms> {
+        let restart = self.restart().filter(|one| one.kind == Kind::RestartAll);
+        restart.map_or(0..0, |one| one.from_ms..one.to_ms + INTERVAL_MS)
+    }
+
     fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
         let records = self.books.records.iter();
         records.filter(move |one| one.target.instance == instance && one.samples != 0)
@@ -79,7 +87,7 @@ impl Drill {
     fn has_lost_after(&self, instance: usize, at_ms: Ms) -> bool {
         let mut records = self.books.records.iter();
         let next = records.find(|one| one.target.instance == instance && one.timestamp_ms > at_ms);
-        next.is_some_and(|one| one.fate != Fate::Delivered)
+        next.is_some_and(|one| !self.is_delivered(one))
     }
 
     /// Whether the old labels were scraped after their markers, and then replaced soon.
@@ -141,9 +149,9 @@ impl Drill {
 
     fn has_crash_without_discovery(&self, instance: usize) -> bool {
         let crashes = || {
-            self.faults
-                .iter()
-                .filter(|one| KILLS.contains(&one.kind) || one.kind == Kind::Pause)
+            self.faults.iter().filter(|one| {
+                KILLS.contains(&one.kind) || matches!(one.kind, Kind::Pause | Kind::RestartAll)
+            })
         };
         let mut blind = self.blind(instance);
         blind.any(|one| {
@@ -170,7 +178,7 @@ impl Drill {
         let is_unsent = self
             .scrapes_of(instance)
             .next_back()
-            .is_some_and(|one| one.fate == Fate::Unsent);
+            .is_some_and(|one| !self.is_delivered(one));
         if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
             return Some(limit);
         }
@@ -205,8 +213,10 @@ impl Drill {
     /// Notes the causes of limits that can be seen only while they last.
     pub(super) fn note_causes(&mut self) {
         for node in self.nodes.iter().filter(|one| one.is_up()) {
-            let mut waits = node.logs.iter().flat_map(|log| &log.waits);
-            if node.is_crash_looping(self.now_ms) && waits.any(|wait| wait.is_after_crash) {
+            let is_away = |name: &String| !self.nodes[id_of(name)].is_up();
+            if node.is_crash_looping(self.now_ms)
+                && (node.custody.waited_for(0, now(self.now_ms)).iter()).any(is_away)
+            {
                 self.watch
                     .held_for
                     .insert(Limit::CrashLoopAwaited, self.now_ms);

@@ -3,16 +3,20 @@
 
 use super::{CATCH_UP_MS, Rule, SICK_MS};
 use crate::drill::plan::{Fault, Kind, WARM_MS};
-use crate::drill::targets::INTERVAL_MS;
+use crate::drill::receiver::SeriesId;
+use crate::drill::targets::{INTERVAL_MS, STEADY};
 use crate::drill::{Drill, Ms, SECOND, START_MS};
+use ringscrape_wal::scrape::STALE_NAN_BITS;
 
 /// The greatest age of a recent scrape: two intervals, and the time to fill and send a request.
 const AGE_MS_MAX: Ms = 2 * INTERVAL_MS + 8 * SECOND;
 
 fn allows(fault: &Fault, at_ms: Ms) -> bool {
     let until_ms = match fault.kind {
-        Kind::ReceiverAll => fault.to_ms + CATCH_UP_MS,
+        // It allows an old sample only where it fails.
+        Kind::ReceiverAll => return false,
         Kind::ReceiverOne => (fault.to_ms + CATCH_UP_MS).min(fault.from_ms + SICK_MS),
+        Kind::RestartAll if !fault.kills_all() => fault.to_ms + CATCH_UP_MS,
         Kind::Join | Kind::Leave | Kind::Rollout | Kind::Targets => return false,
         _ => fault.from_ms + SICK_MS,
     };
@@ -25,11 +29,28 @@ impl Drill {
         if now_ms < START_MS + WARM_MS || self.faults.iter().any(|one| allows(one, now_ms)) {
             return;
         }
-        for (instance, life) in self.world.lives.iter().enumerate() {
-            let newest_ms = self.books.accounts[instance].newest_ms.max(life.added_ms);
-            if life.removed_ms.is_none() && now_ms - newest_ms > AGE_MS_MAX {
-                let limit = self.excuse(Rule::Stale, (instance, newest_ms), &self.watch);
-                self.watch.add(Rule::Stale, (instance, now_ms), limit);
+        let lives = self.world.lives.iter().enumerate();
+        for (instance, life) in lives.filter(|(_, life)| life.removed_ms.is_none()) {
+            for (index, store) in self.stores.iter().enumerate() {
+                let newest = [false, true].map(|is_relabelled| {
+                    let name = STEADY.ilog2() as usize;
+                    let all = store.samples(SeriesId {
+                        instance,
+                        is_relabelled,
+                        name,
+                    });
+                    let newest = all.iter().rfind(|one| one.bits != STALE_NAN_BITS);
+                    newest.map_or(life.added_ms, |one| one.timestamp_ms)
+                });
+                let newest_ms = newest[0].max(newest[1]);
+                let is_down =
+                    |one: &Fault| (one.from_ms..one.to_ms + CATCH_UP_MS).contains(&now_ms);
+                if now_ms - newest_ms > AGE_MS_MAX
+                    && !self.outage_of(index, instance).is_some_and(is_down)
+                {
+                    let limit = self.excuse(Rule::Stale, (instance, newest_ms), &self.watch);
+                    self.watch.add(Rule::Stale, (instance, now_ms), limit);
+                }
             }
         }
     }

@@ -1,21 +1,54 @@
 //! Checks that each series that ended has a staleness marker, and that no other has one.
 
 use super::{DRAIN_MS, Rule, Watch};
-use crate::drill::books::Record;
 use crate::drill::limits::Limit;
 use crate::drill::plan::{KILLS, Kind};
-use crate::drill::targets::INTERVAL_MS;
+use crate::drill::receiver::{SeriesId, Store, Stored};
+use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, SERIES_NAMES, Series};
 use crate::drill::{Drill, Ms};
+use ringscrape_wal::scrape::STALE_NAN_BITS;
+
+/// What a store has of a target at one time.
+struct Seen {
+    timestamp_ms: Ms,
+    samples: Series,
+    markers: Series,
+}
+
+/// What a store has of an instance with one set of labels, at the times of its series `up`.
+fn seen(store: &Store, instance: usize, is_relabelled: bool) -> Vec<Seen> {
+    let series = |name| SeriesId {
+        instance,
+        is_relabelled,
+        name,
+    };
+    let at = |&Stored { timestamp_ms, .. }| {
+        let (mut samples, mut markers) = (0, 0);
+        for name in 0..SERIES_NAMES.len() {
+            match store.value(series(name), timestamp_ms) {
+                Some(STALE_NAN_BITS) => markers |= 1 << name,
+                Some(_) => samples |= 1 << name,
+                None => {}
+            }
+        }
+        samples *= samples & AUTOMATIC;
+        Seen {
+            timestamp_ms,
+            samples,
+            markers,
+        }
+    };
+    store.samples(series(0)).iter().map(at).collect()
+}
 
 impl Drill {
     pub(super) fn check_markers(&self, watch: &mut Watch) {
-        for (instance, account) in self.books.accounts.iter().enumerate() {
-            let [first, relabelled] = account
-                .stored
-                .each_ref()
-                .map(|ids| Vec::from_iter(ids.iter().map(|id| &self.books.records[*id])));
-            self.check_series(instance, (&first, &relabelled), watch);
-            self.check_series(instance, (&relabelled, &first), watch);
+        for store in &self.stores {
+            for instance in 0..self.world.lives.len() {
+                let [first, relabelled] = [false, true].map(|it| seen(store, instance, it));
+                self.check_series(instance, (&first, &relabelled), watch);
+                self.check_series(instance, (&relabelled, &first), watch);
+            }
         }
     }
 
@@ -24,7 +57,7 @@ impl Drill {
     fn check_series(
         &self,
         instance: usize,
-        (stored, others): (&[&Record], &[&Record]),
+        (stored, others): (&[Seen], &[Seen]),
         watch: &mut Watch,
     ) {
         let removed_ms = self.world.lives[instance].removed_ms;

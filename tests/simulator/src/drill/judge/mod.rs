@@ -9,8 +9,11 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
+use super::books::{Record, RecordId};
 use super::limits::Limit;
-use super::plan::Kind;
+use super::plan::{Fault, Kind};
+use super::receiver::SeriesId;
+use super::targets::tenant_of;
 use super::{Drill, Ms, SECOND, seconds};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,12 +33,19 @@ const DRAIN_MS: Ms = 10 * SECOND;
 /// A way in which a run can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rule {
-    /// A record is neither at the receiver, nor counted, nor on a lost disk.
+    /// A record is neither at the receiver, nor refused, nor on a lost disk.
     Unsent,
-    /// A record ended with its process, and is older than the second before a kill.
+    /// A record ended with its process, and is older than the moment before a kill.
     Unwritten,
-    /// The receiver refused a scrape, and no kill, pause or full disk was near.
+    /// The receiver refused a sample, and has none for its slot.
     Refused,
+    /// A sample came for another tenant, or a series to two URLs.
+    Misrouted,
+    /// The counters show fewer samples as lost or doubtful than were refused, or more as sent than
+    /// were taken.
+    LossHidden,
+    /// The counters show more samples as lost than were refused.
+    LossInvented,
     /// Fewer slots are counted as missed than were.
     Uncounted,
     /// More slots are counted as missed than were.
@@ -77,6 +87,8 @@ pub(super) struct Watch {
     breaches: Breaches,
     limits: BTreeSet<Limit>,
     steps: Vec<steps::Step>,
+    /// What each store has got, and what the nodes have counted.
+    counts: Vec<String>,
     /// When records were last held back for each of these limits.
     held_for: BTreeMap<Limit, Ms>,
     /// When a node that could not reach its targets last had too few of them to step back.
@@ -102,6 +114,13 @@ impl Drill {
     }
 
     pub(super) fn judge(mut self, seed: u64) -> Outcome {
+        for (id, node) in std::mem::take(&mut self.nodes).into_iter().enumerate() {
+            self.note(id, format_args!("ends with the fences {:?}", node.custody));
+            for log in node.logs.values() {
+                log.count(&mut self.books, self.now_ms);
+            }
+            self.nodes.push(node);
+        }
         let mut watch = std::mem::take(&mut self.watch);
         self.check_samples(&mut watch);
         self.check_slots(&mut watch);
@@ -111,14 +130,12 @@ impl Drill {
         if let Some(story) = &mut story {
             let spots = watch.breaches.values().flatten();
             let shown = BTreeSet::from_iter(spots.map(|spot| spot.0));
-            let records = self.books.records.iter();
-            for one in records.filter(|one| shown.contains(&one.target.instance)) {
-                let (at, target) = (seconds(one.timestamp_ms), one.target);
-                *story += &format!(
-                    "{at:7.2} node-{} t{} {:x}: samples {:03b} markers {:03b} {:?}\n",
-                    one.node, target.instance, target.key, one.samples, one.markers, one.fate
-                );
+            for (id, one) in self.books.records.iter().enumerate() {
+                if shown.contains(&one.target.instance) {
+                    *story += &self.tell_of(id, one);
+                }
             }
+            *story += &format!("{:?}\n{}\n", self.setup, watch.counts.join("\n"));
         }
         Outcome {
             seed,
@@ -128,6 +145,49 @@ impl Drill {
             faults: self.faults.iter().map(ToString::to_string).collect(),
             story: story.unwrap_or_default(),
         }
+    }
+
+    /// A line on a record, and on when each store took its first sample.
+    fn tell_of(&self, id: RecordId, record: &Record) -> String {
+        let fates = self.stores.iter().flat_map(|store| {
+            let sample = record.all_samples(id).next()?;
+            Some(match store.search(sample.0, sample.1) {
+                Ok(at) => format!(
+                    "stored at {}",
+                    seconds(store.samples(sample.0)[at].stored_ms)
+                ),
+                Err(_) if store.refused.contains(&sample) => "refused".to_owned(),
+                Err(_) => format!("missing {:?}", record.end),
+            })
+        });
+        let (at, target) = (seconds(record.timestamp_ms), record.target);
+        format!(
+            "{at:7.2} node-{} t{} {:x}: samples {:03b} markers {:03b} {}\n",
+            record.node,
+            target.instance,
+            target.key,
+            record.samples,
+            record.markers,
+            Vec::from_iter(fates).join(", ")
+        )
+    }
+
+    /// Whether all stores have something of a record's time.
+    fn is_delivered(&self, record: &Record) -> bool {
+        let up = SeriesId {
+            instance: record.target.instance,
+            is_relabelled: record.target.is_relabelled,
+            name: 0,
+        };
+        (self.stores.iter()).all(|store| store.value(up, record.timestamp_ms).is_some())
+    }
+
+    /// The outage in which no node can send an instance's samples to a store.
+    fn outage_of(&self, store: usize, instance: usize) -> Option<&Fault> {
+        let url = self.stores[store].urls.get(&instance).copied();
+        let (to, tenant) = ((store, url.unwrap_or(0)), Some(tenant_of(instance)));
+        let mut outages = self.faults.iter().filter(|it| it.kind == Kind::ReceiverAll);
+        outages.find(|one| one.affects(&self.setup, to, tenant))
     }
 
     /// Whether a fault of one of these kinds may have harmed what was scraped at `at_ms`. A later
@@ -140,7 +200,14 @@ impl Drill {
                 unsent_until_ms = unsent_until_ms.max(fault.to_ms + CATCH_UP_MS);
             }
         }
-        let mut faults = self.faults.iter().filter(|one| kinds.contains(&one.kind));
+        let kind = |one: &Fault| {
+            if one.kills_all() {
+                Kind::Kill
+            } else {
+                one.kind
+            }
+        };
+        let mut faults = self.faults.iter().filter(|one| kinds.contains(&kind(one)));
         faults.any(|one| one.from_ms <= unsent_until_ms && at_ms <= one.to_ms + AROUND_MS)
     }
 }

@@ -19,6 +19,7 @@ impl Drill {
             scrapes[record.target.instance].push(record);
         }
         let crashes = self.crashes() as i64;
+        let stopped = (self.all_stopped().end - self.all_stopped().start) / INTERVAL_MS;
         for (instance, scrapes) in scrapes.iter().enumerate() {
             // The slots that were certainly missed, and those that may have been.
             let (mut missed, mut doubtful, mut at_ms) = (0, 0, self.now_ms);
@@ -60,6 +61,8 @@ impl Drill {
             if off > 0 {
                 let limit = if off <= SLOTS_PER_CRASH * crashes {
                     Some(Limit::SlotsAfterCrash)
+                } else if rule == Rule::Uncounted && off <= SLOTS_PER_CRASH * crashes + stopped {
+                    Some(Limit::AllStopped)
                 } else if rule == Rule::Uncounted
                     && off <= unseen
                     && self.blind(instance).count() > 0

@@ -2,15 +2,11 @@
 
 use super::{RETRY_MS, Rule, Watch};
 use crate::drill::limits::Limit;
-use crate::drill::node::{Node, Phase};
+use crate::drill::node::{Node, Phase, Process};
 use crate::drill::plan::Kind;
 use crate::drill::targets::{JOBS, job_id};
 use crate::drill::{Drill, Ms, SECOND};
-use crate::network::NodeId;
 use ringscrape_cluster::fitness::Fault;
-
-/// A process: its node, and when it was started.
-type Process = (NodeId, Ms);
 
 /// A process gives up targets for a fault that it did not have just before.
 #[derive(Debug)]

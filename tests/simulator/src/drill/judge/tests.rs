@@ -1,7 +1,7 @@
 //! Tests that each rule notices a fault that is put into an otherwise good run.
 
 use super::Rule;
-use crate::drill::books::Fate;
+use crate::drill::books::{End, Record};
 use crate::drill::plan::{self, Kind};
 use crate::drill::{Drill, SECOND, START_MS};
 use ringscrape_cluster::fitness::Fault;
@@ -33,31 +33,55 @@ fn a_good_run_breaks_no_rule() {
     assert_eq!(broken_by(|_, _| ()), []);
 }
 
+/// Adds a record that the receiver does not have. It is like the record `id`, but much older.
+fn add_missing(drill: &mut Drill, id: usize, end: Option<End>) -> usize {
+    let like = drill.books.records[id];
+    let record = Record {
+        timestamp_ms: START_MS - 9 * SECOND,
+        end,
+        ..like
+    };
+    drill.books.add(record)
+}
+
 #[test]
 fn a_missing_record_is_noticed() {
-    for (fate, rule) in [
-        (Fate::Unsent, Rule::Unsent),
-        (Fate::Unwritten, Rule::Unwritten),
-        (Fate::Refused, Rule::Refused),
-    ] {
-        assert_eq!(
-            broken_by(|drill, id| drill.books.records[id].fate = fate),
-            [rule]
-        );
+    let unwritten = Some(End::Unwritten(START_MS + 41 * SECOND));
+    for (end, rule) in [(None, Rule::Unsent), (unwritten, Rule::Unwritten)] {
+        let broken = broken_by(|drill, id| _ = add_missing(drill, id, end));
+        assert!(broken.contains(&rule), "{broken:?}");
     }
 }
 
 #[test]
-fn wrong_counts_and_markers_are_noticed() {
+fn a_refusal_that_is_not_counted_is_noticed() {
+    let broken = broken_by(|drill, id| {
+        let id = add_missing(drill, id, None);
+        (drill.stores[0].refused).extend(drill.books.records[id].all_samples(id));
+    });
+    assert!(broken.contains(&Rule::Refused), "{broken:?}");
+    assert!(broken.contains(&Rule::LossHidden), "{broken:?}");
+}
+
+#[test]
+fn wrong_counts_are_noticed() {
     let broken = broken_by(|drill, _| drill.books.accounts[0].missed += 9);
     assert_eq!(broken, [Rule::Overcounted]);
-    let broken = broken_by(|drill, id| drill.books.records[id].markers = 0);
+    let broken = broken_by(|drill, _| drill.books.counters[0].lost += 1);
+    assert_eq!(broken, [Rule::LossInvented]);
+}
+
+#[test]
+fn wrong_markers_are_noticed() {
+    // Turns a series' sample at the time of the record `id` into a marker, or the reverse.
+    let flip = |drill: &mut Drill, id: usize, name: usize| {
+        let samples = Vec::from_iter(drill.books.records[id].all_samples(id));
+        drill.stores[0].flip_marker(samples[name]);
+    };
+    let broken = broken_by(|drill, id| flip(drill, id, 0));
+    assert!(broken.contains(&Rule::FalseMarker), "{broken:?}");
+    let broken = broken_by(|drill, id| flip(drill, id, 2));
     assert_eq!(broken, [Rule::NoMarker]);
-    let broken = broken_by(|drill, id| {
-        let record = &mut drill.books.records[id];
-        (record.samples, record.markers) = (0, u8::MAX);
-    });
-    assert_eq!(broken, [Rule::Uncounted, Rule::FalseMarker]);
 }
 
 #[test]
@@ -76,7 +100,9 @@ fn needless_and_repeated_steps_are_noticed() {
     for (fault, rule) in [(Fault::Log, Rule::NeedlessStep), (again, Rule::Flapping)] {
         let broken = broken_by(|drill, _| {
             let process = (plan::NODES - 1, drill.nodes[plan::NODES - 1].started_ms);
-            (drill.watch).note_faults(process, (&[], &[fault]), drill.now_ms);
+            for fault in [fault.clone(), fault] {
+                (drill.watch).note_faults(process, (&[], &[fault]), drill.now_ms);
+            }
         });
         assert_eq!(broken, [rule]);
     }

@@ -1,0 +1,453 @@
+//! Runs the real log, its driver and its `Delivery` for each shard of one folder, as the loop of
+//! the engine's shards does.
+
+use super::books::{Books, End, Record, RecordId};
+use super::disk::{Files, Folder, NOW_MS};
+use super::scrapes::Scrapes;
+use super::setup::address_of;
+use super::{Ms, SECOND, START_MS};
+use ringscrape_assignment::shard_of;
+use ringscrape_config::Endpoint;
+use ringscrape_custody::{Reply, ShardQuestion, ShardState};
+use ringscrape_remote_write::Now;
+use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_remote_write::post::PosterReply;
+use ringscrape_shard::figures::EndpointFigures;
+use ringscrape_shard::internal::{Channel, Commons, Delivery, FromShard, Link, ShardIndex};
+use ringscrape_shard::log::disk::Disk;
+use ringscrape_shard::log::driver::{Driver, DriverOptions};
+use ringscrape_shard::log::{SyncPolicy, shard_dir};
+use ringscrape_shard::{OldShardLog, ShardOptions};
+use ringscrape_wal::log::{LogOptions, ShardLog};
+use ringscrape_wal::recovery;
+use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::storage::Storage;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use tokio::sync::mpsc;
+
+/// More than a shard ever puts into a channel in one turn.
+const CHANNEL_LEN: usize = 256;
+
+/// A log that a process writes or sends.
+pub(super) struct OpenLog {
+    parts: Vec<Part>,
+    reports: mpsc::Receiver<(ShardIndex, FromShard)>,
+    /// The shards that have sent an endpoint their logs of an earlier shard count.
+    old_logs_sent: BTreeMap<(String, u64), BTreeSet<ShardIndex>>,
+    /// The last scrapes that were found in the files.
+    restored: Vec<Arc<Scrape>>,
+    scrapes: Scrapes,
+}
+
+/// One shard's part of a log.
+struct Part {
+    files: Files,
+    log: Rc<RefCell<ShardLog>>,
+    driver: Driver<Files>,
+    driving: Pin<Box<dyn Future<Output = ()>>>,
+    delivery: Delivery,
+    outlets: Vec<Outlet>,
+    posted: Vec<Posted>,
+    /// When to give it its next turn.
+    due_ms: Rc<Cell<Ms>>,
+    unwritten: VecDeque<(Position, RecordId)>,
+}
+
+/// The far ends of a shard's channels for one endpoint.
+struct Outlet {
+    endpoint: Arc<Endpoint>,
+    requests: mpsc::Receiver<Outgoing>,
+    answers: mpsc::UnboundedSender<PosterReply>,
+}
+
+/// A request, with the way back to its shard.
+pub(super) struct Posted {
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) outgoing: Outgoing,
+    answers: mpsc::UnboundedSender<PosterReply>,
+    due_ms: Rc<Cell<Ms>>,
+}
+
+impl Posted {
+    /// Nobody takes the reply if the log has been closed.
+    pub(super) fn answer(&self, reply: PosterReply) {
+        let _ = self.answers.send(reply);
+        self.due_ms.set(0);
+    }
+}
+
+fn now(unix_ms: Ms) -> Now {
+    Now {
+        unix_ms,
+        monotonic_ms: unix_ms.abs_diff(START_MS),
+    }
+}
+
+fn live_dirs(folder: &Folder) -> impl Iterator<Item = PathBuf> + use<> {
+    let root = folder.root.clone();
+    (0..folder.shard_count).map(move |shard| shard_dir(&root, shard))
+}
+
+/// The folder's logs of earlier shard counts, oldest first.
+fn former_logs(folder: &Folder) -> Vec<OldShardLog> {
+    let list = |dir: &Path| folder.files.list(dir).unwrap_or_default();
+    let (wal, mut former) = (folder.root.join("wal"), Vec::new());
+    for entry in list(&wal) {
+        if let Some(Ok(generation)) = entry.name.strip_prefix("former-").map(str::parse) {
+            let parent = wal.join(&entry.name);
+            let dirs = list(&parent).into_iter().map(|one| parent.join(one.name));
+            former.extend(dirs.map(|dir| OldShardLog { generation, dir }));
+        }
+    }
+    former
+}
+
+/// Sets the folder's logs aside if they have another shard count, like the engine's `storage.rs`.
+pub(super) fn set_shard_count(folder: &mut Folder, shard_count: usize) {
+    if folder.shard_count != shard_count {
+        let generation = former_logs(folder).last().map_or(1, |it| it.generation + 1);
+        for (shard, dir) in live_dirs(folder).enumerate() {
+            let aside = format!("wal/former-{generation}/shard-{shard:03}");
+            // A shard that has written nothing has no directory.
+            let _ = folder.files.rename(&dir, &folder.root.join(aside));
+        }
+        folder.shard_count = shard_count;
+    }
+}
+
+fn next_segment(folder: &Folder, dir: &Path) -> u64 {
+    recovery::next_segment(&folder.files, dir).expect("a log cannot be read")
+}
+
+/// Moves the cursors of the lacking endpoints to the end. Returns where the next run begins.
+pub(super) fn mark_sent(folder: &Folder) -> Option<Vec<Position>> {
+    let endpoints = Vec::from_iter(folder.lacking.iter().map(String::as_str));
+    let former = former_logs(folder).into_iter().map(|one| one.dir);
+    for dir in former.chain(live_dirs(folder)) {
+        recovery::mark_sent(&folder.files, &dir, &endpoints).ok()?;
+    }
+    let start = |dir: PathBuf| Position::new(next_segment(folder, &dir), 0);
+    Some(live_dirs(folder).map(start).collect())
+}
+
+impl OpenLog {
+    /// Recovers the logs in `folder`. Nothing is sent before `connect`.
+    pub(super) fn open(folder: &Folder, commons: &Commons, now_ms: Ms) -> Self {
+        let (sender, reports) = mpsc::channel(CHANNEL_LEN);
+        let (mut parts, mut restored) = (Vec::new(), Vec::new());
+        let former = Arc::<[OldShardLog]>::from(former_logs(folder));
+        for (shard, dir) in live_dirs(folder).enumerate() {
+            let dirs = former.iter().map(|one| &one.dir).chain([&dir]);
+            let first_segment = dirs.map(|dir| next_segment(folder, dir)).fold(1, u64::max);
+            let options = ShardOptions {
+                shard,
+                shard_count: folder.shard_count,
+                io: ringscrape_shard::executor::Io::Epoll,
+                core: None,
+                former: former.clone(),
+                storage_path: folder.root.clone(),
+                sync: SyncPolicy::default(),
+                retention_bytes_max: 0,
+                retention_age_ms_max: 0,
+                connections_max: 0,
+                standstill_ms: 0,
+            };
+            let shared = (sender.clone(), commons.clone());
+            let part = Part::open(&folder.files, &options, first_segment, shared);
+            let (storage, log) = (Arc::new(folder.files.clone()), part.log.borrow());
+            let oldest_ms = now_ms - 600 * SECOND;
+            let last =
+                recovery::last_scrapes(storage, &dir, log.segments(), first_segment, oldest_ms);
+            restored.extend(last.map(|entry| entry.scrape));
+            drop(log);
+            parts.push(part);
+        }
+        Self {
+            parts,
+            reports,
+            old_logs_sent: BTreeMap::new(),
+            restored,
+            scrapes: Scrapes::new(&[]),
+        }
+    }
+
+    /// Lets `change` act on each shard's `Delivery`.
+    pub(super) fn each(&mut self, mut change: impl FnMut(&mut Delivery)) {
+        for part in &mut self.parts {
+            change(&mut part.delivery);
+            part.due_ms.set(0);
+        }
+    }
+
+    /// Gives the shards their endpoints, to each of which they may have `requests` under way.
+    pub(super) fn connect(&mut self, endpoints: &[Arc<Endpoint>], requests: u32, now_ms: Ms) {
+        self.scrapes = Scrapes::new(endpoints);
+        let bound = requests * self.parts.len() as u32;
+        for part in &mut self.parts {
+            let link = |endpoint: &Arc<Endpoint>| {
+                let (sender, receiver) = mpsc::channel(CHANNEL_LEN);
+                let (answering, answers) = mpsc::unbounded_channel();
+                let _ = answering.send(PosterReply::Allowance { requests, bound });
+                part.outlets.push(Outlet {
+                    endpoint: endpoint.clone(),
+                    requests: receiver,
+                    answers: answering,
+                });
+                let requests = Box::new(sender);
+                Link {
+                    endpoint: endpoint.clone(),
+                    channel: Some(Channel { requests, answers }),
+                    form: None,
+                }
+            };
+            let links = endpoints.iter().map(link).collect();
+            part.delivery.queue_endpoints(links);
+            (part.delivery).apply_endpoints(&mut part.log.borrow_mut(), now(now_ms));
+            part.due_ms.set(0);
+        }
+        self.turn(now_ms);
+    }
+
+    pub(super) fn append(&mut self, id: RecordId, record: &Record) {
+        let shard = shard_of(record.target.key, self.parts.len());
+        let (part, scrape) = (&mut self.parts[shard], self.scrapes.of(id, record));
+        let position = part.log.borrow_mut().append(scrape, record.logged_ms);
+        part.unwritten.push_back((position, id));
+        part.due_ms.set(0);
+    }
+
+    pub(super) fn hurry(&mut self, now_ms: Ms) {
+        self.each(|delivery| delivery.hurry(now(now_ms)));
+    }
+
+    pub(super) fn release(&mut self, fence: u64, lacking: &[String], now_ms: Ms) {
+        self.each(|delivery| delivery.release(fence, lacking, now(now_ms)));
+    }
+
+    /// Writes and sends what is due.
+    pub(super) fn turn(&mut self, now_ms: Ms) {
+        let mut has_run = false;
+        for part in self.parts.iter_mut().filter(|it| it.due_ms.get() <= now_ms) {
+            part.turn(now_ms);
+            has_run = true;
+        }
+        while has_run && let Ok((shard, report)) = self.reports.try_recv() {
+            match report {
+                FromShard::OldLogScrapes(scrapes) => self.restored.extend(scrapes),
+                FromShard::OldLogsSent {
+                    endpoint,
+                    generation,
+                } => {
+                    let shards = self.old_logs_sent.entry((endpoint.clone(), generation));
+                    let shards = shards.or_default();
+                    if shards.insert(shard) && shards.len() == self.parts.len() {
+                        self.each(|delivery| delivery.old_logs_sent(endpoint.clone(), generation));
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn take_posted(&mut self) -> impl Iterator<Item = Posted> {
+        self.parts.iter_mut().flat_map(|part| part.posted.drain(..))
+    }
+
+    /// The targets' last scrapes that have been found in the files since the last call.
+    pub(super) fn take_restored(&mut self) -> impl Iterator<Item = RecordId> {
+        (self.restored.drain(..)).filter_map(|scrape| Some(*scrape.values.first()? as RecordId))
+    }
+
+    pub(super) fn answer(
+        &mut self,
+        question: &ShardQuestion,
+        is_here: &dyn Fn(u64) -> bool,
+        now_ms: Ms,
+    ) -> Option<Reply> {
+        // A real shard has polled its queues since its last record.
+        self.turn(now_ms);
+        let now = now(now_ms);
+        let parts = self.parts.iter_mut().map(|part| {
+            part.due_ms.set(0);
+            (&mut part.delivery, part.log.borrow())
+        });
+        Some(match question {
+            ShardQuestion::Hold {
+                fence,
+                targets,
+                from,
+            } => Reply::Positions(Vec::from_iter(
+                parts.map(|(it, log)| it.hold_back(*fence, targets, from.as_deref(), &log)),
+            )),
+            ShardQuestion::End => {
+                Reply::Positions(parts.map(|(it, log)| it.log_end(&log, now)).collect())
+            }
+            ShardQuestion::Lacking(marks) => Reply::ShardsLack(Option::from_iter(
+                parts.map(|(it, log)| it.lacking(marks, &log, is_here, now)),
+            )?),
+            ShardQuestion::Behind(before_ms) => {
+                Reply::ShardStates(Option::from_iter(parts.map(|(it, log)| {
+                    let (behind, endpoints) =
+                        (it.behind(*before_ms)?, it.endpoint_figures(&log, now_ms));
+                    Some(ShardState { behind, endpoints })
+                }))?)
+            }
+        })
+    }
+
+    /// Each shard's figures of each endpoint.
+    pub(super) fn figures(&self, now_ms: Ms) -> Vec<EndpointFigures> {
+        let figures = |part: &Part| part.delivery.endpoint_figures(&part.log.borrow(), now_ms);
+        self.parts.iter().flat_map(figures).collect()
+    }
+
+    /// The identities of the endpoints that lack records.
+    pub(super) fn lacking(&self, now_ms: Ms) -> Vec<String> {
+        let lacking =
+            (self.figures(now_ms).into_iter()).filter(|it| !it.is_drained || it.lag_ms > 0);
+        Vec::from_iter(BTreeSet::from_iter(lacking.map(|one| one.identity)))
+    }
+
+    pub(super) fn may_stop(&self, now_ms: Ms) -> bool {
+        (self.parts.iter()).all(|part| part.delivery.may_stop(now(now_ms)))
+    }
+
+    /// Whether a shard's records stay in memory, because the disk does not take them.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.parts.iter().any(|part| part.log.borrow().suspended())
+    }
+
+    /// Writes all records, and saves the cursors.
+    pub(super) fn stop(&mut self, now_ms: Ms) {
+        for part in &mut self.parts {
+            part.driver.stop();
+            while !part.drive() {}
+            part.delivery.finish(now(now_ms));
+        }
+    }
+
+    /// Adds the counters to the books.
+    pub(super) fn count(&self, books: &mut Books, now_ms: Ms) {
+        for part in &self.parts {
+            for (figures, outlet) in part
+                .delivery
+                .routing_figures(now(now_ms))
+                .iter()
+                .zip(&part.outlets)
+            {
+                let (_, own, resent) = figures.books();
+                let counters = &mut books.counters[address_of(&outlet.endpoint.url).0];
+                counters.sent += own.acknowledged - resent;
+                counters.resent += resent;
+                counters.lost += own.lost;
+                counters.doubtful += own.doubtful;
+            }
+        }
+    }
+
+    /// Counts, and notes the records that were only in memory.
+    pub(super) fn end(self, books: &mut Books, now_ms: Ms) {
+        self.count(books, now_ms);
+        let unwritten = self.parts.into_iter().flat_map(|part| part.unwritten);
+        books.destroy(unwritten.map(|(_, id)| id), End::Unwritten(now_ms));
+    }
+}
+
+impl Part {
+    fn open(
+        files: &Files,
+        options: &ShardOptions,
+        first_segment: u64,
+        (reports, commons): (mpsc::Sender<(ShardIndex, FromShard)>, Commons),
+    ) -> Self {
+        // With these sizes a short outage fills several segments, and is read back from the files.
+        let sizes = LogOptions {
+            segment_bytes_max: 16 << 10,
+            tail_bytes_min: 16 << 10,
+            ..LogOptions::default()
+        };
+        let log = Rc::new(RefCell::new(ShardLog::new(sizes, first_segment)));
+        let driver_options = DriverOptions {
+            dir: shard_dir(&options.storage_path, options.shard),
+            first_segment,
+            sync: options.sync,
+            cursor_keep_ms: 86_400 * SECOND,
+            now_ms: || NOW_MS.get(),
+        };
+        let driver = Driver::over(files.clone(), log.clone(), driver_options);
+        let (running, run_start) = (driver.clone(), log.borrow().end());
+        let mut part = Self {
+            delivery: Delivery::new(
+                options,
+                Arc::new(files.clone()),
+                run_start,
+                reports,
+                commons,
+            ),
+            files: files.clone(),
+            log,
+            driver,
+            driving: Box::pin(async move { running.run().await }),
+            outlets: Vec::new(),
+            posted: Vec::new(),
+            due_ms: Rc::default(),
+            unwritten: VecDeque::new(),
+        };
+        part.drive();
+        part
+    }
+
+    /// Lets the driver do the work that is due. Returns whether it has ended.
+    fn drive(&mut self) -> bool {
+        let polled = (self.driving.as_mut()).poll(&mut Context::from_waker(Waker::noop()));
+        let log = self.log.borrow();
+        let is_written = |(at, _): &mut (Position, RecordId)| log.place_of(*at) < log.written_end();
+        while !log.suspended() && self.unwritten.pop_front_if(is_written).is_some() {}
+        polled.is_ready()
+    }
+
+    fn turn(&mut self, now_ms: Ms) {
+        let (now, mut due_ms) = (now(now_ms), self.deliver(now_ms));
+        let mut write_at = self.driver.poll(self.files.now());
+        if self.driver.is_busy() {
+            self.drive();
+            write_at = self.driver.poll(self.files.now());
+        }
+        if let Some(write_at) = write_at {
+            let pause = write_at.saturating_duration_since(self.files.now());
+            due_ms = due_ms.min(now.monotonic_ms + pause.as_millis() as u64);
+        }
+        // A real shard also wakes up for the control loop's questions, once a second.
+        (self.due_ms).set(START_MS + due_ms.min(now.monotonic_ms + 1_000) as Ms);
+    }
+
+    /// Returns the monotonic time at which there is more to do.
+    fn deliver(&mut self, now_ms: Ms) -> u64 {
+        let (now, log) = (now(now_ms), &mut *self.log.borrow_mut());
+        if log.suspended() {
+            self.delivery.hurry(now);
+        }
+        let mut due_ms = self.delivery.poll(log, 0, now);
+        while let Some(job) = self.delivery.take_job(log, now) {
+            self.delivery.finish_job(job.run(), log, now);
+            due_ms = 0;
+        }
+        for outlet in &mut self.outlets {
+            while let Ok(outgoing) = outlet.requests.try_recv() {
+                self.posted.push(Posted {
+                    endpoint: outlet.endpoint.clone(),
+                    outgoing,
+                    answers: outlet.answers.clone(),
+                    due_ms: self.due_ms.clone(),
+                });
+            }
+        }
+        due_ms
+    }
+}

@@ -1,0 +1,112 @@
+//! Draws the endpoints and the shard counts of a run, and writes them as a configuration file.
+
+use super::plan::{Change, Fault};
+use crate::random::Random;
+use ringscrape_config::{Config, Endpoint};
+use std::fmt::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The number of URLs of an entry with `urls`.
+pub(super) const URLS: usize = 2;
+
+/// The features of one entry of `remote_write`. Each entry has a store of its own.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Entry {
+    pub(super) has_tenants: bool,
+    pub(super) has_urls: bool,
+    pub(super) is_fresh_first: bool,
+    has_rate_limit: bool,
+    is_named: bool,
+    is_snappy: bool,
+    samples_per_send: u64,
+}
+
+/// What all nodes of a run are started with.
+#[derive(Debug, Clone)]
+pub(super) struct Setup {
+    pub(super) entries: Vec<Entry>,
+    shard_count: usize,
+    /// How many requests a shard may have under way to one endpoint.
+    pub(super) requests_max: u32,
+}
+
+impl Setup {
+    pub(super) fn draw(random: &mut Random) -> Self {
+        let count = 1 + usize::from(random.chance(0.2));
+        let entry = |_| {
+            let (has_tenants, has_urls) = (random.chance(0.3), random.chance(0.2));
+            Entry {
+                has_tenants,
+                has_urls,
+                is_fresh_first: random.chance(0.2),
+                has_rate_limit: random.chance(0.2),
+                is_named: random.chance(0.5) || has_urls,
+                is_snappy: random.chance(0.9),
+                // The small ones make a backlog take many requests.
+                samples_per_send: [60, 200, 2_000][random.below(3) as usize],
+            }
+        };
+        Self {
+            entries: (0..count).map(entry).collect(),
+            shard_count: [1, 1, 2, 3][random.below(4) as usize],
+            requests_max: random.between(1, 3) as u32,
+        }
+    }
+
+    /// The number of shards of a process that starts after the `restart`, or before any.
+    pub(super) fn shard_count(&self, restart: Option<Fault>) -> usize {
+        (self.shard_count - 1 + restart.map_or(0, |one| one.more_shards())) % 3 + 1
+    }
+
+    /// The endpoints of such a process. The restart changes the first entry.
+    pub(super) fn endpoints(&self, restart: Option<Fault>) -> Vec<Arc<Endpoint>> {
+        let mut text = "remote_write:\n".to_owned();
+        for (store, entry) in self.entries.iter().enumerate() {
+            let change = restart.filter(|_| store == 0).and_then(|one| one.change());
+            // New URLs would share the series anew, which one store for all cannot tell apart.
+            let change = change.filter(|it| *it != Change::Url || !entry.has_urls);
+            entry.write(store, change, &mut text);
+        }
+        let config = Config::parse(Path::new("drill.yml"), &text, &|_| None);
+        config.expect("the configuration is invalid").remote_write
+    }
+}
+
+impl Entry {
+    fn write(&self, store: usize, change: Option<Change>, text: &mut String) {
+        let age = |what| if change == Some(what) { "new" } else { "old" };
+        let url = |index| format!("http://{}.example/{store}/{index}", age(Change::Url));
+        let _ = match self.has_urls {
+            true => writeln!(text, "- urls: {:?}", Vec::from_iter((0..URLS).map(url))),
+            false => writeln!(text, "- url: {}", url(0)),
+        };
+        let mut key = |is_set: bool, line: &str| {
+            if is_set {
+                let _ = writeln!(text, "  {line}");
+            }
+        };
+        let name = format!("name: {}-{store}", age(Change::Name));
+        key(self.is_named || change == Some(Change::Name), &name);
+        key(true, &format!("bearer_token: {}", age(Change::Token)));
+        let count = self.samples_per_send + 40 * u64::from(change == Some(Change::Tuning));
+        key(
+            true,
+            &format!("queue_config: {{max_samples_per_send: {count}}}"),
+        );
+        key(true, "metadata_config: {send: false}");
+        key(self.is_snappy, "compression: snappy");
+        key(self.has_tenants, "tenant: {label: team}");
+        key(self.has_rate_limit, "rate_limit: {samples_per_second: 300}");
+        key(
+            self.is_fresh_first,
+            "fresh_first: {out_of_order_time_window: 1h}",
+        );
+    }
+}
+
+/// The store of an endpoint, and which of the store's URLs it is.
+pub(super) fn address_of(url: &str) -> (usize, usize) {
+    let digit = |from_end: usize| usize::from(url.as_bytes()[url.len() - from_end] - b'0');
+    (digit(3), digit(1))
+}
