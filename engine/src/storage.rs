@@ -393,8 +393,10 @@ mod tests {
         make(2);
         std::fs::create_dir(wal.join("shard-000.replaced")).unwrap();
         assert_eq!(former(2), []);
+        std::fs::write(wal.join("shard-000/cursors"), "").unwrap();
         assert_eq!(former(3), [log(1, 0), log(1, 1)]);
-        assert!(!wal.join("shard-000").exists() && wal.join("shard-000.replaced").exists());
+        assert!(wal.join("former-000001/shard-000/cursors").exists());
+        assert!(!wal.join("shard-000/cursors").exists() && wal.join("shard-000.replaced").exists());
         make(3);
         assert_eq!(former(3), [log(1, 0), log(1, 1)]);
         // Simulate a power cut halfway through the move, before the count was written.

@@ -68,15 +68,22 @@ fn configurations_come_change_and_go_beside_those_of_the_file() {
     );
     assert_eq!(view["jobs"][0], "jx");
 
-    // Change the job and the receiver; this must take effect within `SOON`.
-    node.put_config("x", &own("/x2", "jx2", "")).expect(200);
+    // Change the job and the tenant; this must take effect within `SOON`.
+    node.put_config("x", &own("/insert/2/a", "jx2", ""))
+        .expect(200);
     wait::until_some("the change runs", SOON, || {
         let view = status(address, "x")?;
         (view["jobs"][0] == "jx2" && view["targets"] == 1).then_some(())
     });
-    receiver.wait_for("/x2", 1, is_up("jx2"));
+    receiver.wait_for("/insert/2/a", 1, is_up("jx2"));
     // The staleness markers of the old series go to the old receiver.
     receiver.wait_for("/x", 1, |sample| sample.name() == "m" && sample.is_stale());
+    // A new URL of the same tenant continues the old one, so it gets them.
+    node.put_config("x", &own("/insert/2/b", "jx3", ""))
+        .expect(200);
+    receiver.wait_for("/insert/2/b", 1, |sample| {
+        sample.label("job") == Some("jx2") && sample.is_stale()
+    });
     delete(&node, "x").expect(200);
     wait::until_true("it is gone", SOON, || status(address, "x").is_none());
     delete(&node, "x").expect(404);

@@ -183,7 +183,8 @@ impl Backlog {
     }
 
     /// Moves an endpoint's cursor past its oldest segments while its backlog exceeds `cap`, as
-    /// `ShardLog::cut` does. Samples that were put in a request are counted by the sender. Blocking.
+    /// `ShardLog::cut` does. Samples that were put in a request are counted by the sender.
+    /// Blocking.
     #[doc(hidden)]
     pub fn cut(&mut self, cap: &EndpointCap, now_ms: i64) -> Vec<Loss> {
         let endpoint = &cap.endpoint;

@@ -27,6 +27,7 @@ pub mod handover;
 pub mod outline;
 pub mod reader;
 pub mod storage;
+mod walk;
 
 pub mod backlog;
 pub mod error;

@@ -1,11 +1,13 @@
 //! Counts how many samples of a segment are for each endpoint.
 
+use crate::cursor::orphans::{BACKLOG_AGE_MS, Orphan};
 use crate::error::ReadError;
 use crate::recovery::index_of;
 use crate::scrape::Position;
 use crate::segment::file::{FrameError, SegmentFile};
 use crate::segment::load::Loader;
 use crate::storage::Storage;
+use crate::walk::{RecordHead, walk};
 use std::cmp::Ordering;
 use std::path::Path;
 
@@ -64,4 +66,38 @@ pub fn samples_for(
         }
     }
     Ok(samples)
+}
+
+#[doc(hidden)]
+impl Orphan {
+    /// Counts the samples of the records that the endpoint lacks. Blocks on the disk.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn count(&self, storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError> {
+        let (names, all_until) = (self.names.clone(), self.all_until);
+        let (mut samples, owners) = (0, &[Owner { names, all_until }]);
+        for segment in &self.segments {
+            let from = self.from.max(Position::new(*segment, 0));
+            let counted = samples_for(storage, dir, *segment, from.offset, owners)?[0];
+            if samples == 0 && counted > 0 {
+                let mut is_behind = false;
+                walk(storage, dir, *segment, &mut |head| {
+                    is_behind |= self.was_overdue(head);
+                })?;
+                if !is_behind {
+                    return Ok(0);
+                }
+            }
+            samples += counted;
+        }
+        Ok(samples)
+    }
+
+    fn was_overdue(&self, head: &RecordHead) -> bool {
+        let is_named = |name| head.route.endpoints.contains(name);
+        head.position >= self.from
+            && head.timestamp_ms.saturating_add(BACKLOG_AGE_MS) <= self.removed_at_ms
+            && (head.position < self.all_until || self.names.iter().any(is_named))
+    }
 }

@@ -23,7 +23,10 @@ use std::sync::Arc;
 pub mod cut;
 pub mod labels;
 pub mod survey;
-pub mod walk;
+/// Lists the records of a segment file without decoding their values, and reports its damage.
+pub mod walk {
+    pub use crate::walk::{RecordHead, Walked, walk};
+}
 
 /// The result of verifying one segment file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -57,7 +57,8 @@ impl Witness {
         all.filter(|(_, age_ms)| *age_ms >= SILENT_MS).collect()
     }
 
-    /// Acts on the fate of an overdue report. Returns the samples that this node must count as lost.
+    /// Acts on the fate of an overdue report. Returns the samples that this node must count as
+    /// lost.
     pub fn conclude(
         &mut self,
         (backlog, fate): (&Backlog, Fate),

@@ -174,7 +174,8 @@ impl Destination {
                 }
             }
         }
-        // The series of a removed URL go to the rest of its entry, so one of those gets its backlog.
+        // The series of a removed URL go to the rest of its entry, so one of those gets its
+        // backlog.
         for (at, old) in before.iter().enumerate() {
             if found[at].is_none() && old.is_one_of_urls {
                 let siblings = (before.iter().zip(&found)).filter(|(one, _)| one.name == old.name);

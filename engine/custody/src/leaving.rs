@@ -51,8 +51,9 @@ impl Leaving {
     }
 
     /// Whether the new owners know that the backlog is sent, or the time for that has run out. Call
-    /// it once all targets are handed over, with [`Custody::is_awaited`](crate::Custody::is_awaited)
-    /// and [`is_waiting_futile`](crate::is_waiting_futile).
+    /// it once all targets are handed over, with
+    /// [`Custody::is_awaited`](crate::Custody::is_awaited) and
+    /// [`is_waiting_futile`](crate::is_waiting_futile).
     pub fn is_over(&mut self, is_awaited: bool, is_futile: bool, now: Now) -> bool {
         let now_ms = now.monotonic_ms;
         let sending_since_ms = *self.sending_since_ms.get_or_insert(now_ms);

@@ -1,4 +1,4 @@
-//! Describes how an entry with `urls` divides its series, in a form that is logged with each record.
+//! Describes how an entry with `urls` divides its series, in a form that each record can carry.
 //!
 //! Each URL reads the log at its own pace. If each asked the settings of the moment, a change would
 //! give some series of a backlog to a URL that has already passed them.

@@ -4,7 +4,7 @@ use ringscrape_simulator::drill;
 
 #[test]
 fn overlapping_faults_break_no_rule() {
-    for seed in 1..=24 {
+    for seed in 1..=48 {
         let outcome = drill::run(seed, false);
         assert!(outcome.has_passed(), "{outcome}");
         assert!(outcome.records > 3_000, "{outcome}");

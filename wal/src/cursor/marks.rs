@@ -49,7 +49,8 @@ impl CursorSet {
         all.filter(|identity| **identity != *endpoint).collect()
     }
 
-    /// The identities in an endpoint's marks, each with the position up to which it is acknowledged.
+    /// The identities in an endpoint's marks, each with the position up to which it is
+    /// acknowledged.
     pub(crate) fn acknowledged(&self, endpoint: &str) -> Vec<(Box<str>, Position)> {
         let prefix = former_mark(endpoint, "");
         let of_mark = |mark: &Cursor| {

@@ -1,14 +1,9 @@
 //! Counts the backlogs of endpoints that were removed without a successor.
 
 use super::{Cursor, CursorSet};
-use crate::error::ReadError;
 use crate::scrape::Position;
 use crate::segments::Segments;
-use crate::share::{Owner, samples_for};
-use crate::storage::Storage;
-use crate::tools::walk::{RecordHead, walk};
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// An endpoint that lacked no sample of this age when it was removed was up to date, and whoever
 /// removed it gave up the rest.
@@ -29,42 +24,12 @@ pub(super) struct Orphans {
 pub struct Orphan {
     /// The endpoint's identity.
     pub endpoint: Box<str>,
-    owner: Owner,
-    removed_at_ms: i64,
-    from: Position,
-    segments: Vec<u64>,
-}
-
-impl Orphan {
-    /// Counts the samples of the records that the endpoint lacks. Blocks on the disk.
-    ///
-    /// # Errors
-    /// A file cannot be read.
-    pub fn count(&self, storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError> {
-        let (mut samples, owners) = (0, std::slice::from_ref(&self.owner));
-        for segment in &self.segments {
-            let from = self.from.max(Position::new(*segment, 0));
-            let counted = samples_for(storage, dir, *segment, from.offset, owners)?[0];
-            if samples == 0 && counted > 0 {
-                let mut is_behind = false;
-                walk(storage, dir, *segment, &mut |head| {
-                    is_behind |= self.was_overdue(head);
-                })?;
-                if !is_behind {
-                    return Ok(0);
-                }
-            }
-            samples += counted;
-        }
-        Ok(samples)
-    }
-
-    fn was_overdue(&self, head: &RecordHead) -> bool {
-        let is_named = |name| head.route.endpoints.contains(name);
-        head.position >= self.from
-            && head.timestamp_ms.saturating_add(BACKLOG_AGE_MS) <= self.removed_at_ms
-            && (head.position < self.owner.all_until || self.owner.names.iter().any(is_named))
-    }
+    /// Its identities, and the position before which it gets all records.
+    pub(crate) names: Vec<Box<str>>,
+    pub(crate) all_until: Position,
+    pub(crate) removed_at_ms: i64,
+    pub(crate) from: Position,
+    pub(crate) segments: Vec<u64>,
 }
 
 #[doc(hidden)]
@@ -84,7 +49,8 @@ impl CursorSet {
                 let segments = segments.iter_from(from.segment).map(|one| one.segment);
                 Orphan {
                     endpoint: cursor.endpoint.clone(),
-                    owner: Owner { names, all_until },
+                    names,
+                    all_until,
                     removed_at_ms,
                     from,
                     segments: segments.collect(),

@@ -1,9 +1,9 @@
 //! Opens fences: asks the holders of the logs that they wait for how far those are sent.
 //!
 //! A crashed holder is waited for only while this node is behind with the receiver too, since
-//! waiting then delays nothing. Any fence opens if the cluster forgets the holder, if that is silent
-//! for `SILENCE_MS_MAX`, or after `CLOSED_MS_MAX`, when receivers would refuse the samples as too
-//! old.
+//! waiting then delays nothing. Any fence opens if the cluster forgets the holder, if that is
+//! silent for `SILENCE_MS_MAX`, or after `CLOSED_MS_MAX`, when receivers would refuse the samples
+//! as too old.
 
 use super::Custody;
 use crate::effects::{Effect, Member, Note, Reply, ShardQuestion};

@@ -161,8 +161,8 @@ impl Custody {
         }
     }
 
-    /// Whether an adopted log waits for others. It is then not finished, even without records: later
-    /// owners of its targets wait only for this log, and would overtake the older ones.
+    /// Whether an adopted log waits for others. It is then not finished, even without records:
+    /// later owners of its targets wait only for this log, and would overtake the older ones.
     pub fn is_fenced(&self, id: &str) -> bool {
         (self.logs.get(&Some(id.to_owned()))).is_some_and(|log| !log.fences.is_empty())
     }

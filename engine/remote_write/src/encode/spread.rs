@@ -38,7 +38,8 @@ struct Contest {
     division: Option<Division>,
     /// The hashes of the URLs that compete.
     urls: Vec<u64>,
-    /// Those whose shares are the endpoint's, its own first, and whether each still lacks its share.
+    /// Those whose shares are the endpoint's, its own first, and whether each still lacks its
+    /// share.
     duties: Vec<(u64, bool)>,
 }
 

@@ -1,6 +1,5 @@
 //! Lists the causes for which a queue drops samples, and counts them.
 
-use super::books::Tally;
 use super::stats::{DropCause, QueueStats};
 use std::ops::{Deref, DerefMut};
 
@@ -112,6 +111,16 @@ impl DropCause {
     pub fn name(self) -> &'static str {
         Cause::of(self).name()
     }
+}
+
+/// The counters that only the books need.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Tally {
+    /// Those of `QueueStats::samples_resent` that the receiver has named as duplicates.
+    pub resent_with_proof: u64,
+    /// Values that are not for this endpoint: those of its other URLs, native histograms that are
+    /// turned off, and those that the scrape or downsampling has marked as not to be sent.
+    pub passed_over: u64,
 }
 
 #[cfg(test)]

@@ -103,5 +103,5 @@ pub struct RoutingStats {
     /// The dropped samples by their exact causes.
     pub dropped: super::causes::Dropped,
     /// See `Tally`.
-    pub tally: super::books::Tally,
+    pub tally: super::causes::Tally,
 }

@@ -156,7 +156,8 @@ impl Stream {
         Position::new(head.segment, head.offset + u32::from(is_within))
     }
 
-    /// The position of the oldest unacknowledged record before the head, apart from those held back.
+    /// The position of the oldest unacknowledged record before the head, apart from those held
+    /// back.
     pub(super) fn oldest_unheld(&self) -> Option<Position> {
         let all = [
             self.sending().oldest(),

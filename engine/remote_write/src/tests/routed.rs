@@ -458,12 +458,14 @@ proptest! {
                     world.review();
                     for target in (0..12).filter(|_| window_ms.is_none()) {
                         let newest = world.numbers(target).into_iter().max();
-                        let holds = |it: &Fence| newest.is_some_and(|n| it.holds(target, n, has_tenants));
+                        let holds =
+                            |it: &Fence| newest.is_some_and(|n| it.holds(target, n, has_tenants));
                         prop_assert!(!fences.iter().any(holds), "{target} has passed a fence");
                     }
                 }
                 Step::Hold(targets) => {
-                    let (targets, from) = (targets.map_or(vec![EVERY_TARGET], chosen), world.log.0.end());
+                    let targets = targets.map_or(vec![EVERY_TARGET], chosen);
+                    let from = world.log.0.end();
                     let numbers = world.targets.iter().map(|(_, number)| *number).collect();
                     world.queue.hold(id, &targets, from);
                     fences.push(Fence { id, targets, from, numbers, teams: 0x3f });
@@ -474,7 +476,7 @@ proptest! {
                     fence.tell_lacking(&mut world.queue);
                     fences.retain(|fence| fence.teams > 0);
                 }
-                Step::Cap(count) if has_cap && count <= world.log.0.entries.len().saturating_sub(1) => {
+                Step::Cap(count) if has_cap && count < world.log.0.entries.len().max(1) => {
                     let gone = Vec::from_iter(world.log.0.entries.drain(..count));
                     world.queue.lose_by(gone[count - 1].end, Cause::DiskUsage, 0);
                     world.step(&|_| None, 8);

@@ -1,4 +1,4 @@
-//! Feeds one endpoint's queue from one log: the live one, or a sealed one of an earlier shard count.
+//! Feeds one endpoint's queue from one log: the live one, or one of an earlier shard count.
 
 use super::filter::Filter;
 use super::old_logs::UNREADABLE_WAIT_MS;

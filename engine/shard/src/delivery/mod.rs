@@ -3,11 +3,12 @@
 
 pub mod aggregating;
 mod feeder;
-mod fences;
+mod fence;
 mod filter;
 mod line;
 mod notices;
 mod old_logs;
+mod order;
 mod outlet;
 pub(crate) mod receivers;
 pub mod routing;
@@ -23,7 +24,7 @@ use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, Link, ShardIndex};
 use crate::log::{ledger::Ledger, resting::doubt_end, shard_dir};
 use feeder::Feeder;
-use fences::Fence;
+use fence::Fence;
 use filter::RunningRules;
 use notices::Notices;
 use old_logs::OldShardLogs;

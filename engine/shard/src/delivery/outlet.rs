@@ -1,7 +1,7 @@
 //! Sends all of a shard's logs to one endpoint, with a queue for each log.
 
 use super::feeder::{Feeder, Source, Waiting};
-use super::fences::{Fence, position_in};
+use super::fence::{BEYOND, Fence, position_in};
 use super::line::{Line, LogIndex};
 use super::old_logs::OldShardLogs;
 use super::{Site, notices, routing, totals};
@@ -25,11 +25,6 @@ use std::task::{Context, Waker};
 const UNSENT_RETRY_MS: u64 = 10;
 /// How often a queue that waits for other shards' sealed logs looks at their progress.
 const SEALED_POLL_MS: u64 = 50;
-/// A position after all records of any log.
-pub(super) const BEYOND: Position = Position {
-    segment: u64::MAX,
-    offset: 0,
-};
 
 /// The feeder of a sealed log.
 pub(super) struct Sealed {

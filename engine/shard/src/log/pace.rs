@@ -205,7 +205,8 @@ mod tests {
     }
 
     proptest! {
-        /// The thread wakes up for scrapes and for `next`, and may or may not know of the next scrape.
+        /// The thread wakes up for scrapes and for `next`, and may or may not know of the next
+        /// scrape.
         #[test]
         fn a_record_is_written_within_the_delay_and_with_no_needless_wake_up(
             pauses in prop::collection::vec(1..600_u64, 1..60),

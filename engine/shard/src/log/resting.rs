@@ -1,8 +1,8 @@
 //! Marks the cursors that are at rest, so that the next run knows what cannot have been sent.
 //!
 //! A moving cursor is saved up to a second late, so a killed process may have sent more than it
-//! says. One that is stuck at a failing request, or was saved by a stop, is exact. Its mark is named
-//! after its positions, and so lapses when it moves, whichever release moves it.
+//! says. One that is stuck at a failing request, or was saved by a stop, is exact. Its mark is
+//! named after its positions, and so lapses when it moves, whichever release moves it.
 
 use ringscrape_wal::cursor::{Cursor, CursorSet, Part};
 use ringscrape_wal::scrape::Position;
@@ -67,7 +67,8 @@ impl Resting {
             let same = self.seen.get(&cursor.endpoint).filter(|one| one.0 == name);
             let rounds = same.map_or(0, |(_, rounds)| rounds.saturating_add(1));
             seen.insert(cursor.endpoint.clone(), (name.clone(), rounds));
-            // A change of the marks costs a sync, which a healthy pause between requests is not worth.
+            // A change of the marks costs a sync, which a healthy pause between requests is not
+            // worth.
             let is_stuck = rounds >= STUCK_ROUNDS && cursor.low_water < cursor.highest_sent;
             if !(has_ended || is_stuck || before.iter().any(|mark| mark.name == name)) {
                 continue;

@@ -5,7 +5,7 @@
 //! until this log is sent ask this node instead of the original one, so samples stay in order.
 
 use super::custodian::Custodian;
-use super::log_files::AdoptedDir;
+use super::log_files::{AdoptedDir, STOPPING, on_disk};
 use super::relay::Links;
 use super::requests::Manifest;
 use crate::control::desired::senders_of;
@@ -65,25 +65,12 @@ struct Log {
     stopped: Option<oneshot::Receiver<()>>,
 }
 
-/// Runs file operations on a blocking thread. The error is a string, so that another node can log
-/// it.
-pub(super) async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    match task::blocking(work).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(STOPPING.to_owned()),
-    }
-}
-
 /// The endpoints `own`, with the identities under which a log knows them.
 fn continuing(manifest: &Manifest, own: &[Arc<Endpoint>]) -> Vec<Arc<Endpoint>> {
     let mut own = own.to_vec();
     Destination::pass_on(&manifest.destinations, &mut own);
     own
 }
-
-const STOPPING: &str = "it is stopping";
 
 impl Adopted {
     pub(super) fn new(

@@ -1,7 +1,6 @@
 //! The control loop's interface to the gossip thread and, through it, to other nodes.
 
 use super::requests::{self, Request};
-use super::upgrade::RELEASE_WITH_URL_KEYS;
 use crate::gossip::{self, ClusterOptions, FromGossip, GossipStatus, GossipThread, ToGossip};
 use crate::task;
 use futures_util::future::join_all;
@@ -15,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
+pub(super) const RELEASE_WITH_URL_KEYS: &str = "0.1.0";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request to forget a member waits for the failure detector to find it unresponsive.
 /// Shorter than the timeout of the command that makes the request.

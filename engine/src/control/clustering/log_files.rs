@@ -2,6 +2,7 @@
 //! disk.
 
 use super::requests::Manifest;
+use crate::task;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -12,6 +13,19 @@ const STATE_FILES: [&str; 2] = ["endpoints.json", "handovers.json"];
 const MANIFEST: &str = "manifest.json";
 /// The extension of a directory that is incomplete, or is being deleted.
 const PARTIAL: &str = "part";
+
+pub(super) const STOPPING: &str = "it is stopping";
+
+/// Runs file operations on a blocking thread. The error is a string, so that another node can log
+/// it.
+pub(super) async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    match task::blocking(work).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err(STOPPING.to_owned()),
+    }
+}
 
 /// The relative path and length of each file of the log in a storage directory.
 pub(super) fn list(storage_path: &Path) -> io::Result<Vec<(String, u64)>> {

@@ -1,14 +1,10 @@
 //! Copies the unsent logs of a stopping node to a peer, and gives up those that have moved.
 
-use super::adopted::{Adopted, on_disk};
 use super::gossip::GossipPeers;
-use super::log_files;
+use super::log_files::{self, AdoptedDir, on_disk};
 use super::requests::{self, Manifest, Request};
-use crate::control::endpoints::log_sender::lacking;
 use crate::storage::Storage;
 use ringscrape_custody::{LogId, Reply};
-use ringscrape_metrics::EndpointFigures;
-use ringscrape_runtime::clock;
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::FsStorage;
@@ -26,7 +22,6 @@ const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// What is needed to move logs once the shards have stopped.
 pub(super) struct LogMover {
     pub(super) peers: Arc<GossipPeers>,
-    pub(super) adopted: Adopted,
     pub(super) storage_path: PathBuf,
     /// All unsent logs, by the ids under which they are offered.
     pub(super) manifests: BTreeMap<String, Manifest>,
@@ -35,31 +30,6 @@ pub(super) struct LogMover {
 }
 
 impl LogMover {
-    /// Lists the adopted logs, and the node's own if it has unsent samples. `figures` has the final
-    /// state of each endpoint on each shard.
-    pub(super) fn list_logs(&mut self, figures: &[EndpointFigures], shard_count: usize) {
-        self.manifests = self.adopted.manifests();
-        // A shard that was still recovering its log reports nothing, and may have unsent samples
-        // for any endpoint.
-        let (mut endpoints, lacking) = (self.adopted.all_hashes(), lacking(figures));
-        endpoints.retain(|name, _| {
-            let shards = figures.iter().filter(|one| one.identity == *name).count();
-            lacking.contains(name.as_str()) || shards < shard_count
-        });
-        if !endpoints.is_empty() {
-            let id = ahash::RandomState::new().hash_one(clock::now_us());
-            let manifest = self.adopted.describe(Manifest {
-                log: format!("{id:016x}"),
-                origin: self.peers.me.to_string(),
-                endpoints,
-                destinations: Vec::new(),
-                files: Vec::new(),
-            });
-            self.own = Some(manifest.log.clone());
-            self.manifests.insert(manifest.log.clone(), manifest);
-        }
-    }
-
     /// Has `node` adopt the log in `path` under the id `log`.
     pub(super) async fn copy(self: Arc<Self>, path: PathBuf, log: String, node: String) -> Reply {
         let copying = async {
@@ -83,7 +53,9 @@ impl LogMover {
     /// Deletes an adopted log, or marks the node's own as sent.
     pub(super) async fn discard(self: Arc<Self>, log: LogId) -> Reply {
         let discarding = on_disk(move || match log {
-            Some(id) => self.adopted.dir.delete(&id).map(|()| Reply::Done),
+            Some(id) => AdoptedDir::new(&self.storage_path)
+                .delete(&id)
+                .map(|()| Reply::Done),
             None => {
                 let own = self.own.iter().map(|id| &self.manifests[id]);
                 let endpoints = own.flat_map(|one| one.endpoints.keys().map(String::as_str));

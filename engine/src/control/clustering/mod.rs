@@ -44,7 +44,6 @@ use history::History;
 use joining::Joining;
 use leave::Leave;
 pub(crate) use log_files::warn_of_adopted_logs;
-use log_move::LogMover;
 pub(super) use losses::Losses;
 use relay::Links;
 use ringscrape_api::{Query, Readiness};
@@ -473,17 +472,16 @@ impl Clustering {
     ) -> Result<(), RunError> {
         let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
         let left_ms = self.leaving.map_or(flush.deadline_ms, Leave::flush_left_ms);
-        let mover = LogMover {
-            peers: self.gossip.peers(),
-            adopted: self.serving.adopted.clone(),
-            storage_path: self.storage_path,
-            manifests: Default::default(),
-            own: None,
-        };
         let node = (self.gossip, self.serving);
         let result = if has_left {
-            stopping::stop_after_leave(node, (shards, kept_keys), mover, (flush, left_ms), signal)
-                .await
+            stopping::stop_after_leave(
+                node,
+                (shards, kept_keys),
+                self.storage_path,
+                (flush, left_ms),
+                signal,
+            )
+            .await
         } else {
             flush.deadline_ms = left_ms;
             stopping::stop_at_once(node, shards, flush).await

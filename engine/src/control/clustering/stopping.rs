@@ -1,17 +1,21 @@
 //! Stops the shards of a cluster node, and after a planned leave gives its backlog to its peers.
 
+use super::adopted::Adopted;
 use super::gossip::Gossip;
 use super::handover::by_shard;
 use super::log_move::LogMover;
-use super::requests;
+use super::requests::{self, Manifest};
 use super::serving::Serving;
-use crate::control::endpoints::log_sender::stop_with_figures;
+use crate::control::endpoints::log_sender::{lacking, stop_with_figures};
 use crate::control::shards::Shards;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
 use crate::task;
 use futures_util::future::{join, join3};
 use ringscrape_custody::{Custody, OwnLog};
+use ringscrape_metrics::EndpointFigures;
+use ringscrape_runtime::clock;
+use std::path::PathBuf;
 use std::time::Duration;
 use tracing::warn;
 
@@ -53,21 +57,32 @@ pub(super) async fn stop_at_once(
 pub(super) async fn stop_after_leave(
     (mut gossip, serving): (Gossip, Serving),
     (shards, kept_keys): (Shards, Vec<u64>),
-    mut mover: LogMover,
+    storage_path: PathBuf,
     (flush, left_ms): (Flush, u64),
     signal: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
-    let mut has_departed = false;
+    let (peers, mut has_departed) = (gossip.peers(), false);
     let stopping = async {
         let shard_count = shards.len();
         let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
         let (figures, ()) = join(stopping, serving.adopted.close()).await;
-        mover.list_logs(&figures?, shard_count);
+        let own = own_manifest(&peers.me, &serving.adopted, &figures?, shard_count);
+        let (id, mut manifests) = (
+            own.as_ref().map(|it| it.log.clone()),
+            serving.adopted.manifests(),
+        );
+        manifests.extend(id.clone().zip(own));
+        serving.custodian.set_mover(LogMover {
+            peers,
+            storage_path,
+            manifests,
+            own: id.clone(),
+        });
         let kept = by_shard(kept_keys, shard_count);
-        let own = mover.own.clone().map(|id| OwnLog { id, kept });
-        serving.custodian.set_mover(mover);
+        let own = id.map(|id| OwnLog { id, kept });
+        let departure = (serving.custodian).call(|custody, now| custody.depart(own, now));
         tokio::select! {
-            _ = serving.custodian.call(|custody, now| custody.depart(own, now)) => has_departed = true,
+            _ = departure => has_departed = true,
             () = signal => warn!(
                 "stopping at once, and the unsent log stays on this disk: start the node again or \
                  run `ringscrape wal send` on it"
@@ -84,6 +99,33 @@ pub(super) async fn stop_after_leave(
     }
     gossip.send(ToGossip::Stop).await;
     result
+}
+
+/// Describes the node's own log, if it has unsent samples. `figures` has the final state of each
+/// endpoint on each shard.
+fn own_manifest(
+    me: &str,
+    adopted: &Adopted,
+    figures: &[EndpointFigures],
+    shard_count: usize,
+) -> Option<Manifest> {
+    // A shard that was still recovering its log reports nothing, and may have unsent samples for
+    // any endpoint.
+    let (mut endpoints, lacking) = (adopted.all_hashes(), lacking(figures));
+    endpoints.retain(|name, _| {
+        let shards = figures.iter().filter(|one| one.identity == *name).count();
+        lacking.contains(name.as_str()) || shards < shard_count
+    });
+    let id = ahash::RandomState::new().hash_one(clock::now_us());
+    (!endpoints.is_empty()).then(|| {
+        adopted.describe(Manifest {
+            log: format!("{id:016x}"),
+            origin: me.to_owned(),
+            endpoints,
+            destinations: Vec::new(),
+            files: Vec::new(),
+        })
+    })
 }
 
 /// Tells the peers that unsent samples stay on this disk, so that they do not take the stop for a

@@ -3,7 +3,7 @@
 //! While it has, all nodes use those keys. When the last such member has gone, each node announces
 //! its jobs with other settings hashes, so the keys change at an agreed time, as after a reload.
 
-use super::gossip::GossipPeers;
+use super::gossip::{GossipPeers, RELEASE_WITH_URL_KEYS};
 use crate::task;
 use ringscrape_cluster::state::MemberState;
 use ringscrape_cluster::state::snapshot::{MemberStatus, Snapshot};
@@ -11,8 +11,6 @@ use ringscrape_target::Identity;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tracing::info;
-
-pub(super) const RELEASE_WITH_URL_KEYS: &str = "0.1.0";
 
 /// Which target keys the members of the cluster have in common.
 pub(super) struct Upgrade {

@@ -44,7 +44,8 @@ fn status(code: u16, text: &str) -> SendResult {
 }
 
 impl Drill {
-    /// The time that a message between nodes takes: mostly until the next step, and sometimes much longer.
+    /// The time that a message between nodes takes: mostly until the next step, and sometimes much
+    /// longer.
     pub(super) fn delay_ms(&mut self) -> Ms {
         match self.random.below(50) {
             0 => STEP_MS * self.random.between(2, 10) as Ms,

@@ -71,7 +71,8 @@ impl EndpointQueue {
         }
     }
 
-    /// `logged` is the speed of scraping, and `done` the number of finished samples, of all tenants.
+    /// `logged` is the speed of scraping, and `done` the number of finished samples, of all
+    /// tenants.
     fn review_tenant(&mut self, index: usize, (logged, done): (f64, u64), end: Position, now: Now) {
         let lag_ms_min = LAG_MS_MIN.max(2 * self.options.endpoint.queue.batch_send_deadline_ms);
         let allowed_ms = self.share_of_window_ms(PLANNED_SHARE);

@@ -2,8 +2,8 @@
 //!
 //! When the shard count changes, targets move between shards, and their old samples must arrive
 //! before their new ones. Each change leaves one generation of directories, and each directory is
-//! sent by one shard. A log waits, endpoint by endpoint and tenant by tenant, for all logs of earlier
-//! generations, whose progress is on the `Board`.
+//! sent by one shard. A log waits, endpoint by endpoint and tenant by tenant, for all logs of
+//! earlier generations, whose progress is on the `Board`.
 //!
 //! An unreadable directory delays live samples for at most `UNREADABLE_WAIT_MS`. After that its
 //! readable files are sent and the others stay on disk. A directory that cannot even be listed is
