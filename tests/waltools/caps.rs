@@ -60,13 +60,14 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
     let (exporter, recorder) = (crate::noisy_exporter(SERIES), Recorder::start());
     let config = format!(
         "global: {{scrape_interval: 250ms, scrape_timeout: 250ms}}\n\
-         remote_write:\n- {{url: '{}', name: main, queue_config: {{max_backoff: 200ms}}, \
+         remote_write:\n- {{url: '{}', name: main, \
+         queue_config: {{max_backoff: 200ms, max_disk_usage: 1MB}}, \
          write_relabel_configs: [{{source_labels: [__name__], regex: up, action: drop}}]}}\n\
          scrape_configs:\n- job_name: one\n  static_configs: [{{targets: ['{}']}}]\n",
         recorder.url("w"),
         exporter.address()
     );
-    let flags = ["--shards=1", "--storage.retention-bytes=500000"];
+    let flags = ["--shards=1"];
     let running = Running::start_temp(Engine::Ringscrape, &config, &flags).ready();
     let total = |text: &str, name: &str, label: &str| sum_of_metric(text, name, &[label]);
     let until = |what: &str, is_so: &dyn Fn([f64; 6], f64) -> bool| {
@@ -88,7 +89,8 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
                 assert_eq!(books[0], books[1..].iter().sum::<f64>(), "{books:?}");
                 let is_exact =
                     books[0] == total(&text, "prometheus_remote_storage_samples_in_total", "");
-                let deleted = total(&text, "ringscrape_wal_lost_samples_total", "");
+                let dropped = "prometheus_remote_storage_samples_dropped_total";
+                let deleted = total(&text, dropped, "max_disk_usage");
                 (is_exact && is_so(books, deleted)).then_some(())
             },
         )
@@ -104,15 +106,8 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
         ]);
         command.output().unwrap()
     };
-    until("samples arrive", &|[
-        _,
-        acknowledged,
-        _,
-        filtered,
-        lost,
-        _,
-    ],
-                              _| {
+    until("samples arrive", &|books, _| {
+        let [_, acknowledged, _, filtered, lost, _] = books;
         acknowledged > 0.0 && filtered > 0.0 && lost == 0.0
     });
     assert!(check().status.success());
@@ -124,7 +119,7 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
     until(
         "the rest is sent",
         &|[logged, _, pending, _, lost, _], deleted| {
-            pending == 0.0 && lost > 0.0 && lost <= deleted && lost < logged
+            pending == 0.0 && lost == deleted && lost < logged
         },
     );
     let told = check();
