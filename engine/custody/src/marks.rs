@@ -49,6 +49,7 @@ pub(crate) struct Marks {
     runs: BTreeMap<u64, Vec<Position>>,
     /// Whether this run began by holding back all samples for the peers' earlier runs.
     follows_peers: bool,
+    is_leaving: bool,
 }
 
 impl Marks {
@@ -71,6 +72,17 @@ impl Marks {
     pub(crate) fn follow_peers(&mut self, earlier: impl Iterator<Item = (u64, Vec<Position>)>) {
         self.runs.extend(earlier);
         self.follows_peers = true;
+    }
+
+    /// Records that this run is about to end.
+    pub(crate) fn begin_leave(&mut self) {
+        self.is_leaving = true;
+    }
+
+    /// Whether the mark `id` can be told yet. A node that has restarted during this run may get the
+    /// targets without a handover if this one leaves, so its mark is where the next run begins.
+    pub(crate) fn is_known(&self, id: u64) -> bool {
+        !(self.is_leaving && is_restart(id) && self.runs.range(id..).next().is_none())
     }
 
     /// The mark of a move, for a node that waits for it from now on. An unknown id gets the present
@@ -125,6 +137,16 @@ mod tests {
         marks.record_comeback(NOW_MS, at(1));
         let ids = [takeover_id(NOW_MS - 1), takeover_id(NOW_MS), 7];
         assert_eq!(ids.map(|id| marks.open(id, &at(9)).ends[0].0), [1, 9, 9]);
+    }
+
+    #[test]
+    fn a_leaving_node_has_no_mark_yet_for_a_restart_during_its_run() {
+        let mut marks = Marks::default();
+        marks.record_comeback(NOW_MS, at(1));
+        let ids = [restart_id(NOW_MS - 5_000), restart_id(NOW_MS + 5_000), 7];
+        assert_eq!(ids.map(|id| marks.is_known(id)), [true; 3]);
+        marks.begin_leave();
+        assert_eq!(ids.map(|id| marks.is_known(id)), [true, false, true]);
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub struct MovedLog {
 /// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Question {
-    /// Where did the log end at the moves with these ids? `Marks`, or `Sent`.
+    /// Where did the log end at the moves with these ids? `Marks`, as far as known, or `Sent`.
     Marks(LogId, Vec<u64>),
     /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
     Lacking(LogId, Vec<Mark>),

@@ -98,12 +98,6 @@ pub enum Message {
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
-    /// The endpoints that were down when the previous run ended. Must be sent before `Endpoints`.
-    WereDown(Arc<[String]>),
-    /// Other nodes may have sent newer samples of this log's targets. So a record beyond the saved
-    /// cursor that a receiver refuses counts as lost, not as resent. Must be sent before
-    /// `Endpoints`.
-    TrustCursors,
     /// Leave each cursor before the first sample that is refused as out of order or too old, so
     /// that a later run sends it again.
     KeepRefused,

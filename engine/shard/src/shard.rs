@@ -345,9 +345,7 @@ impl Shard {
                     self.scrapes.end_unclaimed(last);
                 }
             }
-            Message::WereDown(endpoints) => self.delivery.set_were_down(endpoints),
             Message::KeepRefused => self.delivery.keep_refused(),
-            Message::TrustCursors => self.delivery.trust_cursors(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
             Message::SharedHealth(answer) => {
                 drop(answer.send(self.scrapes.targets().shared_health()))

@@ -54,10 +54,11 @@ impl Custody {
         }
     }
 
-    fn answer_marks(&mut self, ticket: Ticket, id: LogId, moves: Vec<u64>) -> Ticket {
+    fn answer_marks(&mut self, ticket: Ticket, id: LogId, mut moves: Vec<u64>) -> Ticket {
         self.ask_shards(&id.clone(), ShardQuestion::End, move |this, reply| {
             let reply = match (this.logs.get_mut(&id), reply) {
                 (Some(log), Reply::Positions(ends)) => {
+                    moves.retain(|it| log.marks.is_known(*it));
                     Reply::Marks(moves.iter().map(|it| log.marks.open(*it, &ends)).collect())
                 }
                 _ => Reply::Failed,

@@ -128,13 +128,20 @@ impl Custody {
             return self.ask_lacking(pair);
         }
         let question = Question::Marks(pair.source.log.clone(), ids);
-        self.ask(pair, question, |this, pair, reply| {
+        self.ask(pair, question, move |this, pair, reply| {
             let Reply::Marks(marks) = reply else {
                 return this.ask_moves(pair, None);
             };
-            let mut marks = BTreeMap::from_iter(numbers.into_iter().zip(marks));
-            for fence in this.fences(&pair.log) {
-                fence.mark = marks.remove(&fence.number).or(fence.mark.take());
+            let mut lacks_one = false;
+            for fence in this
+                .fences(&pair.log)
+                .filter(|it| numbers.contains(&it.number))
+            {
+                fence.mark = marks.iter().find(|mark| mark.id == fence.id).cloned();
+                lacks_one |= fence.mark.is_none();
+            }
+            if lacks_one {
+                this.release_working(&pair.log);
             }
             this.ask_lacking(pair);
         });
@@ -203,7 +210,8 @@ impl Custody {
 
     fn take_answer(&mut self, pair: Pair, lacking: Lacking) {
         let now = self.now;
-        self.fences_of(&pair).for_each(|one| one.note_answer(now));
+        let marked = self.fences_of(&pair).filter(|one| one.mark.is_some());
+        marked.for_each(|one| one.note_answer(now));
         for (mark, lacking) in lacking {
             let is_its =
                 |one: &Fence| one.source == pair.source && one.mark.as_ref() == Some(&mark);

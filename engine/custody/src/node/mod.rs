@@ -239,6 +239,11 @@ impl Custody {
         });
     }
 
+    /// Records that this node has begun to leave the cluster.
+    pub fn begin_leave(&mut self) {
+        self.own().marks.begin_leave();
+    }
+
     /// The log that still has unsent samples from before handover `id`, if any.
     pub fn source_of(&self, id: u64) -> Option<Source> {
         let fence = self.logs[&OWN].fences.iter().rfind(|one| one.id == id);

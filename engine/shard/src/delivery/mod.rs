@@ -94,9 +94,6 @@ struct Site {
     commons: Commons,
     /// By the id of their handover.
     fences: BTreeMap<u64, Fence>,
-    /// The endpoints that were down when the previous run ended.
-    were_down: Arc<[String]>,
-    trusts_cursors: bool,
     keeps_refused: bool,
     is_flushing: bool,
     rules: Option<RunningRules>,
@@ -136,9 +133,6 @@ impl Site {
         if let Some(form) = form {
             queue.know_form(form);
         }
-        if self.trusts_cursors || self.were_down.contains(identity) {
-            queue.trust_cursor();
-        }
         Some(Feeder::new(queue, self.reader(identity, dir)))
     }
 }
@@ -163,8 +157,6 @@ impl Delivery {
                 dir: shard_dir(&options.storage_path, options.shard),
                 commons,
                 fences: BTreeMap::new(),
-                were_down: Arc::default(),
-                trusts_cursors: false,
                 keeps_refused: false,
                 is_flushing: false,
                 rules: None,
@@ -173,16 +165,6 @@ impl Delivery {
             skipped: 0,
             outlets: Vec::new(),
         }
-    }
-
-    /// See `Message::WereDown`.
-    pub fn set_were_down(&mut self, endpoints: Arc<[String]>) {
-        self.site.were_down = endpoints;
-    }
-
-    /// See `Message::TrustCursors`.
-    pub fn trust_cursors(&mut self) {
-        self.site.trusts_cursors = true;
     }
 
     /// See `Message::KeepRefused`.

@@ -15,7 +15,7 @@ use crate::task;
 use bytes::Bytes;
 use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
-use ringscrape_shard::internal::{Message, Shared};
+use ringscrape_shard::internal::Shared;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -254,7 +254,6 @@ impl Adopted {
         let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
         self.custodian.adopt(&manifest.log, shards).await;
         let mut sender = sender.map_err(|error| error.to_string())?;
-        sender.shards.broadcast(|| Message::TrustCursors).await;
         let (this, links) = (self.clone(), self.links.clone());
         (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
         task::spawn(async move {

@@ -184,15 +184,6 @@ impl Clustering {
     pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
-        shards
-            .broadcast(|| Message::WereDown(self.runs.endpoints_were_down()))
-            .await;
-        if self
-            .runs
-            .has_stayed_down(self.gossip.options.detection_time_ms)
-        {
-            shards.broadcast(|| Message::TrustCursors).await;
-        }
         self.runs.record(self.links());
         self.serving.custodian.start(shards.mailboxes()).await;
         self.serving.adopted.resume().await;
@@ -439,6 +430,7 @@ impl Clustering {
     /// Begins a planned leave. Returns false if one is already under way.
     pub(super) fn begin_leave(&mut self, flush_ms: u64, stops_early: bool) -> bool {
         let is_first = self.leaving.is_none();
+        (self.serving.custodian).with(|custody, _| custody.begin_leave());
         self.leaving
             .get_or_insert(Leave::new(flush_ms, stops_early));
         is_first

@@ -167,15 +167,6 @@ impl Links {
         link.filter(|link| link.hash == hash)
     }
 
-    /// The endpoints that this node reaches neither directly nor through a peer.
-    pub(super) fn down(&self) -> Vec<String> {
-        let down = self.all().into_iter().filter(|link| {
-            let state = link.state();
-            state.failing_since.is_some() && state.through.is_none()
-        });
-        down.map(|link| link.identity.clone()).collect()
-    }
-
     pub(super) fn have_failed_within(&self, time: Duration) -> bool {
         let mut times = self
             .all()

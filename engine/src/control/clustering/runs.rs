@@ -36,8 +36,6 @@ struct Saved {
     /// The latest time at which the node is known to have scraped; 0 if it had no share of the
     /// targets.
     scraping_until_ms: i64,
-    /// The endpoints that could not be reached.
-    endpoints_down: Vec<String>,
     /// Whether a request had to be repeated recently.
     has_failures: bool,
     /// The other nodes that had targets recently.
@@ -104,7 +102,6 @@ impl Runs {
                     is_running: true,
                     crashes_ms: shared.before.crashes_ms.clone(),
                     scraping_until_ms: shared.scraping_until_ms.load(Relaxed),
-                    endpoints_down: links.down(),
                     ..shared.at_stop()
                 };
                 if !shared.write(&saved).await {
@@ -151,18 +148,6 @@ impl Runs {
     pub(super) fn crashed_ms(&self) -> Option<i64> {
         let until_ms = self.0.before.scraping_until_ms;
         (until_ms > 0).then(|| until_ms.saturating_add(WRITE_PAUSE_MS / 2))
-    }
-
-    /// Whether the previous run ended at least this long ago. Other nodes have then sent newer
-    /// samples of its targets. True after a clean stop, in which the targets were handed over.
-    pub(super) fn has_stayed_down(&self, least_ms: u64) -> bool {
-        let is_long_ago = |at_ms| clock::now_ms().abs_diff(at_ms) >= least_ms;
-        self.crashed_ms().is_none_or(is_long_ago)
-    }
-
-    /// The endpoints that could not be reached when the previous run crashed.
-    pub(super) fn endpoints_were_down(&self) -> Arc<[String]> {
-        self.0.before.endpoints_down.as_slice().into()
     }
 
     pub(super) fn disk(&self) -> u64 {

@@ -6,7 +6,6 @@ use super::open_log::{self, OpenLog};
 use crate::network::NodeId;
 use ringscrape_config::{Destination, Endpoint};
 use ringscrape_custody::{LogId, Reply};
-use ringscrape_shard::internal::Delivery;
 use std::sync::Arc;
 
 /// The endpoints of `own` that continue the `lacking` ones of a log with these `destinations`.
@@ -55,8 +54,7 @@ impl Drill {
         let folder = &node.volume.folders[&key];
         let senders = senders((&folder.destinations, &folder.lacking), &node.endpoints);
         let fences = folder.fences.clone();
-        let mut open = OpenLog::open(folder, &node.commons, self.now_ms);
-        open.each(Delivery::trust_cursors);
+        let open = OpenLog::open(folder, &node.commons, self.now_ms);
         node.logs.insert(key.clone(), open);
         self.on_custody(id, |custody, now| custody.adopt(log, fences, now));
         let node = &mut self.nodes[id];

@@ -50,7 +50,6 @@ pub(super) struct Runs {
     pub(super) is_running: bool,
     pub(super) crashes_ms: Vec<Ms>,
     pub(super) scraping_until_ms: Option<Ms>,
-    pub(super) endpoints_down: Vec<String>,
     pub(super) has_failures: bool,
     pub(super) peers: Vec<String>,
 }

@@ -4,7 +4,7 @@
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
 use super::limits::Limit;
-use super::node::{DETECTION_MS, Node, Phase, Runs};
+use super::node::{Node, Phase, Runs};
 use super::open_log::{OpenLog, set_shard_count};
 use super::plan::Kind;
 use super::shard::{Last, Shard};
@@ -42,12 +42,7 @@ impl Drill {
             folder.destinations = Destination::of_all(&endpoints);
             set_shard_count(folder, shard_count);
         }
-        let mut log = OpenLog::open(folder, &node.commons, now_ms);
-        log.each(|delivery| delivery.set_were_down(node.before.endpoints_down[..].into()));
-        let until_ms = node.before.scraping_until_ms;
-        if until_ms.is_none_or(|at_ms| now_ms - at_ms - SECOND / 2 >= DETECTION_MS) {
-            log.each(Delivery::trust_cursors);
-        }
+        let log = OpenLog::open(folder, &node.commons, now_ms);
         let earlier = Earlier {
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
@@ -102,9 +97,6 @@ impl Drill {
             ..Runs::default()
         };
         if is_running {
-            let down = (node.links.iter())
-                .filter(|(_, link)| link.failing_since_ms.is_some() && link.through.is_none());
-            runs.endpoints_down = down.map(|(identity, _)| identity.clone()).collect();
             runs.crashes_ms.clone_from(&node.before.crashes_ms);
             // Until this run scrapes, it keeps the time of the previous one.
             runs.scraping_until_ms = match node.has_joined && node.is_ready(now_ms) {
@@ -154,6 +146,7 @@ impl Drill {
     pub(super) fn terminate(&mut self, id: NodeId) {
         if self.nodes[id].phase == Phase::Running {
             self.nodes[id].phase = Phase::Leaving(Leaving::new(FLUSH_MS, now(self.now_ms)));
+            self.on_custody(id, |custody, _| custody.begin_leave());
             self.note(id, format_args!("leaves"));
             self.propose(id);
         }

@@ -55,7 +55,6 @@ pub struct EndpointQueue {
     saved: Saved,
     /// Whether a tenant has several streams.
     is_split: bool,
-    trusts_cursor: bool,
     is_flushing: bool,
     next_record_ms: u64,
     notices: Vec<Notice>,
@@ -109,7 +108,6 @@ impl EndpointQueue {
             turns: Turns::new(shard_count),
             saved: Saved::default(),
             is_split: false,
-            trusts_cursor: false,
             is_flushing: false,
             next_record_ms: 0,
             notices: Vec::new(),
@@ -139,9 +137,6 @@ impl EndpointQueue {
             ..self.options.clone()
         };
         let mut stream = Stream::new(&options, self.has_tenants(), now);
-        if self.trusts_cursor {
-            stream.batches.closed.trust_cursor();
-        }
         if low_water < self.dealer.head {
             stream.lanes.split_all(low_water, None, None);
         }
@@ -349,15 +344,6 @@ impl EndpointQueue {
     /// Starts with the protocol version and compression that were negotiated before a restart.
     pub fn know_form(&mut self, form: Form) {
         self.pipeline.sender.know_form(form);
-    }
-
-    /// Tells the queue that the previous process stopped during an outage of the receiver, and so
-    /// sent nothing beyond its saved cursor. If the receiver refuses later records as out of order,
-    /// they count as lost rather than as duplicates.
-    pub fn trust_cursor(&mut self) {
-        self.trusts_cursor = true;
-        let streams = self.tenants.iter_mut().flat_map(|one| &mut one.streams);
-        streams.for_each(|stream| stream.batches.closed.trust_cursor());
     }
 
     /// Sets whether the log being read is the one that the fences are in.

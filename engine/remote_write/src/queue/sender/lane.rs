@@ -112,11 +112,6 @@ impl Lane {
         self.sent.go_on_in(highest_sent, run_start);
     }
 
-    /// Notes that the earlier process sent nothing beyond its saved cursor.
-    pub(crate) fn trust_cursor(&mut self) {
-        self.sent.trust_cursor();
-    }
-
     /// Notes that the target's records are held back from `from` on.
     pub(crate) fn note_held(&mut self, target: u64, from: Position) {
         self.sent.note_held(target, from);

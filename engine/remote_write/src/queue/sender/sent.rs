@@ -20,7 +20,6 @@ pub(super) struct Sent {
     resend_end: Position,
     /// For each target that an earlier process held back, the position from which it did.
     held_from: AHashMap<u64, Position>,
-    trusts_cursor: bool,
 }
 
 impl Sent {
@@ -32,20 +31,16 @@ impl Sent {
             highest_at_start: highest,
             resend_end: sent_end.min(run_start).max(highest),
             held_from: AHashMap::new(),
-            trusts_cursor: false,
         }
     }
 
     /// Like `new`, for another log.
     pub(super) fn go_on_in(&mut self, highest: Position, run_start: Position) {
-        let (held_from, trusts_cursor) = (std::mem::take(&mut self.held_from), self.trusts_cursor);
+        let held_from = std::mem::take(&mut self.held_from);
         *self = Self {
             held_from,
             ..Self::new(highest, run_start)
         };
-        if trusts_cursor {
-            self.trust_cursor();
-        }
     }
 
     /// The end of the latest record ever put in a request.
@@ -55,11 +50,6 @@ impl Sent {
 
     pub(super) fn extend_to(&mut self, end: Position) {
         self.highest = self.highest.max(end);
-    }
-
-    /// Notes that the earlier process sent nothing beyond its saved cursor.
-    pub(super) fn trust_cursor(&mut self) {
-        (self.resend_end, self.trusts_cursor) = (self.highest, true);
     }
 
     /// Notes that the target's records are held back from `from` on. If an earlier process has
