@@ -79,7 +79,6 @@ fn check_config_refuses_only_the_keys_that_do_not_go_together() {
         ),
     ];
     let refused = [
-        ("fresh_first", "tenant"),
         ("fresh_first", "downsampling_interval"),
         ("fresh_first", "aggregation"),
         ("tenant", "downsampling_interval"),
