@@ -40,6 +40,8 @@ pub struct Earlier {
     pub moves: Vec<MovedLog>,
     /// Whether requests failed near its end.
     pub had_failures: bool,
+    /// Whether it was killed. If its peers were too, each has left an unsent batch.
+    pub has_crashed: bool,
     /// The other nodes that had targets then.
     pub peers: Vec<String>,
 }
@@ -104,7 +106,7 @@ impl Custody {
         this.add_log(OWN, earlier.fences);
         this.own().is_sending = true;
         this.came_back(now);
-        if was_in_outage {
+        if was_in_outage || earlier.has_crashed {
             this.follow_earlier_runs(&earlier.peers, shard_count);
         }
         this

@@ -136,6 +136,11 @@ impl Runs {
         self.0.before.has_failures
     }
 
+    /// Whether the previous run ended without a clean stop.
+    pub(super) fn has_crashed(&self) -> bool {
+        self.0.before.is_running
+    }
+
     /// Records whether the node has a share of the targets.
     pub(super) fn set_scraping(&self, is_scraping: bool) {
         if self.0.is_scraping.swap(is_scraping, Relaxed) && !is_scraping {

@@ -47,6 +47,7 @@ impl Drill {
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
             had_failures: node.before.has_failures,
+            has_crashed: node.before.is_running,
             peers: node.before.peers.clone(),
         };
         node.custody = Custody::new(&name(id), folder.shard_count, earlier, now(now_ms));

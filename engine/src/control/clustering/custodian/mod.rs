@@ -77,6 +77,7 @@ impl Custodian {
             fences: read_fences(storage_path),
             moves: read_json(&storage_path.join(MOVES_FILE)),
             had_failures: runs.had_failures(),
+            has_crashed: runs.has_crashed(),
             peers: runs.peers_before().to_vec(),
         };
         let state = State {
