@@ -66,7 +66,6 @@ static SUMS: &[Sum] = &[
     (&WAL_LOST, "retention_bytes", |s| s.log.samples_dropped_bytes),
     (&WAL_LOST, "retention_age", |s| s.log.samples_dropped_age),
     (&WAL_LOST, "not_durable", |s| s.log.samples_dropped_not_durable),
-    (&WAL_LOST, "no_successor", |s| s.orphaned_samples_lost),
     (&WAL_SYNCS, "", |s| s.log.syncs),
     (&WAL_DAMAGE, "", |s| s.damaged),
     (&WAL_DAMAGE_BY_CAUSE, "cursors", |s| s.log.cursor_slots_damaged),
@@ -122,18 +121,11 @@ pub fn write(out: &mut Exposition, shards: &[ShardFigures], shared: &Shared) {
     summary(&TAKEOVER_SECONDS, |s| &s.takeover);
     intervals(out, shards);
     caps(out, shards);
-    for (endpoint, samples) in orphans(shards) {
-        out.sample(&WAL_ORPHANED, &[("remote_name", endpoint)], samples as f64);
+    let lost = shared.orphans().samples_lost();
+    out.sample(&WAL_LOST, &[("cause", "no_successor")], lost as f64);
+    for (endpoint, samples) in shared.orphans().backlogs() {
+        out.sample(&WAL_ORPHANED, &[("remote_name", &endpoint)], samples as f64);
     }
-}
-
-/// The samples of each backlog without a successor.
-pub fn orphans(shards: &[ShardFigures]) -> BTreeMap<&str, u64> {
-    let mut sums = BTreeMap::new();
-    for (endpoint, samples) in shards.iter().flat_map(|shard| &shard.orphans) {
-        *sums.entry(endpoint.as_str()).or_default() += samples;
-    }
-    sums
 }
 
 fn scrapes_with(shard: &ShardFigures, result: &str) -> u64 {

@@ -28,7 +28,7 @@ pub use targets::schedule;
 /// What the engine's other crates use. None of it is promised to other programs.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::delivery::{Commons, Delivery, Job, JobDone, aggregating, routing};
+    pub use crate::delivery::{Commons, Delivery, Job, JobDone, Orphans, aggregating, routing};
     pub use crate::executor::probe::uring_refused_for;
     pub use crate::inbox::*;
     pub use crate::inspection::{questions, trial_scrape};

@@ -1,6 +1,6 @@
 //! Holds what all shards of a process have in common, also those that send an adopted log.
 
-use crate::delivery::Commons;
+use crate::delivery::{Commons, Orphans};
 use crate::memory::budget::Budget;
 use crate::scraping::malformed::MalformedLines;
 use std::sync::{Arc, LazyLock};
@@ -16,6 +16,11 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// The backlogs without a successor, as of the last question for the shards' figures.
+    pub fn orphans(&self) -> &Orphans {
+        &self.delivery.orphans
+    }
+
     /// The value for entry points whose released signatures cannot take one. They pass it on.
     pub fn of_process() -> &'static Self {
         static SHARED: LazyLock<Shared> = LazyLock::new(Shared::default);

@@ -9,6 +9,7 @@ mod line;
 mod notices;
 mod old_logs;
 mod order;
+mod orphans;
 mod outlet;
 pub(crate) mod receivers;
 pub mod routing;
@@ -18,6 +19,7 @@ mod tests;
 mod totals;
 
 pub use old_logs::{Job, JobDone};
+pub use orphans::Orphans;
 
 use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
@@ -54,6 +56,7 @@ const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 pub struct Commons {
     quotas: Arc<Quotas>,
     notices: Arc<Notices>,
+    pub(crate) orphans: Arc<Orphans>,
     /// By storage path.
     boards: Arc<routing::Registry<PathBuf, old_logs::Board>>,
 }
@@ -74,7 +77,6 @@ pub struct Commons {
 /// logs' segment numbers must begin above those of all earlier logs.
 pub struct Delivery {
     site: Site,
-    run_start: Position,
     old_logs: OldShardLogs,
     /// The number of missing segments that were skipped for endpoints that are gone.
     skipped: u64,
@@ -91,6 +93,8 @@ struct Site {
     storage: Arc<dyn Storage>,
     /// The live log's directory.
     dir: PathBuf,
+    /// Where this run began in the live log.
+    run_start: Position,
     commons: Commons,
     /// By the id of their handover.
     fences: BTreeMap<u64, Fence>,
@@ -148,13 +152,13 @@ impl Delivery {
     ) -> Self {
         let board = routing::shared(&commons.boards, options.storage_path.clone());
         Self {
-            run_start,
             old_logs: OldShardLogs::new(options, storage.clone(), board, reports),
             site: Site {
                 shard: options.shard,
                 shard_count: options.shard_count,
                 storage,
                 dir: shard_dir(&options.storage_path, options.shard),
+                run_start,
                 commons,
                 fences: BTreeMap::new(),
                 keeps_refused: false,
@@ -242,7 +246,7 @@ impl Delivery {
                     outlet
                 }
                 (None, Some(channel)) => {
-                    let place = (&*self.site.dir, log.cursors_mut(), self.run_start);
+                    let place = (&*self.site.dir, log.cursors_mut(), self.site.run_start);
                     let Some(live) = self.site.feeder(&link.endpoint, link.form, place, now) else {
                         continue;
                     };
@@ -401,9 +405,9 @@ impl Delivery {
         figures.damaged += self.skipped + missing.sum::<u64>();
         figures.endpoints = self.endpoint_figures(log, now_ms);
         figures.former_unreadable = self.old_logs.unreadable();
-        figures.orphans = self.orphans(log);
         let lost = self.old_logs.orphans().map(|(_, lost)| lost);
-        figures.orphaned_samples_lost = lost.sum::<u64>() + log.cursors().orphaned_samples_lost();
+        let lost = lost.sum::<u64>() + log.cursors().orphaned_samples_lost();
+        (self.site.commons.orphans).set(&self.site.dir, self.orphans(log), lost);
         figures.former_dirs = self.old_logs.dirs_left();
         let feeders = self.outlets.iter().flat_map(Outlet::feeders);
         let cached_bytes = feeders.map(|one| one.queue.memory_bytes() as u64).sum();
@@ -461,6 +465,7 @@ impl Delivery {
     /// Saves the cursors of the logs of earlier shard counts at a stop. Blocks on the disk.
     pub fn finish(&mut self, now: Now) {
         self.old_logs.finish(now.unix_ms);
+        self.site.commons.orphans.end(&self.site.dir);
     }
 
     /// Whether an endpoint has finished its backlog on disk and gone back to reading from memory

@@ -174,7 +174,10 @@ impl Outlet {
         if self.progress.is_due(now.monotonic_ms) {
             let left = self.left(log, old_logs);
             self.progress.read(now.monotonic_ms, left.samples);
-            if self.live.waiting != Waiting::All {
+            // An adopted log has no new samples.
+            if self.live.waiting != Waiting::All && log.end() > site.run_start {
+                let beside = self.line.throttle.spent_on_sealed() / site.shard_count as u64;
+                self.live.queue.set_sent_beside(beside);
                 let samples = left.samples - old_logs.left(&self.endpoint.identity).samples;
                 self.live.queue.review(samples, log.end(), now);
             }
@@ -395,7 +398,11 @@ impl Outlet {
         let free = self.line.throttle.allows(free, now.monotonic_ms);
         feeder.filter.set_rules(site.rules.as_ref());
         let polled = feeder.read((&self.endpoint, source), now, free, &mut self.polled);
-        let mut wake_at_ms = self.line.throttle.spend(&self.polled, now.monotonic_ms);
+        let is_sealed = !matches!(source, Source::Live(log) if log.end() > site.run_start);
+        let mut wake_at_ms = self
+            .line
+            .throttle
+            .spend(&self.polled, is_sealed, now.monotonic_ms);
         self.line.send(site.shard, log, &mut self.polled);
         for notice in feeder.queue.take_notices() {
             let all = &site.commons.notices;

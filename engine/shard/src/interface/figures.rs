@@ -98,12 +98,6 @@ pub struct ShardFigures {
     /// Gauge: log directories that were left by a run with a different number of shards and are not
     /// fully sent.
     pub former_dirs: u64,
-    /// Gauge: the unsent samples of each endpoint that was removed without a successor.
-    #[doc(hidden)]
-    pub orphans: BTreeMap<String, u64>,
-    /// Such samples that were deleted.
-    #[doc(hidden)]
-    pub orphaned_samples_lost: u64,
     /// One entry per remote write endpoint.
     pub endpoints: Vec<EndpointFigures>,
 }

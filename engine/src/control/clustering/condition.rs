@@ -3,12 +3,11 @@
 use super::losses::Losses;
 use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
-use ringscrape_metrics::shard_sums::orphans;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{EndpointFigures, Exposition, ShardFigures};
 use ringscrape_runtime::clock;
-use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::routing::Figures;
+use ringscrape_shard::internal::{Message, Orphans};
 use ringscrape_wal::cursor::orphans::remedy;
 
 pub(super) const LOG_FAILS: &str = "cannot write its log: check its disk";
@@ -40,9 +39,18 @@ impl Condition {
     }
 
     /// Notes the time of new losses, so that they do not count as recent when first asked for.
-    pub(in crate::control) fn note_losses(&self, figures: (&[ShardFigures], &[Vec<Figures>])) {
+    pub(in crate::control) fn note_losses(
+        &self,
+        figures: (&[ShardFigures], &[Vec<Figures>]),
+        orphans: &Orphans,
+    ) {
         let node = &mut NodeFitness::default();
-        (self.losses).describe(node, figures, &self.adopted, clock::monotonic_ms());
+        (self.losses).describe(
+            node,
+            figures,
+            (&self.adopted, orphans),
+            clock::monotonic_ms(),
+        );
     }
 
     pub(in crate::control) fn write(&self, out: &mut Exposition) {
@@ -72,6 +80,7 @@ impl Condition {
     ) -> impl Future<Output = Option<NodeFitness>> + Send + use<> {
         let conditions = collect(shards.ask_aside(Message::Condition));
         let figures = collect(shards.ask_aside(Message::Metrics));
+        let shared = shards.shared().clone();
         async move {
             let mut node = NodeFitness::default();
             (node.name, node.problems, node.adopted_logs) = (name, problems, self.origins);
@@ -84,10 +93,10 @@ impl Condition {
                 }
             }
             let (shards, queues): (Vec<_>, Vec<_>) = figures.await?.into_iter().unzip();
-            for (endpoint, samples) in orphans(&shards) {
+            for (endpoint, samples) in shared.orphans().backlogs() {
                 node.problems.push(format!(
                     "keeps {samples} unsent samples of a removed endpoint for a day: {}",
-                    remedy(endpoint)
+                    remedy(&endpoint)
                 ));
             }
             let own = shards.iter().flat_map(|shard| &shard.endpoints);
@@ -96,7 +105,12 @@ impl Condition {
                 .map(|one| one.lag_ms)
                 .fold(0, u64::max);
             let now_ms = clock::monotonic_ms();
-            (self.losses).describe(&mut node, (&shards, &queues), &self.adopted, now_ms);
+            (self.losses).describe(
+                &mut node,
+                (&shards, &queues),
+                (&self.adopted, shared.orphans()),
+                now_ms,
+            );
             Some(node)
         }
     }

@@ -5,6 +5,7 @@ use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
 use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_remote_write::internal::{Books, Dropped, RoutingStats};
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::Orphans;
 use ringscrape_shard::internal::routing::{Figures, summarize};
 use ringscrape_wal::error::DamageKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,7 +60,7 @@ impl Losses {
         &self,
         node: &mut NodeFitness,
         (shards, queues): (&[ShardFigures], &[Vec<Figures>]),
-        adopted: &[EndpointFigures],
+        (adopted, orphans): (&[EndpointFigures], &Orphans),
         now_ms: u64,
     ) {
         let mut books = Books::default();
@@ -73,10 +74,10 @@ impl Losses {
             let pending = own.pending.max(one.left.samples);
             books.add(&Books { pending, ..own });
         }
-        let (mut deleted, mut damaged) = (0, 0);
-        for shard @ ShardFigures { log, .. } in shards {
+        let (mut deleted, mut damaged) = (orphans.samples_lost(), 0);
+        for ShardFigures { log, .. } in shards {
             deleted += log.samples_dropped_bytes + log.samples_dropped_age;
-            deleted += log.samples_dropped_not_durable + shard.orphaned_samples_lost;
+            deleted += log.samples_dropped_not_durable;
             damaged += log.damaged_places - log.damage[DamageKind::TornTail as usize];
         }
         // The books have most of what the log has deleted, but later.
@@ -148,7 +149,12 @@ mod tests {
         ] {
             (shard.log.samples_dropped_age, adopted.stats.samples_resent) = (deleted, doubtful);
             let (mut node, own) = (NodeFitness::default(), [shard.clone()]);
-            losses.describe(&mut node, (&own, &[]), &[adopted.clone()], minute * 60_000);
+            losses.describe(
+                &mut node,
+                (&own, &[]),
+                (&[adopted.clone()], &Orphans::default()),
+                minute * 60_000,
+            );
             assert_eq!(
                 (node.problems.len(), node.warnings.len()),
                 shown,

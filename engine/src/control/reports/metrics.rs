@@ -65,7 +65,7 @@ impl Reporter<'_> {
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
                 let mut dropped = Vec::from_iter(routing.iter().flatten().map(|one| one.dropped()));
-                condition.note_losses((&shards, &routing));
+                condition.note_losses((&shards, &routing), shared.orphans());
                 if let Some(first) = shards.first_mut().filter(|_| is_clustered) {
                     condition.write(&mut out);
                     for one in &condition.adopted {

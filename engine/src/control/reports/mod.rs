@@ -132,6 +132,7 @@ impl Reporter<'_> {
         let (started_ms, targets) = (self.readings.started_ms, self.jobs.active_count() as u64);
         let samples = self.readings.samples.clone();
         let not_done = self.sources.config().not_done.clone();
+        let shared = self.shards.shared().clone();
         let asked = self.shards.ask(Message::Metrics).await;
         reply_with(asked, answer, move |answers| {
             let (shards, queues): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
@@ -139,6 +140,7 @@ impl Reporter<'_> {
             for endpoint in &mut view.endpoints {
                 endpoint.left_samples = books.get(&*endpoint.name).map_or(0, |own| own.0.pending);
             }
+            view.samples_lost += shared.orphans().samples_lost();
             (view.started_ms, view.targets) = (started_ms, targets);
             view.now_ms = clock::now_ms();
             view.not_done = not_done;
@@ -251,7 +253,6 @@ fn overview(shards: &[ShardFigures]) -> OverviewView {
         samples_lost: sum(|shard| {
             shard.log.samples_dropped_bytes
                 + shard.log.samples_dropped_age
-                + shard.orphaned_samples_lost
                 + shard.log.samples_dropped_not_durable
         }),
         endpoints: by_identity(shards).values().map(endpoint_view).collect(),

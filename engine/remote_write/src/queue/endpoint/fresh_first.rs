@@ -50,6 +50,12 @@ impl EndpointQueue {
         age_ms(awaited.chain(tenant.oldest_ms()).min(), now)
     }
 
+    /// Tells how many samples of other logs have used this queue's share of `rate_limit` so far.
+    /// Those logs get no new ones, so `review` counts that as spare speed.
+    pub fn set_sent_beside(&mut self, samples: u64) {
+        self.sent_beside = self.sent_beside.max(samples);
+    }
+
     /// Decides whether new samples go first. Call it about once a second while the live log, which
     /// ends at `end` and has about `samples_left` unsent, is read.
     pub fn review(&mut self, samples_left: u64, end: Position, now: Now) {
@@ -59,7 +65,8 @@ impl EndpointQueue {
         let stats = self.stats();
         let logged = samples_left as f64 / stats.lag_ms(now.unix_ms).max(1) as f64;
         let dropped: u64 = stats.samples_dropped.iter().sum();
-        let done = stats.samples_sent + dropped + self.pipeline.batcher.spread_out();
+        let done =
+            stats.samples_sent + dropped + self.pipeline.batcher.spread_out() + self.sent_beside;
         // A tenant's head cannot leap, because it is that of the others too.
         let end = match self.has_tenants() {
             true if self.dealer.is_behind => return,

@@ -55,6 +55,7 @@ pub struct EndpointQueue {
     saved: Saved,
     /// Whether a tenant has several streams.
     is_split: bool,
+    sent_beside: u64,
     is_flushing: bool,
     next_record_ms: u64,
     notices: Vec<Notice>,
@@ -108,6 +109,7 @@ impl EndpointQueue {
             turns: Turns::new(shard_count),
             saved: Saved::default(),
             is_split: false,
+            sent_beside: 0,
             is_flushing: false,
             next_record_ms: 0,
             notices: Vec::new(),

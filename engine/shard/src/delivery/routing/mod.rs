@@ -9,6 +9,7 @@ use ringscrape_config::Endpoint;
 use ringscrape_model::routing::RateLimit;
 use ringscrape_model::shown;
 use ringscrape_remote_write::internal::{Event, Outgoing, Rate, Seats};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tracing::{info, warn};
 
@@ -25,12 +26,15 @@ pub(super) type Registry<K, V> = Mutex<Vec<(K, Weak<V>)>>;
 pub(crate) struct Quotas {
     rates: Registry<(String, RateLimit), Rate>,
     seats: Registry<String, Seats>,
+    spent_on_sealed: Registry<String, AtomicU64>,
 }
 
 /// Keeps one shard's requests to an endpoint within `rate_limit`.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     limit: Option<(RateLimit, Arc<Rate>)>,
+    /// The samples of former and adopted logs that the whole process has charged to the limit.
+    spent_on_sealed: Arc<AtomicU64>,
     free_at_ms: u64,
     pub(crate) reached: u64,
 }
@@ -63,6 +67,13 @@ impl Throttle {
         }
         let rate = |limit| shared(&quotas.rates, (endpoint.identity.clone(), limit));
         self.limit = limit.map(|limit| (limit, rate(limit)));
+        if limit.is_some() {
+            self.spent_on_sealed = shared(&quotas.spent_on_sealed, endpoint.identity.clone());
+        }
+    }
+
+    pub(crate) fn spent_on_sealed(&self) -> u64 {
+        self.spent_on_sealed.load(Relaxed)
     }
 
     /// How many of `free` requests may be sent now.
@@ -74,13 +85,16 @@ impl Throttle {
     }
 
     /// Charges the requests of a poll. Returns when to poll again for what the limit has kept back.
-    pub(crate) fn spend(&mut self, requests: &[Outgoing], now_ms: u64) -> u64 {
+    pub(crate) fn spend(&mut self, requests: &[Outgoing], is_sealed: bool, now_ms: u64) -> u64 {
         let Some((limit, rate)) = &self.limit else {
             return u64::MAX;
         };
         for Outgoing { request, .. } in requests {
             let bytes = request.body.len() as u64;
             self.free_at_ms = rate.spend(*limit, request.samples.into(), bytes, now_ms);
+            if is_sealed {
+                (self.spent_on_sealed).fetch_add(request.samples.into(), Relaxed);
+            }
             self.reached += u64::from(self.free_at_ms > now_ms);
         }
         match requests.is_empty() && self.free_at_ms <= now_ms {
