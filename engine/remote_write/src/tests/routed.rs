@@ -643,6 +643,20 @@ fn held_targets_are_fresh_soon_after_an_outage_and_their_backlog_waits() {
 }
 
 #[test]
+fn what_sealed_logs_take_of_a_rate_limit_counts_as_spare_speed() {
+    for (beside_per_s, expected) in [(0, Order::WindowTooSmall), (30, Order::FreshFirst)] {
+        let mut world = World::new(fresh_first(3_600, Routing::default()), teams(10, 2));
+        world.run(100, 1, DOWN);
+        // The queue itself gets less than is logged.
+        for second in 0..30 {
+            world.queue.set_sent_beside(second * beside_per_s);
+            world.run(1, (second % 2) as u32, ACCEPTING);
+        }
+        assert_eq!(order(&world), Some(expected));
+    }
+}
+
+#[test]
 fn no_fence_is_passed_that_waits_for_samples_beyond_the_window() {
     for routing in [Routing::default(), tenants(10)] {
         let mut world = World::new(fresh_first(600, routing), teams(10, 2));
