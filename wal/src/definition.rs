@@ -140,7 +140,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// The endpoints, without the entries that begin with a NUL and say how several share a record.
+    /// The endpoints, without the entries that begin with a NUL and say what each gets of a record.
     #[doc(hidden)]
     pub fn identities(&self) -> impl Iterator<Item = &Box<str>> {
         self.endpoints.iter().filter(|one| !one.starts_with('\0'))

@@ -1,51 +1,18 @@
 //! Writes and reads the file that holds a rule's state at the end of an interval.
 //!
-//! It is a header, then parts, then the XXH3-64 of all that. The header is `MAGIC`, the `Coverage`
-//! in 8 bytes and 1 byte, and an XXH3-64 of its own. A part is its length in 8 bytes and its
-//! content in postcard's format. The merger's part comes first, then one for each shard. Numbers
-//! are little-endian.
+//! It is a header, then parts, then the XXH3-64 of all that. The header is `MAGIC`, 9 zeros in
+//! place of a field that is no longer read, and an XXH3-64 of its own. A part is its length in 8
+//! bytes and its content in postcard's format. The merger's part comes first, then one for each
+//! shard. Numbers are little-endian.
 
 use crate::Damaged;
 use crate::merger::Merger;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// The last byte is the version.
 const MAGIC: &[u8] = b"ringscrape aggregation\x02";
 const HEADER_BYTES: usize = MAGIC.len() + 17;
-
-/// The scrapes whose inputs are aggregated. Those of other scrapes must be sent raw.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Coverage {
-    /// All scrapes with later timestamps, in any log.
-    pub after_ms: i64,
-    /// Whether also the earlier ones in the logs of the present number of shards.
-    pub has_backlog: bool,
-}
-
-impl Coverage {
-    /// Reads only the header of a checkpoint. Returns `None` if it is damaged or cannot be read.
-    pub fn read(mut checkpoint: impl Read) -> Option<Self> {
-        let mut header = [0; HEADER_BYTES];
-        checkpoint.read_exact(&mut header).ok()?;
-        let (after_ms, rest) = header[MAGIC.len()..].split_first_chunk()?;
-        let own = Self {
-            after_ms: i64::from_le_bytes(*after_ms),
-            has_backlog: rest[0] == 1,
-        };
-        (own.header() == header).then_some(own)
-    }
-
-    fn header(self) -> Vec<u8> {
-        let fields = [
-            MAGIC,
-            &self.after_ms.to_le_bytes(),
-            &[self.has_backlog.into()],
-        ]
-        .concat();
-        [&fields[..], &xxh3_64(&fields).to_le_bytes()].concat()
-    }
-}
 
 /// The content of a checkpoint.
 #[derive(Debug)]
@@ -57,23 +24,20 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Writes the rule's coverage, the merger's state and each shard's `Partial::state`.
+    /// Writes the merger's state and each shard's `Partial::state`.
     ///
     /// # Errors
     /// Those of `out`.
-    pub fn write(
-        coverage: Coverage,
-        merger: &Merger,
-        parts: &[Vec<u8>],
-        out: &mut dyn Write,
-    ) -> io::Result<()> {
+    pub fn write(merger: &Merger, parts: &[Vec<u8>], out: &mut dyn Write) -> io::Result<()> {
         let merger = postcard::to_stdvec(merger).map_err(io::Error::other)?;
         let mut hash = Xxh3::new();
         let mut write = |bytes: &[u8]| {
             hash.update(bytes);
             out.write_all(bytes)
         };
-        write(&coverage.header())?;
+        let fields = [MAGIC, &[0; 9]].concat();
+        write(&fields)?;
+        write(&xxh3_64(&fields).to_le_bytes())?;
         for part in [&merger].into_iter().chain(parts) {
             write(&(part.len() as u64).to_le_bytes())?;
             write(part)?;

@@ -10,7 +10,8 @@
 //! A rule has one [`Collector`] in each shard, and one [`Merger`]. A collector reduces the shard's
 //! scrapes of one interval to a [`Partial`]. The merger joins these, and names the next interval.
 //! Its results are appended to the logs, so the endpoint's queue sends them like any record, and
-//! aggregation never waits for a receiver. [`RawFilter`] hides from the queue what is not sent.
+//! aggregation never waits for a receiver. [`RawFilter`] hides from the queue what is not sent,
+//! which each record's [`Coverage`] has fixed when it was logged.
 //!
 //! A checkpoint holds the state of all of them at the end of an interval. It is written before the
 //! results are logged. After a restart, the collectors read their logs again from there.
@@ -21,6 +22,7 @@
 mod cell;
 mod checkpoint;
 mod collector;
+mod coverage;
 mod group;
 mod histogram;
 mod inputs;
@@ -34,8 +36,9 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use checkpoint::{Checkpoint, Coverage};
+pub use checkpoint::Checkpoint;
 pub use collector::{Collector, Conditions, Partial};
+pub use coverage::{Coverage, StatedRoutes};
 pub use lane::Naming;
 pub use merger::{Ending, Merger};
 pub use raw::RawFilter;

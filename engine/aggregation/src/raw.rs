@@ -17,7 +17,7 @@ const FORGET_MS: i64 = 10 * 60_000;
 
 /// What is sent of a layout: these series, whose values are at these positions.
 type Kept = Arc<(Arc<Layout>, Vec<Range<u32>>)>;
-/// What was worked out from a `K`, by its id and the shape of its targets and rules.
+/// What was worked out from a `K`, by its id and the shape of its targets.
 type Cache<K, V> = AHashMap<(Id, u64), (Weak<K>, V)>;
 
 /// How far one pass over a target's scrapes has come.
@@ -53,8 +53,6 @@ impl Pass {
 #[derive(Debug)]
 pub struct RawFilter {
     shaping: Arc<Shaping>,
-    /// See `set_covered`.
-    after_ms: Vec<i64>,
     /// The ranges of series that are sent.
     blocks: Cache<Block, Vec<Range<u32>>>,
     /// `None` if all series are sent.
@@ -70,10 +68,9 @@ pub struct RawFilter {
 }
 
 impl RawFilter {
-    /// A filter that has seen nothing. Its rules cover all scrapes.
+    /// A filter that has seen nothing.
     pub fn new(shaping: Arc<Shaping>) -> Self {
         Self {
-            after_ms: vec![i64::MIN; shaping.rules.len()],
             shaping,
             blocks: AHashMap::new(),
             layouts: AHashMap::new(),
@@ -88,17 +85,6 @@ impl RawFilter {
     /// Its settings.
     pub fn shaping(&self) -> &Arc<Shaping> {
         &self.shaping
-    }
-
-    /// Sets for each rule the timestamp after which it covers scrapes. An input that no rule
-    /// covers is sent.
-    pub fn set_covered(&mut self, after_ms: Vec<i64>) {
-        assert_eq!(after_ms.len(), self.shaping.rules.len());
-        if after_ms != self.after_ms {
-            (self.after_ms, self.last) = (after_ms, None);
-            self.blocks.clear();
-            self.layouts.clear();
-        }
     }
 
     /// What is sent of a record, if anything. A record may be given again.
@@ -119,19 +105,16 @@ impl RawFilter {
 
     fn filter(&mut self, scrape: &Arc<Scrape>) -> Option<Arc<Scrape>> {
         let shaping = self.shaping.clone();
-        let is_uncovered = |after_ms: &&i64| scrape.timestamp_ms <= **after_ms;
-        // Rules begin one after the other, so this number also tells which they are.
-        let uncovered = self.after_ms.iter().filter(is_uncovered).count() as u64;
         let matches_all = shaping.rules.iter().any(|rule| rule.selectors.is_empty());
         let of_matched = shaping.sends_raw(true);
         let is_uniform = shaping.rules.is_empty() || of_matched == shaping.sends_raw(false);
-        let is_all_or_none = uncovered == 0 && (matches_all || is_uniform);
+        let is_all_or_none = matches_all || is_uniform;
         if is_all_or_none && !shaping.sends_raw(matches_all) {
             return None;
         }
         let is_due = self.is_due(scrape);
         let reads = |name: &str| shaping.rules.iter().any(|rule| rule.match_reads(name));
-        let shape = (!is_all_or_none).then(|| labels::shape(&scrape.target, reads) ^ uncovered);
+        let shape = (!is_all_or_none).then(|| labels::shape(&scrape.target, reads));
         let (kept, stale) = match shape {
             Some(shape) => (
                 is_due.then(|| self.kept(scrape, shape)).flatten(),
@@ -203,7 +186,7 @@ impl RawFilter {
         let (mut kept, mut positions, mut position) = (Vec::new(), Vec::new(), 0);
         for run in runs {
             let (_, ranges) = self.blocks.entry((run.block.id, shape)).or_insert_with(|| {
-                let ranges = sent_ranges(&self.shaping, &self.after_ms, &run.block, scrape);
+                let ranges = sent_ranges(&self.shaping, &run.block, scrape);
                 (Arc::downgrade(&run.block), ranges)
             });
             let first = ranges.partition_point(|range| range.end <= run.from);
@@ -229,25 +212,14 @@ impl RawFilter {
     }
 }
 
-fn sent_ranges(
-    shaping: &Shaping,
-    after_ms: &[i64],
-    block: &Block,
-    scrape: &Scrape,
-) -> Vec<Range<u32>> {
+fn sent_ranges(shaping: &Shaping, block: &Block, scrape: &Scrape) -> Vec<Range<u32>> {
     let block = block.labels.peek();
     let (mut ranges, mut series) = (Vec::<Range<u32>>::new(), Series::default());
     for index in 0..block.entries.len() as u32 {
         let is_read = series.read(&block, index, &scrape.target);
-        let is_matched = |is_covered: bool| {
-            let rules = shaping.rules.iter().zip(after_ms);
-            let mut rules = rules.filter(|(_, own)| (scrape.timestamp_ms > **own) == is_covered);
-            is_read && rules.any(|(rule, _)| rule.matches(|name| series.get(name)))
-        };
-        let is_sent = match is_matched(true) {
-            true => shaping.sends_raw(true),
-            false => shaping.sends_raw(false) || is_matched(false),
-        };
+        let mut rules = shaping.rules.iter();
+        let is_matched = is_read && rules.any(|rule| rule.matches(|name| series.get(name)));
+        let is_sent = shaping.sends_raw(is_matched);
         match ranges.last_mut() {
             _ if !is_sent => {}
             Some(last) if last.end == index => last.end += 1,

@@ -357,7 +357,7 @@ impl Shard {
             Message::SeriesLimits(message) => self.scrapes.handle_limits(message),
             Message::Aggregation(message) => {
                 let log = &mut self.log.borrow_mut();
-                (self.aggregating).handle(message, &mut self.scrapes, &mut self.delivery, log);
+                (self.aggregating).handle(message, &mut self.scrapes, log);
             }
             Message::WatchLog(folder) => self.log_tasks.driver().watch(folder),
             Message::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),

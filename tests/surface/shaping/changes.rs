@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use ringscrape_tests::command::{cli, run};
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::{Exporter, Page};
-use ringscrape_tests::files::temp_dir;
+use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::wait;
 
@@ -112,6 +113,32 @@ fn a_new_rule_loses_no_backlog_of_another_number_of_shards() {
     setup.expect_raw(&backlog);
     // The rule that was there before has aggregated its inputs.
     assert_eq!(setup.far.values("w", "a"), [0; 0]);
+}
+
+#[test]
+fn wal_send_sends_what_the_writer_would_have_whatever_its_own_rules_are() {
+    let Some(engine) = ringscrape() else { return };
+    for senders_rule in ["a|b", ""] {
+        let (setup, dir) = (Setup::new(), temp_dir());
+        let config = setup.config("a", "last");
+        let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
+        let uncovered = setup.scrape(10);
+        assert_eq!(running.reload(&setup.config("a|b", "last")).status, 200);
+        let covered = setup.scrape(10).last().copied();
+        assert!(running.process.terminate(LIMIT).success());
+        setup.far.set_unavailable(false);
+        write_file(
+            dir.path().join("send.yml"),
+            setup.config(senders_rule, "last"),
+        );
+        let words = ["wal", "send", "data", "--config.file=send.yml"];
+        run(cli(&words).current_dir(dir.path())).expect(0);
+        let raw = BTreeSet::from_iter(setup.far.values("w", "b"));
+        assert!(raw.is_superset(&uncovered), "{raw:?}");
+        assert!(raw.last().copied() < covered, "{raw:?}");
+        assert_eq!(setup.far.values("w", "a"), [0; 0]);
+        assert_ne!(setup.far.values("w", "a:1s_by_job_last"), [0; 0]);
+    }
 }
 
 #[test]

@@ -197,13 +197,7 @@ impl Process {
             records.extend(self.merger.records(&self.naming));
         }
         self.checkpoint.clear();
-        Checkpoint::write(
-            Coverage::default(),
-            &self.merger,
-            &parts,
-            &mut self.checkpoint,
-        )
-        .expect("memory is written");
+        Checkpoint::write(&self.merger, &parts, &mut self.checkpoint).expect("memory is written");
         records.retain(|_| !self.is_dying);
         for record in records {
             self.results.push(record.clone());

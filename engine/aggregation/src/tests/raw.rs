@@ -73,25 +73,35 @@ fn downsampling_keeps_one_scrape_per_interval_and_all_markers() {
 }
 
 #[test]
-fn an_input_is_sent_unless_a_rule_covers_its_scrape() {
-    let first = scrape(1, 0, &[("a", 1.0), ("b", 2.0)]);
-    let at = |second| {
-        let mut record = first.clone();
-        record.timestamp_ms = ms(second);
-        Arc::new(record)
+fn a_route_states_the_settings_under_which_it_was_made() {
+    let endpoints = |keys: &str| {
+        let text = format!("remote_write: [{{url: 'http://r/', {keys}}}]");
+        let config = ringscrape_config::Config::parse("/r.yml".as_ref(), &text, &|_| None);
+        Arc::from(config.unwrap().remote_write)
     };
-    for (second_match, keys, expected) in [
-        ("match: b", "", ["a:1 b:2 u:1", "b:2 u:1", "u:1"]),
-        ("match: b", "drop_input: true", ["a:1 b:2", "b:2", ""]),
-        ("name: all", "", ["a:1 b:2 u:1", "b:2 u:1", ""]),
+    let rule = "{match: '{__name__=\"a\"}', interval: 1m, outputs: [sum]}";
+    let only = "keep_input: true, drop_input: true";
+    let (mut routes, mut route) = (StatedRoutes::default(), Route::new(["e", "other"]));
+    for (keys, expected) in [
+        (
+            format!("name: e, aggregation: {{rules: [{rule}]}}"),
+            "b:2 u:1, b:2 u:1",
+        ),
+        ("name: e, downsampling_interval: 1h".into(), "a:1 b:2 u:1, "),
+        ("name: e".into(), "a:1 b:2 u:1, a:1 b:2 u:1"),
+        (
+            format!("name: f, former_names: [e], aggregation: {{rules: [{rule}], {only}}}"),
+            "a:1, a:1",
+        ),
     ] {
-        let rule = |own| format!("{{{own}, interval: 1m, outputs: [sum]}}");
-        let rules = [rule("match: a"), rule(second_match)].join(", ");
-        let keys = format!("aggregation: {{rules: [{rules}], {keys}}}");
-        let mut filter = RawFilter::new(shaping(&keys));
-        assert_eq!(names(filter.apply(&at(10))), expected[2], "{keys}");
-        filter.set_covered(vec![ms(10), ms(20)]);
-        let sent = [10, 20, 30].map(|second| names(filter.apply(&at(second))));
-        assert_eq!(sent, expected, "{keys}");
+        routes.set_endpoints(endpoints(&keys));
+        route = routes.of(&route);
+        assert_eq!((route.identities().count(), route.endpoints.len()), (2, 3));
+        assert_eq!(Coverage::in_route(&route, &["other".into()]), None);
+        let coverage = Coverage::in_route(&route, &["f".into(), "e".into()]).unwrap();
+        let mut filter = RawFilter::new(coverage.shaping().into());
+        let at = |second| Arc::new(scrape(1, second, &[("a", 1.0), ("b", 2.0)]));
+        let sent = [1, 2].map(|second| names(filter.apply(&at(second))));
+        assert_eq!(sent.join(", "), expected, "{keys}");
     }
 }

@@ -68,8 +68,8 @@ impl Feeder {
         backfill_until: Option<Position>,
     ) {
         self.queue.set_former(&former);
-        let all = || former.iter().cloned().chain([identity.into()]).collect();
-        self.filter.set_backfilled(backfill_until.map(|_| all()));
+        let all = [identity.into()].into_iter().chain(former.iter().cloned());
+        (self.filter).set_identities(all.collect(), backfill_until.is_some());
         self.reader.set_former(former);
         self.reader
             .set_all_until(backfill_until.unwrap_or_default());
@@ -116,12 +116,12 @@ impl Feeder {
         let polled = match source {
             _ if self.waiting == Waiting::All => return Polled::default(),
             Source::Live(log) => {
-                let source = &mut self.filter.over(endpoint, true, self.reader.over(log));
+                let source = &mut self.filter.over(endpoint, self.reader.over(log));
                 self.queue.poll(source, now, free, out)
             }
             Source::Sealed(segments) => {
                 let source = self.reader.over_files(segments);
-                let source = &mut self.filter.over(endpoint, false, source);
+                let source = &mut self.filter.over(endpoint, source);
                 self.queue.poll(source, now, free, out)
             }
         };

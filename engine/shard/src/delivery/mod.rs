@@ -27,7 +27,6 @@ use crate::interface::{FromShard, Link, ShardIndex};
 use crate::log::{ledger::Ledger, resting::doubt_end, shard_dir};
 use feeder::Feeder;
 use fence::Fence;
-use filter::RunningRules;
 use notices::Notices;
 use old_logs::OldShardLogs;
 use outlet::Outlet;
@@ -100,7 +99,6 @@ struct Site {
     fences: BTreeMap<u64, Fence>,
     keeps_refused: bool,
     is_flushing: bool,
-    rules: Option<RunningRules>,
 }
 
 impl Site {
@@ -163,7 +161,6 @@ impl Delivery {
                 fences: BTreeMap::new(),
                 keeps_refused: false,
                 is_flushing: false,
-                rules: None,
             },
             links: None,
             skipped: 0,

@@ -198,7 +198,7 @@ impl Outlet {
                 books: Books::of(&self.stats(), &self.routing_stats(now)),
                 low_water: has_only_live.then(|| self.live.queue.cursor().0),
                 is_drained,
-                is_shaped: self.endpoint.shaping().is_some(),
+                is_shaped: self.live.filter.is_shaping(),
             };
             self.ledger.balance(log, standing, now.monotonic_ms);
         }
@@ -396,7 +396,6 @@ impl Outlet {
             true => 0,
         };
         let free = self.line.throttle.allows(free, now.monotonic_ms);
-        feeder.filter.set_rules(site.rules.as_ref());
         let polled = feeder.read((&self.endpoint, source), now, free, &mut self.polled);
         let is_sealed = !matches!(source, Source::Live(log) if log.end() > site.run_start);
         let mut wake_at_ms = self

@@ -234,7 +234,7 @@ impl Scrapes {
         let now_ms = clock::now_ms();
         let markers = Scrape {
             target: last.target.clone(),
-            route: last.route.clone(),
+            route: self.routes.of(&last.route),
             timestamp_ms: now_ms.max(last.timestamp_ms.saturating_add(1)),
             layout: Arc::new(Layout {
                 id: next_id(),

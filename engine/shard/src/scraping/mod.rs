@@ -39,6 +39,7 @@ use handovers::Handovers;
 use malformed::MalformedLines;
 use moves::Moves;
 use resolver::Resolver;
+use ringscrape_aggregation::StatedRoutes;
 use ringscrape_cluster::now::{ClockWatch, SetBack};
 use ringscrape_fetch::{Epoll, Now, Sockets, Uring};
 use ringscrape_scrape::matcher::Tables;
@@ -66,6 +67,7 @@ pub(crate) struct Scrapes {
     figures: ShardFigures,
     handovers: Handovers,
     moves: Moves,
+    routes: StatedRoutes,
     names: Resolver,
     failure_log: FailureLog,
     changes: Changes,
@@ -114,6 +116,7 @@ impl Scrapes {
             changes: Changes::default(),
             error_bodies: ErrorBodies::default(),
             moves: Moves::default(),
+            routes: StatedRoutes::default(),
             names: Resolver::new(),
             shard,
             reports,
@@ -143,6 +146,10 @@ impl Scrapes {
 
     pub(crate) fn moves(&mut self) -> &mut Moves {
         &mut self.moves
+    }
+
+    pub(crate) fn routes(&mut self) -> &mut StatedRoutes {
+        &mut self.routes
     }
 
     /// What questions may read.
@@ -194,6 +201,7 @@ impl Scrapes {
     /// Drops what has expired or is unused. Returns the bytes freed since the last call.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> usize {
         self.targets.sweep();
+        self.routes.sweep();
         self.names.cache.sweep(now_ms);
         self.expire_handovers(now_ms);
         self.limits.copies.expire(now_ms);

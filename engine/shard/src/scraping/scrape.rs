@@ -434,7 +434,7 @@ impl Scrapes {
         }
         let scrape = Scrape {
             target: entry.state().target().clone(),
-            route: entry.route.clone(),
+            route: self.routes.of(&entry.route),
             timestamp_ms: outcome.timestamp_ms,
             layout: outcome.layout,
             values: outcome.values,

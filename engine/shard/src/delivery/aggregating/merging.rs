@@ -5,7 +5,7 @@
 
 use super::{Content, Mailbox, Message};
 use crate::clock;
-use ringscrape_aggregation::{Checkpoint, Counts, Coverage, Ending, Merger, Naming, Partial};
+use ringscrape_aggregation::{Checkpoint, Counts, Ending, Merger, Naming, Partial};
 use ringscrape_assignment::shard_of;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -39,7 +39,6 @@ pub(super) struct Settings {
     pub(super) naming: Naming,
     pub(super) files: Vec<u64>,
     pub(super) after_ms: Option<i64>,
-    pub(super) coverage: Coverage,
     pub(super) figures: Arc<Mutex<RuleFigures>>,
 }
 
@@ -243,7 +242,7 @@ impl Running {
                 _ => {}
             }
             let mut file = BufWriter::new(File::create(&unfinished)?);
-            Checkpoint::write(self.settings.coverage, &self.merger, parts, &mut file)?;
+            Checkpoint::write(&self.merger, parts, &mut file)?;
             file.into_inner()?.sync_data()?;
             fs::rename(&unfinished, &path)?;
             File::open(folder)?.sync_all()
@@ -276,12 +275,6 @@ impl Running {
 fn samples(record: &Scrape) -> u64 {
     let skipped = record.sides.as_ref().map_or(0, |sides| sides.skipped.len());
     u64::from(ringscrape_remote_write::encode::positions(record)) - skipped as u64
-}
-
-/// The coverage in the first of these checkpoints that exists.
-pub(super) fn saved_coverage(folder: &Path, files: &[u64]) -> Option<Coverage> {
-    let open = |file: &u64| File::open(path_of(folder, *file)).ok();
-    Coverage::read(files.iter().find_map(open)?)
 }
 
 /// Deletes all other checkpoints, so that a rule that comes back starts anew.

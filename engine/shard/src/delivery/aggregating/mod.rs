@@ -18,6 +18,7 @@ use crate::targets::Targets;
 use ahash::AHashMap;
 use futures_util::future::BoxFuture;
 use ringscrape_aggregation::{Ending, LastValues};
+use ringscrape_config::Endpoint;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
 use rules::Rule;
@@ -50,6 +51,8 @@ enum Content {
     /// All rules from now on. The others end at `at_ms`.
     Rules {
         rules: Arc<[Rule]>,
+        /// Those of the configuration file, whose settings new records state.
+        endpoints: Arc<[Arc<Endpoint>]>,
         jobs_hash: u64,
         at_ms: i64,
     },
@@ -133,13 +136,13 @@ impl Aggregating {
         &mut self,
         Message(content): Message,
         scrapes: &mut Scrapes,
-        delivery: &mut Delivery,
         log: &mut ShardLog,
     ) {
         let now_ms = clock::now_ms();
         match content {
             Content::Rules {
                 rules,
+                endpoints,
                 jobs_hash,
                 at_ms,
             } => {
@@ -157,7 +160,7 @@ impl Aggregating {
                 self.jobs_hash = jobs_hash;
                 let is_clustered = rules.iter().any(|rule| rule.naming.node.is_some());
                 scrapes.moves().set(!rules.is_empty(), is_clustered);
-                delivery.site.rules = Some(rules::running(&rules));
+                scrapes.routes().set_endpoints(endpoints);
             }
             Content::Loaded {
                 serial,

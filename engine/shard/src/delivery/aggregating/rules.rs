@@ -2,9 +2,7 @@
 
 use super::merging::{self, Job, RuleFigures};
 use super::{Content, Mailbox, Message};
-use crate::clock;
-use crate::delivery::filter::{Covering, RunningRules};
-use ringscrape_aggregation::{Coverage, Merger, Naming};
+use ringscrape_aggregation::{Merger, Naming};
 use ringscrape_config::{Endpoint, ScrapeConfig, settings_hash};
 use ringscrape_model::relabel::shaping::AggregationRule;
 use ringscrape_wal::definition::Route;
@@ -23,7 +21,6 @@ pub(super) struct Rule {
     pub(super) files: Vec<u64>,
     /// If it replaces a rule whose results may have the same names: the time of their last ones.
     pub(super) after_ms: Option<i64>,
-    coverage: Coverage,
     pub(super) figures: Arc<Mutex<RuleFigures>>,
     pub(super) jobs: mpsc::Sender<Job>,
 }
@@ -46,7 +43,6 @@ impl Rule {
             naming: self.naming.clone(),
             files: self.files.clone(),
             after_ms: self.after_ms,
-            coverage: self.coverage,
             figures: self.figures.clone(),
         }
     }
@@ -60,16 +56,6 @@ impl Rule {
     }
 }
 
-/// What the endpoints' filters need to know of these rules.
-pub(super) fn running(rules: &[Rule]) -> RunningRules {
-    let covering = |own: &Rule| Covering {
-        endpoint: own.endpoint.clone(),
-        rule: own.naming.rule.clone(),
-        coverage: own.coverage,
-    };
-    RunningRules(rules.iter().map(covering).collect())
-}
-
 /// The aggregation rules of a process.
 pub struct Aggregation {
     folder: PathBuf,
@@ -79,7 +65,8 @@ pub struct Aggregation {
     jobs: Option<mpsc::Sender<Job>>,
     rules: Arc<[Rule]>,
     serials: u64,
-    has_started: bool,
+    /// The endpoints that the shards know of; `None` before the start.
+    endpoints: Option<Arc<[Arc<Endpoint>]>>,
 }
 
 impl Aggregation {
@@ -92,7 +79,7 @@ impl Aggregation {
             jobs: None,
             rules: Arc::default(),
             serials: 0,
-            has_started: false,
+            endpoints: None,
         }
     }
 
@@ -116,11 +103,10 @@ impl Aggregation {
                 rules.push(self.rule(endpoint, rule, node, endpoints));
             }
         }
-        let is_start = !std::mem::replace(&mut self.has_started, true);
-        if rules.is_empty() && self.rules.is_empty() {
-            if is_start {
-                merging::remove_unused(&self.folder, &[]);
-            }
+        let before = self.endpoints.replace(endpoints.into());
+        if rules.is_empty() && before.is_none() {
+            merging::remove_unused(&self.folder, &[]);
+        } else if rules.is_empty() && before == self.endpoints {
             return;
         }
         let is_in = |list: &[Rule], rule: &Rule| list.iter().any(|own| own.serial == rule.serial);
@@ -128,14 +114,14 @@ impl Aggregation {
         for rule in rules.iter_mut().filter(|rule| !is_in(&self.rules, rule)) {
             let is_replacement = gone.iter().any(|old| may_have_same_names(old, rule));
             rule.after_ms = is_replacement.then_some(now_ms + 2);
-            let saved = is_start.then(|| merging::saved_coverage(&self.folder, &rule.files));
-            rule.coverage = saved.flatten().unwrap_or_else(|| coverage(rule, &gone));
         }
         self.rules = rules.into();
-        let jobs_hash = (jobs.iter()).fold(0, |sum: u64, job| sum.wrapping_add(settings_hash(job)));
+        let jobs = jobs.iter().filter(|_| !self.rules.is_empty());
+        let jobs_hash = jobs.fold(0, |sum: u64, job| sum.wrapping_add(settings_hash(job)));
         for shard in &self.shards {
             let content = Content::Rules {
                 rules: self.rules.clone(),
+                endpoints: endpoints.into(),
                 jobs_hash,
                 at_ms: now_ms,
             };
@@ -177,7 +163,6 @@ impl Aggregation {
             },
             files,
             after_ms: running.and_then(|own| own.after_ms),
-            coverage: running.map(|own| own.coverage).unwrap_or_default(),
             figures: running.map(|own| own.figures.clone()).unwrap_or_default(),
             jobs: jobs.clone(),
         }
@@ -191,19 +176,6 @@ impl Aggregation {
     /// The running rules.
     pub fn views(&self) -> Vec<RuleView> {
         self.rules.iter().map(Rule::view).collect()
-    }
-}
-
-/// What a new rule covers, together with a rule that had the same inputs until now. No rule reads
-/// the logs of an earlier number of shards, and one that replaces another skips the backlog.
-fn coverage(new: &Rule, gone: &[&Rule]) -> Coverage {
-    let before = gone.iter().find(|old| {
-        old.endpoint.identity == new.endpoint.identity
-            && old.naming.rule.selectors == new.naming.rule.selectors
-    });
-    Coverage {
-        after_ms: before.map_or_else(clock::now_ms, |old| old.coverage.after_ms),
-        has_backlog: new.after_ms.is_none() || before.is_some_and(|old| old.coverage.has_backlog),
     }
 }
 

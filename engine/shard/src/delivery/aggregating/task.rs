@@ -6,7 +6,9 @@ use super::rules::Rule;
 use crate::delivery::Delivery;
 use crate::targets::Targets;
 use ahash::AHashMap;
-use ringscrape_aggregation::{Collector, Conditions, Ending, LastValues, Merger, NOTES_ROUTE};
+use ringscrape_aggregation::{
+    Collector, Conditions, Coverage, Ending, LastValues, Merger, NOTES_ROUTE,
+};
 use ringscrape_assignment::shard_of;
 use ringscrape_remote_write::internal::EndpointReader;
 use ringscrape_remote_write::source::{LogSource, Next};
@@ -53,6 +55,10 @@ pub(super) struct Task {
     pub(super) rule: Rule,
     /// `None` until the endpoint's queue is there.
     reader: Option<EndpointReader>,
+    /// The endpoint's identity, and then its former ones.
+    identities: Vec<Box<str>>,
+    /// The last coverage that a record has stated, and whether it has the rule.
+    stated: (String, bool),
     /// The end of the log when the rule came, and the endpoint's cursor when its queue was there.
     added_at: Position,
     cursor: Option<Position>,
@@ -77,6 +83,8 @@ impl Task {
         Self {
             rule,
             reader: None,
+            identities: Vec::new(),
+            stated: Default::default(),
             added_at: log.end(),
             cursor: None,
             loaded: None,
@@ -145,6 +153,8 @@ impl Task {
         }
         let mut own = delivery.site.reader(identity, &delivery.site.dir);
         let former = outlet.iter().flat_map(|outlet| outlet.former.clone());
+        self.identities =
+            Vec::from_iter([identity.as_str().into()].into_iter().chain(former.clone()));
         own.set_former(former.chain([NOTES_ROUTE.into()]));
         own.set_all_until(log.cursors().backfill_until(identity).unwrap_or_default());
         self.reader = Some(own);
@@ -165,7 +175,7 @@ impl Task {
         };
         let (rule, conditions) = (&self.rule.naming.rule, self.conditions(jobs_hash));
         let new = |from| Collector::new(rule.clone(), from, conditions, now_ms);
-        // The queue no longer sends the inputs in its backlog, so a new rule begins with them.
+        // The backlog may have inputs: of a backfill, or of a run that left no checkpoint.
         let is_new = parts.is_empty() && self.rule.after_ms.is_none();
         let mut collector = new(self.cursor.filter(|_| is_new).unwrap_or(self.added_at));
         let place = (delivery.site.shard, delivery.site.shard_count);
@@ -234,7 +244,16 @@ impl Task {
                     if reader.is_behind() {
                         work += 4 * entry.scrape.values.len();
                     }
-                    collector.push(entry, now_ms);
+                    let coverage = Coverage::in_route(&entry.scrape.route, &self.identities);
+                    if let Some(new) = coverage.filter(|own| own.0 != self.stated.0) {
+                        let (rules, own) = (new.shaping().rules, &self.rule.naming.rule);
+                        let has_rule = rules.iter().any(|one| one.fingerprint == own.fingerprint);
+                        self.stated = (new.0.to_owned(), has_rule);
+                    }
+                    match coverage.is_none() || self.stated.1 {
+                        true => collector.push(entry, now_ms),
+                        false => collector.skip(entry.end),
+                    }
                 }
                 Some(Next::Skip { next }) => collector.skip(next),
                 Some(Next::Pending) => break,
