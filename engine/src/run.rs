@@ -1,9 +1,7 @@
 //! Starts the engine: locks the storage directory, starts all threads, and runs the control loop
 //! until shutdown.
 
-use crate::control::{
-    Control, Gossip, Service, Shards, Threads, has_saved_fences, warn_of_adopted_logs,
-};
+use crate::control::{Control, Gossip, Service, Shards, Threads, has_saved_fences};
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::options::{Options, RunError, files_for_shards};
 use crate::server::Sites;
@@ -95,9 +93,6 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             }
             None => None,
         };
-        if gossip.is_none() {
-            warn_of_adopted_logs(storage.path());
-        }
         let is_holding = options.cluster.is_some() && has_saved_fences(storage.path());
         let former = storage.former_logs(shard_count, is_holding)?;
         let former: Arc<[OldShardLog]> = former.into();

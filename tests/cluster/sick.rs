@@ -1,6 +1,7 @@
 //! Tests that a malfunctioning node, or two faults at once, lose no sample and leave no ended
 //! series without a staleness marker.
 
+mod adopted;
 mod bed;
 mod kubernetes;
 mod upgrade;

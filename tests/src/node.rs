@@ -94,6 +94,16 @@ impl Node {
         self.running = Some(Process::spawn(&self.name, &mut command));
     }
 
+    /// Starts a node on loopback as a process without a cluster, and waits until it is ready.
+    pub fn start_alone(&mut self) {
+        let mut command = self.place.command();
+        command.current_dir(&self.dir);
+        command.args(["run", "--config.file=config.yml", "--storage.path=data"]);
+        command.arg(format!("--web.listen-address={}", self.web));
+        self.running = Some(Process::spawn(&self.name, &mut command));
+        self.wait_ready();
+    }
+
     /// Starts a node in a namespace with only its configuration file, without waiting.
     pub fn spawn_without_flags(&mut self) {
         assert!(

@@ -240,18 +240,12 @@ fn a_storage_path_that_cannot_be_written_is_named() {
 }
 
 #[test]
-fn a_start_names_a_damaged_state_file_and_an_adopted_log_that_it_will_not_send() {
+fn a_start_names_a_damaged_state_file() {
     let Some(engine) = ringscrape() else { return };
     let dir = temp_dir();
-    let log = dir.path().join("data/adopted/0123456789abcdef");
-    std::fs::create_dir_all(&log).unwrap();
-    let manifest = r#"{"log": "0123456789abcdef", "origin": "b", "endpoints": {}, "files": []}"#;
-    write_file(log.join("manifest.json"), manifest);
+    std::fs::create_dir(dir.path().join("data")).unwrap();
     write_file(dir.path().join("data/endpoints.json"), "{");
     let running = Running::start(engine, dir.path(), "scrape_configs: []", &[]).ready();
-    running
-        .process
-        .wait_for_line(&["wal send", "adopted/0123456789abcdef"]);
     running
         .process
         .wait_for_line(&["cannot read", "endpoints.json"]);

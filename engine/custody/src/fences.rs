@@ -125,6 +125,13 @@ impl SavedFences {
         self.0.is_empty()
     }
 
+    /// The name of the node that has adopted the log `id`, if a fence waits for that.
+    pub fn holder_of(&self, id: &str) -> Option<&str> {
+        let waits = |all: &[Saved]| all.iter().any(|one| one.log.as_deref() == Some(id));
+        let found = self.0.iter().find(|(_, all)| waits(all));
+        found.map(|(node, _)| node.as_str())
+    }
+
     /// Leaves out the fences whose position is not known yet.
     pub(crate) fn of(fences: &[Fence]) -> Self {
         let mut file = Self::default();

@@ -21,8 +21,8 @@ mod web;
 use crate::options::{Options, RunError};
 use crate::server::Sites;
 use crate::storage::WatchedFolder;
-use clustering::{ClusterEvent, Clustering, Flush};
-pub(crate) use clustering::{Gossip, has_saved_fences, warn_of_adopted_logs};
+use clustering::{Adopted, ClusterEvent, Clustering, Flush};
+pub(crate) use clustering::{Gossip, has_saved_fences};
 use desired::Routes;
 use endpoints::Endpoints;
 pub(crate) use endpoints::log_sender::{LogSender, lacking};
@@ -85,6 +85,8 @@ pub(crate) struct Control {
     endpoints: Endpoints,
     aggregation: Aggregation,
     shards: Shards,
+    /// The logs of other nodes; `None` if there is no cluster and no such log.
+    adopted: Option<Adopted>,
     clock_steps: ClockSteps,
     series_budgets: SeriesBudgets,
     folder: Arc<WatchedFolder>,
@@ -183,6 +185,7 @@ impl Control {
             routes: Routes::open(&options.storage_path),
             endpoints,
             aggregation,
+            adopted: None,
             clock_steps: ClockSteps::new(&shards),
             series_budgets: SeriesBudgets::new(),
             folder,
@@ -261,7 +264,15 @@ impl Control {
                 let shards = (self.shards, kept.collect());
                 clustering.stop(shards, flush, signal).await
             }
-            None => self.shards.stop(flush.deadline_ms, flush.stops_early).await,
+            None => {
+                let awaited = self.adopted.iter().flat_map(Adopted::mailboxes).collect();
+                let shards = self.shards.waiting_for(awaited);
+                let stopped = shards.stop(flush.deadline_ms, flush.stops_early).await;
+                if let Some(adopted) = &self.adopted {
+                    adopted.leave_behind().await;
+                }
+                stopped
+            }
         };
         if !matches!(stopped, Err(RunError::Stop { .. })) {
             info!("stopped");
@@ -272,12 +283,13 @@ impl Control {
     /// Restores the state saved on disk, and applies the first configuration.
     async fn start(&mut self) -> Result<(), RunError> {
         self.sources.start().await;
-        if let Some(clustering) = &mut self.clustering {
-            clustering
-                .start(self.options.forget_after_ms, &self.shards)
-                .await;
-        }
+        let (options, shards) = (&self.options, &self.shards);
+        self.adopted = match &mut self.clustering {
+            Some(clustering) => Some(clustering.start(options.forget_after_ms, shards).await),
+            None => Adopted::resume_alone(&options.storage_path, shards).await,
+        };
         let applied = self.reconcile(Changed::Everything).await;
+        (self.adopted.iter()).for_each(|adopted| adopted.custodian.start_asking());
         applied.map_err(|error| RunError::start("remote write", &error))
     }
 
@@ -433,6 +445,7 @@ impl Control {
             sources: &self.sources,
             discovery: &self.discovery,
             clustering: self.clustering.as_ref(),
+            adopted: self.adopted.as_ref(),
             jobs: &self.jobs,
             aggregation: &self.aggregation,
             shards: &self.shards,

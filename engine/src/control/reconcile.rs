@@ -158,6 +158,9 @@ impl Control {
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
             clustering.set_endpoints(self.endpoints.in_force());
         }
+        if let (Some(adopted), Some(_)) = (&self.adopted, &links) {
+            adopted.set_endpoints(self.endpoints.in_force());
+        }
         self.shards.link(links).await;
         self.routes.link(&desired.routes);
         self.discovery.apply(&desired.scrape_configs);

@@ -140,6 +140,19 @@ impl Custody {
         }
     }
 
+    /// Makes all new samples wait for the adopted logs. Without a cluster, this node gets their
+    /// targets without a handover. The effects must reach its shards before the targets do.
+    pub fn follow_adopted(&mut self, shard_count: usize) {
+        self.own().marks.follow_peers(std::iter::empty());
+        let targets = Targets::from(vec![Arc::from([EVERY_TARGET]); shard_count]);
+        for log in Vec::from_iter(self.logs.keys().filter(|id| **id != OWN).cloned()) {
+            let node = self.me.clone();
+            let event = (Source { node, log }, 0);
+            let fence = Fence::new(self.number(), event, targets.clone(), self.now);
+            self.close(fence, |_, _| {});
+        }
+    }
+
     fn add_log(&mut self, id: LogId, saved: SavedFences) {
         let now = self.now;
         let mut fences = saved.clone().restore(|| self.number(), now);

@@ -10,12 +10,13 @@ use super::relay::Links;
 use super::requests::Manifest;
 use crate::control::desired::senders_of;
 use crate::control::endpoints::log_sender::{LogSender, lacking};
+use crate::control::shards::Shards;
 use crate::options::RunError;
 use crate::task;
 use bytes::Bytes;
 use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
-use ringscrape_shard::internal::Shared;
+use ringscrape_shard::internal::{Mailbox, Shared};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,10 +36,11 @@ const MISSING_KEPT_FOR: Duration = Duration::from_hours(24);
 /// The logs that this node has taken over (adopted) from stopping nodes, to send them on their
 /// behalf.
 #[derive(Clone)]
-pub(super) struct Adopted {
+pub(in crate::control) struct Adopted {
     pub(super) dir: AdoptedDir,
-    custodian: Custodian,
-    links: Links,
+    pub(in crate::control) custodian: Custodian,
+    /// `None` without a cluster.
+    links: Option<Links>,
     shared: Shared,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
     is_closed: watch::Sender<bool>,
@@ -61,6 +63,7 @@ struct Incoming {
 struct Log {
     manifest: Arc<Manifest>,
     figures: Vec<EndpointFigures>,
+    shards: Vec<Mailbox>,
     /// Closes when sending has stopped.
     stopped: Option<oneshot::Receiver<()>>,
 }
@@ -76,7 +79,7 @@ impl Adopted {
     pub(super) fn new(
         storage_path: &Path,
         custodian: Custodian,
-        links: Links,
+        links: Option<Links>,
         shared: Shared,
     ) -> Self {
         Self {
@@ -88,6 +91,21 @@ impl Adopted {
             is_closed: watch::Sender::default(),
             table: Arc::default(),
         }
+    }
+
+    /// For a process without a cluster: sends the logs that earlier runs have adopted, if there are
+    /// any, and makes new samples wait for them. Call it before the shards get their endpoints.
+    pub(in crate::control) async fn resume_alone(path: &Path, shards: &Shards) -> Option<Self> {
+        let found = AdoptedDir::new(path).recover();
+        found.first()?;
+        let ids = Vec::from_iter(found.iter().flatten().map(|one| one.log.as_str()));
+        let custodian = Custodian::alone(path, shards.len(), &ids);
+        custodian.start(shards.mailboxes()).await;
+        let this = Self::new(path, custodian, None, shards.shared().clone());
+        this.resume().await;
+        (this.custodian).with(|custody, _| custody.follow_adopted(shards.len()));
+        this.custodian.reach_shards(None).await;
+        Some(this)
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -110,7 +128,7 @@ impl Adopted {
         }
     }
 
-    pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
+    pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
         self.endpoints.send_replace(endpoints.to_vec());
         let destinations = Destination::of_all(endpoints);
         (self.custodian).with(|custody, _| custody.set_destinations(destinations));
@@ -245,17 +263,20 @@ impl Adopted {
     async fn start(&self, manifest: Arc<Manifest>) -> Result<(), String> {
         let sender = LogSender::open(&self.dir.path_of(&manifest.log), &self.shared);
         let (stops, stopped) = oneshot::channel();
+        let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
         let log = Log {
             manifest: manifest.clone(),
             figures: Vec::new(),
+            shards: shards.clone().unwrap_or_default(),
             stopped: Some(stopped),
         };
         self.table().logs.insert(manifest.log.clone(), log);
-        let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
         self.custodian.adopt(&manifest.log, shards).await;
         let mut sender = sender.map_err(|error| error.to_string())?;
-        let (this, links) = (self.clone(), self.links.clone());
-        (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
+        if let Some(links) = self.links.clone() {
+            (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
+        }
+        let this = self.clone();
         task::spawn(async move {
             let (node, log) = (&manifest.origin, &manifest.log);
             let is_sent = this.send(&mut sender, &manifest).await;
@@ -343,13 +364,13 @@ impl Adopted {
     }
 
     /// The names of the nodes that wrote the adopted logs.
-    pub(super) fn origins(&self) -> Vec<String> {
+    pub(in crate::control) fn origins(&self) -> Vec<String> {
         let table = self.table();
         Vec::from_iter(table.logs.values().map(|log| log.manifest.origin.clone()))
     }
 
     /// The logs' counters and backlogs, to be added to those of this node's own endpoints.
-    pub(super) fn figures(&self) -> Vec<EndpointFigures> {
+    pub(in crate::control) fn figures(&self) -> Vec<EndpointFigures> {
         let (table, endpoints) = (self.table(), self.endpoints.borrow());
         let all = table.logs.values().flat_map(|log| &log.figures);
         let is_used = |one: &&EndpointFigures| endpoints.iter().any(|e| e.identity == one.identity);
@@ -373,11 +394,33 @@ impl Adopted {
         addends.collect()
     }
 
+    /// The mailboxes of the shards that send the logs.
+    pub(in crate::control) fn mailboxes(&self) -> Vec<Mailbox> {
+        Vec::from_iter(
+            self.table()
+                .logs
+                .values()
+                .flat_map(|log| log.shards.clone()),
+        )
+    }
+
     /// Refuses further logs, and stops sending.
     pub(super) async fn close(&self) {
         self.is_closed.send_replace(true);
         let take = |log: &mut Log| log.stopped.take();
         let all = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
         futures_util::future::join_all(all).await;
+    }
+
+    /// Like `close`, for logs that stay on this disk.
+    pub(in crate::control) async fn leave_behind(&self) {
+        self.close().await;
+        let logs = self.table().logs.len();
+        if logs > 0 {
+            warn!(
+                logs,
+                "logs adopted from other nodes are unsent; keep this disk"
+            );
+        }
     }
 }

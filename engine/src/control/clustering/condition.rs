@@ -1,5 +1,6 @@
 //! Presents this node's health: as metrics, and as the answer to `/api/v1/cluster/fitness`.
 
+use super::adopted::Adopted;
 use super::losses::Losses;
 use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
@@ -31,9 +32,11 @@ pub(in crate::control) struct Condition {
 
 impl Condition {
     /// That of a process without a cluster.
-    pub(in crate::control) fn alone(losses: Losses) -> Self {
+    pub(in crate::control) fn alone(losses: Losses, adopted: Option<&Adopted>) -> Self {
         Self {
             losses,
+            origins: adopted.map(Adopted::origins).unwrap_or_default(),
+            adopted: adopted.map(Adopted::figures).unwrap_or_default(),
             ..Self::default()
         }
     }

@@ -56,17 +56,6 @@ pub(super) fn read_part(path: &Path, offset: u64, len: usize) -> io::Result<Vec<
     Ok(bytes)
 }
 
-/// Names the logs that only a node of a cluster would send.
-pub(crate) fn warn_of_adopted_logs(storage_path: &Path) {
-    let dir = AdoptedDir::new(storage_path);
-    for manifest in dir.recover().into_iter().flatten() {
-        tracing::warn!(
-            node = manifest.origin, path = %dir.path_of(&manifest.log).display(),
-            "the log of another node is not sent without a cluster; run `ringscrape wal send` on it"
-        );
-    }
-}
-
 /// The directory `adopted/`, which holds a storage directory for each log taken over from another
 /// node.
 #[derive(Debug, Clone)]

@@ -31,7 +31,7 @@ use super::jobs::{Change, Jobs, Update};
 use super::shards::{ForCluster, Shards};
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
-use adopted::Adopted;
+pub(super) use adopted::Adopted;
 use arrivals::Arrivals;
 pub(super) use condition::Condition;
 use cost_watch::CostWatch;
@@ -43,7 +43,6 @@ use handover::Outgoing;
 use history::History;
 use joining::Joining;
 use leave::Leave;
-pub(crate) use log_files::warn_of_adopted_logs;
 pub(super) use losses::Losses;
 use relay::Links;
 use ringscrape_api::{Query, Readiness};
@@ -131,7 +130,7 @@ impl Clustering {
         let links = Links::new(peers.clone(), network);
         let custodian = Custodian::new(storage_path, shards.len(), peers.clone(), &runs);
         let shared = shards.shared().clone();
-        let adopted = Adopted::new(storage_path, custodian.clone(), links.clone(), shared);
+        let adopted = Adopted::new(storage_path, custodian.clone(), Some(links.clone()), shared);
         Self {
             applied: timeline.clone(),
             timeline,
@@ -175,18 +174,18 @@ impl Clustering {
 
     pub(super) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
         self.serving.links.keep_only(endpoints);
-        self.serving.adopted.set_endpoints(endpoints);
     }
 
     /// Configures gossip, and goes on holding back the samples that, before the restart, were
     /// waiting for their targets' previous owners to send older ones. Call it before the shards get
     /// their endpoints.
-    pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) {
+    pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) -> Adopted {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
         self.runs.record(self.links());
         self.serving.custodian.start(shards.mailboxes()).await;
         self.serving.adopted.resume().await;
+        self.serving.adopted.clone()
     }
 
     /// Waits for the next event; never completes without a cluster. Cancel safe.

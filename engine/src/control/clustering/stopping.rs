@@ -41,14 +41,7 @@ pub(super) async fn stop_at_once(
         gossip.send(ToGossip::Stop).await;
     };
     let stopping = shards.stop(flush.deadline_ms, flush.stops_early);
-    let ((), result, ()) = join3(leaving, stopping, serving.adopted.close()).await;
-    let unsent = serving.adopted.origins();
-    if !unsent.is_empty() {
-        warn!(
-            logs = unsent.len(),
-            "logs adopted from other nodes are unsent; keep this disk"
-        );
-    }
+    let ((), result, ()) = join3(leaving, stopping, serving.adopted.leave_behind()).await;
     result
 }
 

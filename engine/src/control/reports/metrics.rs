@@ -66,8 +66,10 @@ impl Reporter<'_> {
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
                 let mut dropped = Vec::from_iter(routing.iter().flatten().map(|one| one.dropped()));
                 condition.note_losses((&shards, &routing), shared.orphans());
-                if let Some(first) = shards.first_mut().filter(|_| is_clustered) {
+                if is_clustered {
                     condition.write(&mut out);
+                }
+                if let Some(first) = shards.first_mut() {
                     for one in &condition.adopted {
                         dropped.push((&one.identity, Dropped::of_groups(&one.stats)));
                         first.endpoints.push(one.clone());

@@ -6,7 +6,7 @@
 mod metrics;
 mod rate;
 
-use super::clustering::{Clustering, Condition, Losses};
+use super::clustering::{Adopted, Clustering, Condition, Losses};
 use super::jobs::Jobs;
 use super::shards::{Shards, flatten, reply_with};
 use super::sources::Sources;
@@ -39,6 +39,7 @@ pub(super) struct Reporter<'a> {
     pub(super) sources: &'a Sources,
     pub(super) discovery: &'a Discovery,
     pub(super) clustering: Option<&'a Clustering>,
+    pub(super) adopted: Option<&'a Adopted>,
     pub(super) jobs: &'a Jobs,
     pub(super) aggregation: &'a Aggregation,
     pub(super) shards: &'a Shards,
@@ -81,7 +82,7 @@ fn host_name() -> Arc<str> {
 
 impl Reporter<'_> {
     fn condition(&self) -> Condition {
-        let alone = || Condition::alone(self.readings.losses.clone());
+        let alone = || Condition::alone(self.readings.losses.clone(), self.adopted);
         self.clustering.map_or_else(alone, Clustering::condition)
     }
 

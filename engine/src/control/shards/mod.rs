@@ -48,6 +48,8 @@ pub(crate) struct Shards {
     /// When a shard was last sent targets.
     assigned_at: Instant,
     targets_warned_of: u64,
+    /// The shards of other logs that these may be waiting for.
+    awaited: Vec<Mailbox>,
 }
 
 /// One shard's endpoints, and the tasks that it has to start for the new or changed ones.
@@ -80,6 +82,7 @@ impl Shards {
             inspector: Inspector::default(),
             assigned_at: Instant::now(),
             targets_warned_of: 0,
+            awaited: Vec::new(),
         }
     }
 
@@ -89,6 +92,12 @@ impl Shards {
         let shards = questions::Shards::new(self.threads.iter().map(recipient));
         self.inspector = Inspector::new(shards, shows_bodies);
         self
+    }
+
+    /// Lets `stop` also judge by these shards whether a receiver is down, since samples that wait
+    /// for them cause no requests.
+    pub(super) fn waiting_for(self, awaited: Vec<Mailbox>) -> Self {
+        Self { awaited, ..self }
     }
 
     pub(super) fn shared(&self) -> &Shared {
@@ -321,7 +330,10 @@ impl Shards {
         let deadline_ms = clock::now_ms().saturating_add_unsigned(flush_ms);
         self.broadcast(|| Message::Stop { deadline_ms }).await;
         if stops_early {
-            crate::task::spawn(outage::cut_flush_short(self.mailboxes()));
+            crate::task::spawn(outage::cut_flush_short(
+                self.mailboxes(),
+                self.awaited.clone(),
+            ));
         }
         let limit = Duration::from_millis(flush_ms.saturating_add(STOP_TIMEOUT_MS));
         let Ok(result) = timeout(limit, self.wait_stopped()).await else {

@@ -11,8 +11,10 @@ const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until all unsent samples are for receivers that are down, then stops the shards at once.
-pub(super) async fn cut_flush_short(shards: Vec<Mailbox>) {
-    while !is_waiting_futile(&shards).await {
+/// The samples of the `awaited` shards count too.
+pub(super) async fn cut_flush_short(shards: Vec<Mailbox>, awaited: Vec<Mailbox>) {
+    let all = [&shards[..], &awaited].concat();
+    while !is_waiting_futile(&all).await {
         sleep(POLL).await;
     }
     info!("not waiting for receivers that are down: their samples are sent later");

@@ -13,7 +13,9 @@ use super::runs::Runs;
 use crate::storage::{read_json, replace_file};
 use crate::task;
 use ringscrape_cluster::Now;
-use ringscrape_custody::{Custody, Earlier, Effect, LogId, Note, Reply, SavedFences, Ticket};
+use ringscrape_custody::{
+    Custody, Earlier, Effect, LogId, Note, Question, Reply, SavedFences, Ticket,
+};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{Mailbox, Message};
 use serde::Serialize;
@@ -50,7 +52,9 @@ pub(super) fn now() -> Now {
 pub(in crate::control) struct Custodian(Arc<Shared>);
 
 struct Shared {
-    peers: Arc<GossipPeers>,
+    me: String,
+    /// `None` without a cluster.
+    peers: Option<Arc<GossipPeers>>,
     storage_path: PathBuf,
     due_ms: watch::Sender<Option<u64>>,
     state: Mutex<State>,
@@ -74,20 +78,45 @@ impl Custodian {
         runs: &Runs,
     ) -> Self {
         let earlier = Earlier {
-            fences: read_fences(storage_path),
-            moves: read_json(&storage_path.join(MOVES_FILE)),
             had_failures: runs.had_failures(),
             has_crashed: runs.has_crashed(),
             peers: runs.peers_before().to_vec(),
+            ..Earlier::default()
         };
+        let node = (peers.me.to_string(), Some(peers));
+        Self::of(storage_path, shard_count, node, earlier)
+    }
+
+    /// Like `new`, for a process without a cluster that has these `adopted` logs. It goes by the
+    /// name under which the fences know their holder.
+    pub(super) fn alone(storage_path: &Path, shard_count: usize, adopted: &[&str]) -> Self {
+        let paths = (adopted.iter()).map(|id| AdoptedDir::new(storage_path).path_of(id));
+        let mut paths = [storage_path.to_owned()].into_iter().chain(paths);
+        let me = paths.find_map(|path| {
+            let fences = read_fences(&path);
+            (adopted.iter()).find_map(|id| fences.holder_of(id).map(str::to_owned))
+        });
+        let node = (me.unwrap_or_else(|| "localhost".to_owned()), None);
+        Self::of(storage_path, shard_count, node, Earlier::default())
+    }
+
+    fn of(
+        storage_path: &Path,
+        shard_count: usize,
+        (me, peers): (String, Option<Arc<GossipPeers>>),
+        mut earlier: Earlier,
+    ) -> Self {
+        earlier.fences = read_fences(storage_path);
+        earlier.moves = read_json(&storage_path.join(MOVES_FILE));
         let state = State {
-            custody: Custody::new(&peers.me, shard_count, earlier, now()),
+            custody: Custody::new(&me, shard_count, earlier, now()),
             queues: BTreeMap::new(),
             callers: BTreeMap::new(),
             mover: None,
             is_save_failing: false,
         };
         Self(Arc::new(Shared {
+            me,
             peers,
             storage_path: storage_path.to_owned(),
             due_ms: watch::Sender::default(),
@@ -100,6 +129,10 @@ impl Custodian {
         self.lock().queues.insert(None, shards::start(shards));
         self.with(|_, _| {});
         self.reach_shards(None).await;
+    }
+
+    /// Begins to ask whether fences may open. Call it once the shards have their endpoints.
+    pub(in crate::control) fn start_asking(&self) {
         let (this, mut due_ms) = (Arc::downgrade(&self.0), self.0.due_ms.subscribe());
         task::spawn(async move {
             loop {
@@ -196,19 +229,16 @@ impl Custodian {
             Effect::AskShards(ticket, log, question) => {
                 (ticket, shards::ask(state.queues.get(&log), question))
             }
-            Effect::AskPeer(ticket, node, question) => {
-                (ticket, Box::pin(wire::ask(peers, node, question)))
-            }
+            Effect::AskPeer(ticket, node, question) => (ticket, self.ask(node, question)),
             Effect::Tell(ticket, nodes, notice) => {
-                let told = async move { peers.tell(&nodes, &notice.into()).await };
-                (ticket, Box::pin(async { Reply::Told(told.await) }))
+                let told = async move { Some(peers?.tell(&nodes, &notice.into()).await) };
+                let reply = async { told.await.map_or(Reply::Failed, Reply::Told) };
+                (ticket, Box::pin(reply))
             }
             Effect::ListMembers(ticket) => {
-                let members = async move { peers.members().await.map(Reply::Members) };
-                (
-                    ticket,
-                    Box::pin(async { members.await.unwrap_or(Reply::Failed) }),
-                )
+                let members = async move { peers?.members().await };
+                let reply = async { members.await.map_or(Reply::Failed, Reply::Members) };
+                (ticket, Box::pin(reply))
             }
             Effect::SaveFences(ticket, log, fences) => (
                 ticket,
@@ -244,6 +274,18 @@ impl Custodian {
             Effect::Note(note) => {
                 self.log(note);
                 return None;
+            }
+        })
+    }
+
+    /// Without a cluster, no other node can answer, so none is waited for.
+    fn ask(&self, node: String, question: Question) -> Finishing {
+        let this = self.clone();
+        Box::pin(async move {
+            match this.0.peers.clone() {
+                Some(peers) => wire::ask(peers, node, question).await,
+                None if node == this.0.me => this.call(|it, now| it.answer(question, now)).await,
+                None => Reply::Unsupported,
             }
         })
     }
