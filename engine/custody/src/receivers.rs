@@ -58,6 +58,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_success_of_one_tenant_does_not_end_the_wait_of_another() {
+        let mut endpoint = EndpointFigures {
+            identity: "e".to_owned(),
+            answer: Some(LastAnswer {
+                status: 204,
+                text: "".into(),
+                since_ms: 0,
+                at_ms: 0,
+            }),
+            ..EndpointFigures::default()
+        };
+        endpoint.stats.batches_pending = 1;
+        let failing = vec!["e\0failing".to_owned()];
+        let shard = ShardState {
+            behind: failing.clone(),
+            endpoints: vec![endpoint],
+        };
+        assert_eq!(behind(&[shard], false), failing);
+    }
+
+    #[test]
     fn a_receiver_that_works_or_has_only_just_failed_is_waited_for() {
         let endpoint = |status: u16, since_ms, is_drained| EndpointFigures {
             identity: status.to_string(),

@@ -284,6 +284,18 @@ fn a_restored_fence_stays_in_the_file_exactly_until_it_opens() {
 }
 
 #[test]
+fn a_fence_of_another_number_of_shards_is_closed_again() {
+    let mut cluster = Cluster::default();
+    let parts = json!([parts()[0], parts()[0]]);
+    cluster.start("a", earlier(json!({"b": [{"mark": null, "parts": parts}]})));
+    let effects = cluster.with("a", |custody, _| custody.effects.clone());
+    let is_hold = |one: &Effect| matches!(one, Effect::AskShards(_, _, ShardQuestion::Hold { .. }));
+    assert!(effects.iter().any(is_hold), "{effects:?}");
+    cluster.run(5);
+    assert_eq!(cluster.waits_for("a"), ["b"]);
+}
+
+#[test]
 fn a_silent_node_counts_as_crashed_unless_it_is_expected_back() {
     for (heard_ms, waits_s) in [(None, 30), (Some(START_MS), 30), (Some(i64::MAX), 300)] {
         let mut cluster = Cluster::of(&["a"]);
