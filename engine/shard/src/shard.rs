@@ -225,11 +225,11 @@ impl Shard {
         }
         self.delivery.finish(sending_now());
         for (endpoint, samples) in self.delivery.orphans(&self.log.borrow()) {
-            tracing::error!(
+            tracing::warn!(
                 endpoint,
                 samples,
-                "stopping with a backlog that no endpoint continues; no peer sends it, so keep \
-                 this disk"
+                "stopping with a backlog that no endpoint continues; keep this disk, unless a peer \
+                 adopts the log"
             );
         }
         Ok(())
@@ -328,6 +328,8 @@ impl Shard {
                     task::spawn(poster.run());
                 }
                 self.delivery.queue_endpoints(links);
+                // Later questions are about the new endpoints.
+                (self.delivery).apply_endpoints(&mut self.log.borrow_mut(), sending_now());
             }
             Message::Access(answer) => self.scrapes.take_access(answer, self.turn_began_ms),
             Message::Figures(answer) => drop(answer.send(self.figures())),

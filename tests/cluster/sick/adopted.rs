@@ -1,6 +1,8 @@
 //! Tests what becomes of a log after a peer has adopted it.
 
+use ringscrape_tests::files::write_file;
 use ringscrape_tests::{node, wait};
+use serde_json::{Value, json};
 
 use super::bed::{Bed, LIMIT, NAMES, TARGETS};
 
@@ -31,5 +33,41 @@ fn a_start_without_a_cluster_sends_adopted_logs_in_order_with_its_own() {
     bed.cut(&[]);
     bed.wait_arrived(0..before);
     bed.wait_arrived(after..bed.scrapes());
+    wait_logs_deleted(&bed);
+}
+
+#[test]
+fn a_backlog_without_an_endpoint_moves_with_its_log_and_can_be_assigned_there() {
+    let Some(mut bed) = Bed::new() else { return };
+    let old: Value = serde_json::from_str(&bed.config(json!({}))).unwrap();
+    let mut new = old.clone();
+    new["scrape_configs"] = json!([]);
+    new["remote_write"][0]["name"] = "other".into();
+    new["remote_write"][0]["headers"] = json!({"X-Scope-OrgID": "other"});
+    bed.cut(&NAMES);
+    bed.start(2);
+    // A backlog is at least 10 s old.
+    bed.wait_rounds(7);
+    let scraped = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.nodes[2].reload(&new.to_string());
+    for index in [2, 1] {
+        write_file(bed.file(NAMES[index - 1], "config.yml"), new.to_string());
+        bed.start(index - 1);
+        bed.nodes[index].stop();
+    }
+    let kept = |node: &node::Node| node.metric("ringscrape_wal_orphaned_samples", &["main"]);
+    bed.wait_problem("unsent samples of a removed endpoint");
+    assert!(kept(&bed.nodes[0]) >= 6.0 * scraped as f64);
+    // The assignment outlasts the words that made it.
+    let mut assigning = new.clone();
+    assigning["remote_write"][0]["former_names"] = json!(["main"]);
+    bed.nodes[0].reload(&assigning.to_string());
+    wait::until_true("it is assigned", LIMIT, || kept(&bed.nodes[0]) == 0.0);
+    bed.nodes[0].stop();
+    write_file(bed.file("a", "config.yml"), new.to_string());
+    bed.nodes[0].start_alone();
+    bed.cut(&[]);
+    bed.wait_arrived(0..scraped);
     wait_logs_deleted(&bed);
 }

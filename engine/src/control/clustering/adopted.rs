@@ -5,7 +5,7 @@
 //! until this log is sent ask this node instead of the original one, so samples stay in order.
 
 use super::custodian::Custodian;
-use super::log_files::{AdoptedDir, STOPPING, on_disk};
+use super::log_files::{AdoptedDir, STOPPING, on_disk, orphans};
 use super::relay::Links;
 use super::requests::Manifest;
 use crate::control::desired::senders_of;
@@ -29,9 +29,9 @@ use tracing::{error, info, warn};
 const LOGS_MAX: usize = 8;
 /// An incompletely received log is deleted if no data has arrived for this long.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an adopted log is kept for an endpoint that is no longer configured. A node keeps its
-/// own log equally long.
-const MISSING_KEPT_FOR: Duration = Duration::from_hours(24);
+/// How long an adopted log is kept for an endpoint that is not configured. Its shards have counted
+/// the backlog as lost after a day, as in any log.
+const MISSING_KEPT_FOR: Duration = Duration::from_mins(24 * 60 + 1);
 
 /// The logs that this node has taken over (adopted) from stopping nodes, to send them on their
 /// behalf.
@@ -43,6 +43,7 @@ pub(in crate::control) struct Adopted {
     links: Option<Links>,
     shared: Shared,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
+    has_endpoints: watch::Sender<bool>,
     is_closed: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
 }
@@ -88,6 +89,7 @@ impl Adopted {
             links,
             shared,
             endpoints: watch::Sender::default(),
+            has_endpoints: watch::Sender::default(),
             is_closed: watch::Sender::default(),
             table: Arc::default(),
         }
@@ -130,6 +132,7 @@ impl Adopted {
 
     pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
         self.endpoints.send_replace(endpoints.to_vec());
+        self.has_endpoints.send_replace(true);
         let destinations = Destination::of_all(endpoints);
         (self.custodian).with(|custody, _| custody.set_destinations(destinations));
     }
@@ -137,10 +140,10 @@ impl Adopted {
     /// Describes a log by the endpoints with which this node sends it, for the next adopter.
     pub(super) fn describe(&self, mut manifest: Manifest) -> Manifest {
         let own = continuing(&manifest, &self.endpoints.borrow());
-        for (name, sender) in senders_of(&manifest.endpoints.clone(), &own) {
-            manifest.endpoints.remove(name);
-            (manifest.endpoints).insert(sender.identity.clone(), endpoint_hash(&sender));
-        }
+        // A backlog that this node has no endpoint for moves on as an orphan.
+        let senders = senders_of(&manifest.endpoints, &own).into_values();
+        let hashed = senders.map(|sender| (sender.identity.clone(), endpoint_hash(&sender)));
+        manifest.endpoints = hashed.collect();
         manifest.destinations = Destination::of_all(&own);
         manifest.destinations.retain(|one| !one.is_stored());
         manifest
@@ -164,11 +167,11 @@ impl Adopted {
         self.endpoints.borrow().iter().map(hashed).collect()
     }
 
-    /// Prepares to receive a log that another node offers.
+    /// Prepares to receive a log that another node offers. See `Request::OfferLog` for the result.
     ///
     /// # Errors
     /// The reason why this node does not take the log.
-    pub(super) async fn offer(&self, manifest: Manifest) -> Result<(), String> {
+    pub(super) async fn offer(&self, manifest: Manifest) -> Result<Option<bool>, String> {
         if *self.is_closed.borrow() {
             return Err(STOPPING.to_owned());
         }
@@ -191,13 +194,13 @@ impl Adopted {
             };
             table.incoming.insert(log.clone(), incoming);
         }
-        let dir = self.dir.clone();
+        let (dir, has_orphans) = (self.dir.clone(), !manifest.orphans.is_empty());
         let prepared = on_disk(move || dir.prepare(&manifest)).await;
         match &prepared {
             Ok(()) => drop(task::spawn(self.clone().expire(log))),
             Err(_) => drop(self.table().incoming.remove(&log)),
         }
-        prepared
+        prepared.map(|()| has_orphans.then_some(true))
     }
 
     /// Deletes an incompletely received log once its data has stopped arriving.
@@ -261,7 +264,15 @@ impl Adopted {
 
     /// Takes a log into custody, even if it cannot be opened, and starts to send it.
     async fn start(&self, manifest: Arc<Manifest>) -> Result<(), String> {
-        let sender = LogSender::open(&self.dir.path_of(&manifest.log), &self.shared);
+        let path = self.dir.path_of(&manifest.log);
+        // The manifest's list is outdated once an endpoint has taken one over.
+        let (dir, mut manifest) = (path.clone(), Manifest::clone(&manifest));
+        let counting = on_disk(move || {
+            manifest.orphans = orphans(&dir, &manifest);
+            Ok(Arc::new(manifest))
+        });
+        let manifest = counting.await?;
+        let sender = LogSender::open(&path, &self.shared);
         let (stops, stopped) = oneshot::channel();
         let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
         let log = Log {
@@ -305,17 +316,23 @@ impl Adopted {
         // node: the time when that began.
         let mut missing_since = None;
         while !*self.is_closed.borrow() {
-            if endpoints.has_changed().unwrap_or(false) {
+            if !*self.has_endpoints.borrow() {
+                sender.poll().await?;
+                continue;
+            } else if endpoints.has_changed().unwrap_or(false) {
                 let own = continuing(manifest, &endpoints.borrow_and_update());
-                let senders = senders_of(&manifest.endpoints, &own);
-                let has_all = senders.len() == manifest.endpoints.len();
+                let mut senders = senders_of(&manifest.endpoints, &own);
+                senders.extend(manifest.orphans.iter().filter_map(|name| {
+                    let named = own.iter().find(|one| one.identity == *name);
+                    let heir = || own.iter().find(|one| one.former_identities.contains(name));
+                    Some((name.as_str(), named.or_else(heir)?.clone()))
+                }));
+                let has_all = senders.len() == manifest.endpoints.len() + manifest.orphans.len();
                 let mut wanted = Vec::from_iter(senders.into_values());
                 wanted.sort_by(|a, b| a.identity.cmp(&b.identity));
                 wanted.dedup();
                 missing_since = (!has_all).then(|| missing_since.unwrap_or_else(Instant::now));
-                if !wanted.is_empty() {
-                    sender.connect(&wanted).await?;
-                }
+                sender.connect(&wanted).await?;
             }
             if missing_since.is_some_and(|since| since.elapsed() > MISSING_KEPT_FOR) {
                 warn!(

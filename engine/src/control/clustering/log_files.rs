@@ -3,10 +3,16 @@
 
 use super::requests::Manifest;
 use crate::task;
+use ringscrape_wal::backlog::Backlog;
+use ringscrape_wal::segments::DiskRead;
+use ringscrape_wal::storage::FsStorage;
+use ringscrape_wal::tools;
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 /// The files of a storage directory, outside `wal/`, that move to another node along with the log.
 const STATE_FILES: [&str; 2] = ["endpoints.json", "handovers.json"];
@@ -48,6 +54,46 @@ pub(super) fn list(storage_path: &Path) -> io::Result<Vec<(String, u64)>> {
         }
     }
     Ok(files)
+}
+
+/// The shards' directories in a storage directory, also those of earlier shard counts.
+pub(super) fn shard_dirs(storage_path: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let files = list(storage_path)?;
+    let dirs = (files.iter()).filter_map(|(name, _)| Path::new(name).parent());
+    let is_shard = |dir: &&Path| {
+        let name = dir.file_name().and_then(|name| name.to_str());
+        name.is_some_and(|name| name.starts_with("shard-"))
+    };
+    Ok((dirs.filter(is_shard).map(|dir| storage_path.join(dir))).collect())
+}
+
+/// The endpoints that have a backlog in a log without a writer, apart from those of its `manifest`.
+/// A backlog that cannot be counted is taken to be there.
+pub(super) fn orphans(storage_path: &Path, manifest: &Manifest) -> BTreeSet<String> {
+    /// For an endpoint that has not been removed, any unsent sample is a backlog.
+    const FAR_MS: i64 = i64::MAX / 2;
+    let mut found = BTreeSet::new();
+    for dir in shard_dirs(storage_path).unwrap_or_default() {
+        let cursors = tools::cursors(&FsStorage, &dir).map(|read| read.cursors);
+        let names = cursors.iter().flat_map(|all| all.iter());
+        let mut names = BTreeSet::from_iter(names.map(|cursor| cursor.endpoint.to_string()));
+        names.retain(|name| !manifest.endpoints.contains_key(name) && !found.contains(name));
+        if !names.is_empty()
+            && let Ok(log) = Backlog::open(Arc::new(FsStorage), dir.clone())
+        {
+            let (mut cursors, segments) = (log.cursors().clone(), log.segments());
+            let is_at_end = |from| segments.readable_from(from) == DiskRead::Nothing;
+            let others = (log.cursors().iter())
+                .filter(|one| !names.contains(&*one.endpoint) || is_at_end(one.low_water));
+            cursors.configure(others.map(|one| &*one.endpoint), log.begin(), FAR_MS);
+            while let Some(orphan) = cursors.uncounted_orphan(segments, i64::MAX) {
+                cursors.set_counted(&orphan, orphan.count(&FsStorage, &dir).unwrap_or(1));
+            }
+            names = cursors.orphans().map(|(name, _)| name.to_owned()).collect();
+        }
+        found.extend(names);
+    }
+    found
 }
 
 pub(super) fn read_part(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
@@ -139,7 +185,7 @@ impl AdoptedDir {
     /// Makes a complete log durable under its final name.
     pub(super) fn commit(&self, manifest: &Manifest) -> io::Result<()> {
         let dir = self.partial(&manifest.log);
-        let mut to_sync = std::collections::BTreeSet::from([dir.join(MANIFEST), dir.clone()]);
+        let mut to_sync = BTreeSet::from([dir.join(MANIFEST), dir.clone()]);
         for (name, len) in &manifest.files {
             let path = dir.join(name);
             if fs::metadata(&path)?.len() != *len {
@@ -184,6 +230,7 @@ mod tests {
             origin: "a".to_owned(),
             endpoints: [].into(),
             destinations: Vec::new(),
+            orphans: [].into(),
             files: vec![(name.to_owned(), len)],
         }
     }

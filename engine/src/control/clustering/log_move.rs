@@ -11,6 +11,7 @@ use ringscrape_wal::storage::FsStorage;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tracing::{error, info};
 
@@ -27,6 +28,8 @@ pub(super) struct LogMover {
     pub(super) manifests: BTreeMap<String, Manifest>,
     /// The id of the node's own log among them.
     pub(super) own: Option<String>,
+    /// Whether the latest adopter keeps the orphans of its log. The node's own log moves last.
+    pub(super) have_orphans_moved: AtomicBool,
 }
 
 impl LogMover {
@@ -58,7 +61,10 @@ impl LogMover {
                 .map(|()| Reply::Done),
             None => {
                 let own = self.own.iter().map(|id| &self.manifests[id]);
-                let endpoints = own.flat_map(|one| one.endpoints.keys().map(String::as_str));
+                let orphans = own.clone().flat_map(|one| &one.orphans);
+                let orphans = orphans.filter(|_| self.have_orphans_moved.load(Relaxed));
+                let endpoints = own.flat_map(|one| one.endpoints.keys()).chain(orphans);
+                let endpoints = endpoints.map(String::as_str);
                 mark_sent(&self.storage_path, &Vec::from_iter(endpoints)).map(Reply::Positions)
             }
         });
@@ -72,7 +78,7 @@ impl LogMover {
     }
 
     async fn send_files(&self, path: &Path, manifest: &Manifest, node: &str) -> Result<(), String> {
-        let send = async |request: Request, payload: &[u8]| -> Result<(), String> {
+        let send = async |request: Request, payload: &[u8]| -> Result<Option<bool>, String> {
             let timeout = match request {
                 Request::OfferLog(_) => OFFER_TIMEOUT,
                 _ => PART_TIMEOUT,
@@ -81,7 +87,10 @@ impl LogMover {
             reply.map_err(|error| error.to_string())?
         };
         let log = || manifest.log.clone();
-        send(Request::OfferLog(manifest.clone()), &[]).await?;
+        let keeps_orphans = send(Request::OfferLog(manifest.clone()), &[]).await? == Some(true);
+        if !keeps_orphans && manifest.endpoints.is_empty() && !manifest.orphans.is_empty() {
+            return Err("its release keeps no backlog without an endpoint".to_owned());
+        }
         for (file, (name, len)) in manifest.files.iter().enumerate() {
             for offset in (0..*len).step_by(PART_BYTES as usize) {
                 let (path, part_len) = (path.join(name), PART_BYTES.min(len - offset) as usize);
@@ -90,24 +99,23 @@ impl LogMover {
                 send(Request::LogPart { log, file, offset }, &part).await?;
             }
         }
-        send(Request::CommitLog { log: log() }, &[]).await
+        send(Request::CommitLog { log: log() }, &[]).await?;
+        self.have_orphans_moved.store(keeps_orphans, Relaxed);
+        for endpoint in manifest.orphans.iter().filter(|_| !keeps_orphans) {
+            error!(
+                node,
+                endpoint, "the adopter's release will delete a backlog without an endpoint"
+            );
+        }
+        Ok(())
     }
 }
 
 /// Moves the cursors of these endpoints to the end of every shard's log. Returns where the
 /// next run's records will begin. Blocking.
 fn mark_sent(storage_path: &Path, endpoints: &[&str]) -> std::io::Result<Vec<Position>> {
-    let files = log_files::list(storage_path)?;
-    let is_shard = |dir: &&Path| {
-        let name = dir.file_name().and_then(|name| name.to_str());
-        name.is_some_and(|name| name.starts_with("shard-"))
-    };
-    // The directories include the logs written with an earlier shard count.
-    let dirs = files
-        .iter()
-        .filter_map(|(name, _)| Path::new(name).parent());
-    for dir in std::collections::BTreeSet::from_iter(dirs.filter(is_shard)) {
-        let marked = recovery::mark_sent(&FsStorage, &storage_path.join(dir), endpoints);
+    for dir in log_files::shard_dirs(storage_path)? {
+        let marked = recovery::mark_sent(&FsStorage, &dir, endpoints);
         marked.map_err(std::io::Error::other)?;
     }
     let shard_count = Storage::shard_count(storage_path).map_err(std::io::Error::other)?;

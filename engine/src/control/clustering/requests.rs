@@ -10,7 +10,7 @@ use ringscrape_config::Destination;
 use ringscrape_custody::Source;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The first byte. It starts no JSON text, and differs from the tag of the configuration store.
@@ -26,7 +26,8 @@ pub(super) enum Request {
     Backlog(Option<Backlog>),
     /// Asks the node to post the payload to a receiver. The reply is an `Outcome`.
     Post(Relayed),
-    /// Asks the node to prepare to adopt a log. The reply is a `Result<(), String>`.
+    /// Asks the node to prepare to adopt a log. The reply is a `Result<Option<bool>, String>`,
+    /// with `true` if the log has orphans. `f3ba5ddf` would delete those, and never says so.
     OfferLog(Manifest),
     /// The payload is a chunk of the file with this index in the manifest. The reply is a
     /// `Result<(), String>`.
@@ -81,6 +82,9 @@ pub(super) struct Manifest {
     /// The endpoints in the file of the node that gives the log. Older releases leave them out.
     #[serde(default)]
     pub(super) destinations: Vec<Destination>,
+    /// The other endpoints for which it has a backlog. Nobody has been found to continue them.
+    #[serde(default)]
+    pub(super) orphans: BTreeSet<String>,
     /// The relative path and the length of each file.
     pub(super) files: Vec<(String, u64)>,
 }

@@ -3,6 +3,7 @@
 use super::adopted::Adopted;
 use super::gossip::Gossip;
 use super::handover::by_shard;
+use super::log_files::{on_disk, orphans};
 use super::log_move::LogMover;
 use super::requests::{self, Manifest};
 use super::serving::Serving;
@@ -60,16 +61,24 @@ pub(super) async fn stop_after_leave(
         let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
         let (figures, ()) = join(stopping, serving.adopted.close()).await;
         let own = own_manifest(&peers.me, &serving.adopted, &figures?, shard_count);
-        let (id, mut manifests) = (
-            own.as_ref().map(|it| it.log.clone()),
-            serving.adopted.manifests(),
-        );
-        manifests.extend(id.clone().zip(own));
+        let (id, mut manifests) = (own.log.clone(), serving.adopted.manifests());
+        manifests.insert(id.clone(), own);
+        for manifest in manifests.values_mut() {
+            let (path, listed) = match manifest.log == id {
+                true => (storage_path.clone(), manifest.clone()),
+                false => (serving.adopted.dir.path_of(&manifest.log), manifest.clone()),
+            };
+            let found = on_disk(move || Ok(orphans(&path, &listed))).await;
+            manifest.orphans = found.unwrap_or_default();
+        }
+        let own = &manifests[&id];
+        let id = (own.endpoints.len() + own.orphans.len() > 0).then_some(id);
         serving.custodian.set_mover(LogMover {
             peers,
             storage_path,
             manifests,
             own: id.clone(),
+            have_orphans_moved: false.into(),
         });
         let kept = by_shard(kept_keys, shard_count);
         let own = id.map(|id| OwnLog { id, kept });
@@ -94,14 +103,14 @@ pub(super) async fn stop_after_leave(
     result
 }
 
-/// Describes the node's own log, if it has unsent samples. `figures` has the final state of each
+/// Describes the node's own log. `figures` has the final state of each
 /// endpoint on each shard.
 fn own_manifest(
     me: &str,
     adopted: &Adopted,
     figures: &[EndpointFigures],
     shard_count: usize,
-) -> Option<Manifest> {
+) -> Manifest {
     // A shard that was still recovering its log reports nothing, and may have unsent samples for
     // any endpoint.
     let (mut endpoints, lacking) = (adopted.all_hashes(), lacking(figures));
@@ -110,14 +119,13 @@ fn own_manifest(
         lacking.contains(name.as_str()) || shards < shard_count
     });
     let id = ahash::RandomState::new().hash_one(clock::now_us());
-    (!endpoints.is_empty()).then(|| {
-        adopted.describe(Manifest {
-            log: format!("{id:016x}"),
-            origin: me.to_owned(),
-            endpoints,
-            destinations: Vec::new(),
-            files: Vec::new(),
-        })
+    adopted.describe(Manifest {
+        log: format!("{id:016x}"),
+        origin: me.to_owned(),
+        endpoints,
+        destinations: Vec::new(),
+        orphans: [].into(),
+        files: Vec::new(),
     })
 }
 

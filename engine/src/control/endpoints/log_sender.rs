@@ -90,9 +90,8 @@ impl LogSender {
             self.shards.handle(event).await?;
         }
         let count = self.endpoints.in_force().len();
-        let are_sending = |shards: &Vec<ShardFigures>| {
-            count > 0 && shards.iter().all(|shard| shard.endpoints.len() == count)
-        };
+        let are_sending =
+            |shards: &Vec<ShardFigures>| shards.iter().all(|shard| shard.endpoints.len() == count);
         let figures = collect(self.shards.ask(Message::Figures).await).await;
         Ok(figures.filter(are_sending).map(of_endpoints))
     }

@@ -64,8 +64,9 @@ pub(crate) struct OldShardLogs {
     all: Arc<[OldShardLog]>,
     /// The directories that this shard sends, oldest first.
     pub(super) dirs: Vec<Dir>,
-    /// The configured endpoints.
+    /// The configured endpoints. Until they are known, nothing may be deleted.
     endpoints: Vec<Identities>,
+    has_endpoints: bool,
     /// The (endpoint, generation) pairs of which the shard was told that all shards have sent them.
     sent: BTreeSet<(String, u64)>,
     /// The (endpoint, generation) pairs that this shard has reported as sent.
@@ -103,6 +104,7 @@ impl OldShardLogs {
             all: options.former.clone(),
             dirs,
             endpoints: Vec::new(),
+            has_endpoints: false,
             sent: BTreeSet::new(),
             reported: BTreeSet::new(),
             last: Vec::new(),
@@ -133,7 +135,7 @@ impl OldShardLogs {
 
     /// Sets the configured endpoints. Cursors of removed endpoints are kept for a day.
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<Identities>, unix_ms: i64) {
-        self.endpoints = endpoints;
+        (self.endpoints, self.has_endpoints) = (endpoints, true);
         for log in self.dirs.iter_mut().flat_map(|dir| &mut dir.log) {
             configure(log, &self.endpoints, unix_ms);
         }
@@ -294,7 +296,7 @@ impl OldShardLogs {
         }
         dir.is_done = maintained.is_done;
         dir.log = maintained.log.take().filter(|_| !maintained.is_done);
-        if let Some(log) = &mut dir.log {
+        if let Some(log) = dir.log.as_mut().filter(|_| self.has_endpoints) {
             configure(log, &self.endpoints, now.unix_ms);
         }
         self.last.append(&mut maintained.last);
@@ -374,11 +376,8 @@ impl OldShardLogs {
 
 /// Configures the endpoints' cursors in `log`.
 fn configure(log: &mut Backlog, endpoints: &[Identities], unix_ms: i64) {
-    // Until the endpoints are known, nothing may be deleted.
-    if !endpoints.is_empty() {
-        let begin = log.begin();
-        continue_cursors(endpoints, log.cursors_mut());
-        let configured = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
-        log.cursors_mut().configure(configured, begin, unix_ms);
-    }
+    let begin = log.begin();
+    continue_cursors(endpoints, log.cursors_mut());
+    let configured = endpoints.iter().map(|endpoint| endpoint.identity.as_str());
+    log.cursors_mut().configure(configured, begin, unix_ms);
 }
