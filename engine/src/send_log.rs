@@ -1,6 +1,6 @@
 //! Sends what the storage directory of a stopped node still holds.
 
-use crate::control::{LogSender, lacking};
+use crate::control::LogSender;
 use crate::options::RunError;
 use crate::storage::destinations;
 use crate::task;
@@ -53,12 +53,12 @@ pub fn send_log(
                     + one.stats.samples_resent
                     + one.stats.samples_dropped.iter().sum::<u64>()
             };
-            let now: u64 = figures.iter().map(of_part).sum();
+            let now: u64 = figures.endpoints.iter().map(of_part).sum();
             if std::mem::replace(&mut finished, now) != now {
                 progress_at = Instant::now();
             }
-            if lacking(&figures).is_empty() || progress_at.elapsed() > timeout {
-                return sender.stop().await;
+            if figures.lacking().is_empty() || progress_at.elapsed() > timeout {
+                return Ok(sender.stop().await?.endpoints);
             }
         }
     });

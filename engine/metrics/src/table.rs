@@ -294,7 +294,7 @@ metrics! {
     RW_DOUBTFUL = Counter "ringscrape_remote_storage_samples_doubtful_total" ["remote_name", "url"]
         "Samples refused as out of order that may have arrived before a crash or with a lost response.";
     RW_BOOKS = Gauge "ringscrape_remote_storage_books" ["remote_name", "url", "account"]
-        "The endpoint's samples in this node's own log since the start, by account: logged = acknowledged + pending + filtered + lost + doubtful. A backlog from before the start is estimated until it is sent.";
+        "The endpoint's samples in this node's own and adopted logs since the start, by account: logged = acknowledged + pending + filtered + lost + doubtful. A backlog from before the start or from another node is estimated until it is sent.";
     RW_BYTES = Counter "prometheus_remote_storage_bytes_total" ["remote_name", "url"]
         "Compressed bytes of requests, including retries.";
     RW_REQUESTS = Counter "ringscrape_remote_storage_requests_total" ["remote_name", "url", "result"]

@@ -106,8 +106,8 @@ pub enum Message {
     Condition(oneshot::Sender<Condition>),
     /// Asks for the health of each target of the jobs that the cluster shares.
     SharedHealth(oneshot::Sender<Vec<ringscrape_cluster::fitness::TargetHealth>>),
-    /// Asks for the shard's counters and gauges at the moment that it stops.
-    LastFigures(oneshot::Sender<ShardFigures>),
+    /// Like `Metrics`, at the moment that the shard stops.
+    LastFigures(oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>),
     /// Watch the log's files, which lie in this folder.
     WatchLog(Arc<dyn Folder>),
     /// Report the steps back of the wall clock since this reading.

@@ -11,7 +11,7 @@
 
 use crate::clock;
 use crate::delivery::aggregating::Aggregating;
-use crate::delivery::{Delivery, JobDone};
+use crate::delivery::{Delivery, JobDone, routing};
 use crate::executor::{self, Sleeper};
 use crate::inbox::{Inbox, Message};
 use crate::inspection::{Inspection, View};
@@ -72,7 +72,7 @@ pub(crate) struct Shard {
     totals: Totals,
     sleeper: Sleeper,
     /// Receives the shard's final counters and gauges when it stops.
-    last_figures: Option<oneshot::Sender<ShardFigures>>,
+    last_figures: Option<oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>>,
     stop_deadline_ms: Option<i64>,
     sweep_at_ms: u64,
     /// Bytes freed since memory was last returned to the operating system.
@@ -208,7 +208,7 @@ impl Shard {
             self.wait(more, send_at_ms).await?;
         }
         if let Some(answer) = self.last_figures.take() {
-            let _ = answer.send(self.figures());
+            self.take(Message::Metrics(answer));
         }
         self.log_tasks.driver().stop();
         while self.log_tasks.is_writing() || self.delivery.is_working() {

@@ -25,7 +25,7 @@ use clustering::{Adopted, ClusterEvent, Clustering, Flush};
 pub(crate) use clustering::{Gossip, has_saved_fences};
 use desired::Routes;
 use endpoints::Endpoints;
-pub(crate) use endpoints::log_sender::{LogSender, lacking};
+pub(crate) use endpoints::log_sender::LogSender;
 use jobs::{Jobs, Origin, Relabelling, Update};
 use reconcile::Changed;
 use reports::{Readings, Reporter};

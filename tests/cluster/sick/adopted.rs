@@ -1,5 +1,6 @@
 //! Tests what becomes of a log after a peer has adopted it.
 
+use ringscrape_tests::engine::sum_of_metric;
 use ringscrape_tests::files::write_file;
 use ringscrape_tests::{node, wait};
 use serde_json::{Value, json};
@@ -70,4 +71,41 @@ fn a_backlog_without_an_endpoint_moves_with_its_log_and_can_be_assigned_there() 
     bed.cut(&[]);
     bed.wait_arrived(0..scraped);
     wait_logs_deleted(&bed);
+}
+
+/// The samples of other nodes in a node's books, and those that are pending.
+fn foreign_and_pending(node: &node::Node) -> (f64, f64) {
+    let text = node.send("GET", "/metrics", &[], "").text();
+    let sum = |name, labels: &[&str]| sum_of_metric(&text, name, labels);
+    let account = |name| sum("ringscrape_remote_storage_books", &[name]);
+    let (logged, pending) = (account("logged"), account("pending"));
+    assert_eq!(logged, account("acknowledged") + pending, "{text}");
+    let own = sum("prometheus_remote_storage_samples_in_total", &[]);
+    (logged - own, pending)
+}
+
+#[test]
+fn the_books_follow_a_log_from_node_to_node() {
+    let Some(mut bed) = Bed::new() else { return };
+    let mut left = 0.0;
+    bed.cut(&NAMES);
+    bed.start(2);
+    for index in [2, 1] {
+        bed.wait_rounds(2);
+        bed.start(index - 1);
+        left = foreign_and_pending(&bed.nodes[index]).1;
+        bed.nodes[index].stop();
+        let adopter = || foreign_and_pending(&bed.nodes[index - 1]);
+        let state = || format!("{:?} of {left}", adopter());
+        wait::until("the adopter has them", LIMIT, state, || {
+            (adopter().0 >= left).then_some(())
+        });
+    }
+    bed.start(2);
+    assert_eq!(foreign_and_pending(&bed.nodes[2]).0, 0.0);
+    bed.cut(&[]);
+    wait_logs_deleted(&bed);
+    let books = || foreign_and_pending(&bed.nodes[0]);
+    wait::until_true("they are acknowledged", LIMIT, || books().1 < left);
+    assert!(books().0 >= left, "{:?} of {left}", books());
 }

@@ -9,13 +9,14 @@ use super::log_files::{AdoptedDir, STOPPING, on_disk, orphans};
 use super::relay::Links;
 use super::requests::Manifest;
 use crate::control::desired::senders_of;
-use crate::control::endpoints::log_sender::{LogSender, lacking};
+use crate::control::endpoints::log_sender::{LogFigures, LogSender};
 use crate::control::shards::Shards;
 use crate::options::RunError;
 use crate::task;
 use bytes::Bytes;
 use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use ringscrape_metrics::EndpointFigures;
+use ringscrape_shard::internal::routing::Figures;
 use ringscrape_shard::internal::{Mailbox, Shared};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,7 +54,7 @@ struct Table {
     incoming: BTreeMap<String, Incoming>,
     logs: BTreeMap<String, Log>,
     /// The final counters of logs that are completely sent, kept so that the metrics do not fall.
-    finished: Vec<EndpointFigures>,
+    finished: LogFigures,
 }
 
 struct Incoming {
@@ -63,7 +64,7 @@ struct Incoming {
 
 struct Log {
     manifest: Arc<Manifest>,
-    figures: Vec<EndpointFigures>,
+    figures: LogFigures,
     shards: Vec<Mailbox>,
     /// Closes when sending has stopped.
     stopped: Option<oneshot::Receiver<()>>,
@@ -277,7 +278,7 @@ impl Adopted {
         let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
         let log = Log {
             manifest: manifest.clone(),
-            figures: Vec::new(),
+            figures: LogFigures::default(),
             shards: shards.clone().unwrap_or_default(),
             stopped: Some(stopped),
         };
@@ -348,7 +349,7 @@ impl Adopted {
                 custody.set_sending(&manifest.log);
                 custody.is_fenced(&manifest.log)
             });
-            if lacking(&figures).is_empty() && !is_fenced && missing_since.is_none() {
+            if figures.lacking().is_empty() && !is_fenced && missing_since.is_none() {
                 return Ok(true);
             }
             if let Some(log) = self.table().logs.get_mut(&manifest.log) {
@@ -358,11 +359,17 @@ impl Adopted {
         Ok(false)
     }
 
-    async fn finish(&self, manifest: &Manifest, figures: Vec<EndpointFigures>) {
+    async fn finish(&self, manifest: &Manifest, mut figures: LogFigures) {
         let (node, log) = (&manifest.origin, &manifest.log);
-        let samples: u64 = figures.iter().map(|one| one.stats.samples_sent).sum();
-        self.remove(log);
-        self.table().finished.extend(figures);
+        let samples: u64 = (figures.endpoints.iter().map(|one| one.stats.samples_sent)).sum();
+        figures.queues.iter_mut().for_each(Figures::close);
+        self.custodian.remove_log(log);
+        {
+            let mut table = self.table();
+            table.logs.remove(log);
+            table.finished.endpoints.extend(figures.endpoints);
+            table.finished.queues.extend(figures.queues);
+        }
         let (dir, name) = (self.dir.clone(), log.clone());
         match on_disk(move || dir.delete(&name)).await {
             Ok(()) => info!(node, log, samples, "finished sending an adopted log"),
@@ -387,28 +394,23 @@ impl Adopted {
     }
 
     /// The logs' counters and backlogs, to be added to those of this node's own endpoints.
-    pub(in crate::control) fn figures(&self) -> Vec<EndpointFigures> {
+    pub(in crate::control) fn figures(&self) -> LogFigures {
         let (table, endpoints) = (self.table(), self.endpoints.borrow());
-        let all = table.logs.values().flat_map(|log| &log.figures);
-        let is_used = |one: &&EndpointFigures| endpoints.iter().any(|e| e.identity == one.identity);
-        let addends = all
-            .chain(&table.finished)
-            .filter(is_used)
-            .map(|one| EndpointFigures {
-                identity: one.identity.clone(),
-                url: one.url.clone(),
-                stats: one.stats.clone(),
-                lag_ms: one.lag_ms,
-                left: one.left,
-                is_drained: one.is_drained,
-                samples_fewer_per_s: if one.is_drained {
-                    0.0
-                } else {
-                    one.samples_fewer_per_s
-                },
-                ..EndpointFigures::default()
-            });
-        addends.collect()
+        let logs = (table.logs.values().map(|log| &log.figures)).chain([&table.finished]);
+        let is_used = |identity: &str| endpoints.iter().any(|one| one.identity == identity);
+        let mut all = LogFigures::default();
+        for log in logs {
+            let parts = log.endpoints.iter().filter(|one| is_used(&one.identity));
+            all.endpoints.extend(parts.map(|one| EndpointFigures {
+                // Positions in different logs do not add up.
+                segment: 0,
+                samples_fewer_per_s: one.samples_fewer_per_s * f64::from(!one.is_drained),
+                ..one.clone()
+            }));
+            let queues = log.queues.iter().filter(|one| is_used(one.books().0));
+            all.queues.extend(queues.cloned());
+        }
+        all
     }
 
     /// The mailboxes of the shards that send the logs.

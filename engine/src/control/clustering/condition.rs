@@ -2,10 +2,11 @@
 
 use super::adopted::Adopted;
 use super::losses::Losses;
+use crate::control::endpoints::log_sender::LogFigures;
 use crate::control::shards::{Shards, collect};
 use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_metrics::table::*;
-use ringscrape_metrics::{EndpointFigures, Exposition, ShardFigures};
+use ringscrape_metrics::{Exposition, ShardFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::routing::Figures;
 use ringscrape_shard::internal::{Message, Orphans};
@@ -27,7 +28,7 @@ pub(in crate::control) struct Condition {
     /// The nodes whose unsent logs this node has adopted and is sending.
     pub(super) origins: Vec<String>,
     /// The counters and backlogs of the adopted logs, by endpoint.
-    pub(in crate::control) adopted: Vec<EndpointFigures>,
+    pub(in crate::control) adopted: LogFigures,
 }
 
 impl Condition {
@@ -48,12 +49,7 @@ impl Condition {
         orphans: &Orphans,
     ) {
         let node = &mut NodeFitness::default();
-        (self.losses).describe(
-            node,
-            figures,
-            (&self.adopted, orphans),
-            clock::monotonic_ms(),
-        );
+        (self.losses).describe(node, figures, orphans, clock::monotonic_ms());
     }
 
     pub(in crate::control) fn write(&self, out: &mut Exposition) {
@@ -95,25 +91,17 @@ impl Condition {
                     node.problems.push(LOG_FAILS.to_owned());
                 }
             }
-            let (shards, queues): (Vec<_>, Vec<_>) = figures.await?.into_iter().unzip();
+            let (shards, queues) = self.adopted.and(figures.await?);
             for (endpoint, samples) in shared.orphans().backlogs() {
                 node.problems.push(format!(
                     "keeps {samples} unsent samples of a removed endpoint for a day: {}",
                     remedy(&endpoint)
                 ));
             }
-            let own = shards.iter().flat_map(|shard| &shard.endpoints);
-            node.lag_ms = own
-                .chain(&self.adopted)
-                .map(|one| one.lag_ms)
-                .fold(0, u64::max);
+            let parts = shards.iter().flat_map(|shard| &shard.endpoints);
+            node.lag_ms = parts.map(|one| one.lag_ms).fold(0, u64::max);
             let now_ms = clock::monotonic_ms();
-            (self.losses).describe(
-                &mut node,
-                (&shards, &queues),
-                (&self.adopted, shared.orphans()),
-                now_ms,
-            );
+            (self.losses).describe(&mut node, (&shards, &queues), shared.orphans(), now_ms);
             Some(node)
         }
     }

@@ -157,7 +157,7 @@ impl Fitness {
         if self.checks.due_ms().is_none_or(|due_ms| due_ms > now_ms) {
             return;
         }
-        (self.backlogs).start_round(shards, &serving.adopted.figures(), &serving.custodian);
+        (self.backlogs).start_round(shards, serving.adopted.figures(), &serving.custodian);
         let sources = discovery.status().sources().into_iter();
         let failing = sources.filter(|source| source.state == State::Failing);
         let failing = failing.flat_map(|source| source.jobs);

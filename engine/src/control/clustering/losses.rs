@@ -1,9 +1,9 @@
 //! Words a node's losses and late receivers as the problems that `--check` and the pages show.
 
 use ringscrape_api::cluster::fitness::NodeFitness;
+use ringscrape_metrics::ShardFigures;
 use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
-use ringscrape_metrics::{EndpointFigures, ShardFigures};
-use ringscrape_remote_write::internal::{Books, Dropped, RoutingStats};
+use ringscrape_remote_write::internal::Books;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Orphans;
 use ringscrape_shard::internal::routing::{Figures, summarize};
@@ -60,20 +60,11 @@ impl Losses {
         &self,
         node: &mut NodeFitness,
         (shards, queues): (&[ShardFigures], &[Vec<Figures>]),
-        (adopted, orphans): (&[EndpointFigures], &Orphans),
+        orphans: &Orphans,
         now_ms: u64,
     ) {
         let mut books = Books::default();
         (books_by_identity(queues).values()).for_each(|(own, _)| books.add(own));
-        for one in adopted {
-            let more = RoutingStats {
-                dropped: Dropped::of_groups(&one.stats),
-                ..RoutingStats::default()
-            };
-            let own = Books::of(&one.stats, &more);
-            let pending = own.pending.max(one.left.samples);
-            books.add(&Books { pending, ..own });
-        }
         let (mut deleted, mut damaged) = (orphans.samples_lost(), 0);
         for ShardFigures { log, .. } in shards {
             deleted += log.samples_dropped_bytes + log.samples_dropped_age;
@@ -138,7 +129,9 @@ mod tests {
     fn a_loss_is_a_problem_for_an_hour_and_doubt_is_a_warning() {
         let losses = Losses::default();
         let mut shard = ShardFigures::default();
-        let mut adopted = EndpointFigures::default();
+        let config = "remote_write: [{url: 'http://r/'}]";
+        let config = ringscrape_config::Config::parse("/r.yml".as_ref(), config, &|_| None);
+        let endpoint = config.unwrap().remote_write.remove(0);
         for (deleted, doubtful, minute, shown) in [
             (0, 0, 0, (0, 0)),
             (0, 5, 1, (0, 1)),
@@ -147,12 +140,17 @@ mod tests {
             (1, 5, 90, (0, 0)),
             (2, 5, 91, (1, 0)),
         ] {
-            (shard.log.samples_dropped_age, adopted.stats.samples_resent) = (deleted, doubtful);
+            shard.log.samples_dropped_age = deleted;
+            let books = Books {
+                doubtful,
+                ..Books::default()
+            };
+            let queues = [vec![Figures::of_books(endpoint.clone(), books)]];
             let (mut node, own) = (NodeFitness::default(), [shard.clone()]);
             losses.describe(
                 &mut node,
-                (&own, &[]),
-                (&[adopted.clone()], &Orphans::default()),
+                (&own, &queues),
+                &Orphans::default(),
                 minute * 60_000,
             );
             assert_eq!(

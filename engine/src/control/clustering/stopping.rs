@@ -7,14 +7,13 @@ use super::log_files::{on_disk, orphans};
 use super::log_move::LogMover;
 use super::requests::{self, Manifest};
 use super::serving::Serving;
-use crate::control::endpoints::log_sender::{lacking, stop_with_figures};
+use crate::control::endpoints::log_sender::{LogFigures, stop_with_figures};
 use crate::control::shards::Shards;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
 use crate::task;
 use futures_util::future::{join, join3};
 use ringscrape_custody::{Custody, OwnLog};
-use ringscrape_metrics::EndpointFigures;
 use ringscrape_runtime::clock;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -105,17 +104,16 @@ pub(super) async fn stop_after_leave(
 
 /// Describes the node's own log. `figures` has the final state of each
 /// endpoint on each shard.
-fn own_manifest(
-    me: &str,
-    adopted: &Adopted,
-    figures: &[EndpointFigures],
-    shard_count: usize,
-) -> Manifest {
+fn own_manifest(me: &str, adopted: &Adopted, figures: &LogFigures, shard_count: usize) -> Manifest {
     // A shard that was still recovering its log reports nothing, and may have unsent samples for
     // any endpoint.
-    let (mut endpoints, lacking) = (adopted.all_hashes(), lacking(figures));
+    let (mut endpoints, lacking) = (adopted.all_hashes(), figures.lacking());
     endpoints.retain(|name, _| {
-        let shards = figures.iter().filter(|one| one.identity == *name).count();
+        let shards = figures
+            .endpoints
+            .iter()
+            .filter(|one| one.identity == *name)
+            .count();
         lacking.contains(name.as_str()) || shards < shard_count
     });
     let id = ahash::RandomState::new().hash_one(clock::now_us());

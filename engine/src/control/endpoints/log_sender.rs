@@ -9,6 +9,7 @@ use ringscrape_config::Endpoint;
 use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
+use ringscrape_shard::internal::routing::Figures;
 use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle, Shared};
 use ringscrape_shard::log::SyncPolicy;
 use ringscrape_shard::{OldShardLog, ShardOptions};
@@ -19,6 +20,43 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const POLL: Duration = Duration::from_millis(250);
+
+/// The figures of each shard's queue for each endpoint, in some logs.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LogFigures {
+    pub(crate) endpoints: Vec<EndpointFigures>,
+    pub(crate) queues: Vec<Figures>,
+}
+
+impl LogFigures {
+    fn of(shards: Vec<(ShardFigures, Vec<Figures>)>) -> Self {
+        let mut all = Self::default();
+        for (shard, queues) in shards {
+            all.endpoints.extend(shard.endpoints);
+            all.queues.extend(queues);
+        }
+        all
+    }
+
+    /// Adds them to the answers of the node's own shards to `Message::Metrics`.
+    pub(in crate::control) fn and(
+        self,
+        own: Vec<(ShardFigures, Vec<Figures>)>,
+    ) -> (Vec<ShardFigures>, Vec<Vec<Figures>>) {
+        let (mut shards, mut queues): (Vec<_>, Vec<_>) = own.into_iter().unzip();
+        if let Some(last) = shards.last_mut() {
+            last.endpoints.extend(self.endpoints);
+        }
+        queues.push(self.queues);
+        (shards, queues)
+    }
+
+    /// The identities of the endpoints that have unsent or held-back samples.
+    pub(crate) fn lacking(&self) -> BTreeSet<&str> {
+        let lacking = (self.endpoints.iter()).filter(|one| !one.is_drained || one.lag_ms > 0);
+        lacking.map(|one| one.identity.as_str()).collect()
+    }
+}
 
 /// The shards that read and send one log.
 pub(crate) struct LogSender {
@@ -84,23 +122,22 @@ impl LogSender {
     ///
     /// # Errors
     /// A shard has ended.
-    pub(crate) async fn poll(&mut self) -> Result<Option<Vec<EndpointFigures>>, RunError> {
+    pub(crate) async fn poll(&mut self) -> Result<Option<LogFigures>, RunError> {
         let until = tokio::time::Instant::now() + POLL;
         while let Ok(Some(event)) = tokio::time::timeout_at(until, self.shards.next()).await {
             self.shards.handle(event).await?;
         }
         let count = self.endpoints.in_force().len();
-        let are_sending =
-            |shards: &Vec<ShardFigures>| shards.iter().all(|shard| shard.endpoints.len() == count);
-        let figures = collect(self.shards.ask(Message::Figures).await).await;
-        Ok(figures.filter(are_sending).map(of_endpoints))
+        let shards = collect(self.shards.ask(Message::Metrics).await).await;
+        let shards = shards.filter(|all| all.iter().all(|(_, queues)| queues.len() == count));
+        Ok(shards.map(LogFigures::of))
     }
 
     /// Saves the cursors and ends the shards. Returns the endpoints' final counters and backlogs.
     ///
     /// # Errors
     /// A shard did not stop cleanly.
-    pub(crate) async fn stop(self) -> Result<Vec<EndpointFigures>, RunError> {
+    pub(crate) async fn stop(self) -> Result<LogFigures, RunError> {
         stop_with_figures(self.shards, 0, false).await
     }
 }
@@ -110,20 +147,8 @@ pub(in crate::control) async fn stop_with_figures(
     shards: Shards,
     flush_ms: u64,
     stops_early: bool,
-) -> Result<Vec<EndpointFigures>, RunError> {
+) -> Result<LogFigures, RunError> {
     let asked = shards.ask(Message::LastFigures).await;
     shards.stop(flush_ms, stops_early).await?;
-    Ok(collect(asked).await.map(of_endpoints).unwrap_or_default())
-}
-
-fn of_endpoints(shards: Vec<ShardFigures>) -> Vec<EndpointFigures> {
-    shards.into_iter().flat_map(|one| one.endpoints).collect()
-}
-
-/// The identities of the endpoints that have unsent or held-back samples.
-pub(crate) fn lacking(figures: &[EndpointFigures]) -> BTreeSet<&str> {
-    let lacking = figures
-        .iter()
-        .filter(|one| !one.is_drained || one.lag_ms > 0);
-    lacking.map(|one| one.identity.as_str()).collect()
+    Ok(collect(asked).await.map(LogFigures::of).unwrap_or_default())
 }

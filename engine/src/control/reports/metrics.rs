@@ -10,7 +10,6 @@ use ringscrape_api::cluster::FleetTargets;
 use ringscrape_api::cluster::status::count_among;
 use ringscrape_metrics::table::*;
 use ringscrape_metrics::{Exposition, ProcessFigures};
-use ringscrape_remote_write::internal::Dropped;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::series_limits::LimitsMessage;
@@ -60,25 +59,19 @@ impl Reporter<'_> {
             if let Some(answers) = collect(asked).await
                 && let Some(limits) = collect(limits).await
             {
-                let (mut shards, routing): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+                let (shards, routing) = condition.adopted.clone().and(answers);
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
-                let mut dropped = Vec::from_iter(routing.iter().flatten().map(|one| one.dropped()));
+                let dropped = routing.iter().flatten().map(|one| one.dropped());
                 condition.note_losses((&shards, &routing), shared.orphans());
                 if is_clustered {
                     condition.write(&mut out);
                 }
-                if let Some(first) = shards.first_mut() {
-                    for one in &condition.adopted {
-                        dropped.push((&one.identity, Dropped::of_groups(&one.stats)));
-                        first.endpoints.push(one.clone());
-                    }
-                }
                 ringscrape_metrics::endpoints::write_all(
                     &mut out,
                     (&shards, &routing),
-                    dropped.into_iter(),
+                    dropped,
                     &mut speeds,
                 );
                 ringscrape_metrics::routing::write(&mut out, &routing);

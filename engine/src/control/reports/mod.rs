@@ -134,9 +134,10 @@ impl Reporter<'_> {
         let samples = self.readings.samples.clone();
         let not_done = self.sources.config().not_done.clone();
         let shared = self.shards.shared().clone();
+        let adopted = self.adopted.map(Adopted::figures).unwrap_or_default();
         let asked = self.shards.ask(Message::Metrics).await;
         reply_with(asked, answer, move |answers| {
-            let (shards, queues): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+            let (shards, queues) = adopted.and(answers);
             let (mut view, books) = (overview(&shards), books_by_identity(&queues));
             for endpoint in &mut view.endpoints {
                 endpoint.left_samples = books.get(&*endpoint.name).map_or(0, |own| own.0.pending);

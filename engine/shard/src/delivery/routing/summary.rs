@@ -24,6 +24,23 @@ pub struct Figures {
 }
 
 impl Figures {
+    /// The figures of a queue that has nothing to show but its books.
+    pub fn of_books(endpoint: Arc<Endpoint>, books: Books) -> Self {
+        Self {
+            endpoint,
+            stats: RoutingStats::default(),
+            books,
+            limit_reached: 0,
+        }
+    }
+
+    /// Keeps only the counters, for a log that is sent. Its backlog is then no longer an estimate.
+    pub fn close(&mut self) {
+        (self.books.logged, self.books.pending) = (self.books.settled(), 0);
+        (self.stats.order, self.stats.tenants) = (None, 0);
+        self.stats.late_tenants.clear();
+    }
+
     /// The endpoint's identity, and what its queue has dropped.
     pub fn dropped(&self) -> (&str, Dropped) {
         (&self.endpoint.identity, self.stats.dropped)

@@ -5,12 +5,12 @@ use crate::control::clustering::custodian::Custodian;
 use crate::control::clustering::gossip::GossipPeers;
 use crate::control::clustering::losses::Losses;
 use crate::control::clustering::requests::{self, Request};
+use crate::control::endpoints::log_sender::LogFigures;
 use crate::control::shards::{Shards, collect};
 use crate::task;
 use ringscrape_api::cluster::peers::AskError;
 use ringscrape_cluster::fitness::witness::{Backlog, Fate, Witness};
 use ringscrape_custody::Notice;
-use ringscrape_metrics::EndpointFigures;
 use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
@@ -58,24 +58,18 @@ impl Backlogs {
     }
 
     /// Starts a round, unless one is running. A node that keeps up sends nothing.
-    pub(super) fn start_round(
-        &self,
-        shards: &Shards,
-        adopted: &[EndpointFigures],
-        custodian: &Custodian,
-    ) {
+    pub(super) fn start_round(&self, shards: &Shards, adopted: LogFigures, custodian: &Custodian) {
         let Ok(mut told) = self.0.told.clone().try_lock_owned() else {
             return;
         };
         let (this, custodian) = (self.0.clone(), custodian.clone());
         let figures = collect(shards.ask_aside(Message::Metrics));
-        let mut samples: u64 = adopted.iter().map(|one| one.left.samples).sum();
         task::spawn(async move {
             let Some(figures) = figures.await else {
                 return;
             };
-            let (shards, queues): (Vec<_>, Vec<_>) = figures.into_iter().unzip();
-            let books = books_by_identity(&queues);
+            let (shards, queues) = adopted.and(figures);
+            let (books, mut samples) = (books_by_identity(&queues), 0);
             for (name, parts) in by_identity(&shards) {
                 let has_failed = parts
                     .latest(|part| &part.answer)
