@@ -182,6 +182,36 @@ fn admitted_series_outlast_a_takeover_from_a_node_that_never_returns() {
 }
 
 #[test]
+#[ignore = "three starts and a join take half a minute"]
+fn admitted_series_get_their_places_back_after_all_nodes_were_down() {
+    let _lock = CpuLock::shared();
+    let Some(prometheus) = Prometheus::start(&[]) else {
+        return;
+    };
+    let is_flooding = Arc::new(AtomicBool::new(false));
+    let floods = is_flooding.clone();
+    let exporter = Exporter::start(move |_| body(0..if floods.load(Relaxed) { 20 } else { 3 }));
+    let targets = exporter.static_configs(TARGETS, "n");
+    let job = json!({"job_name": "shop", "series_limit": 19, "static_configs": targets});
+    let config = config(&prometheus, json!({"scrape_configs": [job]}));
+    let dir = temp_dir();
+    let mut nodes = node::on_loopback(dir.path(), &["a", "b"], &config, &[]);
+    let join = node::addresses(&nodes);
+    nodes[0].start(&join);
+    wait_scrapes(&prometheus, 1, 1);
+    nodes[0].stop();
+
+    // The founder has no record of any target, and keeps half of them.
+    is_flooding.store(true, Relaxed);
+    nodes[1].start(&join);
+    let (known, all) = ("count(wait_sum{user=~'[0-2]'})", 3.0 * TARGETS as f64);
+    wait_for(&prometheus, "count(wait_sum{user=~'1[7-9]'})", all);
+    nodes[0].start(&join);
+    wait_for(&prometheus, "count(wait_sum{user=~'1[7-9]'})", 0.0);
+    wait_for(&prometheus, known, all);
+}
+
+#[test]
 fn a_label_sets_and_lifts_the_limit_of_one_target() {
     let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {

@@ -260,6 +260,16 @@ impl TargetState {
         }
     }
 
+    /// Lets the series of an older record go first in the next successful scrape, also before those
+    /// that have a place now. Does nothing if the record's target has different labels.
+    pub fn claim_places(&mut self, record: Arc<Scrape>) {
+        if let Some(admitted) = &mut self.admitted
+            && record.target.labels == self.target.labels
+        {
+            admitted.set_claim(record);
+        }
+    }
+
     /// Like [`TargetState::admitted`], for changes.
     pub fn admitted_mut(&mut self) -> Option<&mut Admitted> {
         self.admitted.as_deref_mut()

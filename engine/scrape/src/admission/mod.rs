@@ -11,6 +11,7 @@ use crate::matcher::{Derivation, Filter, Layout, Matcher};
 use crate::need::Need;
 use crate::outcome::Outcome;
 use ahash::RandomState;
+use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Run, Target};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape};
@@ -43,6 +44,8 @@ pub struct Admitted {
     held: Option<Arc<wal::Layout>>,
     /// Whether `held` is from before a restart or from another node.
     is_inherited: bool,
+    /// A record whose series go before `held` in the next successful scrape.
+    claim: Option<Arc<Scrape>>,
     refused: Refused,
 }
 
@@ -68,6 +71,16 @@ impl Admitted {
         self.held = Some(record);
     }
 
+    /// Gives places back to the series of a record that was not at hand when `held` was chosen.
+    pub(crate) fn set_claim(&mut self, record: Arc<Scrape>) {
+        self.claim = Some(record);
+    }
+
+    /// Removes the claim that no successful scrape has met yet.
+    pub fn take_claim(&mut self) -> Option<Arc<Scrape>> {
+        self.claim.take()
+    }
+
     /// Sets how many series the target's budgets allow it.
     pub fn set_share(&mut self, series: u32) {
         self.share = Some(series);
@@ -86,7 +99,7 @@ impl Admitted {
     /// The series that have a place, if any are left out or half of the places are taken. A target
     /// with more room than that is likely to get its places again without a list.
     pub fn scarce_places(&self) -> Option<&Arc<wal::Layout>> {
-        let is_scarce = self.refused.samples > 0 || self.series() >= self.limit() / 2;
+        let is_scarce = is_scarce(self.limit(), self.series(), self.refused.samples);
         self.held.as_ref().filter(|_| is_scarce)
     }
 
@@ -103,8 +116,7 @@ impl Admitted {
 
     /// The series that have a place.
     pub(crate) fn runs(&self) -> &[Run] {
-        let runs = self.held.as_ref().and_then(|held| held.runs.split_last());
-        runs.map_or(&[], |(_, exposed)| exposed)
+        exposed_runs(self.held.as_deref())
     }
 
     /// Notes a scrape's series, and completes its automatic ones.
@@ -120,6 +132,7 @@ impl Admitted {
         let mut dropped = 0;
         if outcome.error.is_none() {
             (self.held, self.is_inherited) = (Some(outcome.layout.clone()), false);
+            self.claim = None;
             dropped = refused.samples;
             self.refused = refused;
         }
@@ -175,10 +188,37 @@ pub fn exposed_series(layout: &wal::Layout) -> u32 {
     layout.len - layout.runs.last().map_or(0, |run| run.to - run.from)
 }
 
+fn exposed_runs(layout: Option<&wal::Layout>) -> &[Run] {
+    let runs = layout.and_then(|layout| layout.runs.split_last());
+    runs.map_or(&[], |(_, exposed)| exposed)
+}
+
+fn is_scarce(limit: u32, series: u32, refused: u32) -> bool {
+    refused > 0 || series >= limit / 2
+}
+
+/// What [`Admitted::scarce_places`] returned when a record was logged. A cluster that stops as a
+/// whole ends all series, so for a target's end these are the series that it marks stale.
+pub fn scarce_places_in(record: &Scrape) -> Option<Arc<wal::Layout>> {
+    let layout = match record.values[..] {
+        [] => wal::Layout::new(record.stale.clone()),
+        [.., limit, series, refused] if is_scarce(limit as u32, series as u32, refused as u32) => {
+            record.layout.clone()
+        }
+        _ => return None,
+    };
+    let automatic = layout.runs.last()?;
+    let mut keyer = Keyer::new(record.target.clone(), RandomState::new());
+    keyer.keys(&automatic.block, automatic.to.checked_sub(1)?);
+    let has_limit = AUTOMATIC_NAMES.last() == Some(&&*keyer.name());
+    (has_limit && exposed_series(&layout) > 0).then_some(layout)
+}
+
 /// Applies the limit to one body.
 #[derive(Debug)]
 pub(crate) struct Admission {
     limit: u32,
+    claimed: Option<Arc<wal::Layout>>,
     held: Option<Arc<wal::Layout>>,
     derivation: Rc<Derivation>,
     target: Arc<Target>,
@@ -194,6 +234,7 @@ impl Admission {
     ) -> Box<Self> {
         Box::new(Self {
             limit: admitted.limit(),
+            claimed: admitted.claim.as_ref().map(|claim| claim.layout.clone()),
             held: admitted.held.clone(),
             derivation,
             target,
@@ -226,9 +267,9 @@ impl Admission {
 
     fn filter(&mut self, matcher: &mut Matcher, is_last: bool) {
         let (filter, selection) = &mut **self.filtering.get_or_insert_with(|| {
-            let held = self.held.as_ref().and_then(|held| held.runs.split_last());
+            let [claimed, held] = [&self.claimed, &self.held].map(|it| exposed_runs(it.as_deref()));
             let keyer = Keyer::new(self.target.clone(), RandomState::new());
-            let selection = Selection::new(keyer, held.map_or(&[], |(_, exposed)| exposed));
+            let selection = Selection::new(keyer, claimed, held);
             Box::new((Filter::default(), selection))
         });
         filter.take(matcher, &self.derivation, &mut |block, index| {

@@ -1,7 +1,7 @@
 //! Chooses which series of one body get a place under a limit.
 //!
 //! Series are admitted in groups: the series of one histogram or summary, or a single other series.
-//! Known groups come first. Among known and among new groups, the metrics take turns, so that the
+//! Groups come in the order of their [`Rank`]. Within a rank, the metrics take turns, so that the
 //! largest metrics lose series and the small ones stay whole, wherever they are in the body.
 
 use super::Refused;
@@ -89,18 +89,26 @@ impl Keyer {
     }
 
     /// The metric name of the last series.
-    fn name(&self) -> Box<str> {
+    pub(super) fn name(&self) -> Box<str> {
         let found = constant_labels(&self.series).find(|(name, _)| *name == b"__name__");
         let name = String::from_utf8_lossy(found.map_or(&[][..], |(_, value)| value));
         shortened(&name, NAME_BYTES_MAX).into()
     }
 }
 
+/// A group's right to a place, the strongest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Rank {
+    Claimed,
+    Known,
+    New,
+}
+
 /// A group that has not been refused.
 #[derive(Debug, Clone, Copy)]
 struct Group {
     metric: u64,
-    is_new: bool,
+    rank: Rank,
     /// The number of samples before its first one.
     order: u32,
     series: u32,
@@ -111,6 +119,7 @@ struct Group {
 #[derive(Debug)]
 pub(super) struct Selection {
     keyer: Keyer,
+    claimed: AHashSet<u64>,
     known: AHashSet<u64>,
     groups: AHashMap<u64, Group>,
     /// The group of each series of `groups`.
@@ -124,9 +133,10 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// `known` lists the series that have a place.
-    pub(super) fn new(mut keyer: Keyer, known: &[Run]) -> Self {
+    /// `known` lists the series that have a place, and `claimed` those that go before them.
+    pub(super) fn new(mut keyer: Keyer, claimed: &[Run], known: &[Run]) -> Self {
         Self {
+            claimed: keyer.set_of(claimed, |keys| keys.group),
             known: keyer.set_of(known, |keys| keys.group),
             keyer,
             groups: AHashMap::new(),
@@ -152,7 +162,11 @@ impl Selection {
         }
         let group = self.groups.entry(keys.group).or_insert_with(|| Group {
             metric: keys.metric,
-            is_new: !self.known.contains(&keys.group),
+            rank: match keys.group {
+                key if self.claimed.contains(&key) => Rank::Claimed,
+                key if self.known.contains(&key) => Rank::Known,
+                _ => Rank::New,
+            },
             order: self.samples - 1,
             series: 0,
             samples: 0,
@@ -174,13 +188,13 @@ impl Selection {
             .collect();
         turns.sort_unstable_by_key(|(_, group, _)| group.order);
         // A group's turn is the number of series that its metric has with it.
-        let mut sizes = AHashMap::<(bool, u64), u32>::new();
+        let mut sizes = AHashMap::<(Rank, u64), u32>::new();
         for (turn, group, _) in &mut turns {
-            let size = sizes.entry((group.is_new, group.metric)).or_default();
+            let size = sizes.entry((group.rank, group.metric)).or_default();
             *size += group.series;
             *turn = *size;
         }
-        turns.sort_by_key(|(turn, group, _)| (group.is_new, *turn));
+        turns.sort_by_key(|(turn, group, _)| (group.rank, *turn));
         let mut room = limit;
         for (_, group, key) in turns {
             if group.series <= room {
@@ -206,7 +220,8 @@ impl Selection {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        (self.known.capacity() + self.refused.capacity()) * (size_of::<u64>() + 1)
+        (self.claimed.capacity() + self.known.capacity() + self.refused.capacity())
+            * (size_of::<u64>() + 1)
             + self.groups.capacity() * (size_of::<(u64, Group)>() + 1)
             + self.series.capacity() * (size_of::<(u64, u64)>() + 1)
     }

@@ -2,6 +2,7 @@
 
 use super::families::{GAUGE, HISTOGRAM, bucket, family, new};
 use super::*;
+use crate::admission::scarce_places_in;
 use proptest::prelude::*;
 use ringscrape_model::series_limits::SeriesLimits;
 use ringscrape_wal::handover::{decode, encode};
@@ -177,6 +178,29 @@ fn a_copy_of_the_places_keeps_them_and_marks_nothing_stale() {
         assert_eq!(sent(&record), ["m{u=0}", "m{u=1}", "m{u=7}", "m{u=8}"]);
         assert!(record.stale.is_empty());
     }
+}
+
+#[test]
+fn a_claim_takes_places_back_once_and_leaves_the_rest_to_known_series() {
+    for limit in [0, 100] {
+        let mut roomy = harness(limit);
+        roomy.scrape(&users([7, 8]));
+        assert!(scarce_places_in(&roomy.take_scrape()).is_none());
+    }
+    let (mut before, mut founder) = (harness(3), harness(3));
+    before.scrape(&users([7, 8]));
+    assert!(scarce_places_in(&before.take_scrape()).is_some());
+    before.last = end_of_run(&mut before.tables, &mut before.state, i64::MAX);
+    let mut claim = before.take_scrape();
+    claim.layout = scarce_places_in(&claim).unwrap();
+    founder.scrape(&users(4..10));
+    founder.state.claim_places(Arc::new(claim));
+    let record = founder.scrape(&users(0..10));
+    assert_eq!(sent(&record), ["m{u=4}", "m{u=7}", "m{u=8}"]);
+    assert_eq!(stale(&record), ["m{u=5}", "m{u=6}"]);
+    founder.scrape(&users(0..8));
+    let record = founder.scrape(&users(0..10));
+    assert_eq!(sent(&record), ["m{u=0}", "m{u=4}", "m{u=7}"]);
 }
 
 #[test]

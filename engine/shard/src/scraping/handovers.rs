@@ -49,6 +49,11 @@ impl Handovers {
         self.restored.extend(restored);
     }
 
+    /// The scrapes from before a restart that no target has used yet.
+    pub(super) fn restored(&self) -> impl Iterator<Item = &Arc<Scrape>> {
+        self.restored.values()
+    }
+
     /// Drops the scrapes from before a restart that no target has used. Remote write receivers
     /// already treat their series as stale.
     pub(super) fn forget_restored(&mut self) {

@@ -6,6 +6,7 @@ use crate::clock;
 use crate::interface::{CompactAssignment, Ending, HANDOVERS_PER_MESSAGE_MAX, Removal, Until};
 use crate::targets::{Departure, Lifecycle, TargetEntry};
 use ringscrape_aggregation::{LastValues, Note};
+use ringscrape_scrape::admission::Admitted;
 use ringscrape_wal::definition::{Layout, Run, next_id};
 use ringscrape_wal::scrape::Scrape;
 use std::collections::HashSet;
@@ -202,6 +203,9 @@ impl Scrapes {
             && std::mem::replace(&mut departure.is_handed_over, true)
         {
             return;
+        }
+        if let Some(claim) = entry.state().admitted_mut().and_then(Admitted::take_claim) {
+            self.limits.claims.keep(claim, clock::monotonic_ms());
         }
         // The new owner needs the route if it has to end the series.
         let route = entry.route.clone();

@@ -180,6 +180,9 @@ impl Scrapes {
     /// Takes the targets' last scrapes of previous runs, in which their first scrapes look for
     /// earlier series.
     pub(crate) fn take_restored(&mut self, log: &LogTasks, now_ms: u64) {
+        for record in log.restored().values() {
+            self.limits.claims.consider(record, &self.targets, now_ms);
+        }
         self.handovers.add_restored(log.restored().drain());
         self.limits.has_read_log = !log.is_restoring();
         if now_ms >= self.restored_until_ms {
@@ -205,6 +208,7 @@ impl Scrapes {
         self.names.cache.sweep(now_ms);
         self.expire_handovers(now_ms);
         self.limits.copies.expire(now_ms);
+        self.limits.claims.expire(now_ms);
         self.sweep_notes(now_ms);
         if self.targets.shrink_if_sparse() {
             // Many targets were removed, so returning their memory is worth a few milliseconds.

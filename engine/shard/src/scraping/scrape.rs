@@ -9,6 +9,7 @@ use crate::targets::recent::BodyStart;
 use crate::targets::{Lifecycle, NameState, RunningScrape, Start, TargetEntry};
 use ringscrape_exposition::Dialect;
 use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now, Phase};
+use ringscrape_scrape::admission::Admitted;
 use ringscrape_scrape::matcher::Tables;
 use ringscrape_scrape::{
     BodyReader, Excess, Failure, Outcome, Report, ScrapeError, end_of_run, fail,
@@ -121,6 +122,12 @@ impl Scrapes {
             else {
                 return None;
             };
+            // If all nodes stop, the next run finds the places in the last record. That of a target
+            // that is down lists them, and its end would mark only the automatic series.
+            let places = entry.admitted().and_then(Admitted::scarce_places);
+            if places.is_some() && entry.health == Health::Down {
+                return None;
+            }
             // Keep the marker's timestamp after the last scrape, but avoid the future: there it
             // would collide with a scrape if the target came back.
             let earliest_ms = entry.last_scrape_ms().map_or(i64::MIN, |ms| ms + 1);
@@ -197,6 +204,7 @@ impl Scrapes {
             self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
         }
         let entry = &mut self.targets[index];
+        self.limits.claims.apply(entry);
         let start = Start {
             timestamp_ms: begun.timestamp_ms,
             monotonic_us: NonZeroU64::new(started_us).unwrap_or(NonZeroU64::MIN),

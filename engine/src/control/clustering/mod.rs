@@ -52,6 +52,7 @@ use ringscrape_config::Endpoint;
 use ringscrape_custody::Custody;
 use ringscrape_discovery::Discovery;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::series_limits::LimitsMessage;
 use ringscrape_shard::internal::{CostReport, Message};
 use ringscrape_target::Identity;
 use runs::Runs;
@@ -291,7 +292,16 @@ impl Clustering {
             FromGossip::Event(event) => {
                 match &event {
                     Event::StoodStill { .. } => shards.broadcast(|| Message::Pause).await,
-                    Event::Founded(_) | Event::Joined(_) => self.upgrade.check(),
+                    Event::Founded(founder) | Event::Joined(founder) => {
+                        self.upgrade.check();
+                        // A node that is slow to stop keeps the cluster's identity alive.
+                        let at_ms = match self.runs.was_last() {
+                            true => clock::now_ms(),
+                            false => founder.founded_ms,
+                        };
+                        let message = || Message::SeriesLimits(LimitsMessage::Interrupted(at_ms));
+                        shards.broadcast(message).await;
+                    }
                     Event::GoOn => shards.broadcast(|| Message::Resume).await,
                     Event::Crashed { name, .. } => {
                         (self.serving.custodian).with(|custody, now| custody.crashed(name, now));
@@ -461,6 +471,8 @@ impl Clustering {
         mut flush: Flush,
         signal: impl Future<Output = ()>,
     ) -> Result<(), RunError> {
+        let mut members = self.timeline.view_at(i64::MAX).members().iter();
+        (self.runs).set_last(members.all(|one| one.name == *self.timeline.me()));
         let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
         let left_ms = self.leaving.map_or(flush.deadline_ms, Leave::flush_left_ms);
         let node = (self.gossip, self.serving);

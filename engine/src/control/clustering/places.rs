@@ -2,7 +2,8 @@
 //! a crash does not give those places to a flood.
 //!
 //! A copy has the form of a handover, but only says which series come first. Nothing waits for it,
-//! and it marks nothing stale, so one that is late or lost does no other harm.
+//! and it marks nothing stale, so one that is late or lost does no other harm. The same holds for
+//! claims: the places from before all nodes were down, which go to all peers.
 
 use super::gossip::GossipPeers;
 use super::{handover, requests};
@@ -17,6 +18,7 @@ use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::series_limits::{COPY_KEPT_MS, LimitsMessage, Places};
 use ringscrape_wal::definition::Id;
+use ringscrape_wal::scrape::Scrape;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -36,10 +38,11 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most messages in flight. They share a node's streams with the cluster's own.
 const SENT_AT_ONCE: usize = 4;
 
-/// The head of a message whose payload has copies. Older releases ignore it.
-#[derive(Serialize, Deserialize)]
+/// The head of a message whose payload has copies or claims. Older releases ignore it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
 enum Head {
     Places,
+    Claims,
 }
 
 /// A node's name, and when its state last changed: it may have restarted then, and lost its copies.
@@ -72,7 +75,15 @@ impl PlaceCopier {
         };
         self.due_ms = now_ms + ROUND_MS;
         let asked = shards.ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Places(answer)));
+        // A node that is not in the view has no targets yet, so all its claims would seem foreign.
+        let claims = view.index_of(&peers.me).map(|_| {
+            shards.ask_aside(|answer| Message::SeriesLimits(LimitsMessage::TakeClaims(answer)))
+        });
         task::spawn(async move {
+            if let Some(asked) = claims {
+                let claims = collect(asked).await.unwrap_or_default();
+                send_claims(&peers, &view, claims.concat()).await;
+            }
             let Some(all) = collect(asked).await else {
                 return;
             };
@@ -151,36 +162,65 @@ impl Rounds {
 /// Sends copies to one node. Returns them all if that fails.
 async fn send(peers: Arc<GossipPeers>, (heir, all): (Heir, Vec<Places>)) -> Vec<(Heir, u64)> {
     let copies = Vec::from_iter(all.iter().map(|one| (heir.clone(), one.target.key.0)));
-    for bytes in task::blocking(move || encode(&all))
-        .await
-        .unwrap_or_default()
-    {
-        let reply = tokio::time::timeout(SEND_TIMEOUT, peers.ask(&heir.0, bytes)).await;
-        if !matches!(reply, Ok(Ok(_))) {
-            debug!(node = %heir.0, ?reply, "cannot copy the places of limited targets");
-            return copies;
-        }
+    let encoding = move || {
+        encode(
+            Head::Places,
+            &Vec::from_iter(all.iter().map(Places::to_scrape)),
+        )
+    };
+    let messages = task::blocking(encoding).await.unwrap_or_default();
+    match deliver(&peers, &heir.0, &messages).await {
+        true => Vec::new(),
+        false => copies,
     }
-    Vec::new()
 }
 
-/// The messages for these copies. A target that fits into none is left out.
-fn encode(all: &[Places]) -> Vec<Vec<u8>> {
-    let scrapes = Vec::from_iter(all.iter().map(Places::to_scrape));
-    let bytes = requests::encode(&Head::Places, &ringscrape_wal::handover::encode(&scrapes));
+/// Sends claims to all other nodes. Each keeps those for its present and coming targets.
+async fn send_claims(peers: &GossipPeers, view: &View, claims: Vec<Arc<Scrape>>) {
+    if claims.is_empty() {
+        return;
+    }
+    let messages = task::blocking(move || encode(Head::Claims, &claims)).await;
+    let messages = messages.unwrap_or_default();
+    let others = view.members().iter().filter(|one| *one.name != *peers.me);
+    let sending = Vec::from_iter(others.map(|one| deliver(peers, &one.name, &messages)));
+    stream::iter(sending)
+        .buffer_unordered(SENT_AT_ONCE)
+        .count()
+        .await;
+}
+
+/// Returns whether the node has answered all messages.
+async fn deliver(peers: &GossipPeers, node: &str, messages: &[Vec<u8>]) -> bool {
+    for bytes in messages {
+        let reply = tokio::time::timeout(SEND_TIMEOUT, peers.ask(node, bytes.clone())).await;
+        if !matches!(reply, Ok(Ok(_))) {
+            debug!(node, ?reply, "cannot copy the places of limited targets");
+            return false;
+        }
+    }
+    true
+}
+
+/// The messages for these places. A target that fits into none is left out.
+fn encode(head: Head, all: &[Arc<Scrape>]) -> Vec<Vec<u8>> {
+    let bytes = requests::encode(&head, &ringscrape_wal::handover::encode(all));
     match all.len() {
         _ if bytes.len() <= ANSWER_BYTES_MAX => vec![bytes],
         0 | 1 => Vec::new(),
-        len => all.chunks(len.div_ceil(2)).flat_map(encode).collect(),
+        len => all
+            .chunks(len.div_ceil(2))
+            .flat_map(|half| encode(head, half))
+            .collect(),
     }
 }
 
-/// If the message has copies, returns the work of passing them to the shards.
+/// If the message has copies or claims, returns the work of passing them to the shards.
 pub(super) fn receive(
     bytes: &[u8],
     shards: &Shards,
 ) -> Option<impl Future<Output = Result<Vec<u8>, String>> + use<>> {
-    let (Head::Places, payload) = requests::decode(bytes)?;
+    let (head, payload) = requests::decode(bytes)?;
     let (payload, mailboxes) = (payload.to_vec(), shards.mailboxes());
     Some(async move {
         let mut of_shards = vec![Vec::new(); mailboxes.len()];
@@ -188,7 +228,10 @@ pub(super) fn receive(
             of_shards[shard_of(copy.target.key, mailboxes.len())].push(copy);
         }
         for (mailbox, copies) in mailboxes.iter().zip(of_shards) {
-            let keep = Message::SeriesLimits(LimitsMessage::Keep(copies));
+            let keep = Message::SeriesLimits(match head {
+                Head::Places => LimitsMessage::Keep(copies),
+                Head::Claims => LimitsMessage::Claim(copies),
+            });
             // Ignore the error: a shard that has ended reports that itself.
             let _ = mailbox.send(keep).await;
         }

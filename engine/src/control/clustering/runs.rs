@@ -29,6 +29,8 @@ const RECENT: Duration = Duration::from_secs(120);
 #[serde(default)]
 struct Saved {
     is_running: bool,
+    /// Whether the run stopped together with all other nodes, or after them.
+    is_last: bool,
     /// A random number, by which peers tell whether the node has come back with its disk.
     disk: Option<u64>,
     /// When the process was started again after each recent crash.
@@ -54,6 +56,7 @@ struct Shared {
     /// The latest time at which the node is known to have scraped. Until this run scrapes, it keeps
     /// the previous run's value.
     scraping_until_ms: AtomicI64,
+    is_last: AtomicBool,
     is_scraping: AtomicBool,
     has_failures: AtomicBool,
     /// The recent peers, each with the time at which it gave up its targets.
@@ -82,6 +85,7 @@ impl Runs {
             started: Instant::now(),
             scraping_until_ms: before.scraping_until_ms.into(),
             before,
+            is_last: false.into(),
             is_scraping: false.into(),
             has_ended: Mutex::new(false),
         }))
@@ -141,6 +145,16 @@ impl Runs {
         self.0.before.is_running
     }
 
+    /// Records whether no other node goes on after this one's stop.
+    pub(super) fn set_last(&self, is_last: bool) {
+        self.0.is_last.store(is_last, Relaxed);
+    }
+
+    /// Whether the previous run stopped with no node to hand its targets to.
+    pub(super) fn was_last(&self) -> bool {
+        self.0.before.is_last
+    }
+
     /// Records whether the node has a share of the targets.
     pub(super) fn set_scraping(&self, is_scraping: bool) {
         if self.0.is_scraping.swap(is_scraping, Relaxed) && !is_scraping {
@@ -176,6 +190,7 @@ impl Shared {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.retain(|_, left_at| left_at.is_none_or(|at| at.elapsed() < RECENT));
         Saved {
+            is_last: self.is_last.load(Relaxed),
             disk: self.before.disk,
             has_failures: self.has_failures.load(Relaxed),
             peers: peers.keys().cloned().collect(),

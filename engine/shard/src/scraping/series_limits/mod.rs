@@ -1,5 +1,6 @@
 //! Gives a shard's targets their share of the budgets of series, and reports what limits refuse.
 
+mod claims;
 mod places;
 mod shares;
 
@@ -11,6 +12,7 @@ use super::handovers::Handovers;
 use crate::clock;
 use crate::targets::{TargetEntry, Targets};
 use ahash::{AHashMap, AHashSet};
+use claims::Claims;
 use places::Copies;
 use ringscrape_model::series_limits::{Budget, SeriesLimits};
 use ringscrape_scrape::Outcome;
@@ -49,6 +51,12 @@ pub enum LimitsMessage {
     Places(oneshot::Sender<Vec<Places>>),
     /// Brings such copies from another node.
     Keep(Vec<Arc<Scrape>>),
+    /// Tells a Unix time before which no node of the cluster had targets for a while.
+    Interrupted(i64),
+    /// Takes some of the claims for the targets of other nodes.
+    TakeClaims(oneshot::Sender<Vec<Arc<Scrape>>>),
+    /// Brings such claims from another node.
+    Claim(Vec<Arc<Scrape>>),
 }
 
 /// What the limits of one shard refuse.
@@ -106,6 +114,7 @@ pub(crate) struct Limits {
     /// False until a target with a limit is scraped, so that listing places can be skipped.
     may_have_places: bool,
     pub(crate) copies: Copies,
+    pub(crate) claims: Claims,
     allowances: Allowances,
     demands: Demands,
     /// By target key, what each target wanted in the round of `allowances`, and in the open round.
@@ -224,6 +233,23 @@ impl Limits {
                 drop(answer.send(places.unwrap_or_default()));
             }
             LimitsMessage::Keep(copies) => self.copies.keep(copies, clock::monotonic_ms()),
+            // A later time is that of a cluster that this one has merged with.
+            LimitsMessage::Interrupted(_) if self.claims.interrupted_ms.is_some() => {}
+            LimitsMessage::Interrupted(at_ms) => {
+                self.claims.interrupted_ms = Some(at_ms);
+                for record in handovers.restored() {
+                    self.claims.consider(record, targets, clock::monotonic_ms());
+                }
+            }
+            LimitsMessage::TakeClaims(answer) => {
+                drop(answer.send(self.claims.take_foreign(targets)));
+            }
+            LimitsMessage::Claim(mut claims) => {
+                claims.retain(|claim| targets.find(claim.target.key).is_some());
+                for claim in claims {
+                    self.claims.keep(claim, clock::monotonic_ms());
+                }
+            }
         }
     }
 
