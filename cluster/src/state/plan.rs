@@ -300,7 +300,7 @@ impl State {
         let others = self.others(now).count();
         // A change that needs no other member's confirmation is agreed at once, unless this node
         // has lost the quorum: then it must not act as if it were the only member.
-        if others == 0 && !self.quorum.is_isolated() {
+        if others == 0 && !self.quorum.is_isolated() && !self.may_have_rival(now) {
             let from_ms = stage.from_ms;
             let next = Planned {
                 stage,

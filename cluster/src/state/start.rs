@@ -381,6 +381,14 @@ impl State {
         heard.map(|(name, peer)| (name, peer.address))
     }
 
+    /// Whether a node that this one has just met may take itself for the only member too, because
+    /// the failure detector has no verdict yet. Of two such nodes, only the founder may.
+    pub(super) fn may_have_rival(&self, now: Now) -> bool {
+        let is_founder = (self.start.founder).is_some_and(|founder| founder.id == self.own.seed);
+        let is_new = |name: &str| self.peers.get(name).is_some_and(|peer| !peer.has_verdict);
+        !is_founder && self.candidates(now).any(|(name, _)| is_new(name))
+    }
+
     fn is_lower_candidate(&self, now: Now) -> bool {
         let mut candidates = self.candidates(now);
         candidates.any(|(name, _)| **name < *self.own.name)

@@ -50,6 +50,27 @@ fn nodes_that_start_together_found_one_cluster() {
     }
 }
 
+/// The second node has the founder's entry from before that became active.
+#[test]
+fn only_one_of_two_nodes_that_have_just_met_starts_at_once() {
+    for seed in 0..10 {
+        let mut network = Network::new(seed);
+        network.start("a", 0, &[]);
+        network.join_round_over(0);
+        network.run(210);
+        network.start("b", 0, &[0]);
+        while !network.has_event(1, |event| matches!(event, Event::Joined(_))) {
+            network.run(10);
+        }
+        (0..2).for_each(|n| network.set_desired(n, desired(1, 7)));
+        network.run(10_000);
+        assert_eq!(network.active(), [0, 1]);
+        let has_lead = |event: &Event| matches!(event, Event::Proposed { .. });
+        assert!(network.has_event(1, has_lead), "seed {seed}");
+        assert_eq!(network.missed_and_double(0).1, 0);
+    }
+}
+
 /// The nodes of the younger cluster stop and join the older one, which scrapes throughout.
 #[test]
 fn clusters_that_were_founded_apart_become_one() {
