@@ -38,6 +38,9 @@ pub struct Earlier {
     pub fences: SavedFences,
     /// The logs that it gave away.
     pub moves: Vec<MovedLog>,
+    /// Whether all nodes stopped with it. They may have backlogs although it saw no failure: its
+    /// own targets need not have had samples for the URL or the tenant that was down.
+    pub was_last: bool,
     /// Whether requests failed near its end.
     pub had_failures: bool,
     /// Whether it was killed. If its peers were too, each has left an unsent batch.
@@ -106,7 +109,7 @@ impl Custody {
         this.add_log(OWN, earlier.fences);
         this.own().is_sending = true;
         this.came_back(now);
-        if was_in_outage || earlier.has_crashed {
+        if was_in_outage || earlier.has_crashed || earlier.was_last {
             this.follow_earlier_runs(&earlier.peers, shard_count);
         }
         this

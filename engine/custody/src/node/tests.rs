@@ -296,6 +296,21 @@ fn a_fence_of_another_number_of_shards_is_closed_again() {
 }
 
 #[test]
+fn after_all_nodes_have_stopped_one_that_saw_no_outage_waits_for_the_others() {
+    let mut cluster = Cluster::of(&["sent"]);
+    let earlier = Earlier {
+        was_last: true,
+        peers: ["sent".into(), "silent".into()].into(),
+        ..Earlier::default()
+    };
+    cluster.start("a", earlier);
+    cluster.run(5);
+    assert_eq!(cluster.waits_for("a"), ["silent"]);
+    cluster.run(10);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
 fn a_silent_node_counts_as_crashed_unless_it_is_expected_back() {
     for (heard_ms, waits_s) in [(None, 30), (Some(START_MS), 30), (Some(i64::MAX), 300)] {
         let mut cluster = Cluster::of(&["a"]);

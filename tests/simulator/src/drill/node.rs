@@ -48,6 +48,7 @@ pub(super) type Process = (NodeId, Ms);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Runs {
     pub(super) is_running: bool,
+    pub(super) is_last: bool,
     pub(super) crashes_ms: Vec<Ms>,
     pub(super) scraping_until_ms: Option<Ms>,
     pub(super) has_failures: bool,

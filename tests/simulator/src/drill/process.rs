@@ -46,6 +46,7 @@ impl Drill {
         let earlier = Earlier {
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
+            was_last: node.before.is_last,
             had_failures: node.before.has_failures,
             has_crashed: node.before.is_running,
             peers: node.before.peers.clone(),
@@ -95,6 +96,7 @@ impl Drill {
             has_failures: failures.any(|at_ms| now_ms - at_ms < RECENT_MS),
             peers: node.peers.keys().cloned().collect(),
             is_running,
+            is_last: !is_running && node.applied.view_at(i64::MAX).members().is_empty(),
             ..Runs::default()
         };
         if is_running {

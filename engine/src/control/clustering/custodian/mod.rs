@@ -78,6 +78,7 @@ impl Custodian {
         runs: &Runs,
     ) -> Self {
         let earlier = Earlier {
+            was_last: runs.was_last(),
             had_failures: runs.had_failures(),
             has_crashed: runs.has_crashed(),
             peers: runs.peers_before().to_vec(),
