@@ -74,15 +74,15 @@ impl State {
         }
     }
 
-    /// The entries that the peer requested.
+    /// The entries that the peer requested. If this node has found its cluster since the exchange
+    /// began, the peer gets the whole table: it would join with an empty one, and act alone.
     pub fn requested(&self, theirs: &Summary, wants: &Wants) -> Delta {
-        let is_same = |mine: &Cluster| {
-            let other = theirs.cluster;
-            other.is_some_and(|other| other.founder == mine.founder)
+        let Some(mine) = self.cluster() else {
+            return Delta::nothing(None);
         };
-        match self.cluster().filter(is_same) {
-            Some(mine) => self.table.wanted(mine, wants),
-            None => Delta::nothing(self.cluster()),
+        match theirs.cluster {
+            Some(other) if other.founder == mine.founder => self.table.wanted(mine, wants),
+            other => self.all_for(mine, other, theirs),
         }
     }
 

@@ -50,6 +50,20 @@ fn nodes_that_start_together_found_one_cluster() {
     }
 }
 
+#[test]
+fn a_node_that_founds_a_cluster_during_an_exchange_sends_its_entry() {
+    let mut network = Network::new(1);
+    network.start("a", 0, &[]);
+    network.start("b", 0, &[]);
+    let now = network.now(1);
+    let theirs = network.state(1).summary(None, now);
+    network.join_round_over(0);
+    network.run(100);
+    let last = network.state(0).requested(&theirs, &Default::default());
+    assert!(last.cluster.is_some());
+    assert_eq!(last.members.len(), 1);
+}
+
 /// The second node has the founder's entry from before that became active.
 #[test]
 fn only_one_of_two_nodes_that_have_just_met_starts_at_once() {
