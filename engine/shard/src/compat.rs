@@ -102,7 +102,7 @@ pub enum ToShard {
     /// shards.
     OldLogScrapes(Vec<Arc<Scrape>>),
     /// All shards have sent one generation of old logs (those written before one change of the
-    /// shard count) to an endpoint.
+    /// shard count) to an endpoint. It has no effect, since shards see that themselves.
     OldLogsSent {
         /// The endpoint's identity.
         endpoint: String,
@@ -197,17 +197,10 @@ impl Message {
                 Self::Endpoints(links.into_iter().map(Into::into).collect(), Vec::new())
             }
             // Adding no targets does nothing.
-            ToShard::Resolved(..) => Self::Add(Vec::new()),
+            ToShard::Resolved(..) | ToShard::OldLogsSent { .. } => Self::Add(Vec::new()),
             ToShard::Remove(removals) => Self::Remove(removals),
             ToShard::TakeOver(scrapes) => Self::TakeOver(scrapes),
             ToShard::OldLogScrapes(scrapes) => Self::OldLogScrapes(scrapes),
-            ToShard::OldLogsSent {
-                endpoint,
-                generation,
-            } => Self::OldLogsSent {
-                endpoint,
-                generation,
-            },
             ToShard::HoldBack {
                 handover,
                 targets,

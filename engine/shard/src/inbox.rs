@@ -44,9 +44,6 @@ pub enum Message {
     /// The last scrapes of this shard's targets, read from logs written with a different number of
     /// shards.
     OldLogScrapes(Vec<Arc<Scrape>>),
-    /// All shards have sent one generation of old logs (those written before one change of the
-    /// shard count) to an endpoint.
-    OldLogsSent { endpoint: String, generation: u64 },
     /// Hold back the samples of these targets until their previous owner has sent its own. `at`
     /// receives the first position held back in the live log, which is its end without `from`.
     /// `targets` and `from` have one entry for each shard of the log that made the fence.

@@ -287,10 +287,6 @@ impl Shard {
             }
             Message::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
             Message::OldLogScrapes(scrapes) => self.log_tasks.add_restored(scrapes),
-            Message::OldLogsSent {
-                endpoint,
-                generation,
-            } => self.delivery.old_logs_sent(endpoint, generation),
             Message::HoldBack {
                 handover,
                 targets,

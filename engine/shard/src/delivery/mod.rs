@@ -454,11 +454,6 @@ impl Delivery {
         self.old_logs.is_working()
     }
 
-    /// See `Message::OldLogsSent`.
-    pub fn old_logs_sent(&mut self, endpoint: String, generation: u64) {
-        self.old_logs.mark_sent_by_all(endpoint, generation);
-    }
-
     /// Saves the cursors of the logs of earlier shard counts at a stop. Blocks on the disk.
     pub fn finish(&mut self, now: Now) {
         self.old_logs.finish(now.unix_ms);

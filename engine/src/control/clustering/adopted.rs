@@ -44,13 +44,13 @@ pub(in crate::control) struct Adopted {
     links: Option<Links>,
     shared: Shared,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
-    has_endpoints: watch::Sender<bool>,
-    is_closed: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
 }
 
 #[derive(Default)]
 struct Table {
+    has_endpoints: bool,
+    is_closed: bool,
     incoming: BTreeMap<String, Incoming>,
     logs: BTreeMap<String, Log>,
     /// The final counters of logs that are completely sent, kept so that the metrics do not fall.
@@ -90,8 +90,6 @@ impl Adopted {
             links,
             shared,
             endpoints: watch::Sender::default(),
-            has_endpoints: watch::Sender::default(),
-            is_closed: watch::Sender::default(),
             table: Arc::default(),
         }
     }
@@ -133,7 +131,7 @@ impl Adopted {
 
     pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
         self.endpoints.send_replace(endpoints.to_vec());
-        self.has_endpoints.send_replace(true);
+        self.table().has_endpoints = true;
         let destinations = Destination::of_all(endpoints);
         (self.custodian).with(|custody, _| custody.set_destinations(destinations));
     }
@@ -173,7 +171,7 @@ impl Adopted {
     /// # Errors
     /// The reason why this node does not take the log.
     pub(super) async fn offer(&self, manifest: Manifest) -> Result<Option<bool>, String> {
-        if *self.is_closed.borrow() {
+        if self.table().is_closed {
             return Err(STOPPING.to_owned());
         }
         if !self.can_send(&manifest) {
@@ -241,7 +239,7 @@ impl Adopted {
 
     /// Takes over a completely received log. From now on the node that sent it may delete its copy.
     pub(super) async fn commit(&self, log: &str) -> Result<(), String> {
-        if *self.is_closed.borrow() {
+        if self.table().is_closed {
             return Err(STOPPING.to_owned());
         }
         let (manifest, dir) = (self.incoming(log)?, self.dir.clone());
@@ -251,8 +249,9 @@ impl Adopted {
         self.table().incoming.remove(log);
         // If this node began to stop meanwhile, nobody may pass the log on. Refuse it, or it would
         // stay on a disk that is thrown away.
-        if started.is_err() || *self.is_closed.borrow() {
-            self.remove(log);
+        if started.is_err() || self.table().is_closed {
+            self.table().logs.remove(log);
+            self.custodian.remove_log(log);
             started.inspect_err(|_| drop(self.dir.delete(log)))?;
             return Err(STOPPING.to_owned());
         }
@@ -304,11 +303,6 @@ impl Adopted {
         Ok(())
     }
 
-    fn remove(&self, log: &str) {
-        self.table().logs.remove(log);
-        self.custodian.remove_log(log);
-    }
-
     /// Returns true once the log is sent, and false if this node stops first.
     async fn send(&self, sender: &mut LogSender, manifest: &Manifest) -> Result<bool, RunError> {
         let mut endpoints = self.endpoints.subscribe();
@@ -316,8 +310,8 @@ impl Adopted {
         // Set while an endpoint for which the log has unsent samples is not configured on this
         // node: the time when that began.
         let mut missing_since = None;
-        while !*self.is_closed.borrow() {
-            if !*self.has_endpoints.borrow() {
+        while !self.table().is_closed {
+            if !self.table().has_endpoints {
                 sender.poll().await?;
                 continue;
             } else if endpoints.has_changed().unwrap_or(false) {
@@ -425,7 +419,7 @@ impl Adopted {
 
     /// Refuses further logs, and stops sending.
     pub(super) async fn close(&self) {
-        self.is_closed.send_replace(true);
+        self.table().is_closed = true;
         let take = |log: &mut Log| log.stopped.take();
         let all = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
         futures_util::future::join_all(all).await;

@@ -23,7 +23,7 @@ use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::Storage;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -38,8 +38,6 @@ const CHANNEL_LEN: usize = 256;
 pub(super) struct OpenLog {
     parts: Vec<Part>,
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
-    /// The shards that have sent an endpoint their logs of an earlier shard count.
-    old_logs_sent: BTreeMap<(String, u64), BTreeSet<ShardIndex>>,
     /// The last scrapes that were found in the files.
     restored: Vec<Arc<Scrape>>,
     scrapes: Scrapes,
@@ -171,7 +169,6 @@ impl OpenLog {
         Self {
             parts,
             reports,
-            old_logs_sent: BTreeMap::new(),
             restored,
             scrapes: Scrapes::new(&[]),
         }
@@ -237,20 +234,9 @@ impl OpenLog {
             part.turn(now_ms);
             has_run = true;
         }
-        while has_run && let Ok((shard, report)) = self.reports.try_recv() {
-            match report {
-                FromShard::OldLogScrapes(scrapes) => self.restored.extend(scrapes),
-                FromShard::OldLogsSent {
-                    endpoint,
-                    generation,
-                } => {
-                    let shards = self.old_logs_sent.entry((endpoint.clone(), generation));
-                    let shards = shards.or_default();
-                    if shards.insert(shard) && shards.len() == self.parts.len() {
-                        self.each(|delivery| delivery.old_logs_sent(endpoint.clone(), generation));
-                    }
-                }
-                _ => {}
+        while has_run && let Ok((_, report)) = self.reports.try_recv() {
+            if let FromShard::OldLogScrapes(scrapes) = report {
+                self.restored.extend(scrapes);
             }
         }
     }

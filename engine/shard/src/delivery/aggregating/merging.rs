@@ -3,16 +3,17 @@
 //! **Runs on**: a thread of its own, so that neither many groups nor a slow disk delay a scrape. It
 //! sees groups, never samples.
 
+use super::rules::Rule;
 use super::{Content, Mailbox, Message};
 use crate::clock;
-use ringscrape_aggregation::{Checkpoint, Counts, Ending, Merger, Naming, Partial};
+use ringscrape_aggregation::{Checkpoint, Counts, Ending, Merger, Partial};
 use ringscrape_assignment::shard_of;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, PoisonError, mpsc};
 use tracing::{error, info, warn};
 
 /// The counters and gauges of one rule, as of its last interval.
@@ -32,21 +33,11 @@ pub struct RuleFigures {
     pub open_ms: i64,
 }
 
-/// What the thread needs of a `Rule`. It must not hold a sender of its own channel.
-#[derive(Debug)]
-pub(super) struct Settings {
-    pub(super) serial: u64,
-    pub(super) naming: Naming,
-    pub(super) files: Vec<u64>,
-    pub(super) after_ms: Option<i64>,
-    pub(super) figures: Arc<Mutex<RuleFigures>>,
-}
-
 /// A message for the merging thread.
 #[derive(Debug)]
 pub(super) enum Job {
     /// All rules from now on. The shards end the others.
-    Rules(Vec<Settings>),
+    Rules(Arc<[Rule]>),
     /// A shard has closed an interval.
     Closed {
         serial: u64,
@@ -59,7 +50,7 @@ pub(super) enum Job {
 
 /// One rule in the merging thread.
 struct Running {
-    settings: Settings,
+    settings: Rule,
     merger: Merger,
     /// The checkpoint that was last read or written.
     path: Option<PathBuf>,
@@ -93,7 +84,7 @@ pub(super) fn start(folder: &Path, shards: &[Mailbox]) -> mpsc::Sender<Job> {
 impl Merging {
     fn work(&mut self, job: Job) {
         match job {
-            Job::Rules(rules) => self.set_rules(rules),
+            Job::Rules(rules) => self.set_rules(&rules),
             Job::Closed {
                 serial,
                 shard,
@@ -113,14 +104,14 @@ impl Merging {
         }
     }
 
-    fn set_rules(&mut self, rules: Vec<Settings>) {
+    fn set_rules(&mut self, rules: &[Rule]) {
         for (serial, rule) in &mut self.rules {
             rule.is_removed = !rules.iter().any(|own| own.serial == *serial);
             if let Some(path) = rule.path.take_if(|_| rule.is_removed) {
                 remove(&path);
             }
         }
-        for settings in rules {
+        for settings in rules.iter().cloned() {
             match self.rules.get_mut(&settings.serial) {
                 Some(rule) => rule.settings = settings,
                 None => self.load(settings),
@@ -130,7 +121,7 @@ impl Merging {
         remove_unused(&self.folder, &used);
     }
 
-    fn load(&mut self, settings: Settings) {
+    fn load(&mut self, settings: Rule) {
         let mut paths = (settings.files.iter()).map(|file| path_of(&self.folder, *file));
         let path = paths.find(|path| path.exists());
         let checkpoint = path.as_ref().and_then(|path| {

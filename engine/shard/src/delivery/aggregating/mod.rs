@@ -22,7 +22,7 @@ use ringscrape_config::Endpoint;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
 use rules::Rule;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use task::{Survey, Task};
 
 /// About how many samples are aggregated in one iteration of the shard's loop.
@@ -53,6 +53,8 @@ enum Content {
         rules: Arc<[Rule]>,
         /// Those of the configuration file, whose settings new records state.
         endpoints: Arc<[Arc<Endpoint>]>,
+        /// The way to the merging thread, once there has been a rule.
+        merging: Option<mpsc::Sender<merging::Job>>,
         jobs_hash: u64,
         at_ms: i64,
     },
@@ -74,6 +76,7 @@ enum Content {
 #[derive(Default)]
 pub(crate) struct Aggregating {
     tasks: Vec<Task>,
+    merging: Option<mpsc::Sender<merging::Job>>,
     jobs_hash: u64,
     /// When the targets were last looked at, and their number then.
     surveyed: (i64, usize),
@@ -143,6 +146,7 @@ impl Aggregating {
             Content::Rules {
                 rules,
                 endpoints,
+                merging,
                 jobs_hash,
                 at_ms,
             } => {
@@ -157,7 +161,7 @@ impl Aggregating {
                         self.tasks.push(Task::new(rule.clone(), log));
                     }
                 }
-                self.jobs_hash = jobs_hash;
+                (self.merging, self.jobs_hash) = (merging, jobs_hash);
                 let is_clustered = rules.iter().any(|rule| rule.naming.node.is_some());
                 scrapes.moves().set(!rules.is_empty(), is_clustered);
                 scrapes.routes().set_endpoints(endpoints);
@@ -228,7 +232,11 @@ impl Aggregating {
         self.pass_on_handovers(scrapes, more);
         let tasks = &mut self.tasks;
         for task in tasks.iter_mut() {
-            task.close_if_complete(delivery.site.shard, now_ms);
+            let closed = task.close_if_complete(delivery.site.shard, now_ms);
+            if let Some((merging, job)) = self.merging.as_ref().zip(closed) {
+                // Ignore the error: a thread that could not be started has been reported.
+                let _ = merging.send(job);
+            }
         }
         log.keep_from(tasks.iter().map(Task::needs_log_from).min());
         log.keep_unread_from(tasks.iter().map(Task::unread_from).min());

@@ -22,7 +22,6 @@ pub(super) struct Rule {
     /// If it replaces a rule whose results may have the same names: the time of their last ones.
     pub(super) after_ms: Option<i64>,
     pub(super) figures: Arc<Mutex<RuleFigures>>,
-    pub(super) jobs: mpsc::Sender<Job>,
 }
 
 /// A running rule, for metrics and pages.
@@ -37,16 +36,6 @@ pub struct RuleView {
 }
 
 impl Rule {
-    fn settings(&self) -> merging::Settings {
-        merging::Settings {
-            serial: self.serial,
-            naming: self.naming.clone(),
-            files: self.files.clone(),
-            after_ms: self.after_ms,
-            figures: self.figures.clone(),
-        }
-    }
-
     pub(super) fn view(&self) -> RuleView {
         RuleView {
             endpoint: self.endpoint.clone(),
@@ -122,6 +111,7 @@ impl Aggregation {
             let content = Content::Rules {
                 rules: self.rules.clone(),
                 endpoints: endpoints.into(),
+                merging: self.jobs.clone(),
                 jobs_hash,
                 at_ms: now_ms,
             };
@@ -129,7 +119,7 @@ impl Aggregation {
         }
         if let Some(jobs) = &self.jobs {
             // Ignore the error: a thread that could not be started has been reported.
-            let _ = jobs.send(Job::Rules(self.rules.iter().map(Rule::settings).collect()));
+            let _ = jobs.send(Job::Rules(self.rules.clone()));
         }
     }
 
@@ -148,9 +138,7 @@ impl Aggregation {
             xxh3_64(format!("{identity}\0{:x}\0{label}\0{name}", rule.fingerprint).as_bytes())
         };
         let files = Vec::from_iter([&endpoint.identity].into_iter().chain(former).map(file));
-        let jobs = self
-            .jobs
-            .get_or_insert_with(|| merging::start(&self.folder, &self.shards));
+        (self.jobs).get_or_insert_with(|| merging::start(&self.folder, &self.shards));
         let running = self.rules.iter().find(|own| files.contains(&own.files[0]));
         self.serials += 1;
         Rule {
@@ -164,7 +152,6 @@ impl Aggregation {
             files,
             after_ms: running.and_then(|own| own.after_ms),
             figures: running.map(|own| own.figures.clone()).unwrap_or_default(),
-            jobs: jobs.clone(),
         }
     }
 

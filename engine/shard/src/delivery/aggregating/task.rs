@@ -283,28 +283,24 @@ impl Task {
         }
     }
 
-    /// Sends the shard's part of the open interval to the merging thread, if it is complete.
-    pub(super) fn close_if_complete(&mut self, shard: usize, now_ms: i64) {
-        let Some(collector) = self.collector.as_mut().filter(|_| self.is_worked_off) else {
-            return;
-        };
+    /// The shard's part of the open interval for the merging thread, if it is complete.
+    pub(super) fn close_if_complete(&mut self, shard: usize, now_ms: i64) -> Option<Job> {
+        let collector = self.collector.as_mut().filter(|_| self.is_worked_off)?;
         let is_complete = |end_ms| {
             end_ms <= self.logged_ms
                 || self.ending.is_some()
                 || Merger::is_unreachable(&self.rule.naming.rule, end_ms, now_ms)
         };
-        if collector.open_ms().is_some_and(is_complete) {
-            let partial = collector.close();
-            self.resume.1 = partial.resume;
-            // Ignore the error: the thread runs for as long as a rule refers to it.
-            let _ = self.rule.jobs.send(Job::Closed {
-                serial: self.rule.serial,
-                shard,
-                partial,
-                counts: collector.take_counts(),
-                ending: self.ending,
-            });
-        }
+        collector.open_ms().filter(|end_ms| is_complete(*end_ms))?;
+        let partial = collector.close();
+        self.resume.1 = partial.resume;
+        Some(Job::Closed {
+            serial: self.rule.serial,
+            shard,
+            partial,
+            counts: collector.take_counts(),
+            ending: self.ending,
+        })
     }
 
     pub(super) fn sweep(&mut self) {

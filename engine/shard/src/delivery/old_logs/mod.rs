@@ -67,8 +67,6 @@ pub(crate) struct OldShardLogs {
     /// The configured endpoints. Until they are known, nothing may be deleted.
     endpoints: Vec<Identities>,
     has_endpoints: bool,
-    /// The (endpoint, generation) pairs of which the shard was told that all shards have sent them.
-    sent: BTreeSet<(String, u64)>,
     /// The (endpoint, generation) pairs that this shard has reported as sent.
     reported: BTreeSet<(String, u64)>,
     /// The last scrapes of targets, waiting to be forwarded to the targets' new shards.
@@ -105,7 +103,6 @@ impl OldShardLogs {
             dirs,
             endpoints: Vec::new(),
             has_endpoints: false,
-            sent: BTreeSet::new(),
             reported: BTreeSet::new(),
             last: Vec::new(),
             working: 0,
@@ -146,20 +143,10 @@ impl OldShardLogs {
         self.endpoint_caps = caps;
     }
 
-    /// Records that all shards have sent this generation of old logs (those left by one change of
-    /// the shard count) to this endpoint.
-    pub(crate) fn mark_sent_by_all(&mut self, endpoint: String, generation: u64) {
-        self.sent.insert((endpoint, generation));
-    }
-
     /// The tenants that lack records of any shard's logs before `generation`, or `None` if the
     /// endpoint as a whole does.
     pub(super) fn lacking_before(&self, generation: u64, endpoint: &str) -> Option<Vec<String>> {
-        let is_awaited = |log: &&OldShardLog| {
-            log.generation < generation
-                && !self.sent.contains(&(endpoint.to_owned(), log.generation))
-        };
-        let older = self.all.iter().filter(is_awaited);
+        let older = self.all.iter().filter(|log| log.generation < generation);
         self.board.lacking(endpoint, older.map(|log| &*log.dir))
     }
 
