@@ -3,7 +3,7 @@
 //! **Runs on**: a thread of its own, so that neither many groups nor a slow disk delay a scrape. It
 //! sees groups, never samples.
 
-use super::rules::Rule;
+use super::rule::{Rule, RuleFigures};
 use super::{Content, Mailbox, Message};
 use crate::clock;
 use ringscrape_aggregation::{Checkpoint, Counts, Ending, Merger, Partial};
@@ -15,23 +15,6 @@ use std::io::{self, BufWriter, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, mpsc};
 use tracing::{error, info, warn};
-
-/// The counters and gauges of one rule, as of its last interval.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct RuleFigures {
-    /// What has happened to the input samples.
-    pub counts: Counts,
-    /// The samples and staleness markers of results.
-    pub results: u64,
-    /// Checkpoints that could not be written.
-    pub saves_failed: u64,
-    /// Gauge: the inputs that have not ended.
-    pub inputs: u64,
-    /// Gauge: the series of results that have not ended.
-    pub series: u64,
-    /// Gauge: the end of the interval whose results come next, in milliseconds since the epoch.
-    pub open_ms: i64,
-}
 
 /// A message for the merging thread.
 #[derive(Debug)]

@@ -5,11 +5,12 @@
 //! thread (`merging`) saves a checkpoint, and answers with results and the next interval.
 
 mod merging;
+mod rule;
 mod rules;
 mod task;
 
-pub use merging::RuleFigures;
-pub use rules::{Aggregation, RuleView};
+pub use rule::{RuleFigures, RuleView};
+pub use rules::Aggregation;
 
 use super::Delivery;
 use crate::clock;
@@ -21,7 +22,7 @@ use ringscrape_aggregation::{Ending, LastValues};
 use ringscrape_config::Endpoint;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
-use rules::Rule;
+use rule::Rule;
 use std::sync::{Arc, mpsc};
 use task::{Survey, Task};
 

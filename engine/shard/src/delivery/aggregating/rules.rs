@@ -1,49 +1,15 @@
 //! Keeps the list of running aggregation rules for the control loop, and passes changes on.
 
-use super::merging::{self, Job, RuleFigures};
+use super::merging::{self, Job};
+use super::rule::{Rule, RuleView};
 use super::{Content, Mailbox, Message};
 use ringscrape_aggregation::{Merger, Naming};
 use ringscrape_config::{Endpoint, ScrapeConfig, settings_hash};
 use ringscrape_model::relabel::shaping::AggregationRule;
 use ringscrape_wal::definition::Route;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use xxhash_rust::xxh3::xxh3_64;
-
-/// One rule of one endpoint.
-#[derive(Debug, Clone)]
-pub(super) struct Rule {
-    /// Stays the same from the rule's start to its end in this process.
-    pub(super) serial: u64,
-    pub(super) endpoint: Arc<Endpoint>,
-    pub(super) naming: Naming,
-    /// The names that its checkpoint has, or had under the endpoint's former identities.
-    pub(super) files: Vec<u64>,
-    /// If it replaces a rule whose results may have the same names: the time of their last ones.
-    pub(super) after_ms: Option<i64>,
-    pub(super) figures: Arc<Mutex<RuleFigures>>,
-}
-
-/// A running rule, for metrics and pages.
-#[derive(Debug)]
-pub struct RuleView {
-    /// Its endpoint.
-    pub endpoint: Arc<Endpoint>,
-    /// Its settings, and the node's label.
-    pub naming: Naming,
-    /// Its counters and gauges.
-    pub figures: RuleFigures,
-}
-
-impl Rule {
-    pub(super) fn view(&self) -> RuleView {
-        RuleView {
-            endpoint: self.endpoint.clone(),
-            naming: self.naming.clone(),
-            figures: *self.figures.lock().unwrap_or_else(PoisonError::into_inner),
-        }
-    }
-}
 
 /// The aggregation rules of a process.
 pub struct Aggregation {

@@ -2,7 +2,7 @@
 
 use super::BEGINNING;
 use super::merging::Job;
-use super::rules::Rule;
+use super::rule::Rule;
 use crate::delivery::Delivery;
 use crate::targets::Targets;
 use ahash::AHashMap;
