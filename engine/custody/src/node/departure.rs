@@ -8,6 +8,7 @@ use crate::effects::{Effect, Note, Reply, Ticket};
 use crate::fences::{Fence, Targets};
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use ringscrape_cluster::Now;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// The most peers that are asked to adopt a log.
@@ -94,12 +95,29 @@ impl Custody {
         let moving = Move { departure, log, id };
         self.with_members(|this, members| {
             let active = members.into_iter().flatten().filter(|one| one.is_active);
-            let peers = Vec::from_iter(active.take(OFFERS_MAX).map(|one| one.name));
+            let mut peers = Vec::from_iter(active.take(OFFERS_MAX).map(|one| one.name));
+            // A rollout would otherwise often leave all logs on one node, and the others idle.
+            peers.sort_by_cached_key(|node| this.room_on(node));
             this.save_then(&moving.log.clone(), |this, _| this.offer(moving, peers));
         });
     }
 
-    /// Copies the log to the first of `peers` that takes it.
+    /// Ranks a peer by what this node has heard: the fewer logs it has adopted, and the later it
+    /// has given its own away, the less it has to send.
+    fn room_on(&self, node: &str) -> impl Ord + use<> {
+        let (mut logs, mut emptied_ms) = (BTreeSet::new(), None);
+        for (at_ms, notice) in self.notices() {
+            if let Notice::Moved { from, to } = notice {
+                logs.remove(from);
+                logs.insert(to);
+                emptied_ms = emptied_ms.max((from.node == node).then_some(*at_ms));
+            }
+        }
+        let adopted = logs.iter().filter(|log| log.node == node).count();
+        (Reverse(adopted), emptied_ms)
+    }
+
+    /// Copies the log to one of `peers`, which are asked from the last to the first.
     fn offer(&mut self, moving: Move, mut peers: Vec<String>) {
         let Some(node) = peers.pop() else {
             (self.effects).push(Effect::Note(Note::NotAdopted(moving.log.clone())));

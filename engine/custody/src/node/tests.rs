@@ -376,6 +376,25 @@ fn an_adopted_log_is_not_called_sent_before_its_shards_send() {
 }
 
 #[test]
+fn a_log_goes_to_the_peer_that_has_the_least_to_send() {
+    for (busy, idle) in [("b", "c"), ("c", "b")] {
+        let has_adopted = (Source::own_log_of("d"), adopted_by(busy));
+        let has_restarted = (Source::own_log_of(idle), adopted_by("d"));
+        for (from, to) in [has_adopted, has_restarted] {
+            let mut cluster = Cluster::of(&["a", "b", "c"]);
+            cluster.members = vec![vec!["b", "c"]];
+            cluster.with("a", |it, now| {
+                it.answer(Question::Hear(Notice::Moved { from, to }), now);
+                let (id, kept) = (LOG.replace('0', "f"), [[7].into()].into());
+                it.depart(Some(OwnLog { id, kept }), now);
+            });
+            cluster.run(0);
+            assert_eq!(cluster.waits_for("a"), [idle]);
+        }
+    }
+}
+
+#[test]
 fn a_log_stays_unless_the_adopter_and_all_active_nodes_hear_of_its_move() {
     for (deaf, is_discarded) in [("nobody", true), ("adopter", false), ("other", false)] {
         let mut cluster = Cluster::of(&["a", "adopter", "other"]);
