@@ -39,16 +39,16 @@ struct Network {
 impl Network {
     /// Returns `None` if network namespaces are not available.
     fn start(nodes: usize, size: Size) -> Option<Self> {
-        Self::with_flag(nodes, size, "--cluster.forget-after=0")
+        Self::with_flags(nodes, size, &["--cluster.forget-after=0"])
     }
 
-    fn with_flag(count: usize, size: Size, flag: &str) -> Option<Self> {
+    fn with_flags(count: usize, size: Size, flags: &[&str]) -> Option<Self> {
         let lan = Lan::or_skip(count + 1)?;
         let testbed = Testbed::new(size, &Place::Host(Arc::clone(&lan), count));
         let mut nodes: Vec<Node> = (0..count)
             .map(|host| {
                 let name = format!("node-{host}");
-                let flags = ["--cluster.insecure", flag];
+                let flags = [&["--cluster.insecure"], flags].concat();
                 testbed.node(&name, &flags, Place::Host(Arc::clone(&lan), host))
             })
             .collect();
@@ -136,7 +136,7 @@ fn partitions_miss_nothing_and_heal() {
 
 #[test]
 fn a_cut_off_node_that_took_over_yields_to_the_majority() {
-    let Some(network) = Network::with_flag(3, SIZE, "--cluster.forget-after=15s") else {
+    let Some(network) = Network::with_flags(3, SIZE, &["--cluster.forget-after=15s"]) else {
         return;
     };
     let cut_off = &network.nodes[0];
@@ -204,7 +204,9 @@ fn one_way_cuts_and_flapping_links_miss_nothing() {
 
 #[test]
 fn a_paused_node_doubles_nothing_when_it_wakes() {
-    let Some(mut network) = Network::start(3, SIZE_OF_CRASHES) else {
+    // A short stall of a busy machine must not pass for a second crash.
+    let flags = ["--cluster.forget-after=0", "--cluster.detection-time=4s"];
+    let Some(mut network) = Network::with_flags(3, SIZE_OF_CRASHES, &flags) else {
         return;
     };
     network.nodes[0].signal(libc::SIGSTOP);

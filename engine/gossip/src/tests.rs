@@ -73,11 +73,9 @@ impl Member {
             jobs: [job].into(),
             heavy: None,
         };
-        member
-            .thread
-            .mailbox
-            .try_send(ToGossip::DesiredState(desired))
-            .unwrap();
+        // A member that is refused may have ended already. Its reason is among its messages.
+        let sent = (member.thread.mailbox).try_send(ToGossip::DesiredState(desired));
+        assert!(!matches!(sent, Err(mpsc::error::TrySendError::Full(_))));
         member
     }
 
