@@ -206,11 +206,7 @@ impl Thinning {
             let frame = file.frame(&mut window, route.route, self.wanted.data_end)?;
             let mut scratch = AlignedVec::new();
             let plain = plain_payload(frame.0.flags, frame.1, &mut scratch)?;
-            let endpoints = read_route(plain)?.endpoints;
-            if endpoints
-                .iter()
-                .any(|name| !self.wanted.done.contains(name))
-            {
+            if (read_route(plain)?.identities()).any(|name| !self.wanted.done.contains(name)) {
                 samples += route.samples_from(0);
                 records.extend_from_slice(&route.offsets);
             }
