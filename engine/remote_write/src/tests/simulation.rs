@@ -468,6 +468,12 @@ fn a_probe_waits_for_older_samples_of_its_series() {
     simulate(6_708_633_649_828_910_823).expect("everything arrives");
 }
 
+/// With this seed, 2.0 is given up while a request that it failed is being tried as 1.0.
+#[test]
+fn a_refusal_of_2_0_says_nothing_about_the_samples_after_a_fallback() {
+    simulate(3_529_501_896_188_435_704).expect("everything arrives");
+}
+
 #[test]
 fn a_backlog_behind_a_search_is_not_given_up() {
     simulate(14_576_723_584_192_627_918).expect("everything arrives");

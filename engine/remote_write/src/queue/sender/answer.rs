@@ -117,7 +117,9 @@ impl Sender {
                 .reports
                 .note_fallback(asked_after.as_ref().unwrap_or(result));
         }
-        match (reading, asked_after) {
+        // If the form that failed has been given up meanwhile, the failure says nothing more.
+        let is_plain = self.lane.window.get(sequence).form == self.negotiation.plain();
+        match (reading, asked_after.filter(|_| !is_plain)) {
             (Reading::Read, _) => self.act(sequence, id, result, now),
             // A 2.0 that only gets errors hides what the receiver says of the samples.
             (_, Some(failure))
