@@ -38,6 +38,7 @@ impl Books {
                 _ => books.lost += samples,
             }
         }
+        books.filtered = books.filtered.saturating_sub(more.tally.filtered_in_vain);
         books
     }
 

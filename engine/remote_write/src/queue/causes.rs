@@ -121,6 +121,9 @@ pub struct Tally {
     /// Values that are not for this endpoint: those of its other URLs, native histograms that are
     /// turned off, and those that the scrape or downsampling has marked as not to be sent.
     pub passed_over: u64,
+    /// Filtered values of batches that a cap has discarded. They are counted once more, as lost or
+    /// when they are read again.
+    pub filtered_in_vain: u64,
 }
 
 #[cfg(test)]

@@ -298,7 +298,7 @@ impl Reader {
                 sender.counters().drop_samples(cause, samples.into());
             }
         }
-        if batcher.discard_before(until) {
+        if batcher.discard_before(until, sender) {
             // The log has counted its samples before `until`, and the later ones are read again.
             self.ahead.clear();
             self.read = ReadPoint::at(until);

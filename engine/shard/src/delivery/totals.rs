@@ -85,4 +85,5 @@ pub(super) fn add_routing_counters(sum: &mut RoutingStats, more: &RoutingStats) 
     sum.dropped.add(dropped);
     sum.tally.resent_with_proof += tally.resent_with_proof;
     sum.tally.passed_over += tally.passed_over;
+    sum.tally.filtered_in_vain += tally.filtered_in_vain;
 }

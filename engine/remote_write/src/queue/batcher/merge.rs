@@ -90,6 +90,7 @@ impl Batcher {
             let mut dropped = self.deriver.by_rules(scrape, &target, 0..len, len - series);
             sender.counters().tally.passed_over += u64::from(len - series - dropped);
             dropped -= self.drop_oversized(scrape, &target, 0..len, dropped, sender, now);
+            self.open.note_filtered(len - series);
             (sender.counters()).drop_samples(Cause::Relabelled, dropped.into());
         }
         self.open.check_full(sender.size());

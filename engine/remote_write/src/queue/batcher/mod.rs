@@ -191,10 +191,11 @@ impl Batcher {
         let mut relabelled = (self.deriver).by_rules(scrape, &target, from..counts.end, unsent);
         let unfit = counts.too_old + counts.custom_buckets + counts.malformed;
         let counted = counts.samples + relabelled + left_out + unfit;
-        sender.counters().tally.passed_over +=
-            u64::from((counts.end - from).saturating_sub(counted));
+        let passed_over = (counts.end - from).saturating_sub(counted);
+        sender.counters().tally.passed_over += u64::from(passed_over);
         relabelled -=
             self.drop_oversized(scrape, &target, from..counts.end, relabelled, sender, now);
+        (self.open).note_filtered(passed_over + relabelled + counts.custom_buckets);
         let stats = sender.counters();
         stats.histograms += u64::from(counts.histograms);
         stats.exemplars += u64::from(counts.exemplars);
@@ -304,8 +305,10 @@ impl Batcher {
 
     /// Discards the open batch if it begins before `until` and its records can be read again.
     /// Returns whether it did.
-    pub(super) fn discard_before(&mut self, until: Position) -> bool {
-        self.open.discard_before(until)
+    pub(super) fn discard_before(&mut self, until: Position, sender: &mut Sender) -> bool {
+        let filtered = self.open.discard_before(until);
+        sender.counters().tally.filtered_in_vain += u64::from(filtered.unwrap_or(0));
+        filtered.is_some()
     }
 
     /// Makes every batch due from now on.

@@ -17,6 +17,8 @@ pub(crate) struct OpenBatch {
     request: OpenRequest,
     slices: Vec<RecordSlice>,
     samples: u32,
+    /// The values that have been filtered out since the first sample.
+    filtered: u32,
     /// The log positions of each target's first and last record in the batch, by target key.
     targets: AHashMap<u64, Span>,
     /// Its targets that may have series which the receiver is known to refuse. These must be
@@ -143,13 +145,17 @@ impl OpenBatch {
     }
 
     /// Discards the batch if it begins before `until` and its records can be read again. Returns
-    /// whether it did.
-    pub(super) fn discard_before(&mut self, until: Position) -> bool {
+    /// the number of its filtered values if it did.
+    pub(super) fn discard_before(&mut self, until: Position) -> Option<u32> {
         let is_lost = self.first().is_some_and(|first| first < until) && !self.is_out_of_log_order;
-        if is_lost {
-            *self = Self::default();
+        is_lost.then(|| std::mem::take(self).filtered)
+    }
+
+    /// Notes values of the latest record that are not for this endpoint.
+    pub(super) fn note_filtered(&mut self, values: u32) {
+        if !self.is_empty() {
+            self.filtered = self.filtered.saturating_add(values);
         }
-        is_lost
     }
 
     /// Notes that the target's samples here, if it has any, may be of refused series.
@@ -211,7 +217,7 @@ impl OpenBatch {
         let slices = std::mem::take(&mut self.slices);
         let (form, raw_len) = (self.request.form(), self.request.raw_len());
         let body = self.request.finish(compressor);
-        self.samples = 0;
+        (self.samples, self.filtered) = (0, 0);
         self.is_left_over = std::mem::take(&mut self.full);
         self.has_rest = false;
         self.is_out_of_log_order = false;
