@@ -248,6 +248,25 @@ fn kill_during_outage(status: u16) {
 }
 
 #[test]
+fn a_killed_node_that_is_restarted_soon_sends_its_last_samples_although_the_receiver_works() {
+    let Some(mut bed) = Bed::running() else {
+        return;
+    };
+    bed.cut(&["c"]);
+    bed.wait_rounds(1);
+    let written = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.nodes[2].kill();
+    bed.cut(&[]);
+    node::wait_shared(&bed.nodes[..2], TARGETS);
+    let killed = bed.scrapes();
+    bed.wait_rounds(2);
+    bed.start(2);
+    bed.wait_arrived(0..written);
+    bed.wait_arrived(killed..bed.scrapes());
+}
+
+#[test]
 fn all_nodes_may_restart_during_an_outage() {
     let Some(mut bed) = Bed::running() else {
         return;

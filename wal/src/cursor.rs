@@ -58,6 +58,8 @@ pub struct CursorSet {
     /// ones, because senders may still use the old positions.
     moved: Rewrites,
     orphans: orphans::Orphans,
+    /// The endpoints whose requests all fail. This set is not saved to disk.
+    stalled: std::collections::BTreeSet<Box<str>>,
 }
 
 impl CursorSet {

@@ -39,9 +39,14 @@ impl State {
         // Peers could not be heard while this process was paused, so that time does not count as
         // their silence.
         self.peers.restart_silences(now);
+        // A node whose leave has taken effect meanwhile may have overdue slots too.
+        let paused = Now {
+            unix_ms: now.unix_ms.saturating_sub_unsigned(late_ms),
+            ..now
+        };
         if self.is_standing_still() {
             self.pause.woke_ms = Some(now.monotonic_ms);
-        } else if self.is_member_scraping(now) {
+        } else if self.is_member_scraping(now) || self.is_member_scraping(paused) {
             self.events.push(Event::StoodStill { late_ms });
             self.pause.woke_ms = Some(now.monotonic_ms);
         }

@@ -125,6 +125,21 @@ impl Ownership<'_> {
         (first, second)
     }
 
+    /// What becomes of the series of a target that goes on, and that this node has been assigned
+    /// since `from_ms` but is no longer. Two nodes that found a cluster both own it for a moment.
+    pub fn unplanned_ending(&self, job: JobId, placement: &PlacementKey, from_ms: i64) -> Ending {
+        let owner = self.timeline.and_then(|timeline| {
+            let view = timeline.view_at(self.now_ms);
+            // The targets of a node that was declared dead have been taken over long since.
+            view.index_of(timeline.me())?;
+            (view.owner_of(job, placement)).filter(|owner| *owner != &**timeline.me())
+        });
+        match owner.filter(|_| from_ms <= self.now_ms) {
+            Some(owner) => Ending::HandOverTo(owner.into()),
+            None => Ending::ContinuedElsewhere,
+        }
+    }
+
     /// Whether a version other than the newest is still in force, or will be.
     pub fn is_needed<V: SettingsVersion>(&self, job: JobVersions<'_, V>, version: &V) -> bool {
         let Some(timeline) = self.timeline else {
@@ -252,7 +267,8 @@ impl Ownership<'_> {
         window: Window,
     ) -> Option<Until> {
         let at_ms = window.until_ms?;
-        let agreed = self.timeline?.view_at(at_ms).job(job.id);
+        let view = self.timeline?.view_at(at_ms);
+        let agreed = view.job(job.id);
         let next = match agreed {
             Some(ring) => job
                 .versions
@@ -273,11 +289,18 @@ impl Ownership<'_> {
                 }
             }
             (_, Some(node)) => Ending::HandOverTo(node),
+            // If all nodes stop, the series go on after their restart, as with a single process.
+            (None, None) if is_idle(view) && !job.is_removed => Ending::ContinuedElsewhere,
             (None, None) if agreed.is_none() => Ending::Stale,
             (_, None) => Ending::ContinuedElsewhere,
         };
         Some(Until { at_ms, series })
     }
+}
+
+/// Whether no member has any job.
+fn is_idle(view: &View) -> bool {
+    view.members().iter().all(|one| one.stage.jobs.is_empty())
 }
 
 /// The hash of a job's settings that this node announces in `view`.

@@ -41,6 +41,8 @@ pub enum Effect {
         log: LogId,
         node: String,
         id: String,
+        /// Its `handovers.json`, which a full disk may not have taken.
+        fences: SavedFences,
     },
     /// Give up a log that has moved. Delete an adopted one: `Done`. Mark the node's own as sent:
     /// `Positions`, at which the next run begins.
@@ -63,8 +65,9 @@ pub enum ShardQuestion {
     },
     /// Where does the log end? `Positions`.
     End,
-    /// Which endpoints and tenants lack records before each of these marks? `ShardsLack`.
-    Lacking(Arc<[Vec<Position>]>),
+    /// Which endpoints and tenants lack records before each of these marks, or are held back by the
+    /// fences with numbers below the one beside it? `ShardsLack`.
+    Lacking(Arc<[(Vec<Position>, u64)]>),
     /// Which are stalled, or are sending samples from before this time? `ShardStates`.
     Behind(i64),
 }

@@ -1,11 +1,21 @@
 //! Defines a fence, which makes targets wait for another log, and how fences are saved.
 
+use crate::marks::number_of;
 use crate::protocol::{Mark, Notice, Source};
 use ringscrape_cluster::Now;
+use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// How long a holder that has crashed is waited for in any case. A supervisor restarts a process in
+/// less, and it then sends the last seconds of its log.
+pub(crate) const PATIENCE_MS: u64 = 30_000;
+/// How long a holder that runs may take to answer.
+const ANSWER_MS: u64 = 2_000;
+/// After a start, how long this node needs to find its peers and to try its receivers.
+const START_MS: u64 = 10_000;
 
 /// The keys of targets, by shard.
 pub type Targets = Arc<[Arc<[u64]>]>;
@@ -22,14 +32,18 @@ pub(crate) struct Fence {
     /// The two name that log for good: a node that gives its log away begins another.
     pub(crate) source: Source,
     pub(crate) source_since_ms: i64,
-    /// The id under which that log knows the move.
+    /// Names it in questions about that log, and has the time at which it was closed.
     pub(crate) id: u64,
-    /// Where that log ended at the move. `None` until its holder has said so.
+    /// How far that log must be sent. `None` until its holder has said so.
     pub(crate) mark: Option<Mark>,
-    /// Whether the holder has crashed, and not answered since.
+    /// Whether the holder has crashed or may have, and has not answered since.
     pub(crate) is_after_crash: bool,
     /// Whether the holder has stopped with the log on its disk, and not answered since.
     pub(crate) is_expected_back: bool,
+    /// Whether nothing shows that the holder has had the targets. Their handover ends such a fence.
+    pub(crate) is_guess: bool,
+    /// Since when the holder has not answered, on the wall clock.
+    pub(crate) unanswered_since_ms: Option<i64>,
     /// This time and the next two are monotonic.
     pub(crate) closed_ms: u64,
     pub(crate) answered_ms: u64,
@@ -39,13 +53,13 @@ pub(crate) struct Fence {
 
 impl Fence {
     pub(crate) fn new(
-        number: u64,
+        serial: u64,
         (source, id): (Source, u64),
         targets: Targets,
         now: Now,
     ) -> Self {
         Self {
-            number,
+            number: number_of(id, serial),
             targets,
             from: None,
             source,
@@ -54,10 +68,30 @@ impl Fence {
             mark: None,
             is_after_crash: false,
             is_expected_back: false,
+            is_guess: false,
+            unanswered_since_ms: None,
             closed_ms: now.monotonic_ms,
             answered_ms: now.monotonic_ms,
-            patient_until_ms: now.monotonic_ms,
+            patient_until_ms: now.monotonic_ms + PATIENCE_MS,
         }
+    }
+
+    /// Treats the holder as having crashed this long ago, until it answers.
+    pub(crate) fn set_unheard_for(&mut self, ago_ms: u64, now: Now) {
+        let left_ms = PATIENCE_MS.saturating_sub(ago_ms).max(ANSWER_MS);
+        (self.is_after_crash, self.patient_until_ms) = (true, now.monotonic_ms + left_ms);
+    }
+
+    pub(crate) fn allow_for_start(&mut self, now: Now) {
+        self.patient_until_ms = (self.patient_until_ms).max(now.monotonic_ms + START_MS);
+    }
+
+    pub(crate) fn is_for_all(&self) -> bool {
+        self.keys().next() == Some(EVERY_TARGET)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = u64> {
+        self.targets.iter().flat_map(|keys| keys.iter().copied())
     }
 
     pub(crate) fn silent_ms(&self, now: Now) -> u64 {
@@ -69,7 +103,8 @@ impl Fence {
     }
 
     pub(crate) fn note_answer(&mut self, now: Now) {
-        self.answered_ms = now.monotonic_ms;
+        (self.answered_ms, self.unanswered_since_ms) = (now.monotonic_ms, None);
+        self.patient_until_ms = now.monotonic_ms + PATIENCE_MS;
         (self.is_after_crash, self.is_expected_back) = (false, false);
     }
 
@@ -85,6 +120,7 @@ impl Fence {
             Notice::Moved { from, to } if *from == self.source => {
                 (self.source, self.source_since_ms) = (to.clone(), at_ms.min(now.unix_ms));
                 (self.answered_ms, self.is_expected_back) = (now.monotonic_ms, false);
+                self.unanswered_since_ms = None;
             }
             Notice::Moved { .. } => {}
         }
@@ -96,7 +132,7 @@ impl Fence {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SavedFences(BTreeMap<String, Vec<Saved>>);
 
-/// `0b7c0af` ignores the last three fields.
+/// `0b7c0af` ignores the fields from `log` on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Saved {
     #[serde(default)]
@@ -109,6 +145,8 @@ struct Saved {
     is_after_crash: bool,
     #[serde(default)]
     since_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unanswered_since_ms: Option<i64>,
 }
 
 /// One shard's part of a fence.
@@ -151,6 +189,7 @@ impl SavedFences {
                 log: fence.source.log.clone(),
                 is_after_crash: fence.is_after_crash,
                 since_ms: Some(fence.source_since_ms),
+                unanswered_since_ms: fence.unanswered_since_ms,
             });
         }
         file
@@ -162,15 +201,44 @@ impl SavedFences {
             for saved in all {
                 let (node, log, parts) = (node.clone(), saved.log, saved.parts.iter());
                 let targets = parts.clone().map(|part| part.targets.clone()).collect();
-                fences.push(Fence {
+                let mut fence = Fence {
                     from: Some((parts.map(|it| Position::new(it.segment, it.offset))).collect()),
                     mark: saved.mark,
-                    is_after_crash: saved.is_after_crash,
+                    unanswered_since_ms: saved.unanswered_since_ms,
                     source_since_ms: saved.since_ms.unwrap_or(now.unix_ms),
                     ..Fence::new(number(), (Source { node, log }, saved.id), targets, now)
-                });
+                };
+                // The wait for a silent holder must not begin anew with each restart or move.
+                let silent_ms = saved.unanswered_since_ms.map(|it| now.unix_ms.abs_diff(it));
+                let silent_ms = silent_ms.unwrap_or(0).min(PATIENCE_MS - START_MS);
+                fence.answered_ms = fence.answered_ms.saturating_sub(silent_ms);
+                fence.patient_until_ms -= silent_ms;
+                if saved.is_after_crash {
+                    fence.set_unheard_for(now.unix_ms.abs_diff(fence.source_since_ms), now);
+                }
+                fences.push(fence);
             }
         }
         fences
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::marks::{awaited_below, id_at};
+
+    /// `since_ms` is when the awaited log last moved, which can be long after the handover.
+    #[test]
+    fn a_fence_of_an_older_release_is_earlier_than_all_others() {
+        let now = Now {
+            unix_ms: 1_800_000_060_000,
+            monotonic_ms: 0,
+        };
+        let file = r#"{"a": [{"id": 7, "mark": null, "log": "b", "since_ms": 1800000050000,
+            "parts": [{"targets": [1], "segment": 1, "offset": 0}]}]}"#;
+        let saved: SavedFences = serde_json::from_str(file).unwrap();
+        let fences = saved.restore(|| 1, now);
+        assert!(fences[0].number < awaited_below(id_at(1_800_000_000_000)));
     }
 }

@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod arrivals;
 mod effects;
 mod fences;
 mod leaving;
@@ -17,6 +18,7 @@ mod protocol;
 mod receivers;
 mod whereabouts;
 
+pub use arrivals::{Assigned, Peers};
 pub use effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState, Ticket};
 pub use fences::{SavedFences, Targets};
 pub use leaving::Leaving;

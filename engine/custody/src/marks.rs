@@ -1,55 +1,66 @@
-//! Remembers where a log ended when targets left it, for the nodes whose fences wait for that.
+//! Gives fences their times, and tells how much of a log a fence of another node waits for.
 //!
-//! A mark is taken before its handover is sent, not when the new owner asks. Any held records
-//! before the mark then wait only for earlier handovers, so nodes cannot wait for each other in a
-//! circle. A takeover after a crash has no handover, so its mark is where the log ended when this
-//! node came back. The mark for another node's restart is where this node's next run began, or
-//! else the present one.
+//! A fence waits for the records up to its mark, and for those of the log's own fences that are
+//! earlier than itself. Times fall along every chain of waits, so none can form a circle, whatever
+//! the clocks say.
 
 use crate::protocol::Mark;
+use ringscrape_cluster::Now;
 use ringscrape_wal::scrape::Position;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// How many marks of handovers are remembered. A new owner asks as soon as it has the handover.
 const RECORDED_MAX: usize = 4_096;
-/// The id of a takeover has `TAKEOVER_TAG` in its high bits, and its time in the low `TIME_BITS`.
-const TAKEOVER_TAG: u64 = 0xc4a54;
+/// A node that waits asks about once a second.
+const ASKED_MS_MAX: u64 = 30_000;
+/// The id of a fence has `TAG` in its high bits, and its time in the low `TIME_BITS`. Older
+/// releases use the hash of a handover instead.
+const TAG: u64 = 0xc4a54;
 const TIME_BITS: u32 = 44;
 
-/// The id under which a node asks for the mark of targets that it took over at `at_ms`.
-pub(crate) fn takeover_id(at_ms: i64) -> u64 {
-    (TAKEOVER_TAG << TIME_BITS) | (at_ms.unsigned_abs() % (1 << TIME_BITS))
+/// The id of a fence that is closed at `at_ms`.
+pub(crate) fn id_at(at_ms: i64) -> u64 {
+    (TAG << TIME_BITS) | (at_ms.unsigned_abs() % (1 << TIME_BITS))
 }
 
-/// The id under which a node that restarted at `at_ms` asks for the mark of earlier runs. It has
-/// the time in seconds, so a node of `f3ba5ddf` takes it for a takeover long before its comeback.
+/// The id of the fences of a node that restarted at `at_ms`. It has the time in seconds, so a node
+/// of `f3ba5ddf` answers with the start of its own run.
 pub(crate) fn restart_id(at_ms: i64) -> u64 {
-    takeover_id(at_ms / 1_000)
+    id_at(at_ms / 1_000)
 }
 
-pub(crate) fn is_restart(id: u64) -> bool {
-    takeover_ms(id).is_some_and(|time| u32::try_from(time).is_ok())
+fn is_restart(id: u64) -> bool {
+    id >> u32::BITS == TAG << (TIME_BITS - u32::BITS)
 }
 
-/// The time of the takeover with this id; `None` for the id of a handover.
-fn takeover_ms(id: u64) -> Option<i64> {
-    (id >> TIME_BITS == TAKEOVER_TAG).then_some((id % (1 << TIME_BITS)) as i64)
+/// The time of the fence with this id, unless an older release has closed it for a handover.
+pub(crate) fn time_of(id: u64) -> Option<u64> {
+    let unit_ms = if is_restart(id) { 1_000 } else { 1 };
+    (id >> TIME_BITS == TAG).then_some(id % (1 << TIME_BITS) * unit_ms)
+}
+
+/// The number by which the shards know a fence. Earlier fences have lower numbers, and those
+/// without a time have the lowest.
+pub(crate) fn number_of(id: u64, serial: u64) -> u64 {
+    let serial_bits = u64::BITS - TIME_BITS;
+    (time_of(id).unwrap_or(0) << serial_bits) | (serial % (1 << serial_bits))
+}
+
+/// The fence `id` of another node waits for the fences here whose numbers are lower than this.
+pub(crate) fn awaited_below(id: u64) -> u64 {
+    time_of(id).map_or(u64::MAX, |_| number_of(id, 0))
 }
 
 /// The marks of one log.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
-    /// Those of the latest handovers, oldest first.
+    /// Where the log ended at the latest handovers, oldest first. Only older releases ask for them.
     recorded: VecDeque<Mark>,
-    /// The ids of the marks that another node waits for.
-    awaited: BTreeSet<u64>,
-    /// When this node last started or learned that it was declared dead, and where the log ended.
-    comeback: Option<(i64, Vec<Position>)>,
-    /// Where this run began, and the earlier ones that still wait for a peer, by `restart_id`.
-    runs: BTreeMap<u64, Vec<Position>>,
-    /// Whether this run began by holding back all samples for the peers' earlier runs.
-    follows_peers: bool,
-    is_leaving: bool,
+    /// The ids of the marks that another node waits for, each with the monotonic time at which it
+    /// last asked.
+    awaited: BTreeMap<u64, u64>,
+    /// When this run began, and where. The time is monotonic, since clocks are often set at a boot.
+    run_start: Option<(u64, Vec<Position>)>,
 }
 
 impl Marks {
@@ -60,63 +71,52 @@ impl Marks {
         self.recorded.push_back(Mark::new(id, ends));
     }
 
-    /// Records the mark of all takeovers before `at_ms`.
-    pub(crate) fn record_comeback(&mut self, at_ms: i64, ends: Vec<Position>) {
-        if self.comeback.replace((at_ms, ends.clone())).is_none() {
-            self.runs.insert(restart_id(at_ms), ends);
-        }
+    pub(crate) fn record_run_start(&mut self, now: Now, ends: Vec<Position>) {
+        self.run_start = Some((now.monotonic_ms, ends));
     }
 
-    /// Records that this run waits for the peers' earlier runs, and where the `earlier` ones began
-    /// that still do.
-    pub(crate) fn follow_peers(&mut self, earlier: impl Iterator<Item = (u64, Vec<Position>)>) {
-        self.runs.extend(earlier);
-        self.follows_peers = true;
-    }
-
-    /// Records that this run is about to end.
-    pub(crate) fn begin_leave(&mut self) {
-        self.is_leaving = true;
-    }
-
-    /// Whether the mark `id` can be told yet. A node that has restarted during this run may get the
-    /// targets without a handover if this one leaves, so its mark is where the next run begins.
-    pub(crate) fn is_known(&self, id: u64) -> bool {
-        !(self.is_leaving && is_restart(id) && self.runs.range(id..).next().is_none())
-    }
-
-    /// The mark of a move, for a node that waits for it from now on. An unknown id gets the present
-    /// `ends`. So does a takeover since the last comeback, because this node may have been only cut
-    /// off, and have gone on scraping.
-    pub(crate) fn open(&mut self, id: u64, ends: &[Position]) -> Mark {
-        self.awaited.insert(id);
+    /// The mark for the fence `id` of another node: where the first later run began, or else the
+    /// present `ends`. A later run may be waiting for that node with all its records. `restarts`
+    /// has the ids and positions of the fences by which runs do so.
+    pub(crate) fn open<'a>(
+        &mut self,
+        (id, now): (u64, Now),
+        ends: &[Position],
+        restarts: impl Iterator<Item = (u64, &'a [Position])>,
+    ) -> Mark {
+        self.set_awaited(id, true, now);
         if let Some(recorded) = self.recorded.iter().rfind(|one| one.id == id) {
             return recorded.clone();
         }
-        let comeback = (self.comeback.as_ref())
-            .filter(|(back_ms, _)| takeover_ms(id).is_some_and(|at_ms| at_ms < *back_ms));
-        let known = self.run_after(id).or(comeback.map(|(_, ends)| ends));
-        Mark::new(id, known.map_or(ends, Vec::as_slice))
-    }
-
-    /// The start of the first run after the event `id`, which this run has not recorded. The mark
-    /// must end there if later samples may be waiting for the node that asks.
-    fn run_after(&self, id: u64) -> Option<&Vec<Position>> {
-        let run = match takeover_ms(id) {
-            _ if is_restart(id) => self.runs.range(id..).next().or(self.runs.last_key_value()),
-            _ if !self.follows_peers => None,
-            Some(at_ms) => self.runs.range(restart_id(at_ms)..).next(),
-            None => self.runs.first_key_value(),
+        let later = restarts.filter(|(run, _)| time_of(*run) >= time_of(id));
+        let later = later.min_by_key(|(run, _)| time_of(*run));
+        // Without a time, the handover is not known to be older than this run.
+        let id_of = |at_ms| {
+            id_at(
+                now.unix_ms
+                    .saturating_sub_unsigned(now.monotonic_ms.saturating_sub(at_ms)),
+            )
         };
-        run.map(|(_, start)| start)
+        let mut this_run = (self
+            .run_start
+            .iter()
+            .map(|(at_ms, start)| (id_of(*at_ms), &start[..])))
+        .filter(|(run, _)| time_of(id).is_some() && time_of(*run) >= time_of(id));
+        let first = later.or(this_run.next());
+        Mark::new(id, first.map_or(ends, |(_, start)| start))
     }
 
-    /// Records that the waiting node has been told that all before the mark is sent.
-    pub(crate) fn close(&mut self, id: u64) {
-        self.awaited.remove(&id);
+    /// Records whether a node that has asked about the mark `id` has to go on waiting.
+    pub(crate) fn set_awaited(&mut self, id: u64, is_awaited: bool, now: Now) {
+        match is_awaited {
+            true => self.awaited.insert(id, now.monotonic_ms),
+            false => self.awaited.remove(&id),
+        };
     }
 
-    pub(crate) fn is_any_awaited(&self) -> bool {
+    /// A node that has stopped asking has crashed, or has opened its fence for another reason.
+    pub(crate) fn is_any_awaited(&mut self, now: Now) -> bool {
+        (self.awaited).retain(|_, asked_ms| now.monotonic_ms < *asked_ms + ASKED_MS_MAX);
         !self.awaited.is_empty()
     }
 }
@@ -127,36 +127,77 @@ mod tests {
 
     const NOW_MS: i64 = 1_800_000_000_000;
 
+    const NOW: Now = Now {
+        unix_ms: NOW_MS,
+        monotonic_ms: 0,
+    };
+
     fn at(segment: u64) -> Vec<Position> {
         vec![Position::new(segment, 0)]
     }
 
     #[test]
-    fn only_a_takeover_before_the_comeback_gets_its_mark() {
-        let mut marks = Marks::default();
-        marks.record_comeback(NOW_MS, at(1));
-        let ids = [takeover_id(NOW_MS - 1), takeover_id(NOW_MS), 7];
-        assert_eq!(ids.map(|id| marks.open(id, &at(9)).ends[0].0), [1, 9, 9]);
+    fn only_a_fence_from_before_this_run_gets_its_start() {
+        let (mut marks, ends) = (Marks::default(), at(9));
+        marks.record_run_start(NOW, at(1));
+        let ids = [id_at(NOW_MS - 1), id_at(NOW_MS + 1), 7];
+        let segments = ids.map(|id| marks.open((id, NOW), &ends, [].into_iter()).ends[0].0);
+        assert_eq!(segments, [1, 9, 9]);
     }
 
     #[test]
-    fn a_leaving_node_has_no_mark_yet_for_a_restart_during_its_run() {
+    fn a_clock_that_is_set_back_does_not_make_handovers_older_than_the_run() {
+        let (mut marks, ends) = (Marks::default(), at(9));
+        marks.record_run_start(NOW, at(1));
+        let now = Now {
+            unix_ms: NOW_MS - 3_600_000,
+            monotonic_ms: 60_000,
+        };
+        assert_eq!(
+            marks
+                .open((id_at(now.unix_ms), now), &ends, [].into_iter())
+                .ends[0]
+                .0,
+            9
+        );
+    }
+
+    #[test]
+    fn a_mark_that_nobody_asks_about_is_not_awaited() {
         let mut marks = Marks::default();
-        marks.record_comeback(NOW_MS, at(1));
-        let ids = [restart_id(NOW_MS - 5_000), restart_id(NOW_MS + 5_000), 7];
-        assert_eq!(ids.map(|id| marks.is_known(id)), [true; 3]);
-        marks.begin_leave();
-        assert_eq!(ids.map(|id| marks.is_known(id)), [true, false, true]);
+        marks.set_awaited(7, true, NOW);
+        let awaited = [1_000, 60_000].map(|monotonic_ms| {
+            marks.is_any_awaited(Now {
+                monotonic_ms,
+                ..NOW
+            })
+        });
+        assert_eq!(awaited, [true, false]);
     }
 
     #[test]
     fn no_mark_covers_a_later_run_that_waits_for_its_peers() {
         let id = |ago_s: i64| restart_id(NOW_MS - ago_s * 1_000);
-        let mut marks = Marks::default();
-        marks.follow_peers([(id(40), at(1)), (id(20), at(2))].into_iter());
-        let (takeover, handover) = (takeover_id(NOW_MS - 30_000), 7);
+        let (mut marks, starts) = (Marks::default(), [1, 2, 9].map(at));
+        marks.record_run_start(NOW, at(3));
+        let runs = [(id(40), &starts[0][..]), (id(20), &starts[1][..])];
+        let (takeover, handover) = (id_at(NOW_MS - 30_000), 7);
         let ids = [id(50), id(40), id(30), id(10), takeover, handover];
-        let segments = ids.map(|id| marks.open(id, &at(9)).ends[0].0);
-        assert_eq!(segments, [1, 1, 2, 2, 2, 1]);
+        let segments = ids.map(|id| marks.open((id, NOW), &starts[2], runs.into_iter()).ends[0].0);
+        assert_eq!(segments, [1, 1, 2, 3, 2, 1]);
+    }
+
+    #[test]
+    fn a_fence_waits_only_for_earlier_ones() {
+        let ids = [
+            7,
+            restart_id(NOW_MS),
+            id_at(NOW_MS + 1),
+            restart_id(NOW_MS + 1_000),
+        ];
+        for (index, id) in ids.into_iter().enumerate().skip(1) {
+            let awaited = ids.map(|other| number_of(other, u64::MAX) < awaited_below(id));
+            assert_eq!(awaited, [0, 1, 2, 3].map(|other| other < index));
+        }
     }
 }

@@ -23,10 +23,10 @@ impl Source {
     }
 }
 
-/// Where a log ended when targets left it.
+/// A position in a log, before which are all its records that a fence waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// The id of the handover, takeover or restart.
+    /// The id of that fence.
     pub id: u64,
     /// The segment and the offset, for each shard.
     pub ends: Vec<(u64, u32)>,
@@ -66,7 +66,7 @@ pub struct MovedLog {
 /// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Question {
-    /// Where did the log end at the moves with these ids? `Marks`, as far as known, or `Sent`.
+    /// What are the marks for the fences with these ids? `Marks`, as far as known, or `Sent`.
     Marks(LogId, Vec<u64>),
     /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
     Lacking(LogId, Vec<Mark>),

@@ -8,9 +8,22 @@ use std::collections::BTreeMap;
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
+/// An endpoint with less lag is not behind.
+pub(crate) const USUAL_LAG_MS: i64 = 10_000;
 
 fn is_outage(answer: &LastAnswer) -> bool {
     matches!(answer.status, 0 | 401..=405 | 500..)
+}
+
+fn is_retried(answer: &LastAnswer) -> bool {
+    is_outage(answer) || answer.status == 429
+}
+
+/// Whether an endpoint is behind, or its receiver has been down since `since_ms`.
+pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
+    let mut errors = (shards.iter().flat_map(|one| &one.endpoints)).flat_map(|it| &it.error);
+    errors.any(|one| is_retried(one) && one.at_ms > since_ms.max(one.since_ms + DOWN_AFTER_MS - 1))
+        || shards.iter().any(|one| !one.behind.is_empty())
 }
 
 /// The latest response on any shard, for each endpoint that has a shard with `is_chosen`.
@@ -45,7 +58,7 @@ pub(crate) fn behind(shards: &[ShardState], are_all_held: bool) -> Vec<String> {
     // if all new samples are held back, only those that are behind make requests.
     let parts = shards.iter().flat_map(|one| &one.endpoints);
     let mut failing = latest(parts, |part| part.stats.batches_pending > 0);
-    failing.retain(|_, answer| answer.is_some_and(|one| is_outage(one) || one.status == 429));
+    failing.retain(|_, answer| answer.is_some_and(is_retried));
     for entry in behind.iter().filter(|_| are_all_held) {
         failing.remove(split_lacking(entry).0);
     }

@@ -216,7 +216,8 @@ impl Message {
             ToShard::LogEnd(answer) => Self::LogEnd(answer),
             ToShard::Lacking(ends, answer) => {
                 let own = ends.get(shard).into_iter().flatten();
-                Self::Lacking(own.map(|end| vec![*end; shard_count]).collect(), answer)
+                let marks = own.map(|end| (vec![*end; shard_count], u64::MAX));
+                Self::Lacking(marks.collect(), answer)
             }
             ToShard::Pause => Self::Pause,
             ToShard::Resume => Self::Resume,

@@ -62,7 +62,10 @@ pub enum Message {
     LogEnd(oneshot::Sender<Position>),
     /// Asks, for each mark, which endpoints have unsent records before it. A mark has one position
     /// for each shard of the log that made it.
-    Lacking(Arc<[Vec<Position>]>, oneshot::Sender<Vec<Vec<String>>>),
+    Lacking(
+        Arc<[(Vec<Position>, u64)]>,
+        oneshot::Sender<Vec<Vec<String>>>,
+    ),
     /// Asks which endpoints and tenants are stalled, or are still sending samples from before this
     /// time (milliseconds since the Unix epoch).
     Behind(i64, oneshot::Sender<Vec<String>>),

@@ -92,8 +92,7 @@ impl Control {
             }
         };
         if let Some(clustering) = &mut self.clustering {
-            let concluded = (changes, now_ms);
-            changes = (clustering.conclude_timeline(concluded, &mut self.jobs, &self.shards)).await;
+            changes = clustering.conclude_timeline((changes, now_ms), &mut self.jobs);
         }
         self.assign(changes).await;
         self.clustering.iter_mut().for_each(Clustering::set_applied);
@@ -180,6 +179,9 @@ impl Control {
             self.aggregation
                 .apply(&config.remote_write, &in_force, clock::now_ms())
                 .await;
+        }
+        if let Some(clustering) = &self.clustering {
+            clustering.expect(&changes, &self.jobs).await;
         }
         if changes.is_empty() {
             return;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::bed::{Bed, LIMIT, NAMES, TARGETS};
 
 fn wait_logs_deleted(bed: &Bed) {
-    let logs = || std::fs::read_dir(bed.file("a", "data/adopted")).unwrap();
+    let logs = || std::fs::read_dir(bed.file("a", "data/adopted")).expect("the folder is there");
     wait::until_true("the logs are deleted", LIMIT, || logs().count() == 0);
 }
 

@@ -50,6 +50,21 @@ impl CursorSet {
         }
     }
 
+    /// Records whether all of an endpoint's requests fail.
+    #[doc(hidden)]
+    pub fn set_stalled(&mut self, endpoint: &str, is_stalled: bool) {
+        match is_stalled {
+            true => self.stalled.insert(endpoint.into()),
+            false => self.stalled.remove(endpoint),
+        };
+    }
+
+    /// What `set_stalled` has recorded.
+    #[doc(hidden)]
+    pub fn is_stalled(&self, endpoint: &str) -> bool {
+        self.stalled.contains(endpoint)
+    }
+
     pub(super) fn range(&self, prefix: &str) -> std::ops::Range<usize> {
         let start = self.find(prefix).unwrap_or_else(|index| index);
         let is_part = |entry: &Cursor| entry.endpoint.starts_with(prefix);

@@ -2,7 +2,8 @@
 
 use super::Custody;
 use crate::effects::{Reply, ShardQuestion, Ticket};
-use crate::protocol::{LogId, Mark, Notice, Question};
+use crate::marks::awaited_below;
+use crate::protocol::{LogId, Mark, Notice, Question, Source};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
 use std::collections::BTreeSet;
@@ -18,9 +19,18 @@ impl Custody {
             {
                 reply
             }
+            Question::Marks(log, _) if self.logs[&log].gates_for_all > 0 => Reply::Failed,
             Question::Marks(log, ids) => return self.answer_marks(ticket, log, ids),
             Question::Lacking(log, marks) => return self.answer_lacking(ticket, log, marks),
-            Question::MovedLogs => Reply::MovedLogs(self.whereabouts.given()),
+            Question::MovedLogs => {
+                self.inherit_notices(move |this| {
+                    this.finish(
+                        ticket,
+                        Reply::MovedLogs(this.whereabouts.given_by(&this.me)),
+                    );
+                });
+                return ticket;
+            }
             Question::Notices => Reply::Notices(self.notices().cloned().collect()),
             Question::Destinations => {
                 let mut all = self.destinations.clone();
@@ -43,6 +53,14 @@ impl Custody {
     /// Takes a notice at first hand, so it concerns all present fences, whatever the clocks say.
     pub(super) fn hear(&mut self, notice: Notice) {
         self.apply(&notice, i64::MAX);
+        if let Notice::Left { node }
+        | Notice::Moved {
+            from: Source { node, log: None },
+            ..
+        } = &notice
+        {
+            self.arrivals.forget_peer(node);
+        }
         self.whereabouts.hear(notice, self.now.unix_ms);
     }
 
@@ -54,12 +72,15 @@ impl Custody {
         }
     }
 
-    fn answer_marks(&mut self, ticket: Ticket, id: LogId, mut moves: Vec<u64>) -> Ticket {
+    fn answer_marks(&mut self, ticket: Ticket, id: LogId, fences: Vec<u64>) -> Ticket {
         self.ask_shards(&id.clone(), ShardQuestion::End, move |this, reply| {
+            let now = this.now;
             let reply = match (this.logs.get_mut(&id), reply) {
                 (Some(log), Reply::Positions(ends)) => {
-                    moves.retain(|it| log.marks.is_known(*it));
-                    Reply::Marks(moves.iter().map(|it| log.marks.open(*it, &ends)).collect())
+                    let restarts = log.fences.iter().filter(|one| one.is_for_all());
+                    let starts = restarts.filter_map(|one| Some((one.id, one.from.as_deref()?)));
+                    let open = |fence| log.marks.open((fence, now), &ends, starts.clone());
+                    Reply::Marks(fences.into_iter().map(open).collect())
                 }
                 _ => Reply::Failed,
             };
@@ -69,16 +90,16 @@ impl Custody {
     }
 
     fn answer_lacking(&mut self, ticket: Ticket, id: LogId, marks: Vec<Mark>) -> Ticket {
-        let question = ShardQuestion::Lacking(marks.iter().map(Mark::positions).collect());
+        let asked = |mark: &Mark| (mark.positions(), awaited_below(mark.id));
+        let question = ShardQuestion::Lacking(marks.iter().map(asked).collect());
         self.ask_shards(&id.clone(), question, move |this, reply| {
+            let now = this.now;
             let (Some(log), Reply::ShardsLack(shards)) = (this.logs.get_mut(&id), reply) else {
                 return this.finish(ticket, Reply::Failed);
             };
             let of_mark = |(index, mark): (usize, &Mark)| {
                 let lacking = BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard[index]));
-                if lacking.is_empty() {
-                    log.marks.close(mark.id);
-                }
+                log.marks.set_awaited(mark.id, !lacking.is_empty(), now);
                 lacking.into_iter().cloned().collect()
             };
             let lacking = marks.iter().enumerate().map(of_mark).collect();

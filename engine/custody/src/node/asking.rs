@@ -1,16 +1,15 @@
 //! Opens fences: asks the holders of the logs that they wait for how far those are sent.
 //!
-//! A crashed holder is waited for only while this node is behind with the receiver too, since
-//! waiting then delays nothing. Any fence opens if the cluster forgets the holder, if that is
-//! silent for `SILENCE_MS_MAX`, or after `CLOSED_MS_MAX`, when receivers would refuse the samples
-//! as too old.
+//! A crashed holder is waited for `PATIENCE_MS`, and then while this node is behind with the
+//! receiver too, since waiting then delays nothing. Any fence opens if the cluster forgets the
+//! holder, if that is silent for `SILENCE_MS_MAX`, or after `CLOSED_MS_MAX`, when receivers would
+//! refuse the samples as too old.
 
 use super::Custody;
 use crate::effects::{Effect, Member, Note, Reply, ShardQuestion};
-use crate::fences::Fence;
-use crate::marks::is_restart;
+use crate::fences::{Fence, PATIENCE_MS};
 use crate::protocol::{LogId, Mark, Notice, Question, Source};
-use crate::receivers;
+use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
 use ringscrape_shard::internal::routing::split_lacking;
@@ -23,14 +22,9 @@ const CLOSED_MS_MAX: u64 = 3_600_000;
 /// The pause between two questions doubles from the first value to the second.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
 const NOTE_AFTER_MS: u64 = 3_000;
-/// An endpoint with less lag is not behind.
-const USUAL_LAG_MS: i64 = 10_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
 const CATCH_UP_MS: u64 = 2_000;
 const CATCH_UP_PEERS: usize = 3;
-/// How long a holder that has left no notice must be silent to count as crashed. The cluster does
-/// not report the crash of an inactive node.
-const CRASHED_AFTER_MS: u64 = 30_000;
 
 /// The repeated questions about one other log. Its times are monotonic.
 #[derive(Debug)]
@@ -56,6 +50,10 @@ struct Pair {
 
 /// For each mark, the endpoints and tenants that lack records before it.
 type Lacking = Vec<(Mark, Vec<String>)>;
+
+/// The notices that one node has heard, with their times.
+type Heard = Vec<(i64, Notice)>;
+type Gathered = Box<dyn FnOnce(&mut Custody, Vec<Heard>) + Send>;
 
 impl Custody {
     pub(super) fn inquire_soon(&mut self, log: &LogId, source: Source) {
@@ -114,6 +112,10 @@ impl Custody {
         let effect = |ticket| Effect::AskPeer(ticket, node, question);
         self.cause(effect, |this, reply| match reply {
             Reply::Failed => {
+                let now_ms = this.now.unix_ms;
+                for fence in this.fences_of(&pair) {
+                    fence.unanswered_since_ms.get_or_insert(now_ms);
+                }
                 this.release_working(&pair.log);
                 this.conclude(pair);
             }
@@ -132,16 +134,11 @@ impl Custody {
             let Reply::Marks(marks) = reply else {
                 return this.ask_moves(pair, None);
             };
-            let mut lacks_one = false;
             for fence in this
                 .fences(&pair.log)
                 .filter(|it| numbers.contains(&it.number))
             {
                 fence.mark = marks.iter().find(|mark| mark.id == fence.id).cloned();
-                lacks_one |= fence.mark.is_none();
-            }
-            if lacks_one {
-                this.release_working(&pair.log);
             }
             this.ask_lacking(pair);
         });
@@ -251,7 +248,12 @@ impl Custody {
     }
 
     /// Opens the chosen fences, except for the `lacking` endpoints and tenants.
-    fn release(&mut self, id: &LogId, is_chosen: impl Fn(&Fence) -> bool, lacking: &[String]) {
+    pub(super) fn release(
+        &mut self,
+        id: &LogId,
+        is_chosen: impl Fn(&Fence) -> bool,
+        lacking: &[String],
+    ) {
         let Some(log) = self.logs.get_mut(id) else {
             return;
         };
@@ -277,13 +279,13 @@ impl Custody {
     }
 
     /// Opens the fences for crashed holders, except for the endpoints and tenants that are behind.
-    pub(super) fn release_working(&mut self, log: &LogId) {
+    fn release_working(&mut self, log: &LogId) {
         let now_ms = self.now.monotonic_ms;
         for are_all_held in [false, true] {
             let due = self.fences(log).filter(|one| {
                 one.is_after_crash
                     && one.patient_until_ms <= now_ms
-                    && is_restart(one.id) == are_all_held
+                    && one.is_for_all() == are_all_held
             });
             let due = BTreeMap::from_iter(due.map(|one| (one.number, one.source_since_ms)));
             let Some(since_ms) = due.values().max() else {
@@ -307,12 +309,15 @@ impl Custody {
     /// Records that `node` has crashed.
     pub fn crashed(&mut self, node: &str, now: Now) {
         self.now = now;
-        for log in self.log_ids() {
-            let its = self.fences(&log).filter(|one| one.source.node == node);
-            if its.map(|one| one.is_after_crash = true).count() > 0 {
-                self.release_working(&log);
+        let crashed = node.to_owned();
+        self.wait_past(node, move |this| {
+            for log in this.log_ids() {
+                let its = this.fences(&log).filter(|one| one.source.node == crashed);
+                if its.map(|one| one.is_after_crash = true).count() > 0 {
+                    this.release_working(&log);
+                }
             }
-        }
+        });
     }
 
     pub(super) fn forget(&mut self, node: &str) {
@@ -339,7 +344,7 @@ impl Custody {
         self.save(log);
     }
 
-    fn all_fences(&self) -> impl Iterator<Item = &Fence> {
+    pub(super) fn all_fences(&self) -> impl Iterator<Item = &Fence> {
         self.logs.values().flat_map(|log| &log.fences)
     }
 
@@ -353,31 +358,62 @@ impl Custody {
             self.catch_up_ms = Some(now.monotonic_ms + CATCH_UP_MS);
             return;
         }
-        self.with_members(|this, members| {
-            let running = members.iter().flatten().filter(|one| one.is_running);
-            let peers = running.take(CATCH_UP_PEERS).map(|one| one.name.clone());
-            this.catch_up(peers.collect(), members);
+        self.with_notices(|this, notices, members| {
+            for (at_ms, notice) in notices.iter().flatten() {
+                this.apply(notice, *at_ms);
+            }
+            this.catch_up_ms = Some(this.now.monotonic_ms + CATCH_UP_MS);
+            members.iter().for_each(|all| this.note_vanished(all));
         });
     }
 
-    fn catch_up(&mut self, mut peers: Vec<String>, members: Option<Vec<Member>>) {
+    /// Learns where logs went before this run, unless it has. This node may be asked about one of
+    /// its own that it gave away before its disk was replaced.
+    pub(super) fn inherit_notices(&mut self, then: impl FnOnce(&mut Self) + Send + 'static) {
+        if self.has_inherited {
+            return then(self);
+        }
+        self.with_notices(|this, notices, _| {
+            this.has_inherited |= !notices.is_empty();
+            (notices.into_iter()).for_each(|heard| this.whereabouts.inherit(heard));
+            then(this);
+        });
+    }
+
+    /// Goes on with the notices of each of some peers that answers, and with all members.
+    fn with_notices(
+        &mut self,
+        then: impl FnOnce(&mut Self, Vec<Heard>, Option<Vec<Member>>) + Send + 'static,
+    ) {
+        self.with_members(|this, members| {
+            let running = members.iter().flatten().filter(|one| one.is_running);
+            let peers = running
+                .take(CATCH_UP_PEERS)
+                .map(|one| one.name.clone())
+                .collect();
+            let then = Box::new(|this: &mut Self, notices| then(this, notices, members));
+            this.gather_notices(peers, Vec::new(), then);
+        });
+    }
+
+    fn gather_notices(&mut self, mut peers: Vec<String>, mut all: Vec<Heard>, then: Gathered) {
         let Some(peer) = peers.pop() else {
-            self.catch_up_ms = Some(self.now.monotonic_ms + CATCH_UP_MS);
-            return members.iter().for_each(|all| self.note_vanished(all));
+            return then(self, all);
         };
         let effect = |ticket| Effect::AskPeer(ticket, peer, Question::Notices);
         self.cause(effect, |this, reply| {
             if let Reply::Notices(heard) = reply {
-                (heard.iter()).for_each(|(at_ms, notice)| this.apply(notice, *at_ms));
+                all.push(heard);
             }
-            this.catch_up(peers, members);
+            this.gather_notices(peers, all, then);
         });
     }
 
-    /// Treats the holders that are gone without a notice as crashed.
+    /// Treats the holders that are gone without a notice as crashed. The cluster does not report
+    /// the crash of an inactive node.
     fn note_vanished(&mut self, members: &[Member]) {
         let now = self.now;
-        let is_long = |one: &&Fence| !one.is_after_crash && one.silent_ms(now) >= CRASHED_AFTER_MS;
+        let is_long = |one: &&Fence| !one.is_after_crash && one.silent_ms(now) >= PATIENCE_MS;
         let silent = self.all_fences().filter(is_long);
         let mut vanished = BTreeSet::from_iter(silent.map(|one| one.source.node.clone()));
         let expected = self.all_fences().filter(|one| one.is_expected_back);

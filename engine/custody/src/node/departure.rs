@@ -5,7 +5,8 @@
 
 use super::{Custody, OWN};
 use crate::effects::{Effect, Note, Reply, Ticket};
-use crate::fences::{Fence, Targets};
+use crate::fences::SavedFences;
+use crate::marks::id_at;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use ringscrape_cluster::Now;
 use std::cmp::Reverse;
@@ -22,14 +23,14 @@ pub struct OwnLog {
     /// The id that it gets as an adopted log: 16 random hexadecimal digits.
     pub id: String,
     /// The targets that stay with this node, such as those of jobs without clustering.
-    pub kept: Targets,
+    pub kept: Vec<u64>,
 }
 
 /// The logs that are left to move, from the last to the first.
 struct Departure {
     ticket: Ticket,
     logs: Vec<(LogId, String)>,
-    kept: Targets,
+    kept: Vec<u64>,
     have_all_moved: bool,
 }
 
@@ -129,7 +130,9 @@ impl Custody {
             node: node.clone(),
             log: Some(id.clone()),
         };
+        let fences = self.logs.get(&log).map(|log| SavedFences::of(&log.fences));
         let effect = |ticket| Effect::Copy {
+            fences: fences.unwrap_or_default(),
             ticket,
             log,
             node,
@@ -156,8 +159,8 @@ impl Custody {
         self.save_then(&moving.log, |this, _| this.move_next(moving.departure));
     }
 
-    /// An active node that misses the notice keeps asking this node, so the log must then stay here
-    /// too. The move is saved for the other nodes, which ask after a restart of this one.
+    /// A node that misses the notice gets it from its peers, or from this node after a restart. One
+    /// whose release cannot keeps asking this node, so the log must then stay here too.
     fn announce(&mut self, moving: Move, to: Source) {
         let (node, log) = (self.me.clone(), moving.log.clone());
         let (from, at_ms) = (Source { node, log }, self.now.unix_ms);
@@ -194,10 +197,10 @@ impl Custody {
             if let Reply::Positions(starts) = reply {
                 // The adopter goes on with the old fences. The next run waits for it as for a
                 // crashed node, because it may be long gone by then.
-                let mut fence =
-                    Fence::new(this.number(), (to, 0), departure.kept.clone(), this.now);
+                let (id, targets) = (id_at(this.now.unix_ms), this.by_shard(&departure.kept));
+                let mut fence = this.new_fence(to, id, targets);
                 (fence.from, fence.is_after_crash) = (Some(starts.into()), true);
-                let has_targets = fence.targets.iter().any(|keys| !keys.is_empty());
+                let has_targets = !departure.kept.is_empty();
                 this.own().fences = Vec::from_iter(has_targets.then_some(fence));
             }
             this.save_then(&OWN, |this, _| this.move_next(departure));
@@ -208,13 +211,16 @@ impl Custody {
         self.tell_all(notice, move |this, _| this.finish(ticket, Reply::Done));
     }
 
-    /// Tells a notice to the running nodes. `then` gets `Done` if all active ones have it.
+    /// Tells a notice to the running nodes. `then` gets `Done` unless one that depends on it has
+    /// missed it.
     fn tell_all(&mut self, notice: Notice, then: impl FnOnce(&mut Self, Reply) + Send + 'static) {
         self.with_members(|this, members| {
             let is_complete = members.is_some();
             let running = Vec::from_iter(members.into_iter().flatten().filter(|it| it.is_running));
             let mut nodes = BTreeSet::from_iter(running.iter().map(|one| one.name.clone()));
-            let active = running.into_iter().filter(|one| one.is_active);
+            let active = running
+                .into_iter()
+                .filter(|one| one.is_active && !one.sends_notices);
             let mut needed = BTreeSet::from_iter(active.map(|one| one.name));
             // The adopter has just answered, even if it stalled meanwhile and was declared dead.
             if let Notice::Moved { to, .. } = &notice {

@@ -1,31 +1,32 @@
-//! Holds a node's logs with their fences and marks, closes fences, and keeps them saved.
+//! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
-//! `asking` opens the fences, `answering` serves those of other nodes, and `departure` gives the
-//! logs away. Each step that needs an effect leaves a closure, which gets the reply.
+//! `closing` and `unannounced` close fences, `asking` opens them, `answering` serves those of other
+//! nodes, and `departure` gives the logs away.
+//!
+//! Each step that needs an effect leaves a closure, which gets the reply.
 
 mod answering;
 mod asking;
+mod closing;
 mod departure;
 #[cfg(test)]
 mod tests;
+mod unannounced;
 
 pub use departure::OwnLog;
 
+use crate::arrivals::{Arrivals, Peers};
 use crate::effects::{Effect, Reply, ShardQuestion, Ticket};
-use crate::fences::{Fence, SavedFences, Targets};
-use crate::marks::{Marks, is_restart, restart_id, takeover_id};
+use crate::fences::{Fence, SavedFences};
+use crate::marks::Marks;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use crate::whereabouts::Whereabouts;
 use asking::Inquiry;
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
-use ringscrape_remote_write::internal::EVERY_TARGET;
-use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-/// After a start, how long this node needs to find its peers and to try its receivers.
-const START_GRACE_MS: u64 = 10_000;
+const MUTED_AFTER_MS: u64 = 3_000;
 const OWN: LogId = None;
 
 /// What is done with the reply to an effect.
@@ -45,8 +46,8 @@ pub struct Earlier {
     pub had_failures: bool,
     /// Whether it was killed. If its peers were too, each has left an unsent batch.
     pub has_crashed: bool,
-    /// The other nodes that had targets then.
-    pub peers: Vec<String>,
+    /// What `Custody::peers` returned then.
+    pub peers: Peers,
 }
 
 /// One log on this node.
@@ -58,6 +59,8 @@ struct Log {
     inquiries: BTreeMap<Source, Inquiry>,
     /// Whether its shards have their endpoints. Before that they would report nothing as unsent.
     is_sending: bool,
+    /// How many fences for all targets are about to be closed. Marks must end before those.
+    gates_for_all: u32,
     /// What its file has, if that is known.
     saved: Option<SavedFences>,
     /// Whether the file is being written or copied, so that it must not change.
@@ -68,9 +71,16 @@ struct Log {
 /// The custody of all logs on one node.
 pub struct Custody {
     me: String,
+    shard_count: usize,
     now: Now,
+    arrivals: Arrivals,
+    probation: Option<unannounced::Probation>,
+    /// When this run began, if the previous one ended in an outage.
+    troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
     whereabouts: Whereabouts,
+    /// Whether a peer has told the notices from before this run.
+    has_inherited: bool,
     destinations: Vec<Destination>,
     /// When to ask peers for the notices of silent nodes. `None` while that is being done.
     catch_up_ms: Option<u64>,
@@ -92,11 +102,18 @@ impl Custody {
     /// Starts a run of the node `me`. The first effects must reach its `shard_count` shards before
     /// their endpoints do.
     pub fn new(me: &str, shard_count: usize, earlier: Earlier, now: Now) -> Self {
+        // A node whose targets were all held back has had no requests that could fail.
+        let was_in_outage = earlier.had_failures || !earlier.fences.is_empty();
         let mut this = Self {
             me: me.to_owned(),
+            shard_count,
             now,
+            arrivals: Arrivals::new(&earlier.peers, now.unix_ms),
+            probation: None,
+            troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
             whereabouts: Whereabouts::new(earlier.moves, now.unix_ms),
+            has_inherited: false,
             destinations: Vec::new(),
             catch_up_ms: Some(0),
             slow_move_ms: None,
@@ -104,32 +121,17 @@ impl Custody {
             pending: BTreeMap::new(),
             effects: Vec::new(),
         };
-        // A node whose targets were all held back has had no requests that could fail.
-        let was_in_outage = earlier.had_failures || !earlier.fences.is_empty();
         this.add_log(OWN, earlier.fences);
         this.own().is_sending = true;
-        this.came_back(now);
+        this.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
+            if let Reply::Positions(ends) = reply {
+                this.own().marks.record_run_start(now, ends);
+            }
+        });
         if was_in_outage || earlier.has_crashed || earlier.was_last {
-            this.follow_earlier_runs(&earlier.peers, shard_count);
+            this.follow_earlier_runs(&earlier.peers);
         }
         this
-    }
-
-    /// Makes all new samples wait for what `peers` have logged before. If they have restarted too,
-    /// this node gets their targets without a handover.
-    fn follow_earlier_runs(&mut self, peers: &[String], shard_count: usize) {
-        let log = self.own();
-        let unheard = (log.fences.iter()).filter(|one| is_restart(one.id) && one.mark.is_none());
-        let starts = unheard.filter_map(|one| Some((one.id, one.from.as_ref()?.to_vec())));
-        log.marks.follow_peers(starts);
-        let targets = Targets::from(vec![Arc::from([EVERY_TARGET]); shard_count]);
-        for peer in peers {
-            let event = (Source::own_log_of(peer), restart_id(self.now.unix_ms));
-            let mut fence = Fence::new(self.number(), event, targets.clone(), self.now);
-            fence.is_after_crash = true;
-            fence.patient_until_ms += START_GRACE_MS;
-            self.close(fence, |_, _| {});
-        }
     }
 
     /// Adds an adopted log. The effects must reach its shards before their endpoints do.
@@ -143,24 +145,11 @@ impl Custody {
         }
     }
 
-    /// Makes all new samples wait for the adopted logs. Without a cluster, this node gets their
-    /// targets without a handover. The effects must reach its shards before the targets do.
-    pub fn follow_adopted(&mut self, shard_count: usize) {
-        self.own().marks.follow_peers(std::iter::empty());
-        let targets = Targets::from(vec![Arc::from([EVERY_TARGET]); shard_count]);
-        for log in Vec::from_iter(self.logs.keys().filter(|id| **id != OWN).cloned()) {
-            let node = self.me.clone();
-            let event = (Source { node, log }, 0);
-            let fence = Fence::new(self.number(), event, targets.clone(), self.now);
-            self.close(fence, |_, _| {});
-        }
-    }
-
     fn add_log(&mut self, id: LogId, saved: SavedFences) {
         let now = self.now;
         let mut fences = saved.clone().restore(|| self.number(), now);
         for fence in &mut fences {
-            fence.patient_until_ms += START_GRACE_MS;
+            fence.allow_for_start(now);
             self.ask_shards(&id, hold(fence), |_, _| {});
         }
         let log = Log {
@@ -197,6 +186,7 @@ impl Custody {
 
     /// Records where the log ends, for the handover `id`. Send that once the ticket is finished.
     pub fn hand_over(&mut self, id: u64) -> Ticket {
+        self.end_probation(false);
         let ticket = self.ticket();
         self.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
             if let Reply::Positions(ends) = reply {
@@ -207,76 +197,22 @@ impl Custody {
         ticket
     }
 
-    /// Makes the targets of handover `id` wait for the log `source`. Confirm the handover once the
-    /// ticket is finished, because the fence has been saved by then if the disk works.
-    pub fn receive(&mut self, source: Source, id: u64, targets: Targets, now: Now) -> Ticket {
-        self.now = now;
-        let (ticket, fence) = (self.ticket(), self.number());
-        let fence = Fence::new(fence, (source, id), targets, now);
-        self.close(fence, move |this, _| this.finish(ticket, Reply::Done));
-        ticket
-    }
-
-    /// Makes targets that this node takes over wait for the crashed `node`, which may return with a
-    /// backlog. The effects must reach the shards before the targets do.
-    pub fn take_over(&mut self, node: &str, targets: Targets, now: Now) {
-        self.now = now;
-        let event = (Source::own_log_of(node), takeover_id(now.unix_ms));
-        let mut fence = Fence::new(self.number(), event, targets, now);
-        fence.is_after_crash = true;
-        self.close(fence, |_, _| {});
-        self.release_working(&OWN);
-    }
-
-    /// Closes a new fence at the end of the node's own log, and saves it.
-    fn close(&mut self, fence: Fence, then: impl FnOnce(&mut Self, Reply) + Send + 'static) {
-        let (number, shard_count) = (fence.number, fence.targets.len());
-        self.ask_shards(&OWN, hold(&fence), move |this, reply| {
-            let from = match reply {
-                Reply::Positions(from) => from,
-                // Holding too much after a restart only delays samples.
-                _ => vec![Position::default(); shard_count],
-            };
-            assert_eq!(from.len(), shard_count, "BUG: a fence lacks a shard");
-            if let Some(fence) = (this.own().fences.iter_mut()).find(|one| one.number == number) {
-                fence.from = Some(from.into());
-            }
-            this.save_then(&OWN, then);
-        });
-        let source = fence.source.clone();
-        self.own().fences.push(fence);
-        self.inquire_soon(&OWN, source);
-    }
-
-    /// Records that the cluster had declared this node dead, so that others have taken over.
-    pub fn came_back(&mut self, now: Now) {
-        self.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
-            if let Reply::Positions(ends) = reply {
-                this.own().marks.record_comeback(now.unix_ms, ends);
-            }
-        });
-    }
-
-    /// Records that this node has begun to leave the cluster.
-    pub fn begin_leave(&mut self) {
-        self.own().marks.begin_leave();
-    }
-
-    /// The log that still has unsent samples from before handover `id`, if any.
-    pub fn source_of(&self, id: u64) -> Option<Source> {
-        let fence = self.logs[&OWN].fences.iter().rfind(|one| one.id == id);
-        fence.map(|one| one.source.clone())
-    }
-
     /// The nodes for which the node's own samples have been held back for at least `least_ms`.
     pub fn waited_for(&self, least_ms: u64, now: Now) -> BTreeSet<String> {
         let long = (self.logs[&OWN].fences.iter()).filter(|one| one.age_ms(now) >= least_ms);
         long.map(|one| one.source.node.clone()).collect()
     }
 
+    /// Whether samples have been waiting for a while. The node may then make no requests, so it
+    /// must probe its receivers: the peer that it waits for may need it as a relay.
+    pub fn is_muted(&self, now: Now) -> bool {
+        let is_long = |one: &Fence| !one.is_after_crash && one.age_ms(now) >= MUTED_AFTER_MS;
+        self.logs[&OWN].fences.iter().any(is_long)
+    }
+
     /// Whether another node waits until this one has sent some of its own log.
-    pub fn is_awaited(&self) -> bool {
-        self.logs[&OWN].marks.is_any_awaited()
+    pub fn is_awaited(&mut self, now: Now) -> bool {
+        self.own().marks.is_any_awaited(now)
     }
 
     /// The latest notices of stopping nodes, each with the time when it was heard, oldest first.
@@ -289,12 +225,18 @@ impl Custody {
         let inquiries = self.logs.values().flat_map(|log| log.inquiries.values());
         let catch_up_ms = (self.catch_up_ms).filter(|_| inquiries.clone().next().is_some());
         let times = inquiries.filter_map(Inquiry::due_ms);
-        times.chain(catch_up_ms).chain(self.slow_move_ms).min()
+        let arrival_ms = self.arrivals.due_ms().map(|at_ms| {
+            (self.now.monotonic_ms).saturating_add_signed(at_ms.saturating_sub(self.now.unix_ms))
+        });
+        let probation_ms = self.probation.as_ref().map(|one| one.until_ms);
+        let others = [catch_up_ms, arrival_ms, self.slow_move_ms, probation_ms];
+        times.chain(others.into_iter().flatten()).min()
     }
 
     /// Does what is due.
     pub fn tick(&mut self, now: Now) {
         self.now = now;
+        self.hold_unannounced();
         self.inquire_if_due();
         self.catch_up_if_due();
         self.warn_if_slow();

@@ -5,9 +5,12 @@ use super::*;
 use crate::effects::{Member, ShardState};
 use crate::protocol::Question;
 use ringscrape_config::Config;
+use ringscrape_remote_write::QueueOptions;
+use ringscrape_remote_write::internal::{Asker, EndpointQueue};
 use ringscrape_remote_write::source::{LogSource, Next};
-use ringscrape_remote_write::{QueueOptions, ShardQueue};
+use ringscrape_wal::scrape::Position;
 use serde_json::json;
+use std::sync::Arc;
 
 const START_MS: i64 = 1_800_000_000_000;
 const LOG: &str = "0123456789abcdef";
@@ -26,7 +29,7 @@ impl LogSource for End {
 
 struct Node {
     custody: Custody,
-    queue: ShardQueue,
+    queue: EndpointQueue,
     end: End,
     saved: Option<SavedFences>,
     is_discarded: bool,
@@ -65,7 +68,7 @@ impl Cluster {
         let node = Node {
             saved: Some(earlier.fences.clone()),
             custody: Custody::new(name, 1, earlier, self.now()),
-            queue: ShardQueue::new(options, Default::default()),
+            queue: EndpointQueue::new(options, &[], (Arc::default(), 1), Default::default()),
             end: End(Position::default()),
             is_discarded: false,
             askers: BTreeMap::new(),
@@ -89,9 +92,9 @@ impl Cluster {
             self.with(from, |custody, _| custody.hand_over(target));
         }
         self.run(0);
-        let (source, targets) = (Source::own_log_of(from), [[target].into()].into());
+        let source = Source::own_log_of(from);
         self.with(to, |custody, now| {
-            custody.receive(source, target, targets, now)
+            custody.receive(source, (&[target], 0), now)
         });
         self.run(0);
     }
@@ -131,7 +134,7 @@ impl Cluster {
         Some(match effect {
             Effect::AskShards(ticket, _, question) => (ticket, node.ask_shard(question)),
             Effect::Release { fence, lacking, .. } if lacking.is_empty() => {
-                node.queue.let_go(fence);
+                node.queue.let_go(fence, &[]);
                 return None;
             }
             Effect::AskPeer(ticket, peer, question) if hearing.contains(&peer) => {
@@ -161,7 +164,7 @@ impl Cluster {
                     name: name.to_owned(),
                     is_running: true,
                     is_active: true,
-                    sends_notices: true,
+                    sends_notices: name != "old",
                 };
                 (
                     ticket,
@@ -187,9 +190,15 @@ impl Node {
     fn ask_shard(&mut self, question: ShardQuestion) -> Reply {
         self.end.0.offset += 8;
         (self.queue).poll(&mut self.end, Default::default(), 1, &mut Vec::new());
-        let lacking = |mark: &Vec<Position>| match self.queue.has_sent(mark[0], true, &|_| false) {
-            true => Vec::new(),
-            false => vec!["receiver".to_owned()],
+        let lacking = |(mark, fences_below): &(Vec<Position>, u64)| {
+            let asker = Asker {
+                fences_below: *fences_below,
+                ..Asker::FOR_ALL
+            };
+            match self.queue.lacking(mark[0], true, asker) {
+                Some(_) => Vec::new(),
+                None => vec!["receiver".to_owned()],
+            }
         };
         match question {
             ShardQuestion::End => Reply::Positions(vec![self.end.0]),
@@ -247,8 +256,7 @@ fn a_handover_is_confirmed_only_when_its_fence_is_saved() {
         let mut saving = Vec::new();
         // The second arrives while the first is being saved.
         for id in [1, 2] {
-            let targets = [[id].into()].into();
-            handovers.push(custody.receive(Source::own_log_of("b"), id, targets, now));
+            handovers.push(custody.receive(Source::own_log_of("b"), (&[id], 0), now));
             let [Effect::AskShards(ticket, ..)] = custody.take_effects()[..] else {
                 panic!("the fence is not closed first");
             };
@@ -300,14 +308,82 @@ fn after_all_nodes_have_stopped_one_that_saw_no_outage_waits_for_the_others() {
     let mut cluster = Cluster::of(&["sent"]);
     let earlier = Earlier {
         was_last: true,
-        peers: ["sent".into(), "silent".into()].into(),
+        peers: [("sent".into(), 0), ("silent".into(), 0)].into(),
         ..Earlier::default()
     };
     cluster.start("a", earlier);
-    cluster.run(5);
+    cluster.run(29);
     assert_eq!(cluster.waits_for("a"), ["silent"]);
-    cluster.run(10);
+    cluster.run(3);
     assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_fence_of_an_older_release_is_not_waited_for_by_an_earlier_one() {
+    let mut cluster = Cluster::default();
+    let id = crate::marks::id_at(START_MS - 9_000);
+    cluster.start("a", earlier(json!({"b": [{"id": id, "parts": parts()}]})));
+    let fence = json!([{"id": 7, "parts": parts(), "since_ms": START_MS - 5_000}]);
+    cluster.start("b", earlier(json!({"a": fence})));
+    cluster.run(5);
+    assert!(cluster.waits_for("a").is_empty() && cluster.waits_for("b").is_empty());
+}
+
+#[test]
+fn the_wait_for_a_silent_node_goes_on_after_a_restart() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("silent", "a", 1);
+    cluster.run(25);
+    cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
+    cluster.run(9);
+    assert_eq!(cluster.waits_for("a"), ["silent"]);
+    cluster.run(5);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_crashed_node_is_waited_for_half_a_minute_although_the_receivers_work() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("killed", "a", 1);
+    cluster.with("a", |it, now| it.crashed("killed", now));
+    cluster.run(29);
+    assert_eq!(cluster.waits_for("a"), ["killed"]);
+    cluster.run(3);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_target_waits_for_the_owner_before_one_that_crashes() {
+    let mut cluster = Cluster::of(&["first", "second", "third"]);
+    cluster.members = vec![vec!["first"]];
+    // The first has a backlog, because it waits for a node that is expected back.
+    cluster.hand_over("silent", "first", 1);
+    let node = "silent".to_owned();
+    cluster.with("first", |it, _| it.hear(Notice::Stays { node }));
+    for (from, to) in [("first", "second"), ("second", "third")] {
+        cluster.run(3);
+        cluster.hand_over(from, to, 1);
+    }
+    cluster.run(3);
+    cluster.nodes.remove("second");
+    cluster.with("third", |it, now| it.crashed("second", now));
+    cluster.run(60);
+    assert_eq!(cluster.waits_for("third"), ["first"]);
+}
+
+#[test]
+fn a_resumed_node_lets_its_peers_go_first_unless_it_has_handed_over() {
+    for (hands_over, waits_for) in [(false, &["silent"][..]), (true, &[][..])] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.members = vec![vec!["silent"]];
+        cluster.with("a", Custody::resumed);
+        cluster.run(1);
+        if hands_over {
+            cluster.with("a", |it, _| it.hand_over(1));
+        }
+        cluster.run(1);
+        assert_eq!(cluster.waits_for("a"), waits_for);
+    }
 }
 
 #[test]
@@ -351,6 +427,18 @@ fn a_fence_follows_a_log_that_moved_without_a_notice_before_its_node_restarted()
 }
 
 #[test]
+fn a_node_with_a_new_disk_tells_where_the_log_of_its_old_one_went() {
+    let mut cluster = Cluster::of(&["witness", "replaced"]);
+    cluster.members = vec![vec!["witness"]];
+    let (from, to) = (Source::own_log_of("replaced"), adopted_by("silent"));
+    cluster.with("witness", |it, _| it.hear(Notice::Moved { from, to }));
+    let fence = json!([{"parts": parts(), "since_ms": START_MS - 1}]);
+    cluster.start("a", earlier(json!({"replaced": fence})));
+    cluster.run(1);
+    assert_eq!(cluster.waits_for("a"), ["silent"]);
+}
+
+#[test]
 fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
     let mut cluster = Cluster::of(&["a"]);
     let (from, to) = (Source::own_log_of("b"), adopted_by("c"));
@@ -385,7 +473,7 @@ fn a_log_goes_to_the_peer_that_has_the_least_to_send() {
             cluster.members = vec![vec!["b", "c"]];
             cluster.with("a", |it, now| {
                 it.answer(Question::Hear(Notice::Moved { from, to }), now);
-                let (id, kept) = (LOG.replace('0', "f"), [[7].into()].into());
+                let (id, kept) = (LOG.replace('0', "f"), vec![7]);
                 it.depart(Some(OwnLog { id, kept }), now);
             });
             cluster.run(0);
@@ -395,12 +483,12 @@ fn a_log_goes_to_the_peer_that_has_the_least_to_send() {
 }
 
 #[test]
-fn a_log_stays_unless_the_adopter_and_all_active_nodes_hear_of_its_move() {
-    for (deaf, is_discarded) in [("nobody", true), ("adopter", false), ("other", false)] {
-        let mut cluster = Cluster::of(&["a", "adopter", "other"]);
+fn a_log_stays_unless_the_adopter_and_all_older_nodes_hear_of_its_move() {
+    for (deaf, is_discarded) in [("other", true), ("adopter", false), ("old", false)] {
+        let mut cluster = Cluster::of(&["a", "adopter", "other", "old"]);
         // The adopter is declared dead during the copy.
-        (cluster.deaf, cluster.members) = (vec![deaf], vec![vec!["adopter"], vec!["other"]]);
-        let (id, kept) = (LOG.to_owned(), [[7].into()].into());
+        (cluster.deaf, cluster.members) = (vec![deaf], vec![vec!["adopter"], vec!["other", "old"]]);
+        let (id, kept) = (LOG.to_owned(), vec![7]);
         cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
         cluster.run(0);
         assert_eq!(cluster.nodes["a"].is_discarded, is_discarded, "{deaf}");

@@ -22,7 +22,7 @@ pub(super) struct Fence {
     pub(super) targets: Box<[u64]>,
     pub(super) from: Position,
     /// The tenants for which it is closed; `None` for all.
-    tenants: Option<BTreeSet<Box<str>>>,
+    pub(super) tenants: Option<BTreeSet<Box<str>>>,
     /// The time of the oldest sample that it waits for, if known.
     pub(super) awaited_ms: Option<i64>,
 }
@@ -82,6 +82,27 @@ impl Fences {
         fences.any(|one| one.is_for_every_target() && stops(one))
     }
 
+    /// The fences and their targets for which a node waits that has its mark at `end`. A target may
+    /// have moved on before it got a record here. Only its present stay concerns no other node.
+    pub(super) fn awaited(
+        &self,
+        end: Position,
+        asker: Asker<'_>,
+    ) -> impl Iterator<Item = (&Fence, u64)> {
+        let all = self.gate("").fences;
+        let earlier = all
+            .iter()
+            .filter(move |one| match asker.fences_below.max(one.id) {
+                u64::MAX => one.from < end,
+                _ => one.id < asker.fences_below,
+            });
+        let pairs = earlier.flat_map(|one| one.targets.iter().map(move |target| (one, *target)));
+        pairs.filter(move |(fence, target)| {
+            let is_later = |one: &Fence| (fence.from, fence.id) < (one.from, one.id);
+            !(asker.is_here)(*target) || all.iter().any(|one| is_later(one) && one.is_for(*target))
+        })
+    }
+
     pub(super) fn gate<'a>(&'a self, tenant: &'a str) -> Gate<'a> {
         let fences = if self.is_suspended {
             &[]
@@ -103,13 +124,28 @@ impl<'a> Gate<'a> {
         self.closed()
             .find(|fence| fence.from <= position && fence.is_for(target))
     }
-
-    /// Whether another node waits for a target's records that are held back from `from` on. It does
-    /// unless they are from the target's latest stay, and that goes on.
-    pub(super) fn is_awaited(self, target: u64, from: Position, is_here: IsHere<'_>) -> bool {
-        !is_here(target) || (self.closed()).any(|fence| from < fence.from && fence.is_for(target))
-    }
 }
 
-/// Whether this node scrapes a target.
-pub(super) type IsHere<'a> = &'a dyn Fn(u64) -> bool;
+/// Another node that waits for this log.
+#[derive(Clone, Copy)]
+pub struct Asker<'a> {
+    /// Whether this node scrapes a target. If it does, the other one does not wait for that.
+    pub is_here: &'a dyn Fn(u64) -> bool,
+    /// It waits for the fences with lower ids. If this or the id is `u64::MAX`, it waits for a
+    /// fence that is before its mark.
+    pub fences_below: u64,
+}
+
+impl Asker<'_> {
+    /// One that waits for all that is before its mark.
+    pub const FOR_ALL: Self = Self {
+        is_here: &|_| false,
+        fences_below: u64::MAX,
+    };
+}
+
+impl std::fmt::Debug for Asker<'_> {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(to, "Asker({})", self.fences_below)
+    }
+}

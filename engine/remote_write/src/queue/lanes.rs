@@ -8,8 +8,7 @@
 //! **A record is taken by the last of the lanes that select it.** So each is taken once, and those
 //! of a target in order, however fences overlap.
 
-use super::EVERY_TARGET;
-use super::fences::{Gate, IsHere};
+use super::fences::Gate;
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
@@ -188,18 +187,26 @@ impl Lanes {
         self.0.iter().any(|lane| lane.targets.is_none())
     }
 
-    /// Whether another node waits for a record before `end` that is held back.
-    pub(super) fn are_awaited(&self, end: Position, gate: Gate<'_>, is_here: IsHere<'_>) -> bool {
-        self.0.iter().any(|lane| {
-            let is_awaited = |(target, from): (&u64, &Position)| {
-                let from = lane.next.max(*from);
-                from < end && gate.is_awaited(*target, from, is_here)
-            };
-            match &lane.targets {
-                Some(targets) => targets.iter().any(is_awaited),
-                None => is_awaited((&EVERY_TARGET, &lane.next)),
-            }
-        })
+    /// Each lane's position and targets; `None` for all targets.
+    pub(super) fn each(&self) -> impl Iterator<Item = (Position, Option<Vec<u64>>)> {
+        let keys = |lane: &Lane| (lane.targets.as_ref()).map(|all| all.keys().copied().collect());
+        self.0.iter().map(move |lane| (lane.next, keys(lane)))
+    }
+
+    /// Leaves the records of `targets` from `next` on to a new, free lane.
+    pub(super) fn split_targets(&mut self, targets: impl Iterator<Item = u64>, next: Position) {
+        self.0.push(Lane {
+            targets: Some(targets.map(|target| (target, next)).collect()),
+            next,
+            timestamp_ms: None,
+            fence: None,
+        });
+    }
+
+    /// The targets that lanes select by name.
+    pub(super) fn targets(&self) -> impl Iterator<Item = u64> {
+        let named = self.0.iter().flat_map(|lane| &lane.targets);
+        named.flat_map(|targets| targets.keys().copied())
     }
 }
 

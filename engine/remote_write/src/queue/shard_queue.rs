@@ -2,6 +2,7 @@
 
 use super::causes::Cause;
 use super::endpoint::EndpointQueue;
+use super::fences::Asker;
 use super::retry::SendResult;
 use super::stats::{LastAnswer, QueueStats};
 use super::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId};
@@ -88,7 +89,11 @@ impl ShardQueue {
     /// this node still owns do not count, since no other node waits for them. `at_end` says whether
     /// the last poll read the log to its end.
     pub fn has_sent(&self, end: Position, at_end: bool, is_here: &dyn Fn(u64) -> bool) -> bool {
-        self.0.lacking(end, at_end, is_here).is_some()
+        let asker = Asker {
+            is_here,
+            ..Asker::FOR_ALL
+        };
+        self.0.lacking(end, at_end, asker).is_some()
     }
 
     /// Whether any target's records are held back for a handover.

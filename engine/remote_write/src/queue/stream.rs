@@ -156,17 +156,21 @@ impl Stream {
         Position::new(head.segment, head.offset + u32::from(is_within))
     }
 
-    /// The position of the oldest unacknowledged record before the head, apart from those held
-    /// back.
-    pub(super) fn oldest_unheld(&self) -> Option<Position> {
+    /// The position of the oldest record that has been read, and is not acknowledged.
+    pub(super) fn oldest_taken(&self) -> Option<Position> {
         let all = [
             self.sending().oldest(),
             self.open().and_then(OpenBatch::first),
             self.reader.as_ref().and_then(|own| own.ahead().since()),
             self.inbox.oldest().map(|entry| entry.position),
-            self.lanes.behind(),
         ];
         all.into_iter().flatten().min()
+    }
+
+    /// The position of the oldest unacknowledged record before the head, apart from those held
+    /// back.
+    pub(super) fn oldest_unheld(&self) -> Option<Position> {
+        (self.oldest_taken().into_iter().chain(self.lanes.behind())).min()
     }
 
     pub(super) fn oldest(&self) -> Option<Position> {

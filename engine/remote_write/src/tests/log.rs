@@ -17,6 +17,8 @@ pub(super) struct Log {
     /// Every nth read returns `Pending`, where n is this number. 0 disables that.
     pub(super) pending_every: u64,
     asked: u64,
+    /// The segment whose records have been written again, at the same offsets of the next.
+    rewritten: Option<u64>,
 }
 
 impl Log {
@@ -34,6 +36,16 @@ impl Log {
     /// End of the last record.
     pub(super) fn records_end(&self) -> Position {
         self.entries.last().map_or(Position::default(), |e| e.end)
+    }
+
+    /// Gives the records of the latest segment new positions, as after a disk failure.
+    pub(super) fn rewrite(&mut self) {
+        self.rewritten = Some(self.segment);
+        for entry in (self.entries.iter_mut()).filter(|one| one.position.segment == self.segment) {
+            entry.position.segment += 1;
+            entry.end.segment += 1;
+        }
+        self.segment += 1;
     }
 
     pub(super) fn append(&mut self, scrape: Scrape) {
@@ -83,8 +95,13 @@ impl LogSource for Log {
 pub(super) struct Counted(pub(super) Log, pub(super) u64);
 
 impl LogSource for Counted {
+    fn place_of(&self, position: Position) -> Position {
+        let has_moved = self.0.rewritten == Some(position.segment);
+        Position::new(position.segment + u64::from(has_moved), position.offset)
+    }
+
     fn next(&mut self, from: Position) -> Next {
-        let next = self.0.next(from);
+        let next = self.0.next(self.place_of(from));
         self.1 += u64::from(matches!(next, Next::Record(_)));
         next
     }

@@ -7,6 +7,7 @@ use super::model::{block, endpoint, layout, map, scrape, whole};
 use crate::queue::causes::Cause;
 use crate::queue::endpoint::{EVERY_TARGET, EndpointQueue, Event, Order, is_unsent};
 use crate::queue::outgoing::Outgoing;
+use crate::read::source::LogSource;
 use crate::{Now, QueueOptions};
 use proptest::prelude::*;
 use ringscrape_model::routing::{Routing, Tenants};
@@ -313,6 +314,68 @@ fn samples_without_a_usable_tenant_are_counted_by_cause() {
     assert_eq!(world.numbers(5), [1]);
 }
 
+fn asker(is_here: &dyn Fn(u64) -> bool) -> crate::internal::Asker<'_> {
+    crate::internal::Asker {
+        is_here,
+        fences_below: u64::MAX,
+    }
+}
+
+#[test]
+fn an_earlier_fence_is_waited_for_even_if_its_target_left_without_a_record() {
+    for routing in [Routing::default(), tenants(10)] {
+        let mut world = World::new(routing, teams(4, 2));
+        let end = world.log.0.end();
+        world.queue.hold(5, &[1], end);
+        for (fences_below, is_lacking) in [(5, false), (6, true)] {
+            let asker = crate::internal::Asker {
+                fences_below,
+                ..asker(&|_| false)
+            };
+            assert_eq!(world.queue.lacking(end, true, asker).is_none(), is_lacking);
+        }
+    }
+}
+
+#[test]
+fn the_cursor_stays_before_held_records_that_are_written_again() {
+    for routing in [Routing::default(), tenants(10)] {
+        for answers in [ACCEPTING, &|_| None] {
+            let mut world = World::new(routing.clone(), teams(4, 2));
+            world.queue.hold(1, &[1], world.log.0.end());
+            world.run(10, 1, ACCEPTING);
+            world.run(6, 1, answers);
+            world.log.0.rewrite();
+            (0..3).for_each(|_| world.pass(6_000, answers));
+            let mut held = (world.log.0.entries.iter()).filter(|one| one.scrape.target.key == 1);
+            assert!(world.log.place_of(world.saved.0.0) <= held.next().unwrap().position);
+            world.queue.let_go(1, &[]);
+            world.scrape(0, false);
+            world.finish();
+            world.assert_exact();
+            assert_eq!(world.queue.cursor().0, world.log.0.end());
+        }
+    }
+}
+
+#[test]
+fn what_has_passed_a_held_target_is_not_sent_again_after_a_stop() {
+    let mut world = World::new(Routing::default(), teams(4, 2));
+    let from = world.log.0.end();
+    world.queue.hold(1, &[1], from);
+    world.run(20, 1, ACCEPTING);
+    for _ in 0..2 {
+        world.queue.flush();
+        world.pass(1, ACCEPTING);
+        assert!(world.queue.is_drained() && world.numbers(1).is_empty());
+        world.crash();
+        world.queue.hold(1, &[1], from);
+    }
+    world.queue.let_go(1, &[]);
+    world.finish();
+    world.assert_exact();
+}
+
 #[test]
 fn a_handover_waits_only_for_the_tenant_that_lacks_samples() {
     let mut world = World::new(tenants(10), teams(4, 2));
@@ -321,9 +384,12 @@ fn a_handover_waits_only_for_the_tenant_that_lacks_samples() {
     (0..2).for_each(|_| world.pass(6_000, ACCEPTING));
     assert_eq!(Vec::from_iter(world.stored.keys()), [&2, &3]);
     let end = world.log.0.end();
-    assert_eq!(world.queue.lacking(end, true, &|_| true), Some(vec![]));
     assert_eq!(
-        world.queue.lacking(end, true, &|key| key != 1),
+        world.queue.lacking(end, true, asker(&|_| true)),
+        Some(vec![])
+    );
+    assert_eq!(
+        world.queue.lacking(end, true, asker(&|key| key != 1)),
         Some(vec!["t1"])
     );
     world.queue.let_go(1, &["t0"]);
@@ -375,6 +441,8 @@ enum Step {
     /// A cap deletes so many of the oldest records.
     Cap(usize),
     Crash,
+    /// Like a crash, after a poll that saves the lanes.
+    Stop,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -389,6 +457,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..4_usize, lacking).prop_map(|(nth, lacking)| Step::LetGo { nth, lacking }),
         1 => (1..20_usize).prop_map(Step::Cap),
         2 => Just(Step::Crash),
+        2 => Just(Step::Stop),
     ]
 }
 
@@ -483,7 +552,11 @@ proptest! {
                     let gone = gone.iter().map(|entry| &entry.scrape);
                     deleted.extend(gone.map(|one| (one.target.key as usize, one.values[0] as u64)));
                 }
-                Step::Crash if may_crash => {
+                Step::Crash | Step::Stop if may_crash => {
+                    if matches!(step, Step::Stop) {
+                        world.queue.flush();
+                        world.step(&|_| None, 8);
+                    }
                     dropped += world.queue.stats().samples_dropped.iter().sum::<u64>();
                     world.crash();
                     for fence in fences.iter().rev() {
@@ -491,7 +564,7 @@ proptest! {
                         fence.tell_lacking(&mut world.queue);
                     }
                 }
-                Step::Cap(_) | Step::Crash => {}
+                Step::Cap(_) | Step::Crash | Step::Stop => {}
             }
         }
         world.log.0.pending_every = 0;
@@ -509,7 +582,10 @@ proptest! {
                 prop_assert!(is_new || may_crash, "{number} of {target} came twice");
                 newest_ms = at_ms.max(newest_ms);
                 let is_taken = !is_new || newest_ms - at_ms <= window_ms.unwrap_or(0);
-                prop_assert!(is_taken, "{number} of {target} came too late");
+                // What was dropped with its batch is still in the log, and comes after a crash.
+                let was_dropped = may_crash && dropped > 0;
+                prop_assert!(is_taken || was_dropped, "{number} of {target} came too late");
+                dropped -= u64::from(!is_taken);
             }
             for number in (0..times.len() as u64).filter(|number| !seen.contains(number)) {
                 if !deleted.contains(&(target, number)) {
@@ -702,7 +778,7 @@ fn the_log_is_not_read_while_everything_is_held() {
         assert_eq!((world.log.1, world.saved.0.0), (1, start));
         assert_eq!(world.queue.stats().lag_ms(at(30_000).unix_ms), 30_000);
         let end = world.log.0.end();
-        assert_eq!(world.queue.lacking(end, true, &|key| key < 10), None);
+        assert_eq!(world.queue.lacking(end, true, asker(&|key| key < 10)), None);
         world.queue.let_go(1, &[]);
         world.finish();
         world.assert_exact();

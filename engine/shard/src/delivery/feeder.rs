@@ -3,7 +3,9 @@
 use super::filter::Filter;
 use super::old_logs::UNREADABLE_WAIT_MS;
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::{EVERY_TARGET, EndpointQueue, EndpointReader, Outgoing};
+use ringscrape_remote_write::internal::{
+    Asker, EVERY_TARGET, EndpointQueue, EndpointReader, Outgoing,
+};
 use ringscrape_remote_write::{Now, Polled};
 use ringscrape_wal::error::{Damage, ReadError};
 use ringscrape_wal::log::ShardLog;
@@ -131,14 +133,11 @@ impl Feeder {
     }
 
     /// The tenants with unsent records before `end`, or `None` if the endpoint as a whole has some.
-    pub(super) fn lacking(
-        &self,
-        end: Position,
-        is_here: &dyn Fn(u64) -> bool,
-    ) -> Option<Vec<&str>> {
-        match end <= self.queue.cursor().0 {
+    pub(super) fn lacking(&self, end: Position, asker: Asker<'_>) -> Option<Vec<&str>> {
+        // A fence of an earlier log stands at the start of this one, and so before any mark.
+        match asker.fences_below == u64::MAX && end <= self.queue.cursor().0 {
             true => Some(Vec::new()),
-            false => self.queue.lacking(end, self.at_end, is_here),
+            false => self.queue.lacking(end, self.at_end, asker),
         }
     }
 

@@ -6,7 +6,7 @@ use super::outlet::Outlet;
 use super::{Delivery, routing};
 use ringscrape_assignment::shard_of;
 use ringscrape_remote_write::Now;
-use ringscrape_remote_write::internal::EVERY_TARGET;
+use ringscrape_remote_write::internal::{Asker, EVERY_TARGET};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
@@ -76,21 +76,25 @@ impl Delivery {
         log.end()
     }
 
-    /// For each mark, the endpoints or tenants with unsent records before it. Held-back records of
-    /// targets that this shard now scrapes do not count. `None` while endpoints wait to be applied.
+    /// For each mark and `Asker::fences_below`, the endpoints or tenants with unsent records before
+    /// it. `None` while endpoints wait to be applied.
     pub fn lacking(
         &mut self,
-        marks: &[Vec<Position>],
+        marks: &[(Vec<Position>, u64)],
         log: &ShardLog,
         is_here: &dyn Fn(u64) -> bool,
         now: Now,
     ) -> Option<Vec<Vec<String>>> {
         // Another node holds its samples back until these are sent.
         self.hurry(now);
-        let of_mark = |mark: &Vec<Position>| {
+        let of_mark = |&(ref mark, fences_below): &(Vec<Position>, u64)| {
+            let asker = Asker {
+                is_here,
+                fences_below,
+            };
             let end = log.place_of(self.own_position(mark));
             let entries = |outlet: &Outlet| {
-                let tenants = outlet.lacking((mark, end), &self.old_logs, is_here);
+                let tenants = outlet.lacking((mark, end), &self.old_logs, asker);
                 let mut entries = routing::lacking_entries(&outlet.endpoint.identity, tenants);
                 if !entries.is_empty() && outlet.is_fresh_first() {
                     // The node that asks also waits for the logs that this one waits for.

@@ -9,7 +9,7 @@ use crate::interface::Channel;
 use crate::log::ledger::{Ledger, Standing};
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::internal::{
-    Books, Cause, EndpointQueue, Form, Left, Outgoing, Progress, RoutingStats, left,
+    Asker, Books, Cause, EndpointQueue, Form, Left, Outgoing, Progress, RoutingStats, left,
 };
 use ringscrape_remote_write::{LastAnswer, Now, QueueStats};
 use ringscrape_wal::caps::Cap;
@@ -170,10 +170,12 @@ impl Outlet {
             log.count_damage(&damage);
         }
         self.live.take_read_error(identity, now);
-        self.keep_books(log, old_logs, now);
+        self.keep_books(site, log, old_logs, now);
         if self.progress.is_due(now.monotonic_ms) {
             let left = self.left(log, old_logs);
             self.progress.read(now.monotonic_ms, left.samples);
+            let is_stalled = self.live.queue.is_stalled();
+            (log.cursors_mut()).set_stalled(&self.endpoint.identity, is_stalled);
             // An adopted log has no new samples.
             if self.live.waiting != Waiting::All && log.end() > site.run_start {
                 let beside = self.line.throttle.spent_on_sealed() / site.shard_count as u64;
@@ -186,12 +188,13 @@ impl Outlet {
     }
 
     /// Counts the endpoint's new records, and balances its books now and then.
-    fn keep_books(&mut self, log: &ShardLog, old_logs: &OldShardLogs, now: Now) {
+    fn keep_books(&mut self, site: &Site, log: &ShardLog, old_logs: &OldShardLogs, now: Now) {
         let is_its = |name: &str| {
             name == self.endpoint.identity || self.former.iter().any(|one| **one == *name)
         };
         (self.ledger).count(log, |route| route.endpoints.iter().any(|name| is_its(name)));
-        let is_drained = self.is_drained(old_logs);
+        // A stop leaves the records at fences unread.
+        let is_drained = self.is_drained(old_logs) && !site.is_flushing;
         if self.ledger.is_due(is_drained, now.monotonic_ms) {
             let has_only_live = self.sent.len() == old_logs.dirs.len();
             let standing = Standing {
@@ -234,7 +237,7 @@ impl Outlet {
             }
             let (dir, sealed) = (&old_logs.dirs[index], self.sealed.get(&index));
             may_read &= dir.is_skipped || sealed.is_none_or(|one| one.feeder.has_reached_end);
-            let lacking = self.lacking_in(index, old_logs, |_| BEYOND, &|_| false);
+            let lacking = self.lacking_in(index, old_logs, |_| BEYOND, Asker::FOR_ALL);
             let is_sent = self.sent.contains(&index) && !dir.lacks_segments;
             old_logs.publish(index, identity, lacking, is_sent);
             if let Some(oldest_ms) = self.oldest_ms_in(index, old_logs) {
@@ -468,13 +471,13 @@ impl Outlet {
         index: usize,
         old_logs: &OldShardLogs,
         end: impl Fn(Option<usize>) -> Position,
-        is_here: &dyn Fn(u64) -> bool,
+        asker: Asker<'_>,
     ) -> Option<Vec<&str>> {
         if self.sent.contains(&index) || old_logs.dirs[index].is_skipped {
             return Some(Vec::new());
         }
         let Sealed { feeder, entry, .. } = self.sealed.get(&index)?;
-        feeder.lacking(end(*entry), is_here)
+        feeder.lacking(end(*entry), asker)
     }
 
     /// The tenants with unsent records before `mark` in the sealed logs, or before `live_end` in
@@ -483,12 +486,12 @@ impl Outlet {
         &self,
         (mark, live_end): (&[Position], Position),
         old_logs: &OldShardLogs,
-        is_here: &dyn Fn(u64) -> bool,
+        asker: Asker<'_>,
     ) -> Option<Vec<&str>> {
-        let mut all = BTreeSet::from_iter(self.live.lacking(live_end, is_here)?);
+        let mut all = BTreeSet::from_iter(self.live.lacking(live_end, asker)?);
         for index in 0..old_logs.dirs.len() {
             let end = |entry| position_in(entry, mark);
-            all.extend(self.lacking_in(index, old_logs, end, is_here)?);
+            all.extend(self.lacking_in(index, old_logs, end, asker)?);
         }
         Some(Vec::from_iter(all))
     }

@@ -249,9 +249,10 @@ impl Node {
     fn lacks(&mut self, mark: &[Position]) -> bool {
         let now = self.now();
         self.shards.iter_mut().any(|shard| {
-            let lacking = shard
-                .delivery
-                .lacking(&[mark.to_vec()], &shard.log, &|_| false, now);
+            let lacking =
+                shard
+                    .delivery
+                    .lacking(&[(mark.to_vec(), u64::MAX)], &shard.log, &|_| false, now);
             !lacking.unwrap()[0].is_empty()
         })
     }
@@ -408,7 +409,7 @@ fn new_samples_pass_a_previous_owner_only_if_the_window_will_take_its_backlog() 
         previous.scrape(7, "a", 1);
         previous.run(60_000);
         let (now, Shard { delivery, log, .. }) = (previous.now(), &mut previous.shards[0]);
-        let lacking = delivery.lacking(&[vec![log.end()]], log, &|_| false, now);
+        let lacking = delivery.lacking(&[(vec![log.end()], u64::MAX)], log, &|_| false, now);
         node.now_ms = previous.now_ms;
         node.start(1, keys);
         node.hold_back(&[[7].into()], &[Position::new(LIVE_SEGMENT, 0)]);

@@ -67,9 +67,8 @@ impl Resting {
             let same = self.seen.get(&cursor.endpoint).filter(|one| one.0 == name);
             let rounds = same.map_or(0, |(_, rounds)| rounds.saturating_add(1));
             seen.insert(cursor.endpoint.clone(), (name.clone(), rounds));
-            // A change of the marks costs a sync, which a healthy pause between requests is not
-            // worth.
-            let is_stuck = rounds >= STUCK_ROUNDS && cursor.low_water < cursor.highest_sent;
+            // After a healthy pause the next request may come at any moment.
+            let is_stuck = rounds >= STUCK_ROUNDS && cursors.is_stalled(&cursor.endpoint);
             if !(has_ended || is_stuck || before.iter().any(|mark| mark.name == name)) {
                 continue;
             }
@@ -105,7 +104,10 @@ mod tests {
         (0..5).for_each(|_| run.mark(&mut cursors, false));
         assert_eq!(doubt(&cursors, 2), at(2, 0), "between two requests");
         cursors.advance("e", at(1, 10), at(1, 20));
-        (0..3).for_each(|_| run.mark(&mut cursors, false));
+        (0..5).for_each(|_| run.mark(&mut cursors, false));
+        assert_eq!(doubt(&cursors, 2), at(2, 0), "a lane is behind");
+        cursors.set_stalled("e", true);
+        run.mark(&mut cursors, false);
         assert_eq!(doubt(&cursors, 2), at(1, 0), "stuck");
         cursors.advance("e", at(1, 20), at(1, 30));
         assert_eq!(doubt(&cursors, 2), at(2, 0), "moving again");

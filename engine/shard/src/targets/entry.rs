@@ -244,7 +244,8 @@ impl TargetEntry {
     /// Whether this node, and no other, scrapes the target now. This is false for an assignment
     /// that has not begun: the target may have moved away from this node and be about to move back.
     pub(crate) fn is_scraped_here(&self, now_ms: i64) -> bool {
-        self.from_ms <= now_ms && !self.lifecycle.is_past_last_slot()
+        let has_ended = self.lifecycle.is_past_last_slot() || self.lifecycle.is_removed();
+        self.from_ms <= now_ms && !has_ended
     }
 
     /// The timestamp of the last scrape that has begun.

@@ -104,7 +104,7 @@ impl Adopted {
         custodian.start(shards.mailboxes()).await;
         let this = Self::new(path, custodian, None, shards.shared().clone());
         this.resume().await;
-        (this.custodian).with(|custody, _| custody.follow_adopted(shards.len()));
+        (this.custodian).with(|custody, now| custody.follow_adopted(now));
         this.custodian.reach_shards(None).await;
         Some(this)
     }

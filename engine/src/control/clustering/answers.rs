@@ -98,7 +98,7 @@ impl Clustering {
                     Err(error) => return reply(Err(error)),
                 };
                 let source = Some(Source::own_log_of(&from));
-                let saved = self.arrivals.take(source, id, &scrapes, shards).await;
+                let saved = self.arrivals.take(source, &scrapes, shards).await;
                 let view = self.timeline.view_at(i64::MAX);
                 self.unclaimed.add_unknown((&from, id), scrapes, view, jobs);
                 confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
@@ -108,7 +108,7 @@ impl Clustering {
                     Ok(scrapes) => scrapes,
                     Err(error) => return reply(Err(error)),
                 };
-                let saved = self.arrivals.take(unsent_in, id, &scrapes, shards).await;
+                let saved = self.arrivals.take(unsent_in, &scrapes, shards).await;
                 let view = self.timeline.view_at(i64::MAX);
                 self.unclaimed.receive(id, scrapes, view, jobs);
                 confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
@@ -137,7 +137,7 @@ impl Clustering {
             Err(error) => return drop(taken.send(Err(error))),
         };
         let source = Some(Source::own_log_of(from));
-        let saved = self.arrivals.take(source, id, &scrapes, shards).await;
+        let saved = self.arrivals.take(source, &scrapes, shards).await;
         (self.arrivals).forward_passing((from, id), &scrapes, jobs, &self.timeline);
         let last_view = self.timeline.view_at(i64::MAX);
         let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);

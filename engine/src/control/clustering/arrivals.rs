@@ -1,19 +1,19 @@
-//! Continues the series of targets that come to this node: by a handover, after a crash, or by
-//! replacing a target with the same labels.
+//! Continues the series of targets that come to this node: by a handover, or by replacing a target
+//! with the same labels.
 
 use super::custodian::{Custodian, Finishing};
 use super::gossip::GossipPeers;
-use super::handover::{self, by_shard};
+use super::handover;
 use super::requests::{self, Request};
 use super::unclaimed::{job_label, keys_and_jobs};
 use crate::control::jobs::{Change, Jobs};
 use crate::control::shards::Shards;
 use crate::task;
 use ahash::AHashSet;
+use ringscrape_assignment::Ending;
 use ringscrape_cluster::{Timeline, View};
-use ringscrape_custody::{Reply, Source};
+use ringscrape_custody::{Assigned, Reply, Source};
 use ringscrape_model::labels::Labels;
-use ringscrape_runtime::clock;
 use ringscrape_wal::definition::Target;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -43,20 +43,20 @@ impl Arrivals {
         }
     }
 
-    /// Passes the last scrapes of the targets in handover `id` to the shards, and holds their new
-    /// samples back until the log `unsent_in` has been sent up to that handover. Confirm it
-    /// once the result is ready, which is when that fence is saved.
+    /// Passes handed-over last scrapes to the shards, and holds their targets' new samples back
+    /// until the log `unsent_in` has sent the older ones. Confirm the handover once the result is
+    /// ready, which is when that fence is saved.
     pub(super) async fn take(
         &self,
         unsent_in: Option<Source>,
-        id: u64,
         scrapes: &[Arc<Scrape>],
         shards: &Shards,
     ) -> Finishing {
-        let targets = by_shard(scrapes.iter().map(|scrape| scrape.target.key), shards.len());
+        let keys = Vec::from_iter(scrapes.iter().map(|scrape| scrape.target.key));
+        let last_ms = scrapes.iter().fold(0, |ms, last| last.timestamp_ms.max(ms));
         let saved = match unsent_in {
             Some(log) => {
-                (self.custodian).call(|custody, now| custody.receive(log, id, targets, now))
+                (self.custodian).call(|custody, now| custody.receive(log, (&keys, last_ms), now))
             }
             None => Box::pin(async { Reply::Done }),
         };
@@ -143,30 +143,21 @@ impl Arrivals {
         &self.assigned.get_or_insert_with(fresh).1
     }
 
-    /// Holds back the samples of the targets that `changes` takes over from crashed nodes, in case
-    /// those nodes return with a backlog. `before` is the ownership before the crash was known.
-    /// Call it before assigning the targets.
-    pub(super) async fn hold_orphans(
-        &self,
-        changes: &[Change],
-        before: &Timeline,
-        shards: &Shards,
-    ) {
-        let view = before.view_at(clock::now_ms());
-        let mut by_owner = BTreeMap::<&str, Vec<u64>>::new();
-        let added = changes.iter().flatten().flat_map(|(_, added)| added);
-        for target in added
-            .filter(|one| one.slots.after_crash)
-            .map(|one| &one.target)
-        {
-            let owner = view.owner_of(target.job, &target.spot);
-            if let Some(owner) = owner.filter(|owner| **owner != *self.peers.me) {
-                by_owner.entry(owner).or_default().push(target.key.0);
-            }
-        }
-        for (owner, keys) in by_owner {
-            let targets = by_shard(keys, shards.len());
-            (self.custodian).with(|custody, now| custody.take_over(owner, targets, now));
+    /// Tells custody of `changes`, so that targets which come without a handover wait too. Call it
+    /// before the shards get them.
+    pub(super) async fn expect(&self, changes: &[Change], has_more: bool) {
+        let all = || changes.iter().flatten();
+        let removed = all().flat_map(|(removed, _)| removed);
+        let removed = removed.map(|one| (one.key, one.series == Ending::Stale));
+        let added = all().flat_map(|(_, added)| added).map(|one| Assigned {
+            key: one.target.key.0,
+            job: one.target.job,
+            placement: one.target.spot,
+            from_ms: one.slots.from_ms,
+            is_ending: one.slots.until.is_some(),
+            is_after_crash: one.slots.after_crash,
+        });
+        if (self.custodian).with(|custody, now| custody.assign(removed, added, has_more, now)) {
             self.custodian.reach_shards(None).await;
         }
     }

@@ -170,6 +170,7 @@ impl Fitness {
         let moved = self.checks.targets_to_ask_about();
         let (gossip, links) = (self.peers.clone(), self.links.all());
         let finished = self.finished.clone();
+        let is_muted = (serving.custodian).with(|custody, now| custody.is_muted(now));
         task::spawn(async move {
             let reports = round::ask_peers(&gossip, asked.count, &own);
             let own_targets = OptionFuture::from(own_targets);
@@ -179,7 +180,7 @@ impl Fitness {
             // recovered while this node is still waiting to retry.
             let is_in_doubt = |identity: &str| {
                 let mut reports = peers.iter().flat_map(|(_, report)| report);
-                reports.any(|peer| can_relay(&own, peer, identity))
+                is_muted || reports.any(|peer| can_relay(&own, peer, identity))
             };
             let probed = links.into_iter().filter(|link| is_in_doubt(&link.identity));
             join_all(probed.map(|link| link.probe())).await;

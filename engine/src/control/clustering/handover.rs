@@ -9,7 +9,6 @@ use super::gossip::GossipPeers;
 use crate::task;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
-use ringscrape_custody::Targets;
 use ringscrape_shard::internal::{Message, ShardIndex, TARGETS_PER_MESSAGE_MAX};
 use ringscrape_wal::handover;
 use ringscrape_wal::scrape::Scrape;
@@ -196,15 +195,6 @@ pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(Shar
             .map(move |some| (shard, Message::TakeOver(some.to_vec())))
     });
     messages.collect()
-}
-
-/// Groups the keys of targets by their shard.
-pub(super) fn by_shard(keys: impl IntoIterator<Item = u64>, shard_count: usize) -> Targets {
-    let mut targets = vec![Vec::new(); shard_count];
-    for key in keys {
-        targets[shard_of(key, shard_count)].push(key);
-    }
-    targets.into_iter().map(Arc::from).collect()
 }
 
 #[cfg(test)]

@@ -58,7 +58,10 @@ impl Leave {
             return false;
         }
         let is_futile = self.stops_early && is_waiting_futile(&shards.mailboxes()).await;
-        custodian.with(|custody, now| self.leaving.is_over(custody.is_awaited(), is_futile, now))
+        custodian.with(|custody, now| {
+            self.leaving
+                .is_over(custody.is_awaited(now), is_futile, now)
+        })
     }
 
     /// How much of the time for sending the backlog is left.

@@ -15,7 +15,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 /// The files of a storage directory, outside `wal/`, that move to another node along with the log.
-const STATE_FILES: [&str; 2] = ["endpoints.json", "handovers.json"];
+const STATE_FILES: [&str; 2] = ["endpoints.json", FENCES_FILE];
+pub(super) const FENCES_FILE: &str = "handovers.json";
 const MANIFEST: &str = "manifest.json";
 /// The extension of a directory that is incomplete, or is being deleted.
 const PARTIAL: &str = "part";

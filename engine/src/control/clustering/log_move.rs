@@ -1,7 +1,7 @@
 //! Copies the unsent logs of a stopping node to a peer, and gives up those that have moved.
 
 use super::gossip::GossipPeers;
-use super::log_files::{self, AdoptedDir, on_disk};
+use super::log_files::{self, AdoptedDir, FENCES_FILE, on_disk};
 use super::requests::{self, Manifest, Request};
 use crate::storage::Storage;
 use ringscrape_custody::{LogId, Reply};
@@ -33,13 +33,20 @@ pub(super) struct LogMover {
 }
 
 impl LogMover {
-    /// Has `node` adopt the log in `path` under the id `log`.
-    pub(super) async fn copy(self: Arc<Self>, path: PathBuf, log: String, node: String) -> Reply {
+    /// Has `node` adopt the log in `path` with these `fences` under the id `log`.
+    pub(super) async fn copy(
+        self: Arc<Self>,
+        (path, fences): (PathBuf, Vec<u8>),
+        log: String,
+        node: String,
+    ) -> Reply {
         let copying = async {
             let listed = self.manifests.get(&log).ok_or("the log has just arrived")?;
             let (mut manifest, listed) = (listed.clone(), path.clone());
             manifest.files = on_disk(move || log_files::list(&listed)).await?;
-            self.send_files(&path, &manifest, &node).await
+            manifest.files.retain(|(name, _)| name != FENCES_FILE);
+            (manifest.files).push((FENCES_FILE.to_owned(), fences.len() as u64));
+            self.send_files((&path, &fences), &manifest, &node).await
         };
         match copying.await {
             Ok(()) => {
@@ -77,7 +84,12 @@ impl LogMover {
         })
     }
 
-    async fn send_files(&self, path: &Path, manifest: &Manifest, node: &str) -> Result<(), String> {
+    async fn send_files(
+        &self,
+        (path, fences): (&Path, &[u8]),
+        manifest: &Manifest,
+        node: &str,
+    ) -> Result<(), String> {
         let send = async |request: Request, payload: &[u8]| -> Result<Option<bool>, String> {
             let timeout = match request {
                 Request::OfferLog(_) => OFFER_TIMEOUT,
@@ -94,7 +106,10 @@ impl LogMover {
         for (file, (name, len)) in manifest.files.iter().enumerate() {
             for offset in (0..*len).step_by(PART_BYTES as usize) {
                 let (path, part_len) = (path.join(name), PART_BYTES.min(len - offset) as usize);
-                let part = on_disk(move || log_files::read_part(&path, offset, part_len)).await?;
+                let part = match name == FENCES_FILE {
+                    true => fences[offset as usize..][..part_len].to_vec(),
+                    false => on_disk(move || log_files::read_part(&path, offset, part_len)).await?,
+                };
                 let log = log();
                 send(Request::LogPart { log, file, offset }, &part).await?;
             }

@@ -143,7 +143,7 @@ impl Clustering {
             leaving: None,
             outgoing: Outgoing::new(peers.clone(), custodian.clone()),
             arrivals: Arrivals::new(peers.clone(), custodian.clone()),
-            unclaimed: Unclaimed::new(peers.clone(), custodian.clone()),
+            unclaimed: Unclaimed::new(peers.clone()),
             upgrade: Upgrade::new(peers.clone()),
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
@@ -183,7 +183,8 @@ impl Clustering {
     pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) -> Adopted {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
-        self.runs.record(self.links());
+        let custodian = self.serving.custodian.clone();
+        (self.runs).record(self.links(), move || custodian.with(Custody::peers));
         self.serving.custodian.start(shards.mailboxes()).await;
         self.serving.adopted.resume().await;
         self.serving.adopted.clone()
@@ -283,15 +284,16 @@ impl Clustering {
             FromGossip::Timeline(timeline) => {
                 self.upgrade.check();
                 self.unclaimed.hurry();
-                let members = timeline.view_at(i64::MAX).members().iter();
-                let peers = members.filter(|one| one.name != *timeline.me());
-                self.runs.set_peers(peers.map(|one| one.name.to_string()));
                 self.timeline = timeline;
                 self.apply_at_ms = Some(i64::MIN);
             }
             FromGossip::Event(event) => {
                 match &event {
-                    Event::StoodStill { .. } => shards.broadcast(|| Message::Pause).await,
+                    Event::StoodStill { .. } => {
+                        shards.broadcast(|| Message::Pause).await;
+                        self.serving.custodian.with(Custody::follow_all);
+                        self.serving.custodian.reach_shards(None).await;
+                    }
                     Event::Founded(founder) | Event::Joined(founder) => {
                         self.upgrade.check();
                         // A node that is slow to stop keeps the cluster's identity alive.
@@ -306,14 +308,13 @@ impl Clustering {
                     Event::Crashed { name, .. } => {
                         (self.serving.custodian).with(|custody, now| custody.crashed(name, now));
                     }
-                    Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
+                    Event::Resumed { .. } => {
+                        self.gap_from_ms = self.runs.crashed_ms();
+                        self.serving.custodian.with(Custody::resumed);
+                    }
                     // This node was declared dead, so the scrapes missed since its crash are
                     // counted by the nodes that take over its targets.
-                    Event::Died { .. } => {
-                        self.gap_from_ms = None;
-                        self.serving.custodian.with(Custody::came_back);
-                        self.serving.custodian.reach_shards(None).await;
-                    }
+                    Event::Died { .. } => self.gap_from_ms = None,
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
                 }
@@ -358,19 +359,24 @@ impl Clustering {
 
     /// Prepares for the `changes` that reassigning all targets has given, and returns all that the
     /// shards are to get.
-    pub(super) async fn conclude_timeline(
+    pub(super) fn conclude_timeline(
         &mut self,
         (mut changes, now_ms): (Vec<Change>, i64),
         jobs: &mut Jobs,
-        shards: &Shards,
     ) -> Vec<Change> {
         self.history.record_moves(&self.timeline, jobs, now_ms);
-        (self.arrivals.hold_orphans(&changes, &self.applied, shards)).await;
+        let timeline = self.timeline.clone();
+        (self.serving.custodian).with(|custody, now| custody.set_timeline(timeline, now));
         if let Some(identity) = self.upgrade.identity() {
             let touched = jobs.set_identity(identity, now_ms);
             changes.extend(jobs.reconcile(&touched, clock::now_ms()));
         }
         changes
+    }
+
+    /// Prepares for changes of the targets that the shards are about to get.
+    pub(super) async fn expect(&self, changes: &[Change], jobs: &Jobs) {
+        self.arrivals.expect(changes, jobs.is_unfinished()).await;
     }
 
     /// Records that the shards have been sent the changes of the latest ownership.
@@ -439,7 +445,6 @@ impl Clustering {
     /// Begins a planned leave. Returns false if one is already under way.
     pub(super) fn begin_leave(&mut self, flush_ms: u64, stops_early: bool) -> bool {
         let is_first = self.leaving.is_none();
-        (self.serving.custodian).with(|custody, _| custody.begin_leave());
         self.leaving
             .get_or_insert(Leave::new(flush_ms, stops_early));
         is_first
@@ -475,6 +480,7 @@ impl Clustering {
         (self.runs).set_last(members.all(|one| one.name == *self.timeline.me()));
         let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
         let left_ms = self.leaving.map_or(flush.deadline_ms, Leave::flush_left_ms);
+        let custodian = self.serving.custodian.clone();
         let node = (self.gossip, self.serving);
         let result = if has_left {
             stopping::stop_after_leave(
@@ -490,7 +496,7 @@ impl Clustering {
             stopping::stop_at_once(node, shards, flush).await
         };
         if result.is_ok() {
-            self.runs.end().await;
+            self.runs.end(custodian.with(Custody::peers)).await;
         }
         result
     }

@@ -3,12 +3,13 @@
 use super::relay::Links;
 use crate::storage::{read_json, replace_unsynced};
 use crate::task;
+use ringscrape_custody::Peers;
 use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::iter::repeat;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tracing::debug;
@@ -21,7 +22,7 @@ const WRITE_PAUSE_MS: i64 = 1_000;
 const LOOP_CRASHES: usize = 3;
 const CRASHES_KEPT_MS: i64 = 300_000;
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// How long a peer or a failed request counts as recent. That is longer than a stop takes.
+/// How long a failed request counts as recent. That is longer than a stop takes.
 const RECENT: Duration = Duration::from_secs(120);
 
 /// The content of `runs.json`.
@@ -42,6 +43,8 @@ struct Saved {
     has_failures: bool,
     /// The other nodes that had targets recently.
     peers: Vec<String>,
+    /// How long ago each of them last did.
+    peers_ago_ms: Vec<u64>,
 }
 
 /// What is known about the previous runs, and the record of this one.
@@ -59,8 +62,6 @@ struct Shared {
     is_last: AtomicBool,
     is_scraping: AtomicBool,
     has_failures: AtomicBool,
-    /// The recent peers, each with the time at which it gave up its targets.
-    peers: std::sync::Mutex<BTreeMap<String, Option<Instant>>>,
     /// Whether the run has ended. The mutex is also held while the file is being written.
     has_ended: Mutex<bool>,
 }
@@ -77,9 +78,7 @@ impl Runs {
         before
             .disk
             .get_or_insert_with(|| ahash::RandomState::new().hash_one(now_ms));
-        let peers = (before.peers.iter()).map(|name| (name.clone(), Some(Instant::now())));
         Self(Arc::new(Shared {
-            peers: BTreeMap::from_iter(peers).into(),
             has_failures: false.into(),
             path,
             started: Instant::now(),
@@ -92,7 +91,7 @@ impl Runs {
     }
 
     /// Writes `runs.json` once a second, until `end` is called.
-    pub(super) fn record(&self, links: Links) {
+    pub(super) fn record(&self, links: Links, peers: impl Fn() -> Peers + Send + 'static) {
         let shared = self.0.clone();
         task::spawn(async move {
             loop {
@@ -106,7 +105,7 @@ impl Runs {
                     is_running: true,
                     crashes_ms: shared.before.crashes_ms.clone(),
                     scraping_until_ms: shared.scraping_until_ms.load(Relaxed),
-                    ..shared.at_stop()
+                    ..shared.at_stop(peers())
                 };
                 if !shared.write(&saved).await {
                     return;
@@ -117,22 +116,15 @@ impl Runs {
     }
 
     /// Records a clean stop.
-    pub(super) async fn end(&self) {
-        self.0.write(&self.0.at_stop()).await;
-    }
-
-    /// Records the other nodes that have targets now.
-    pub(super) fn set_peers(&self, names: impl Iterator<Item = String>) {
-        let mut peers = self.0.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        for left_at in peers.values_mut() {
-            left_at.get_or_insert_with(Instant::now);
-        }
-        peers.extend(names.map(|name| (name, None)));
+    pub(super) async fn end(&self, peers: Peers) {
+        self.0.write(&self.0.at_stop(peers)).await;
     }
 
     /// The other nodes that had targets near the end of the previous run.
-    pub(super) fn peers_before(&self) -> &[String] {
-        &self.0.before.peers
+    pub(super) fn peers_before(&self) -> Peers {
+        let before = &self.0.before;
+        let ago_ms = before.peers_ago_ms.iter().copied().chain(repeat(0));
+        before.peers.iter().cloned().zip(ago_ms).collect()
     }
 
     /// Whether requests failed near the end of the previous run.
@@ -186,14 +178,13 @@ impl Runs {
 
 impl Shared {
     /// What a clean stop leaves in the file.
-    fn at_stop(&self) -> Saved {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        peers.retain(|_, left_at| left_at.is_none_or(|at| at.elapsed() < RECENT));
+    fn at_stop(&self, peers: Peers) -> Saved {
         Saved {
             is_last: self.is_last.load(Relaxed),
             disk: self.before.disk,
             has_failures: self.has_failures.load(Relaxed),
-            peers: peers.keys().cloned().collect(),
+            peers_ago_ms: peers.values().copied().collect(),
+            peers: peers.into_keys().collect(),
             ..Saved::default()
         }
     }
@@ -229,7 +220,7 @@ mod tests {
             saved.is_running = true;
             runs.0.write(&saved).await;
         }
-        Runs::open(dir.path()).end().await;
+        Runs::open(dir.path()).end(Peers::new()).await;
         assert_eq!(Runs::open(dir.path()).recent_crashes(), 0);
         std::fs::write(dir.path().join(FILE), "{\"is_run").unwrap();
         assert_eq!(Runs::open(dir.path()).crashed_ms(), None);

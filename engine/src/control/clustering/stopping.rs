@@ -2,7 +2,6 @@
 
 use super::adopted::Adopted;
 use super::gossip::Gossip;
-use super::handover::by_shard;
 use super::log_files::{on_disk, orphans};
 use super::log_move::LogMover;
 use super::requests::{self, Manifest};
@@ -49,7 +48,7 @@ pub(super) async fn stop_at_once(
 /// completes first.
 pub(super) async fn stop_after_leave(
     (mut gossip, serving): (Gossip, Serving),
-    (shards, kept_keys): (Shards, Vec<u64>),
+    (shards, kept): (Shards, Vec<u64>),
     storage_path: PathBuf,
     (flush, left_ms): (Flush, u64),
     signal: impl Future<Output = ()>,
@@ -79,7 +78,6 @@ pub(super) async fn stop_after_leave(
             own: id.clone(),
             have_orphans_moved: false.into(),
         });
-        let kept = by_shard(kept_keys, shard_count);
         let own = id.map(|id| OwnLog { id, kept });
         let departure = (serving.custodian).call(|custody, now| custody.depart(own, now));
         tokio::select! {

@@ -4,7 +4,6 @@
 //! discovery is late. The peers tell which. A target that they know is kept until a node that has
 //! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
-use super::custodian::Custodian;
 use super::gossip::GossipPeers;
 use super::requests::{self, Request};
 use crate::control::jobs::Jobs;
@@ -14,6 +13,7 @@ use futures_util::future::join_all;
 use ringscrape_api::cluster::peers::AskError;
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdict};
+use ringscrape_custody::Source;
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -43,7 +43,6 @@ pub(in crate::control) struct Batch {
 /// The handed-over targets that no job on this node has.
 pub(super) struct Unclaimed {
     peers: Arc<GossipPeers>,
-    custodian: Custodian,
     waiting: Vec<Batch>,
     sender: mpsc::UnboundedSender<Batch>,
     /// The batches about which the peers have been asked, which are to be passed to `conclude`.
@@ -65,11 +64,10 @@ pub(super) fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
 }
 
 impl Unclaimed {
-    pub(super) fn new(peers: Arc<GossipPeers>, custodian: Custodian) -> Self {
+    pub(super) fn new(peers: Arc<GossipPeers>) -> Self {
         let (sender, answered) = mpsc::unbounded_channel();
         Self {
             peers,
-            custodian,
             waiting: Vec::new(),
             sender,
             answered,
@@ -191,7 +189,8 @@ impl Unclaimed {
     /// Sends last scrapes to their targets' owner. If it does not answer, they are kept.
     fn pass_on(&self, owner: String, batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
         let (peers, sender, id) = (self.peers.clone(), self.sender.clone(), batch.id);
-        let unsent_in = self.custodian.with(|custody, _| custody.source_of(id));
+        // This node's log waits for the previous owner's.
+        let unsent_in = Some(Source::own_log_of(&peers.me));
         let kept = Batch {
             from: batch.from.clone(),
             scrapes,

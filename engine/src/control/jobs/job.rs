@@ -536,8 +536,10 @@ impl Job {
         let (first, second) = ownership.own_slots(self.versions(of_job), key, from_ms);
         let wanted = |own| self.wanted(key, own, ownership);
         let Some(first) = first.and_then(wanted) else {
-            if let Some(target) = known.is_some().then(|| self.sent.remove(key)).flatten() {
-                let series = self.ending(&target, ownership);
+            if let Some(from_ms) = from_ms
+                && let Some(target) = self.sent.remove(key)
+            {
+                let series = self.ending(&target, from_ms, ownership);
                 removed.push(Removal { key, series });
             }
             return;
@@ -575,7 +577,7 @@ impl Job {
     }
 
     /// Decides what happens to the series of a target that is no longer assigned to this node.
-    fn ending(&self, target: &CompactTarget, ownership: Ownership<'_>) -> Ending {
+    fn ending(&self, target: &CompactTarget, from_ms: i64, ownership: Ownership<'_>) -> Ending {
         let newest = self.versions.last().filter(|_| !self.is_removed);
         let view = ownership.timeline.map(|one| one.view_at(ownership.now_ms));
         let ring = view.and_then(|view| view.job(self.id));
@@ -587,7 +589,10 @@ impl Job {
         let is_found = versions.any(|version| version.found.contains(target.key.0));
         match newest {
             _ if has_no_owner => Ending::Stale,
-            _ if stays_elsewhere || (is_found && view.is_some()) => Ending::ContinuedElsewhere,
+            _ if stays_elsewhere => Ending::ContinuedElsewhere,
+            _ if is_found && view.is_some() => {
+                ownership.unplanned_ending(self.id, placement, from_ms)
+            }
             Some(newest) if newest.with_labels(&target.labels).is_some() => {
                 self.replacement(target, ownership, ownership.now_ms)
             }

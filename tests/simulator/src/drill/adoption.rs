@@ -5,7 +5,7 @@ use super::Drill;
 use super::open_log::{self, OpenLog};
 use crate::network::NodeId;
 use ringscrape_config::{Destination, Endpoint};
-use ringscrape_custody::{LogId, Reply};
+use ringscrape_custody::{LogId, Reply, SavedFences};
 use std::sync::Arc;
 
 /// The endpoints of `own` that continue the `lacking` ones of a log with these `destinations`.
@@ -26,7 +26,7 @@ impl Drill {
     /// Returns whether node `to` has adopted a log of node `from`, under this `id`.
     pub(super) fn offer_log(
         &mut self,
-        (from, log): (NodeId, &LogId),
+        (from, log, fences): (NodeId, &LogId, SavedFences),
         (to, id): (NodeId, String),
     ) -> bool {
         let (folder, peer) = (&self.nodes[from].volume.folders[log], &self.nodes[to]);
@@ -39,10 +39,8 @@ impl Drill {
         if !can_send || is_known || !peer.is_serving() || self.is_disk_full(to) {
             return false;
         }
-        let copy = folder.copy_to(&peer.volume, &id);
-        for record in &copy.records {
-            self.books.records[*record].holders |= 1 << to;
-        }
+        let mut copy = folder.copy_to(&peer.volume, &id);
+        copy.fences = fences;
         (self.nodes[to].volume.folders).insert(Some(id.clone()), copy);
         self.open_adopted(to, &id);
         true

@@ -1,7 +1,6 @@
-//! Models how targets come to a node by a handover or after a crash, after the engine's
+//! Models how targets come to a node by a handover, after the engine's
 //! `clustering/{handover,arrivals,unclaimed}.rs`.
 
-use super::job::Change;
 use super::judge::AROUND_MS;
 use super::limits::Limit;
 use super::node::{Handover, Unclaimed, id_of};
@@ -10,11 +9,9 @@ use super::targets::{Target, job_id};
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
 use crate::process::name;
-use ringscrape_assignment::shard_of;
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, Verdict};
-use ringscrape_custody::{Source, Targets};
-use std::collections::BTreeMap;
+use ringscrape_custody::Source;
 
 /// For how long a handover is retried if it is refused, and if the new owner is paused.
 const RETRY_MS: Ms = 800;
@@ -59,11 +56,7 @@ impl Drill {
     }
 
     fn receive_handover(&mut self, from: NodeId, mut handover: Handover) {
-        self.take(
-            handover.to,
-            (Some(Source::own_log_of(&name(from))), handover.id),
-            &handover.scrapes,
-        );
+        self.take(handover.to, from, &handover.scrapes);
         self.forward_passing(from, &handover);
         let node = &mut self.nodes[handover.to];
         (handover.scrapes)
@@ -87,11 +80,7 @@ impl Drill {
                 && ![from, handover.to].contains(&next)
                 && self.nodes[next].is_serving()
             {
-                self.take(
-                    next,
-                    (Some(Source::own_log_of(&name(from))), handover.id),
-                    &[*last],
-                );
+                self.take(next, from, &[*last]);
                 if !self.nodes[next].jobs[target.job()].version.has(target.key) {
                     let forwarded = Handover {
                         to: next,
@@ -116,32 +105,15 @@ impl Drill {
         }
     }
 
-    /// Gives last scrapes to a node. It holds back their targets until the log `unsent_in` is sent.
-    fn take(&mut self, id: NodeId, (unsent_in, handover): (Option<Source>, u64), scrapes: &[Last]) {
-        if let Some(source) = unsent_in {
-            let targets = self.fence(id, &source, scrapes.iter().map(|last| last.target));
-            self.on_custody(id, |it, now| it.receive(source, handover, targets, now));
-        }
-        scrapes
-            .iter()
-            .for_each(|last| self.nodes[id].shard.inherit(*last));
-    }
-
-    /// The keys of the `targets` that are to wait for `source`, by shard.
-    fn fence(
-        &mut self,
-        id: NodeId,
-        source: &Source,
-        targets: impl Iterator<Item = Target>,
-    ) -> Targets {
-        let shard_count = self.nodes[id].volume.folders[&None].shard_count;
-        let (mut keys, mut instances) = (vec![Vec::new(); shard_count], Vec::new());
-        for target in targets {
-            keys[shard_of(target.key, shard_count)].push(target.key);
-            instances.push(target.instance);
-        }
-        self.note(id, format_args!("holds {instances:?} for {source:?}"));
-        keys.into_iter().map(Into::into).collect()
+    /// Gives last scrapes to a node. It holds back their targets until the log of `from` is sent.
+    fn take(&mut self, id: NodeId, from: NodeId, scrapes: &[Last]) {
+        let instances = Vec::from_iter(scrapes.iter().map(|last| last.target.instance));
+        self.note(id, format_args!("holds {instances:?} for node-{from}"));
+        let keys = Vec::from_iter(scrapes.iter().map(|last| last.target.key));
+        let last_ms = scrapes.iter().fold(0, |ms, last| last.timestamp_ms.max(ms));
+        let source = Source::own_log_of(&name(from));
+        self.on_custody(id, |it, now| it.receive(source, (&keys, last_ms), now));
+        (scrapes.iter()).for_each(|last| self.nodes[id].shard.inherit(*last));
     }
 
     /// What a node knows of a target's future owner.
@@ -241,7 +213,10 @@ impl Drill {
             faults.any(|one| one.node == Some(*id) && one.from_ms <= self.now_ms)
         };
         let exists = matches!(verdict, Verdict::GoesTo(_) | Verdict::Exists);
-        let is_in_rollout = (exists || is_blind(&id)) && self.is_rolling(AROUND_MS);
+        let stopped = self.all_stopped();
+        let is_restarting = (stopped.start..stopped.end + AROUND_MS).contains(&self.now_ms);
+        let is_in_rollout =
+            (exists || is_blind(&id)) && (is_restarting || self.is_rolling(AROUND_MS));
         let is_misled = !witnesses.is_empty() && witnesses.iter().all(is_blind);
         if is_in_rollout {
             self.books
@@ -257,7 +232,7 @@ impl Drill {
     fn pass_on(&mut self, (from, id): (NodeId, u64), to: NodeId, last: Last) {
         let (target, since_ms) = (last.target, self.now_ms);
         if to != from {
-            self.take(to, (self.nodes[from].custody.source_of(id), id), &[last]);
+            self.take(to, from, &[last]);
         }
         if self.owner_known_to(to, &target) != Owner::Node(name(to)) {
             let scrapes = vec![last];
@@ -282,21 +257,5 @@ impl Drill {
         }
         let missed = slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1;
         self.books.count_missed(&target, missed);
-    }
-
-    /// Holds back the targets that `change` takes over from crashed nodes. `before` has their
-    /// owners before the crash was known.
-    pub(super) fn hold_orphans(&mut self, id: NodeId, change: &Change, before: &View) {
-        let mut by_owner = BTreeMap::<NodeId, Vec<Target>>::new();
-        for (target, _) in change.added.iter().filter(|(_, own)| own.after_crash) {
-            if let Some(owner) = owner(before, target).filter(|owner| *owner != id) {
-                by_owner.entry(owner).or_default().push(*target);
-            }
-        }
-        for (owner, targets) in by_owner {
-            let source = Source::own_log_of(&name(owner));
-            let targets = self.fence(id, &source, targets.into_iter());
-            self.on_custody(id, |it, now| it.take_over(&source.node, targets, now));
-        }
     }
 }

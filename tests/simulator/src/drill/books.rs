@@ -20,8 +20,6 @@ pub(super) struct Record {
     /// The series that have a sample; none if the target is gone.
     pub(super) samples: Series,
     pub(super) markers: Series,
-    /// The nodes that have had it in a log, as bits.
-    pub(super) holders: u8,
     /// What destroyed it, which matters only if the receiver did not have it by then.
     pub(super) end: Option<End>,
 }
@@ -65,6 +63,10 @@ pub(super) struct Books {
     pub(super) accounts: Vec<Account>,
     /// By store.
     pub(super) counters: [Counters; 2],
+    /// Whether a full disk has kept a node from giving up a log that a peer had adopted.
+    pub(super) is_kept_on_full_disk: bool,
+    /// Whether a process has ended with a `runs.json` that a full disk has left out of date.
+    pub(super) has_ended_on_full_disk: bool,
 }
 
 /// What is known about one instance.

@@ -8,8 +8,10 @@ use super::shard::{Io, Shard};
 use super::targets::{EMPTY, JOBS, job_id};
 use super::{Drill, Ms, SECOND, now};
 use crate::network::NodeId;
+use ringscrape_assignment::Ending;
 use ringscrape_cluster::member::JobVersion;
 use ringscrape_cluster::state::DesiredState;
+use ringscrape_custody::Assigned;
 
 /// How long a starting node waits for discovery before it joins anyway.
 const DISCOVERY_TIMEOUT_MS: Ms = 60 * SECOND;
@@ -64,7 +66,7 @@ impl Drill {
         for job in &mut node.jobs {
             job.reconcile((&timeline, Some(&before)), now_ms, &mut change);
         }
-        self.hold_orphans(id, &change, before.view_at(now_ms));
+        self.on_custody(id, |it, now| it.set_timeline(timeline, now));
         self.assign(id, change);
     }
 
@@ -78,6 +80,19 @@ impl Drill {
                 format_args!("assigns t{} {:x}: {own:?}", target.instance, target.key),
             );
         }
+        let removed = change
+            .removed
+            .iter()
+            .map(|(key, it)| (*key, *it == Ending::Stale));
+        let added = change.added.iter().map(|(target, own)| Assigned {
+            key: target.key,
+            job: job_id(target.job()),
+            placement: target.placement(),
+            from_ms: own.from_ms,
+            is_ending: own.until.is_some(),
+            is_after_crash: own.after_crash,
+        });
+        self.on_custody(id, |it, now| it.assign(removed, added, false, now));
         self.on_shard(id, |shard, io| {
             (change.removed.into_iter()).for_each(|(key, series)| shard.remove(key, series, io));
             (change.added.into_iter()).for_each(|(target, own)| shard.assign(target, own, io));

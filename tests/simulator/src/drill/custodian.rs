@@ -7,7 +7,8 @@ use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
-    Custody, Effect, LogId, Member, Note, Notice, Question, Reply, ShardQuestion, Ticket,
+    Custody, Effect, LogId, Member, Note, Notice, Question, Reply, SavedFences, ShardQuestion,
+    Ticket,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +33,7 @@ enum Input {
     /// The node's notice reaches these peers.
     Told(Ticket, Vec<String>, Notice),
     /// The last part of a log reaches a peer, which is to have it under this id.
-    Copied(Ticket, LogId, Process, String),
+    Copied(Ticket, (LogId, SavedFences), Process, String),
 }
 
 impl Drill {
@@ -97,9 +98,9 @@ impl Drill {
             }
             Input::Reply(ticket, reply) => self.reply(id, ticket, reply),
             Input::Told(ticket, peers, notice) => self.tell(id, ticket, peers, &notice),
-            Input::Copied(ticket, log, peer, new_id) => {
+            Input::Copied(ticket, (log, fences), peer, new_id) => {
                 let is_adopted = self.nodes[peer.0].process() == peer
-                    && self.offer_log((id, &log), (peer.0, new_id));
+                    && self.offer_log((id, &log, fences), (peer.0, new_id));
                 let reply = if is_adopted {
                     Reply::Done
                 } else {
@@ -191,8 +192,14 @@ impl Drill {
                 log,
                 node: peer,
                 id: new_id,
+                fences,
             } => {
-                let copied = Input::Copied(ticket, log, self.nodes[id_of(&peer)].process(), new_id);
+                let copied = Input::Copied(
+                    ticket,
+                    (log, fences),
+                    self.nodes[id_of(&peer)].process(),
+                    new_id,
+                );
                 let at_ms = self.now_ms + 4 * self.delay_ms();
                 self.nodes[id].errands.inbox.push((at_ms, copied));
             }
@@ -205,6 +212,7 @@ impl Drill {
                 self.deliver(asker, Input::Answer(ticket, reply));
             }
             Effect::Note(Note::NotAdopted(log)) => node.not_adopted.push(log),
+            Effect::Note(Note::KeptToo) => self.books.is_kept_on_full_disk |= is_full,
             Effect::Note(_) => {}
         }
         None
@@ -213,12 +221,27 @@ impl Drill {
     /// Notes the effects that change something.
     fn tell_story(&mut self, id: NodeId, effect: &Effect) {
         match effect {
+            Effect::SaveFences(_, log, fences) if self.story.is_some() => {
+                let file = serde_json::json!(fences);
+                let counts = file.as_object().into_iter().flatten();
+                let counts = counts.map(|(node, all)| (node, all.as_array().map_or(0, Vec::len)));
+                let counts = BTreeMap::from_iter(counts);
+                self.note(id, format_args!("waits in {log:?} for {counts:?}"));
+            }
+            Effect::AskShards(_, log, ShardQuestion::Hold { fence, targets, .. }) => {
+                let keys = Vec::from_iter(targets.iter().flat_map(|keys| keys.iter()));
+                self.note(id, format_args!("closes {fence} in {log:?} for {keys:x?}"));
+            }
+            Effect::Copy {
+                log,
+                node,
+                id: as_id,
+                ..
+            } => self.note(id, format_args!("copies {log:?} to {node} as {as_id}")),
             Effect::Release { lacking, .. } if !lacking.is_empty() => {}
             Effect::Finished(_, Reply::Marks(_))
-            | Effect::AskShards(_, _, ShardQuestion::Hold { from: Some(_), .. })
             | Effect::Release { .. }
             | Effect::Tell(..)
-            | Effect::Copy { .. }
             | Effect::Note(_) => {
                 self.note(id, format_args!("{effect:?}"));
             }

@@ -66,13 +66,12 @@ impl Drill {
                     continue;
                 }
                 Event::Crashed { name, .. } => self.on_custody(id, |it, now| it.crashed(name, now)),
+                Event::StoodStill { .. } => self.on_custody(id, Custody::follow_all),
                 Event::Resumed { .. } => {
                     node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
+                    self.on_custody(id, Custody::resumed);
                 }
-                Event::Died { .. } => {
-                    node.gap_from_ms = None;
-                    self.on_custody(id, Custody::came_back);
-                }
+                Event::Died { .. } => node.gap_from_ms = None,
                 _ => {}
             }
             self.note(id, format_args!("{event:?}"));

@@ -84,9 +84,10 @@ impl Drill {
                 over_ms = self.now_ms + ANSWER_TIMEOUT_MS;
             }
         }
+        let is_muted = self.nodes[id].custody.is_muted(now(self.now_ms));
         for endpoint in self.nodes[id].endpoints.clone() {
             let mut reports = peers.iter().flat_map(|(_, report)| report);
-            if reports.any(|peer| can_relay(&own, peer, &endpoint.identity)) {
+            if is_muted || reports.any(|peer| can_relay(&own, peer, &endpoint.identity)) {
                 self.probe_receiver(id, &endpoint.identity, &endpoint.url);
             }
         }

@@ -129,9 +129,9 @@ impl Job {
             };
             self.sent.insert(target.key, (*target, own));
         }
-        for key in known.into_keys() {
+        for (key, (target, own)) in known {
             let series = match self.version.has(key) {
-                true => Ending::ContinuedElsewhere,
+                true => ownership.unplanned_ending(id, &target.placement(), own.from_ms),
                 false => Ending::Stale,
             };
             change.removed.push((key, series));

@@ -3,11 +3,9 @@
 /// A case in which a rule is known not to hold. `README.md` says what each may excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// A killed or paused node returns only after the receiver has newer samples of its targets.
-    ReturnedLate,
     /// A node stops and warns that no peer has taken its log, and its disk is thrown away.
     NoAdopter,
-    /// All nodes restart at once, so for a while none scrapes or counts missed slots.
+    /// All nodes restart at once, so none counts the missed slots or hands a last scrape over.
     AllStopped,
     /// A series ends around a kill or a pause.
     MarkersAfterCrash,
@@ -15,7 +13,11 @@ pub enum Limit {
     SlotsAfterCrash,
     /// A process ends while its disk is full, with records that are only in memory.
     MemoryOnFullDisk,
-    /// A process is killed while its disk is full, so the next does not learn when.
+    /// A process is killed before it has saved its cursor, so the next counts duplicates as lost.
+    CursorUnwritten,
+    /// A full disk keeps a node from giving up a log that it has moved, so both nodes send it.
+    KeptOnFullDisk,
+    /// A process ends while its disk is full, so the next does not learn when or how.
     KillOnFullDisk,
     /// The new owner of a target does not answer its handover.
     HandoverFailed,
@@ -45,7 +47,7 @@ pub enum Limit {
     SicknessForgotten,
     /// During a rollout, too few peers have targets or a sick node's settings to compare with.
     SickInRollout,
-    /// A node that keeps crashing steps back before it has heard of all others that have.
+    /// A node steps back before it has heard of all others that have.
     StepOnPartialView,
     /// Three nodes are sick or gone, so a sick one may not step back.
     TooFewWell,
@@ -53,6 +55,8 @@ pub enum Limit {
     FewTargets,
     /// A node that could not reach its targets takes them back to try again.
     TargetsTriedAgain,
-    /// Records are held back for a node that keeps crashing before it releases its own.
+    /// After a restart, what was sent past a held-back record comes again, and is slow to refuse.
+    SlowDuplicates,
+    /// Records are held back for a node that keeps crashing before it has sent its own.
     CrashLoopAwaited,
 }

@@ -46,7 +46,6 @@ use receiver::Store;
 use ringscrape_cluster::Now;
 use setup::Setup;
 use std::fmt::{self, Write as _};
-use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use targets::World;
 
@@ -81,8 +80,9 @@ struct Drill {
     restarting: Option<(NodeId, Ms)>,
     /// Each killed process's node, and the time.
     kills: Vec<(NodeId, Ms)>,
-    /// From each kill or pause until the node runs again.
-    absences: Vec<(NodeId, Range<Ms>)>,
+    /// The nodes whose disks were thrown away despite a warning, each with the time at which the
+    /// operator has the others forget it.
+    forgets: Vec<(NodeId, Ms)>,
     world: World,
     nodes: Vec<Node>,
     flights: Vec<Flight>,
@@ -121,7 +121,7 @@ impl Drill {
             faults,
             restarting: None,
             kills: Vec::new(),
-            absences: Vec::new(),
+            forgets: Vec::new(),
             flights: Vec::new(),
             stores: setup.entries.iter().copied().map(Store::new).collect(),
             setup,

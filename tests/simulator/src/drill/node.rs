@@ -15,7 +15,7 @@ use ringscrape_cluster::fitness::{Asking, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
 use ringscrape_config::{Endpoint, endpoint_hash};
-use ringscrape_custody::{Custody, Earlier, Leaving, LogId, Ticket};
+use ringscrape_custody::{Custody, Earlier, Leaving, LogId, Peers, Ticket};
 use ringscrape_shard::internal::Commons;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(super) struct Runs {
     pub(super) crashes_ms: Vec<Ms>,
     pub(super) scraping_until_ms: Option<Ms>,
     pub(super) has_failures: bool,
-    pub(super) peers: Vec<String>,
+    pub(super) peers: Peers,
 }
 
 /// The last scrapes of targets on their way to a new owner.
@@ -106,6 +106,8 @@ pub(super) struct Node {
     /// Whether it has the configuration of the restart.
     pub(super) is_rolled: bool,
     pub(super) before: Runs,
+    /// Whether the latest write of `runs.json` has failed.
+    pub(super) are_runs_old: bool,
     /// When the previous run crashed, until the slots missed since then are counted.
     pub(super) gap_from_ms: Option<Ms>,
 
@@ -136,8 +138,6 @@ pub(super) struct Node {
     pub(super) errands: Errands,
     /// The logs of which it has warned that no peer took them.
     pub(super) not_adopted: Vec<LogId>,
-    /// When each other node last had targets.
-    pub(super) peers: BTreeMap<String, Ms>,
 
     pub(super) checks: Checks<Update>,
     pub(super) round: Option<Round>,
@@ -175,6 +175,7 @@ impl Node {
             started_ms: now_ms,
             is_rolled: restart.is_some(),
             before: Runs::default(),
+            are_runs_old: false,
             gap_from_ms: None,
             applied: state.timeline().clone(),
             state,
@@ -196,7 +197,6 @@ impl Node {
             custody: Custody::new(&name(id), 1, Earlier::default(), now(now_ms)),
             errands: Errands::default(),
             not_adopted: Vec::new(),
-            peers: BTreeMap::new(),
             checks: Checks::new(false, now(now_ms).monotonic_ms),
             round: None,
             condition: Report::default(),
@@ -209,7 +209,6 @@ impl Node {
         (self.listed, self.spoke) = (old.listed, old.spoke);
         self.volume = std::mem::take(&mut old.volume);
         self.before = self.volume.runs.clone();
-        (self.peers).extend(self.before.peers.iter().map(|peer| (peer.clone(), now_ms)));
         let crashes_ms = &mut self.before.crashes_ms;
         crashes_ms.extend(self.before.is_running.then_some(now_ms));
         crashes_ms.retain(|at_ms| now_ms - at_ms <= CRASHES_KEPT_MS);

@@ -4,6 +4,8 @@ use super::node::{Node, Phase};
 use super::plan::{Fault, Kind, RESTARTS};
 use super::{Drill, Ms, SECOND, STEP_MS};
 use crate::network::NodeId;
+use crate::process::name;
+use ringscrape_custody::Question;
 
 /// How long a rolling restart waits for a node to get ready.
 const PATIENCE_MS: Ms = 90 * SECOND;
@@ -35,13 +37,19 @@ impl Drill {
                 self.apply(index, fault);
             }
         }
+        for (id, _) in Vec::from_iter(self.forgets.extract_if(.., |one| one.1 <= self.now_ms)) {
+            for peer in 0..self.nodes.len() {
+                if self.nodes[peer].is_up() {
+                    self.on_custody(peer, |it, now| it.answer(Question::Forget(name(id)), now));
+                }
+            }
+        }
         for id in 0..self.nodes.len() {
             let node = &self.nodes[id];
             let is_due = node.start_ms.is_some_and(|at_ms| at_ms <= self.now_ms);
             // Nodes that have stopped together do not all start in one step.
             let is_late = node.start_ms.is_some_and(|at_ms| at_ms < self.now_ms);
             if node.phase == Phase::Off && is_due && (!is_late || self.random.chance(0.05)) {
-                self.note_return(id);
                 self.start(id);
             }
         }
@@ -49,15 +57,9 @@ impl Drill {
 
     fn crash(&mut self, id: NodeId) {
         if self.nodes[id].phase != Phase::Off {
-            self.kills.push((id, self.now_ms));
-            self.absences.push((id, self.now_ms..Ms::MAX));
+            // A paused process has written nothing since it was paused.
+            (self.kills).push((id, self.nodes[id].paused_ms.unwrap_or(self.now_ms)));
             self.kill(id);
-        }
-    }
-
-    fn note_return(&mut self, id: NodeId) {
-        for (_, away) in self.absences.iter_mut().filter(|(node, _)| *node == id) {
-            away.end = away.end.min(self.now_ms);
         }
     }
 
@@ -88,6 +90,9 @@ impl Drill {
             Kind::Join if is_first => node.start_ms = Some(now_ms),
             Kind::Leave => {
                 (node.start_ms, node.is_disk_discarded) = (None, true);
+                if is_first && node.phase == Phase::Off {
+                    self.lose_disk(id, true);
+                }
                 self.terminate(id);
                 if is_last && self.nodes[id].phase != Phase::Off {
                     self.faults[index].to_ms += STEP_MS;
@@ -107,10 +112,7 @@ impl Drill {
                 node.start_ms = Some(now_ms + 300);
                 self.crash(id);
             }
-            Kind::Pause if is_first && node.is_up() => {
-                node.paused_ms = Some(now_ms);
-                self.absences.push((id, now_ms..fault.to_ms));
-            }
+            Kind::Pause if is_first && node.is_up() => node.paused_ms = Some(now_ms),
             Kind::Pause if is_last => node.paused_ms = None,
             Kind::RestartAll if is_first => self.restart_all(fault),
             // It lasts until the old processes have ended, and a new one has targets.

@@ -17,7 +17,7 @@ use ringscrape_shard::internal::Delivery;
 
 /// The default of `--remote.flush-deadline`.
 const FLUSH_MS: u64 = 10_000;
-/// How long a peer or a failed request counts as recent.
+/// How long a failed request counts as recent.
 const RECENT_MS: Ms = 120 * SECOND;
 
 impl Drill {
@@ -87,14 +87,10 @@ impl Drill {
     fn save_runs(&mut self, id: NodeId, is_running: bool) {
         let (now_ms, is_full) = (self.now_ms, self.is_disk_full(id));
         let node = &mut self.nodes[id];
-        let members = node.applied.view_at(now_ms).members().iter();
-        (node.peers).extend(members.map(|member| (member.name.to_string(), now_ms)));
-        node.peers.remove(&name(id));
-        node.peers.retain(|_, at_ms| now_ms - *at_ms < RECENT_MS);
         let mut failures = node.links.values().filter_map(|link| link.failed_ms);
         let mut runs = Runs {
             has_failures: failures.any(|at_ms| now_ms - at_ms < RECENT_MS),
-            peers: node.peers.keys().cloned().collect(),
+            peers: node.custody.peers(now(now_ms)),
             is_running,
             is_last: !is_running && node.applied.view_at(i64::MAX).members().is_empty(),
             ..Runs::default()
@@ -107,6 +103,7 @@ impl Drill {
                 false => (node.volume.runs.scraping_until_ms).filter(|at| *at < node.started_ms),
             };
         }
+        node.are_runs_old = is_full;
         if !is_full {
             node.volume.runs = runs;
         }
@@ -116,14 +113,16 @@ impl Drill {
     pub(super) fn kill(&mut self, id: NodeId) {
         let node = &mut self.nodes[id];
         if std::mem::replace(&mut node.phase, Phase::Off) != Phase::Off {
-            node.paused_ms = None;
+            let ended_ms = node.paused_ms.take().unwrap_or(self.now_ms);
             for log in std::mem::take(&mut node.logs).into_values() {
-                log.end(&mut self.books, self.now_ms);
+                log.end(&mut self.books, ended_ms);
             }
             for last in node.unclaimed.iter().flat_map(|one| &one.handover.scrapes) {
                 self.books
                     .note_limit(&last.target, Limit::UnclaimedLost, self.now_ms);
             }
+            self.books.has_ended_on_full_disk |=
+                self.is_disk_full(id) || self.nodes[id].are_runs_old;
             self.note(id, format_args!("has ended"));
         }
     }
@@ -141,6 +140,7 @@ impl Drill {
                 self.books.destroy(folder.records, End::DiskLost);
             } else if node.not_adopted.contains(&log) {
                 self.books.destroy(folder.records, End::NotAdopted);
+                self.forgets.push((id, self.now_ms + 15 * SECOND));
             }
         }
     }
@@ -149,7 +149,6 @@ impl Drill {
     pub(super) fn terminate(&mut self, id: NodeId) {
         if self.nodes[id].phase == Phase::Running {
             self.nodes[id].phase = Phase::Leaving(Leaving::new(FLUSH_MS, now(self.now_ms)));
-            self.on_custody(id, |custody, _| custody.begin_leave());
             self.note(id, format_args!("leaves"));
             self.propose(id);
         }
@@ -166,7 +165,7 @@ impl Drill {
                     || !Leaving::has_share(node.state.timeline(), now)
                         && !is_busy
                         && !node.shard.has_ending()
-                        && leaving.is_over(node.custody.is_awaited(), is_futile(node), now);
+                        && leaving.is_over(node.custody.is_awaited(now), is_futile(node), now);
                 node.phase = Phase::Leaving(leaving);
                 if is_over {
                     self.stop_shards(id, now_ms + leaving.flush_left_ms(now) as Ms);
@@ -193,7 +192,10 @@ impl Drill {
         self.note(id, format_args!("stops"));
         self.nodes[id].phase = Phase::Stopping(until_ms);
         self.on_shard(id, Shard::stop);
-        self.nodes[id].own_log().each(Delivery::flush);
+        for log in self.nodes[id].logs.values_mut() {
+            log.each(Delivery::flush);
+        }
+        self.send(id);
         for log in Vec::from_iter(self.nodes[id].logs.keys().skip(1).cloned()) {
             self.close_log(id, &log);
         }
@@ -205,7 +207,7 @@ impl Drill {
         let folder = &node.volume.folders[&None];
         let own = (!folder.lacking.is_empty()).then(|| OwnLog {
             id: format!("{:016x}", self.random.next()),
-            kept: vec![Default::default(); folder.shard_count].into(),
+            kept: Vec::new(),
         });
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});

@@ -44,6 +44,8 @@ pub(super) struct Store {
     pub(super) urls: BTreeMap<usize, usize>,
     /// The samples of all requests that were refused.
     pub(super) refused: BTreeSet<Sample>,
+    /// When a request was last refused.
+    pub(super) refused_ms: Ms,
     /// The number of samples in requests that were taken.
     pub(super) acknowledged: u64,
     /// The instances whose samples came for another tenant, or to two URLs, and when.
@@ -98,6 +100,7 @@ impl Store {
                         self.series[series.index()].remove(index);
                     }
                     self.refused.extend(samples);
+                    self.refused_ms = now_ms;
                     return Err(text);
                 }
             }

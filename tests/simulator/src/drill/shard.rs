@@ -62,7 +62,6 @@ impl Io<'_> {
             timestamp_ms,
             samples,
             markers,
-            holders: 1 << self.node,
             end: None,
         });
         self.log.append(id, &self.books.records[id]);
@@ -91,7 +90,7 @@ impl Shard {
     pub(super) fn is_scraped_here(&self, key: u64, now_ms: Ms) -> bool {
         let entry = self.find(key).map(|index| &self.entries[index]);
         entry.is_some_and(|one| {
-            one.from_ms <= now_ms && !matches!(one.lifecycle, Lifecycle::Leaving)
+            one.from_ms <= now_ms && matches!(one.lifecycle, Lifecycle::Assigned(_))
         })
     }
 

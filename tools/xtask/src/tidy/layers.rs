@@ -29,7 +29,10 @@ const MAY_USE: &[(&str, &str)] = &[
         "wal cluster model runtime dns client config target assignment exposition fetch scrape \
          aggregation remote-write",
     ),
-    ("custody", "wal cluster config remote-write shard"),
+    (
+        "custody",
+        "wal cluster config assignment remote-write shard",
+    ),
     ("server", "runtime client config"),
     ("store", "cluster model runtime client config gossip"),
     ("service", "base model client config store"),

@@ -89,7 +89,9 @@ impl EndpointQueue {
     /// Deals records out. Returns why the head stopped, and why the other readers did.
     pub(super) fn deal<S: LogSource>(&mut self, source: &mut S, now: Now) -> (Filled, Filled) {
         let head = source.place_of(self.dealer.head);
-        if std::mem::replace(&mut self.dealer.head, head) != head {
+        if head != self.dealer.head {
+            self.freeze(self.dealer.head);
+            self.dealer.head = head;
             self.each_stream(|stream, _| stream.follow(source));
         }
         self.count_inboxes();

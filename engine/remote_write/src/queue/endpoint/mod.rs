@@ -13,6 +13,7 @@ mod tenant;
 mod turns;
 
 pub use super::EVERY_TARGET;
+pub use super::fences::Asker;
 pub use super::rate::Rate;
 pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
 pub use crate::encode::spread::is_for;
@@ -220,6 +221,7 @@ impl EndpointQueue {
             false => self.poll_streams(source, now, free, out),
         };
         polled.more |= self.guard_backlogs(now);
+        self.thaw(source);
         if self.has_tenants() {
             self.checkpoint_if_due(out.len() > before, now);
         }
@@ -237,12 +239,13 @@ impl EndpointQueue {
         free: u32,
         out: &mut Vec<Request>,
     ) -> Polled {
+        let head = self.tenants[0].newest().head(Position::default());
+        if source.place_of(head) != head {
+            self.freeze(head);
+            (self.tenants[0].streams.iter_mut()).for_each(|stream| stream.follow(source));
+        }
         let (streams, out_max) = (&mut self.tenants[0].streams, out.len() + free as usize);
         let newest = streams.len() - 1;
-        let head = streams[newest].head(Position::default());
-        if source.place_of(head) != head {
-            streams.iter_mut().for_each(|stream| stream.follow(source));
-        }
         let mut all = Polled {
             at_end: true,
             ..Polled::default()
@@ -298,15 +301,9 @@ impl EndpointQueue {
             return;
         }
         // A fence that comes late cannot hold back what is in batches or in an inbox already.
-        let has_tenants = self.has_tenants();
         for stream in self.tenants.iter_mut().map(|one| &mut one.streams[0]) {
-            let head = stream.head(self.dealer.head);
             if from < stream.taken_until(self.dealer.head) {
                 stream.unfenced_until = stream.taken_until(self.dealer.head);
-            }
-            // A tenant may have been let through by the earlier process.
-            for target in targets.iter().filter(|_| !has_tenants) {
-                stream.batches.closed.note_held(*target, from.max(head));
             }
         }
     }

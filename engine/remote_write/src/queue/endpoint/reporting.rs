@@ -1,13 +1,16 @@
 //! Sums up a queue's streams for the shard, for other nodes, and for the metrics and the pages.
 
-use super::EndpointQueue;
 use super::tenant::Tenant;
+use super::{Asker, EndpointQueue};
 use crate::queue::batcher::OpenBatch;
 use crate::queue::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
 use crate::queue::stats::{LastAnswer, QueueStats};
 use crate::queue::stream::Stream;
 use crate::queue::{Notice, Now, RefusedSeries};
+use ahash::AHashMap;
 use ringscrape_wal::scrape::Position;
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 const REFUSED_SHOWN_MAX: usize = 20;
 const NOTICES_MAX: usize = 32;
@@ -24,29 +27,33 @@ impl EndpointQueue {
 
     /// The tenants that lack records before `end`, or `None` if the endpoint as a whole does. See
     /// `ShardQueue::has_sent`.
-    pub fn lacking(
-        &self,
-        end: Position,
-        at_end: bool,
-        is_here: &dyn Fn(u64) -> bool,
-    ) -> Option<Vec<&str>> {
-        let (dealt, gate) = (self.dealer.head, self.fences.gate(""));
-        let is_lacking = match self.has_tenants() {
-            true => dealt < end && (!at_end || self.dealer.is_fenced),
-            // A target may move on before it has a record here, and its next owner waits only for
-            // this node.
-            false => (gate.closed().filter(|fence| fence.from < end)).any(|fence| {
-                (fence.targets.iter()).any(|target| gate.is_awaited(*target, fence.from, is_here))
-            }),
-        };
-        let lacking = self.tenants_that(|tenant| {
+    pub fn lacking(&self, end: Position, at_end: bool, asker: Asker<'_>) -> Option<Vec<&str>> {
+        let dealt = self.dealer.head;
+        if self.has_tenants() && dealt < end && (!at_end || self.dealer.is_fenced) {
+            return None;
+        }
+        let unsent = self.tenants_that(|tenant| {
             tenant.streams.iter().any(|stream| {
                 (!at_end && stream.head(dealt) < end.min(stream.range.end))
                     || stream.oldest_unheld().is_some_and(|oldest| oldest < end)
-                    || (stream.lanes).are_awaited(end, self.fences.gate(&tenant.id), is_here)
             })
         });
-        lacking.filter(|_| !is_lacking)
+        let mut lacking = BTreeSet::from_iter(unsent?);
+        let tenant_of =
+            LazyCell::new(|| {
+                let tenants = self.tenants.iter().filter(|_| self.has_tenants());
+                AHashMap::from_iter(tenants.flat_map(|one| {
+                    (one.streams[0].lanes.targets()).map(|target| (target, &*one.id))
+                }))
+            });
+        for (fence, target) in self.fences.awaited(end, asker) {
+            match (tenant_of.get(&target), &fence.tenants) {
+                (Some(id), Some(closed)) if !closed.contains(*id) => {}
+                (Some(id), _) => _ = lacking.insert(id),
+                (None, closed) => lacking.extend(closed.as_ref()?.iter().map(|id| &**id)),
+            }
+        }
+        Some(Vec::from_iter(lacking))
     }
 
     /// The tenants whose newest samples are stalled or wait for records from before `before_ms`, or
@@ -59,6 +66,12 @@ impl EndpointQueue {
                 stream.sending().is_behind(before_ms) || open_ms.is_some_and(|ms| ms < before_ms)
             })
         })
+    }
+
+    /// Whether nothing can be sent until a failing request succeeds.
+    pub fn is_stalled(&self) -> bool {
+        let mut sending = self.streams().filter(|one| !one.is_paused).peekable();
+        sending.peek().is_some() && sending.all(|one| one.sending().is_stalled())
     }
 
     /// Whether everything read is acknowledged. After `flush`, records at fences do not count.

@@ -6,13 +6,18 @@
 //! | `LABEL=ID` | the cursor of the first stream of a tenant that is behind |
 //! | `backlog end`, `fresh` | where the first stream ends, and the cursor of the second |
 //! | `backlog end 2`, `fresh 2` | the same for the second and the third, and so on |
+//! | `head` | after a stop without tenants, the cursor of all targets that no lane has |
+//! | `lane N KEYS` | the position of the targets with these keys |
 //!
-//! With tenants, the last two kinds begin with `LABEL=ID` and a space.
+//! With tenants, the parts of later streams begin with `LABEL=ID` and a space.
 
 use super::EndpointQueue;
 use super::tenant::{Tenant, tenant_of};
 use crate::queue::Now;
+use crate::queue::reader::Reader;
 use crate::queue::routing_reports::Order;
+use crate::queue::stream::Stream;
+use crate::read::source::LogSource;
 use ringscrape_model::routing::is_tenant_id;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::definition::Target;
@@ -22,6 +27,12 @@ use ringscrape_wal::scrape::Position;
 const OTHERS: &str = "?";
 /// How often the tenants' positions are worked out, which takes a look at each.
 const CHECKPOINT_MS: u64 = 250;
+
+const HEAD: &str = "head";
+const LANE: &str = "lane ";
+/// With more targets in lanes, the next run sends all from the oldest lane on again.
+const LANE_TARGETS_MAX: usize = 65_536;
+const TARGETS_PER_PART: usize = 256;
 
 type Cursor = (Position, Position);
 
@@ -33,6 +44,9 @@ pub(super) struct Saved {
     shared: Position,
     parts: Option<Vec<Part>>,
     due_ms: u64,
+    /// After the log has written records again: the low water before that, and where the old
+    /// positions end. Old and new ones cannot be compared, so the cursor stays while both occur.
+    frozen: Option<(Position, Position)>,
 }
 
 fn part(name: String, (low_water, highest_sent): Cursor) -> Part {
@@ -86,9 +100,35 @@ impl EndpointQueue {
     /// The log position before which everything is acknowledged, and the end of the latest record
     /// that was put in a request in its turn.
     pub fn cursor(&self) -> Cursor {
-        match self.has_tenants() {
+        let (low_water, highest_sent) = match self.has_tenants() {
             true => self.saved.cursor,
             false => self.tenants[0].streams[0].cursor(self.dealer.head),
+        };
+        (
+            self.saved.frozen.map_or(low_water, |(before, _)| before),
+            highest_sent,
+        )
+    }
+
+    /// Notes that the records before `head` have been written again, and have new positions.
+    pub(super) fn freeze(&mut self, head: Position) {
+        self.saved.frozen = Some((self.cursor().0, head));
+    }
+
+    /// Lets the cursor move again once nothing unacknowledged goes by an old position.
+    pub(super) fn thaw(&mut self, source: &impl LogSource) {
+        let Some((before, end)) = self.saved.frozen.take() else {
+            return;
+        };
+        // A record that has kept its place is older than all that have not.
+        let oldest = self.cursor().0;
+        let has_stayed = oldest <= end && source.place_of(oldest) == oldest;
+        let is_old =
+            |stream: &Stream| stream.oldest().is_some() && stream.cursor(self.dealer.head).0 <= end;
+        if self.streams().any(is_old) {
+            self.saved.frozen = Some((if has_stayed { oldest } else { before }, end));
+        } else if self.has_tenants() {
+            self.checkpoint();
         }
     }
 
@@ -99,12 +139,58 @@ impl EndpointQueue {
 
     /// The parts to save with the cursor, if they may have changed.
     pub fn take_parts(&mut self) -> Option<Vec<Part>> {
-        if self.has_tenants() || !self.is_split {
+        if self.saved.frozen.is_some() {
+            return None;
+        } else if self.is_flushing && !self.has_tenants() && !self.is_split {
+            return Some(self.lane_parts());
+        } else if self.has_tenants() || !self.is_split {
             return self.saved.parts.take();
         }
         // This removes them once the backlog is sent.
         self.saved.parts = Some(Vec::new());
         Some(self.later_parts(&self.tenants[0], "").collect())
+    }
+
+    /// Tells the next run which records have passed the lanes, so that it does not send them again.
+    fn lane_parts(&self) -> Vec<Part> {
+        let (stream, mut parts) = (&self.tenants[0].streams[0], Vec::new());
+        let mut head =
+            (stream.oldest_taken().into_iter()).fold(stream.head(self.dealer.head), Position::min);
+        for (next, targets) in stream.lanes.each() {
+            head = if targets.is_none() {
+                head.min(next)
+            } else {
+                head
+            };
+            for keys in targets.iter().flat_map(|all| all.chunks(TARGETS_PER_PART)) {
+                let keys = String::from_iter(keys.iter().map(|key| format!(" {key:x}")));
+                parts.push(part(format!("{LANE}{}{keys}", parts.len()), (next, next)));
+            }
+        }
+        if parts.is_empty() || stream.lanes.targets().count() > LANE_TARGETS_MAX {
+            return Vec::new();
+        }
+        parts.push(part(HEAD.to_owned(), (head, head)));
+        parts
+    }
+
+    fn restore_lanes(&mut self, parts: &[Part], low_water: Position) {
+        let Some((head, _)) = find(parts, HEAD).filter(|(head, _)| *head > low_water) else {
+            return;
+        };
+        let stream = &mut self.tenants[0].streams[0];
+        stream.reader = Some(Box::new(Reader::new(head)));
+        for lane in parts.iter().filter(|one| one.low_water < head) {
+            if let Some(words) = lane.name.strip_prefix(LANE) {
+                let keys = words
+                    .split(' ')
+                    .skip(1)
+                    .flat_map(|key| u64::from_str_radix(key, 16));
+                stream
+                    .lanes
+                    .split_targets(keys, lane.low_water.max(low_water));
+            }
+        }
     }
 
     fn later_parts(&self, tenant: &Tenant, owner: &str) -> impl Iterator<Item = Part> {
@@ -164,13 +250,14 @@ impl EndpointQueue {
         (self.is_split, self.dealer.is_fenced) = (false, false);
         let Some(prefix) = (self.routing.tenants.as_ref()).map(|it| format!("{}=", it.label))
         else {
-            self.saved.parts = self.has_parts().then(Vec::new);
+            self.saved.parts = (self.has_parts() || !parts.is_empty()).then(Vec::new);
             self.add_tenant(None, cursor, now);
             // What is known of the receiver still holds.
             if let Some(mut known) = before.pop().and_then(|mut one| one.streams.pop()) {
                 known.batches.closed.go_on_in(cursor.1, run_start);
                 self.tenants[0].streams[0].batches = known.batches;
             }
+            self.restore_lanes(&parts, cursor.0);
             return self.restore_streams(0, later_streams(&parts, ""), cursor.0, now);
         };
         let others = find(&parts, &format!("{prefix}{OTHERS}"));

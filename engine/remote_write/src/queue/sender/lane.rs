@@ -109,12 +109,7 @@ impl Lane {
     /// Continues in another log. No earlier process can have sent the records after `run_start`.
     pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
         self.too_old = None;
-        self.sent.go_on_in(highest_sent, run_start);
-    }
-
-    /// Notes that the target's records are held back from `from` on.
-    pub(crate) fn note_held(&mut self, target: u64, from: Position) {
-        self.sent.note_held(target, from);
+        self.sent = Sent::new(highest_sent, run_start);
     }
 
     fn batches(&self) -> impl Iterator<Item = &Batch> {

@@ -7,7 +7,7 @@ mod wire;
 pub(super) use wire::{about_log, encoded};
 
 use super::gossip::GossipPeers;
-use super::log_files::AdoptedDir;
+use super::log_files::{AdoptedDir, FENCES_FILE};
 use super::log_move::LogMover;
 use super::runs::Runs;
 use crate::storage::{read_json, replace_file};
@@ -28,7 +28,6 @@ use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
 /// The names of the files in a storage directory.
-const FENCES_FILE: &str = "handovers.json";
 const MOVES_FILE: &str = "moved-logs.json";
 
 /// Whether the previous run stopped while it held samples back. Blocks on the disk.
@@ -81,7 +80,7 @@ impl Custodian {
             was_last: runs.was_last(),
             had_failures: runs.had_failures(),
             has_crashed: runs.has_crashed(),
-            peers: runs.peers_before().to_vec(),
+            peers: runs.peers_before(),
             ..Earlier::default()
         };
         let node = (peers.me.to_string(), Some(peers));
@@ -254,7 +253,14 @@ impl Custodian {
                 log,
                 node,
                 id,
-            } => (ticket, Box::pin(mover().copy(self.path_of(&log), id, node))),
+                fences,
+            } => {
+                let files = (
+                    self.path_of(&log),
+                    serde_json::to_vec(&fences).unwrap_or_default(),
+                );
+                (ticket, Box::pin(mover().copy(files, id, node)))
+            }
             Effect::Discard(ticket, log) => (ticket, Box::pin(mover().discard(log))),
             Effect::Release {
                 log,

@@ -4,7 +4,7 @@
 use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
 use crate::drill::books::Record;
 use crate::drill::limits::Limit;
-use crate::drill::node::id_of;
+use crate::drill::node::{Node, id_of};
 use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES};
 use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
 use crate::drill::{Drill, Ms, SECOND, now};
@@ -26,12 +26,10 @@ impl Drill {
     ) -> Option<Limit> {
         use Rule::*;
         let covers = |limit| match limit {
-            Limit::HandoverFailed | Limit::PassedOnLate => {
-                matches!(rule, Refused | NoMarker)
-            }
-            Limit::UnclaimedLost => matches!(rule, Refused | NoMarker | Uncounted),
+            Limit::HandoverFailed | Limit::PassedOnLate => rule == NoMarker,
+            Limit::UnclaimedLost => matches!(rule, NoMarker | Uncounted),
             Limit::UnclaimedInRollout => {
-                matches!(rule, Refused | NoMarker | Uncounted | Overcounted)
+                matches!(rule, NoMarker | Uncounted | Overcounted)
             }
             Limit::BlindWitness => rule == FalseMarker,
             Limit::DownTargetRemoved | Limit::ReturnWithoutScrape => rule == NoMarker,
@@ -44,15 +42,19 @@ impl Drill {
             noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + 2 * INTERVAL_MS);
         noted.map(|(limit, _)| *limit).or_else(|| match rule {
             Stale => self.excuse_stale(instance, from_ms, watch),
-            FalseMarker if self.all_stopped().contains(&from_ms) => Some(Limit::AllStopped),
             NoMarker
                 if self.is_around(&[Kind::FullDisk], from_ms)
                     && self.has_lost_after(instance, from_ms) =>
             {
                 Some(Limit::MemoryOnFullDisk)
             }
-            Refused | NoMarker | FalseMarker if self.was_marked_before_switch(instance) => {
+            NoMarker | FalseMarker if self.was_marked_before_switch(instance) => {
                 Some(Limit::MarkedBeforeSwitch)
+            }
+            FalseMarker
+                if self.all_stopped().contains(&from_ms) && self.blind(instance).count() > 0 =>
+            {
+                Some(Limit::BlindWitness)
             }
             // New labels make a new target.
             Uncounted
@@ -62,7 +64,7 @@ impl Drill {
             }
             _ if self.has_flipped_back(instance) => Some(Limit::SettingsFlipBack),
             _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
-            Uncounted | Overcounted if self.was_killed_during(&[Kind::FullDisk]) => {
+            Uncounted | Overcounted if self.books.has_ended_on_full_disk => {
                 Some(Limit::KillOnFullDisk)
             }
             Uncounted | Overcounted if self.has_crash_without_discovery(instance) => {
@@ -73,7 +75,7 @@ impl Drill {
     }
 
     /// From a restart of all nodes until the first scrapes after it.
-    pub(super) fn all_stopped(&self) -> Range<Ms> {
+    pub(in crate::drill) fn all_stopped(&self) -> Range<Ms> {
         let restart = self.restart().filter(|one| one.kind == Kind::RestartAll);
         restart.map_or(0..0, |one| one.from_ms..one.to_ms + INTERVAL_MS)
     }
@@ -128,16 +130,6 @@ impl Drill {
             .any(|pair| pair[1].logged_ms > removed_ms && is_new(pair))
     }
 
-    /// Whether a node was killed while it had a fault of one of these kinds.
-    fn was_killed_during(&self, kinds: &[Kind]) -> bool {
-        let mut faults = self.faults.iter().filter(|one| kinds.contains(&one.kind));
-        faults.any(|one| {
-            self.kills.iter().any(|(id, at_ms)| {
-                one.node == Some(*id) && (one.from_ms..one.to_ms + SECOND).contains(at_ms)
-            })
-        })
-    }
-
     /// The faults of discovery that affect the instance's job.
     pub(in crate::drill) fn blind(&self, instance: usize) -> impl Iterator<Item = &Fault> {
         let of_job = self
@@ -182,6 +174,9 @@ impl Drill {
         if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
             return Some(limit);
         }
+        if is_unsent && self.books.has_ended_on_full_disk {
+            return Some(Limit::KillOnFullDisk);
+        }
         // The faults that may have kept the instance from being scraped or sent since `newest_ms`.
         let lasting = || self.faults.iter().filter(|one| one.from_ms <= self.now_ms);
         let sicknesses =
@@ -212,11 +207,14 @@ impl Drill {
 
     /// Notes the causes of limits that can be seen only while they last.
     pub(super) fn note_causes(&mut self) {
+        if (self.stores.iter()).any(|one| self.now_ms - one.refused_ms <= SECOND) {
+            (self.watch.held_for).insert(Limit::SlowDuplicates, self.now_ms);
+        }
         for node in self.nodes.iter().filter(|one| one.is_up()) {
-            let is_away = |name: &String| !self.nodes[id_of(name)].is_up();
-            if node.is_crash_looping(self.now_ms)
-                && (node.custody.waited_for(0, now(self.now_ms)).iter()).any(is_away)
-            {
+            let is_looping = |one: &Node| one.is_crash_looping(self.now_ms);
+            let awaited = node.custody.waited_for(0, now(self.now_ms));
+            let mut awaited = awaited.iter().map(|name| &self.nodes[id_of(name)]);
+            if awaited.any(|other| is_looping(other) || is_looping(node) && !other.is_up()) {
                 self.watch
                     .held_for
                     .insert(Limit::CrashLoopAwaited, self.now_ms);

@@ -106,6 +106,10 @@ impl Drill {
         let crashes = [&KILLS[..], &[Kind::Pause]].concat();
         let is_near = times.iter().any(|at_ms| self.is_around(&crashes, *at_ms));
         let limit = is_near.then_some(Limit::MarkersAfterCrash);
+        let stopped = self.all_stopped();
+        let spans_stop =
+            times[0] < stopped.end && stopped.start < times[0].max(times[1]) + DRAIN_MS;
+        let limit = limit.or(spans_stop.then_some(Limit::AllStopped));
         let limit = limit.or_else(|| self.excuse(Rule::NoMarker, (instance, times[0]), watch));
         watch.add(Rule::NoMarker, (instance, times[1]), limit);
     }

@@ -2,23 +2,25 @@
 //! what the receiver has.
 
 use super::{DRAIN_MS, Rule, Watch};
-use crate::drill::books::{End, Record};
+use crate::drill::books::{End, Record, RecordId};
 use crate::drill::limits::Limit;
 use crate::drill::plan::Kind;
-use crate::drill::receiver::{Sample, Store};
+use crate::drill::receiver::{Sample, SeriesId, Store};
 use crate::drill::{Drill, Ms, SECOND};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
+use std::collections::BTreeSet;
 
 /// The longest that a record may be only in memory while the disk works.
 const UNWRITTEN_MS: Ms = SECOND / 2;
-/// The longest from the opening of a fence until a sample behind it is at the receiver.
-const OVERTAKE_MS: Ms = 10 * SECOND;
+/// The longest that a cursor may be only in memory.
+const CURSOR_MS: Ms = SECOND + UNWRITTEN_MS;
 
-/// Whether the store has another node's sample of this one's series and slot.
-fn has_slot(store: &Store, record: &Record, (series, at_ms, _): Sample) -> bool {
-    let (slots, mut all) = (record.target.slots(), store.samples(series).iter());
-    all.any(|one| {
-        one.bits != STALE_NAN_BITS && slots.number_at(one.timestamp_ms) == slots.number_at(at_ms)
+/// Whether the store has another node's scrape of this sample's slot.
+fn has_slot(store: &Store, (id, record): (RecordId, &Record), (series, at_ms, _): Sample) -> bool {
+    let (slots, up) = (record.target.slots(), SeriesId { name: 0, ..series });
+    store.samples(up).iter().any(|one| {
+        ![STALE_NAN_BITS, (id as f64).to_bits()].contains(&one.bits)
+            && slots.number_at(one.timestamp_ms) == slots.number_at(at_ms)
     })
 }
 
@@ -27,10 +29,16 @@ impl Drill {
         for (index, store) in self.stores.iter().enumerate() {
             // The refused samples that no node may have left for later, and all refused ones.
             let (mut given_up, mut refused) = (0, 0);
+            let (mut markers, mut unsaved) = (BTreeSet::new(), 0);
             for (id, record) in self.books.records.iter().enumerate() {
                 for sample in record.all_samples(id) {
                     let stored = store.value(sample.0, sample.1);
                     if stored == Some(sample.2) {
+                        // Two nodes may write the same staleness marker.
+                        let is_marker = sample.2 == STALE_NAN_BITS;
+                        let is_twin = is_marker && !markers.insert(sample);
+                        refused += u64::from(is_twin && store.refused.contains(&sample));
+                        unsaved += u64::from(self.was_resent_after_kill(store, sample));
                         continue;
                     }
                     let is_refused = store.refused.contains(&sample);
@@ -38,7 +46,7 @@ impl Drill {
                     // Two nodes may scrape one slot around a takeover.
                     if stored.is_none() && record.logged_ms <= self.now_ms - DRAIN_MS {
                         given_up += u64::from(is_refused && record.end.is_none());
-                        self.check_missing((index, store), record, sample, watch);
+                        self.check_missing(store, (id, record), sample, watch);
                     }
                 }
             }
@@ -47,7 +55,11 @@ impl Drill {
                 watch.add(Rule::LossHidden, spot, None);
             }
             if counted.lost > refused {
-                watch.add(Rule::LossInvented, spot, None);
+                let limit = match counted.lost <= refused + unsaved {
+                    true => Some(Limit::CursorUnwritten),
+                    false => (self.books.is_kept_on_full_disk).then_some(Limit::KeptOnFullDisk),
+                };
+                watch.add(Rule::LossInvented, spot, limit);
             }
             watch.counts.push(format!(
                 "store {index} took {} samples and refused {given_up} to {refused}: {counted:?}",
@@ -59,10 +71,21 @@ impl Drill {
         }
     }
 
+    /// Whether a sample was stored just before a kill, and refused when it came again.
+    fn was_resent_after_kill(&self, store: &Store, sample: Sample) -> bool {
+        let is_just_before_kill = |at: usize| {
+            let stored_ms = store.samples(sample.0)[at].stored_ms;
+            let mut kills = self.kills.iter();
+            kills.any(|(_, at_ms)| (-UNWRITTEN_MS..=CURSOR_MS).contains(&(at_ms - stored_ms)))
+        };
+        store.refused.contains(&sample)
+            && (store.search(sample.0, sample.1)).is_ok_and(is_just_before_kill)
+    }
+
     fn check_missing(
         &self,
-        store: (usize, &Store),
-        record: &Record,
+        store: &Store,
+        (id, record): (RecordId, &Record),
         sample: Sample,
         watch: &mut Watch,
     ) {
@@ -85,38 +108,11 @@ impl Drill {
             }
             Some(End::DiskLost) => {}
             Some(End::NotAdopted) => watch.add(Rule::Unsent, spot, Some(Limit::NoAdopter)),
-            None if !store.1.refused.contains(&sample) => watch.add(Rule::Unsent, spot, None),
+            None if !store.refused.contains(&sample) => watch.add(Rule::Unsent, spot, None),
             // Whether refused markers were needed is checked with the series.
             None if record.samples >> sample.0.name & 1 == 0 => {}
-            None if has_slot(store.1, record, sample) => {}
-            None => {
-                let limit = self.has_returned_late(store, record, sample);
-                let limit = limit.then_some(Limit::ReturnedLate);
-                let limit = limit.or_else(|| self.excuse(Rule::Refused, spot, watch));
-                watch.add(Rule::Refused, spot, limit);
-            }
+            None if has_slot(store, (id, record), sample) => {}
+            None => watch.add(Rule::Refused, spot, None),
         }
-    }
-
-    /// Whether a newer sample came first because the node that had this one was killed or paused,
-    /// and was not back by the time that the receiver worked.
-    fn has_returned_late(
-        &self,
-        (index, store): (usize, &Store),
-        record: &Record,
-        sample: Sample,
-    ) -> bool {
-        let (Ok(next) | Err(next)) = store.search(sample.0, sample.1);
-        let Some(overtaken_ms) = store.samples(sample.0).get(next).map(|it| it.stored_ms) else {
-            return false;
-        };
-        let outage = self.outage_of(index, record.target.instance);
-        self.absences.iter().any(|(id, away)| {
-            let is_back_in_time =
-                outage.is_some_and(|one| one.from_ms <= away.start && away.end < one.to_ms);
-            record.holders >> id & 1 == 1
-                && !is_back_in_time
-                && (away.start..=away.end.saturating_add(OVERTAKE_MS)).contains(&overtaken_ms)
-        })
     }
 }

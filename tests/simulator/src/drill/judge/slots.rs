@@ -3,7 +3,7 @@
 use super::{Rule, Watch};
 use crate::drill::books::Record;
 use crate::drill::limits::Limit;
-use crate::drill::plan::WARM_MS;
+use crate::drill::plan::{Kind, WARM_MS};
 use crate::drill::targets::INTERVAL_MS;
 use crate::drill::{Drill, Ms, SECOND, START_MS};
 
@@ -18,7 +18,13 @@ impl Drill {
         for record in self.books.records.iter().filter(|one| one.samples != 0) {
             scrapes[record.target.instance].push(record);
         }
-        let crashes = self.crashes() as i64;
+        // A node that was paused does not know what has become of its peers and targets since.
+        let has_other_moves = !self.kills.is_empty()
+            || (self.faults.iter())
+                .any(|one| matches!(one.kind, Kind::Join | Kind::Leave | Kind::Rollout));
+        let pauses = (self.faults.iter()).filter(|one| one.kind == Kind::Pause && has_other_moves);
+        let unheard = pauses.map(|one| (one.to_ms - one.from_ms) / INTERVAL_MS);
+        let inexact = SLOTS_PER_CRASH * self.crashes() as i64 + unheard.sum::<i64>();
         let stopped = (self.all_stopped().end - self.all_stopped().start) / INTERVAL_MS;
         for (instance, scrapes) in scrapes.iter().enumerate() {
             // The slots that were certainly missed, and those that may have been.
@@ -58,10 +64,12 @@ impl Drill {
                 true => (Rule::Uncounted, missed + unseen - counted),
                 false => (Rule::Overcounted, counted - missed - doubtful),
             };
+            // Nodes pass on the last scrapes in their logs, and count the slots since those.
+            let spans_stop = self.all_stopped().contains(&at_ms);
             if off > 0 {
-                let limit = if off <= SLOTS_PER_CRASH * crashes {
+                let limit = if off <= inexact {
                     Some(Limit::SlotsAfterCrash)
-                } else if rule == Rule::Uncounted && off <= SLOTS_PER_CRASH * crashes + stopped {
+                } else if off <= inexact + stopped || rule == Rule::Overcounted && spans_stop {
                     Some(Limit::AllStopped)
                 } else if rule == Rule::Uncounted
                     && off <= unseen

@@ -94,7 +94,13 @@ impl Drill {
                 let is_new = |one: &Node| {
                     one.is_crash_looping(self.now_ms) && self.now_ms - one.started_ms < 6 * SECOND
                 };
-                let limit = running().any(is_new).then_some(Limit::StepOnPartialView);
+                let steps = self.watch.steps.iter().rev();
+                let recent = steps.take_while(|one| self.now_ms - one.at_ms < 6 * SECOND);
+                let are_together = recent.clone().any(|one| {
+                    (recent.clone()).any(|it| it.at_ms == one.at_ms && it.process != one.process)
+                });
+                let is_partial = are_together || running().any(is_new);
+                let limit = is_partial.then_some(Limit::StepOnPartialView);
                 self.watch
                     .add(Rule::TooManySteps, (job, self.now_ms), limit);
             }

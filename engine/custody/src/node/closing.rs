@@ -1,0 +1,107 @@
+//! Closes the fences of a node's own log: for handovers, and at its start.
+
+use super::{Custody, OWN, hold};
+use crate::arrivals::Peers;
+use crate::effects::{Reply, Ticket};
+use crate::fences::{Fence, Targets};
+use crate::marks::{id_at, restart_id};
+use crate::protocol::Source;
+use ringscrape_assignment::shard_of;
+use ringscrape_cluster::Now;
+use ringscrape_remote_write::internal::EVERY_TARGET;
+use ringscrape_wal::scrape::Position;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A cluster does not work with clocks that are further apart.
+const SKEW_MS_MAX: i64 = 10_000;
+
+impl Custody {
+    /// Makes all new samples wait for what `peers` have logged before. If they have restarted too,
+    /// this node gets their targets without a handover.
+    pub(super) fn follow_earlier_runs(&mut self, peers: &Peers) {
+        let targets = self.by_shard(&[EVERY_TARGET]);
+        for (peer, ago_ms) in peers {
+            let (source, id) = (Source::own_log_of(peer), restart_id(self.now.unix_ms));
+            let mut fence = self.new_fence(source, id, targets.clone());
+            fence.set_unheard_for(*ago_ms, self.now);
+            fence.allow_for_start(self.now);
+            self.close(fence, |_, _| {});
+        }
+    }
+
+    /// Makes all new samples wait for the adopted logs. Without a cluster, this node gets their
+    /// targets without a handover. The effects must reach its shards before the targets do.
+    pub fn follow_adopted(&mut self, now: Now) {
+        self.now = now;
+        for log in Vec::from_iter(self.logs.keys().filter(|id| **id != OWN).cloned()) {
+            let (node, targets) = (self.me.clone(), self.by_shard(&[EVERY_TARGET]));
+            let fence = self.new_fence(Source { node, log }, id_at(now.unix_ms), targets);
+            self.close(fence, |_, _| {});
+        }
+    }
+
+    /// Makes handed-over targets wait for the log `source`. `last_ms` is the time of their latest
+    /// scrape. Confirm the handover once the ticket is finished, because the fence has been saved
+    /// by then if the disk works.
+    pub fn receive(&mut self, source: Source, (keys, last_ms): (&[u64], i64), now: Now) -> Ticket {
+        self.now = now;
+        // The fence must be later than the holder's for these targets, also by its clock.
+        let at_ms = last_ms
+            .saturating_add(1)
+            .clamp(now.unix_ms, now.unix_ms + SKEW_MS_MAX);
+        let (ticket, targets) = (self.ticket(), self.by_shard(keys));
+        let fence = self.new_fence(source, id_at(at_ms), targets);
+        self.close(fence, move |this, _| this.finish(ticket, Reply::Done));
+        self.arrivals.note_handover(keys, now.unix_ms);
+        let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
+        let needless = guesses.filter(|one| one.keys().all(|it| self.arrivals.is_handed_over(it)));
+        let needless = BTreeSet::from_iter(needless.map(|one| one.number));
+        self.release(&OWN, |one| needless.contains(&one.number), &[]);
+        ticket
+    }
+
+    pub(super) fn by_shard(&self, keys: &[u64]) -> Targets {
+        if keys == [EVERY_TARGET] {
+            return vec![Arc::from(keys); self.shard_count].into();
+        }
+        let mut targets = vec![Vec::new(); self.shard_count];
+        for key in keys {
+            targets[shard_of(*key, self.shard_count)].push(*key);
+        }
+        targets.into_iter().map(Arc::from).collect()
+    }
+
+    pub(super) fn new_fence(&mut self, source: Source, id: u64, targets: Targets) -> Fence {
+        Fence::new(self.number(), (source, id), targets, self.now)
+    }
+
+    /// Closes a new fence in the node's own log, and saves it.
+    pub(super) fn close(
+        &mut self,
+        fence: Fence,
+        then: impl FnOnce(&mut Self, Reply) + Send + 'static,
+    ) {
+        let (number, source) = (fence.number, fence.source.clone());
+        self.ask_shards(&OWN, hold(&fence), move |this, reply| {
+            let from = this.positions_in(reply);
+            if let Some(fence) = (this.own().fences.iter_mut()).find(|one| one.number == number) {
+                fence.from = Some(from);
+            }
+            this.save_then(&OWN, then);
+        });
+        self.own().fences.push(fence);
+        self.inquire_soon(&OWN, source);
+    }
+
+    /// Where the shards have closed a fence.
+    pub(super) fn positions_in(&self, reply: Reply) -> Arc<[Position]> {
+        let from = match reply {
+            Reply::Positions(from) => from,
+            // Holding too much after a restart only delays samples.
+            _ => vec![Position::default(); self.shard_count],
+        };
+        assert_eq!(from.len(), self.shard_count, "BUG: a fence lacks a shard");
+        from.into()
+    }
+}

@@ -1,0 +1,249 @@
+//! Keeps targets in order whose chain of handovers is broken, or never began.
+//!
+//! They wait for the nodes that have owned them recently. After an outage any log may have samples
+//! of them, so they then wait for all. Finding out which case it is takes a moment, during which a
+//! gate holds them back.
+
+use super::{Custody, OWN};
+use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
+use crate::effects::{Effect, Reply, ShardQuestion};
+use crate::fences::{Fence, Targets};
+use crate::marks::{id_at, number_of};
+use crate::protocol::{Notice, Source};
+use crate::receivers::{self, USUAL_LAG_MS};
+use ringscrape_cluster::{Now, Timeline};
+use ringscrape_remote_write::internal::EVERY_TARGET;
+use ringscrape_wal::scrape::Position;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A holder that answers, and takes longer than this to send its samples, has a backlog.
+const USUAL_WAIT_MS: u64 = 1_500;
+/// How long the news of a node's return may take to spread.
+const PROBATION_MS: u64 = 1_500;
+
+/// Logs, each with how many ms ago its holder last had targets.
+type Logs = BTreeMap<Source, u64>;
+
+/// The id and the position of fences that are to be closed.
+type Place = (u64, Arc<[Position]>);
+
+/// The gate of a node that has resumed after a crash.
+pub(super) struct Probation {
+    fence: u64,
+    from: Arc<[Position]>,
+    pub(super) until_ms: u64,
+}
+
+fn all_targets() -> Unannounced {
+    Unannounced {
+        moved: vec![EVERY_TARGET],
+        ..Unannounced::default()
+    }
+}
+
+impl Custody {
+    /// Sets the owners of all targets. Call `assign` next, with the changes that follow from them.
+    pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
+        self.inherit_notices(|_| {});
+        if self.arrivals.set_timeline(timeline, now.unix_ms) {
+            self.follow_all(now);
+        }
+    }
+
+    /// Takes note of a change of this node's targets, or of a part if it `has_more`. Each removed
+    /// key comes with whether its series become stale. Returns whether there are effects that must
+    /// reach the shards before the change does.
+    pub fn assign(
+        &mut self,
+        removed: impl Iterator<Item = (u64, bool)>,
+        added: impl Iterator<Item = Assigned>,
+        has_more: bool,
+        now: Now,
+    ) -> bool {
+        self.now = now;
+        // The targets that a node has kept over its crash wait for all logs anyway.
+        let (is_resuming, mut has_ending) = (self.probation.is_some(), false);
+        let added = added.inspect(|one| has_ending |= one.is_ending);
+        let is_new =
+            |one: &Assigned| !is_resuming || one.is_after_crash || one.from_ms > now.unix_ms;
+        (self.arrivals).assign(removed, added.filter(is_new), has_more, now.unix_ms);
+        if has_ending {
+            self.end_probation(false);
+        }
+        self.hold_unannounced();
+        !self.effects.is_empty() || self.own().gates_for_all > 0
+    }
+
+    /// The other nodes that may have unsent samples, for `Earlier::peers` of the next run.
+    pub fn peers(&mut self, now: Now) -> Peers {
+        self.arrivals.peers(now.unix_ms)
+    }
+
+    /// Makes all new samples wait for what any node has logged so far. A cluster's first owner, or
+    /// one that has stood still, cannot know who has had its targets.
+    pub fn follow_all(&mut self, now: Now) {
+        self.now = now;
+        self.own().gates_for_all += 1;
+        self.close_gate(all_targets());
+    }
+
+    /// Records that this node has kept the targets of its crashed run. Peers may be taking them
+    /// over at this very moment, so its samples wait until they have heard of it.
+    pub fn resumed(&mut self, now: Now) {
+        self.now = now;
+        let fence = number_of(id_at(now.unix_ms), self.number());
+        let (targets, from) = (self.by_shard(&[EVERY_TARGET]), None);
+        let hold = ShardQuestion::Hold {
+            fence,
+            targets,
+            from,
+        };
+        self.own().gates_for_all += 1;
+        self.ask_shards(&OWN, hold, move |this, reply| {
+            this.end_probation(false);
+            let until_ms = now.monotonic_ms + PROBATION_MS;
+            let from = this.positions_in(reply);
+            this.probation = Some(Probation {
+                fence,
+                from,
+                until_ms,
+            });
+        });
+    }
+
+    /// Ends the wait that `resumed` began. Whoever has taken targets over meanwhile has scraped the
+    /// same slots and earlier ones, so those `go_first`. That is not for a node that hands
+    /// targets over, because their new owners would then go first too.
+    pub(super) fn end_probation(&mut self, go_first: bool) {
+        let Some(Probation { fence, from, .. }) = self.probation.take() else {
+            return;
+        };
+        let place = (id_at(self.now.unix_ms), from);
+        let replace =
+            move |this: &mut Self, logs| this.replace_gate(fence, place, all_targets(), logs);
+        match go_first {
+            true => self.with_all_logs(replace),
+            false => replace(self, Logs::new()),
+        }
+    }
+
+    pub(super) fn hold_unannounced(&mut self) {
+        if (self.probation.as_ref()).is_some_and(|one| one.until_ms <= self.now.monotonic_ms) {
+            self.end_probation(true);
+        }
+        let found = self.arrivals.take_due(self.now.unix_ms);
+        self.close_gate(found);
+    }
+
+    fn close_gate(&mut self, found: Unannounced) {
+        let owned = found.by_owner.values().flat_map(|(_, keys)| keys);
+        let keys = Vec::from_iter(BTreeSet::from_iter(owned.chain(&found.moved).copied()));
+        if keys.is_empty() {
+            return;
+        }
+        let (id, targets) = (id_at(self.now.unix_ms), self.by_shard(&keys));
+        let (fence, from) = (number_of(id, self.number()), None);
+        let hold = ShardQuestion::Hold {
+            fence,
+            targets,
+            from,
+        };
+        self.ask_shards(&OWN, hold, move |this, reply| {
+            let (place, first) = ((id, this.positions_in(reply)), found.moved.first().copied());
+            let replace = move |this: &mut Self, logs| this.replace_gate(fence, place, found, logs);
+            match first {
+                Some(EVERY_TARGET) => this.with_all_logs(replace),
+                Some(_) => this.with_backlogs(replace),
+                None => replace(this, Logs::new()),
+            }
+        });
+    }
+
+    /// Closes a fence for each recent owner and for each of the `others`, and opens the gate.
+    fn replace_gate(&mut self, gate: u64, place: Place, found: Unannounced, others: Logs) {
+        self.own().gates_for_all -= u32::from(found.moved == [EVERY_TARGET]);
+        for (node, (until_ms, keys)) in found.by_owner {
+            let log = (
+                Source::own_log_of(&node),
+                self.now.unix_ms.abs_diff(until_ms),
+            );
+            self.close_at(&place, log, self.by_shard(&keys), false);
+        }
+        let moved = self.by_shard(&found.moved);
+        (others.into_iter()).for_each(|log| self.close_at(&place, log, moved.clone(), true));
+        self.effects.push(Effect::Release {
+            log: OWN,
+            fence: gate,
+            lacking: Arc::default(),
+        });
+    }
+
+    /// Makes the targets that wait for the crashed `node` wait for all logs that it may have been
+    /// waiting for in turn.
+    pub(super) fn wait_past(&mut self, node: &str, then: impl FnOnce(&mut Self) + Send + 'static) {
+        let is_link = |one: &&Fence| {
+            one.source.node == node && !one.is_after_crash && !one.is_guess && !one.is_for_all()
+        };
+        let links = self.logs[&OWN].fences.iter().filter(is_link);
+        let links = links.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
+        let (links, node) = (Vec::from_iter(links), node.to_owned());
+        if links.is_empty() {
+            return then(self);
+        }
+        self.with_backlogs(move |this, logs| {
+            for log in logs.into_iter().filter(|(log, _)| log.node != node) {
+                for (place, targets) in &links {
+                    this.close_at(place, log.clone(), targets.clone(), false);
+                }
+            }
+            then(this);
+        });
+    }
+
+    fn close_at(&mut self, place: &Place, log: (Source, u64), targets: Targets, is_guess: bool) {
+        let mut fence = self.new_fence(log.0, place.0, targets);
+        (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
+        fence.set_unheard_for(log.1, self.now);
+        self.close(fence, |_, _| {});
+    }
+
+    /// Goes on with all logs if there are signs of backlogs, and otherwise with none.
+    fn with_backlogs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
+        let (now, since_ms) = (self.now, self.now.unix_ms - RECENT_MS);
+        let question = ShardQuestion::Behind(now.unix_ms - USUAL_LAG_MS);
+        self.ask_shards(&OWN, question, move |this, reply| {
+            let is_slow = |one: &Fence| !one.is_after_crash && one.age_ms(now) > USUAL_WAIT_MS;
+            let is_troubled = this.troubled_ms > Some(since_ms)
+                || this.logs[&OWN].fences.iter().any(is_slow)
+                || matches!(reply, Reply::ShardStates(it) if receivers::has_trouble(&it, since_ms));
+            match is_troubled {
+                true => this.with_all_logs(then),
+                false => then(this, Logs::new()),
+            }
+        });
+    }
+
+    /// Goes on with the logs of the running and the recent peers, and the known adopted ones.
+    fn with_all_logs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
+        self.with_members(|this, members| {
+            let peers = this.peers(this.now);
+            let running = members.iter().flatten().filter(|one| one.is_running);
+            let nodes = running.map(|one| &one.name).chain(peers.keys());
+            let mut logs = BTreeSet::from_iter(nodes.map(|node| Source::own_log_of(node)));
+            for (_, notice) in this.notices() {
+                if let Notice::Moved { from, to } = notice {
+                    logs.retain(|one| one.log.is_none() || one != from);
+                    logs.insert(to.clone());
+                }
+            }
+            logs.extend(this.all_fences().map(|one| one.source.clone()));
+            logs.remove(&Source::own_log_of(&this.me));
+            let ago_ms = |log: &Source| peers.get(&log.node).copied().unwrap_or(u64::MAX);
+            then(
+                this,
+                logs.iter().map(|it| (it.clone(), ago_ms(it))).collect(),
+            );
+        });
+    }
+}
