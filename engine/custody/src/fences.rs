@@ -1,6 +1,6 @@
 //! Defines a fence, which makes targets wait for another log, and how fences are saved.
 
-use crate::marks::number_of;
+use crate::marks::{id_at, number_of, time_of};
 use crate::protocol::{Mark, Notice, Source};
 use ringscrape_cluster::Now;
 use ringscrape_remote_write::internal::EVERY_TARGET;
@@ -145,6 +145,9 @@ struct Saved {
     is_after_crash: bool,
     #[serde(default)]
     since_ms: Option<i64>,
+    /// Whether an older release has closed it at an unknown time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_undated: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unanswered_since_ms: Option<i64>,
 }
@@ -189,6 +192,7 @@ impl SavedFences {
                 log: fence.source.log.clone(),
                 is_after_crash: fence.is_after_crash,
                 since_ms: Some(fence.source_since_ms),
+                is_undated: fence.number < number_of(id_at(1), 0),
                 unanswered_since_ms: fence.unanswered_since_ms,
             });
         }
@@ -213,6 +217,13 @@ impl SavedFences {
                 let silent_ms = silent_ms.unwrap_or(0).min(PATIENCE_MS - START_MS);
                 fence.answered_ms = fence.answered_ms.saturating_sub(silent_ms);
                 fence.patient_until_ms -= silent_ms;
+                // An older release's id has no time. Once the awaited log has moved, `since_ms` is
+                // too late for one, so the fence counts as earlier than all others.
+                let is_dated = fence.source.log.is_none() && !saved.is_undated;
+                let closed_ms = saved.since_ms.filter(|_| is_dated);
+                if let (None, Some(closed_ms)) = (time_of(fence.id), closed_ms) {
+                    fence.number = number_of(id_at(closed_ms), number());
+                }
                 if saved.is_after_crash {
                     fence.set_unheard_for(now.unix_ms.abs_diff(fence.source_since_ms), now);
                 }
@@ -226,19 +237,23 @@ impl SavedFences {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::marks::{awaited_below, id_at};
+    use crate::marks::awaited_below;
 
-    /// `since_ms` is when the awaited log last moved, which can be long after the handover.
+    /// `0b7c0af` saves no `since_ms`, and `f3ba5ddf` sets it anew when the awaited log moves.
     #[test]
-    fn a_fence_of_an_older_release_is_earlier_than_all_others() {
+    fn a_fence_of_unknown_age_stays_earlier_than_all_others() {
         let now = Now {
             unix_ms: 1_800_000_060_000,
             monotonic_ms: 0,
         };
-        let file = r#"{"a": [{"id": 7, "mark": null, "log": "b", "since_ms": 1800000050000,
-            "parts": [{"targets": [1], "segment": 1, "offset": 0}]}]}"#;
-        let saved: SavedFences = serde_json::from_str(file).unwrap();
-        let fences = saved.restore(|| 1, now);
-        assert!(fences[0].number < awaited_below(id_at(1_800_000_000_000)));
+        let file = r#"{"a": [{"id": 7, "mark": null, "parts": []},
+            {"id": 8, "mark": null, "parts": [], "log": "b", "since_ms": 1800000050000}]}"#;
+        let mut saved: SavedFences = serde_json::from_str(file).unwrap();
+        for _restart in 0..2 {
+            let fences = saved.restore(|| 1, now);
+            let asker = awaited_below(id_at(1_800_000_000_000));
+            assert_eq!(fences.iter().filter(|one| one.number < asker).count(), 2);
+            saved = SavedFences::of(&fences);
+        }
     }
 }
