@@ -75,6 +75,14 @@ impl Destination {
         &self.identity
     }
 
+    /// Its identity, and those of the endpoints that it continues.
+    pub fn identities(&self) -> impl Iterator<Item = &str> {
+        [&self.identity]
+            .into_iter()
+            .chain(&self.former)
+            .map(String::as_str)
+    }
+
     /// Whether `other` makes the same series of a log, for the same tenant and user.
     pub fn is_sent_alike_by(&self, other: &Endpoint) -> bool {
         let other = Self::of(other);

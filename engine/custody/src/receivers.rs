@@ -1,10 +1,11 @@
-//! Judges from the shards' figures which receivers are down or behind.
+//! Tells which receivers are down or behind, here or on another node.
 
 use crate::effects::ShardState;
+use ringscrape_config::Destination;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_shard::figures::EndpointFigures;
 use ringscrape_shard::internal::routing::split_lacking;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
@@ -66,6 +67,37 @@ pub(crate) fn behind(shards: &[ShardState], are_all_held: bool) -> Vec<String> {
     behind
 }
 
+/// Adds to lists of what another node lacks all identities that those endpoints have or had here.
+/// `theirs` are that node's endpoints, if they differ. Former identities count on both sides,
+/// because a reload may come between two questions, and reaches the shards later than custody.
+pub(crate) fn add_own_identities<'a>(
+    lists: impl Iterator<Item = &'a mut Vec<String>>,
+    theirs: &[Destination],
+    own: &[Destination],
+) {
+    let pairs = theirs.iter().zip(Destination::successors(theirs, own));
+    let pairs = Vec::from_iter(pairs.filter_map(|(it, at)| Some((it, &own[at?]))));
+    let former = (pairs.iter()).flat_map(|(it, own)| it.identities().map(move |name| (name, *own)));
+    let present = own.iter().map(|one| (one.identity(), one));
+    let of_peer = pairs.iter().map(|(it, own)| (it.identity(), *own));
+    // Of equal identities, the later one counts.
+    let by_identity = BTreeMap::from_iter(former.chain(present).chain(of_peer));
+    // Named endpoints with one URL share that as a former identity, and must not wait together.
+    let mut users = BTreeMap::<&str, usize>::new();
+    (own.iter().flat_map(Destination::identities))
+        .for_each(|it| *users.entry(it).or_default() += 1);
+    for entries in lists {
+        let mut all = BTreeSet::from_iter(entries.iter().cloned());
+        for (identity, tenant) in entries.iter().map(|entry| split_lacking(entry)) {
+            if let Some(one) = by_identity.get(identity) {
+                let names = (one.identities()).filter(|it| *it == one.identity() || users[it] == 1);
+                all.extend(names.map(|name| [name, tenant].concat()));
+            }
+        }
+        *entries = Vec::from_iter(all);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,6 +145,26 @@ mod tests {
         ] {
             let parts = [endpoint(0, 0, false), other];
             assert_eq!(is_waiting_futile(&parts, 5_000), is_futile);
+        }
+    }
+
+    #[test]
+    fn a_reload_of_either_node_hides_no_lacking_endpoint() {
+        let [old, new] = ["old", "new"].map(|name| {
+            let text = format!("remote_write: [{{name: {name}, url: 'http://127.0.0.1/'}}]");
+            let config = ringscrape_config::Config::parse("/r.yml".as_ref(), &text, &|_| None);
+            config.unwrap().remote_write
+        });
+        let mut reloaded = new.clone();
+        Destination::pass_on(&Destination::of_all(&old), &mut reloaded);
+        for (lacking, theirs, own, expected) in [
+            ("old", &reloaded[..], &new, "new"),
+            ("new", &[], &reloaded, "old"),
+        ] {
+            let mut entries = vec![lacking.to_owned()];
+            let [theirs, own] = [theirs, own].map(Destination::of_all);
+            add_own_identities([&mut entries].into_iter(), &theirs, &own);
+            assert!(entries.iter().any(|it| it == expected), "{entries:?}");
         }
     }
 }

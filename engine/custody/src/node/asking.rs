@@ -178,34 +178,28 @@ impl Custody {
         });
     }
 
-    /// Adds this node's identities for the lacking endpoints that the holder knows under others, as
-    /// it does during the rollout of a new name or URL.
-    fn ask_destinations(&mut self, pair: Pair, mut lacking: Lacking) {
+    /// Asks the holder for its endpoints if it knows one under another identity, as it does during
+    /// the rollout of a new name or URL.
+    fn ask_destinations(&mut self, pair: Pair, lacking: Lacking) {
         let own = BTreeSet::from_iter(self.destinations.iter().map(Destination::identity));
         let entries = lacking.iter().flat_map(|(_, entries)| entries);
         let mut identities = entries.map(|entry| split_lacking(entry).0);
         if identities.all(|identity| identity.is_empty() || own.contains(identity)) {
-            return self.take_answer(pair, lacking);
+            return self.take_answer(pair, lacking, &[]);
         }
-        self.ask(pair, Question::Destinations, |this, pair, reply| {
-            if let Reply::Destinations(theirs) = reply {
-                let own = &this.destinations;
-                let pairs = theirs.iter().zip(Destination::successors(&theirs, own));
-                let pairs = pairs.filter_map(|(it, at)| Some((it.identity(), own[at?].identity())));
-                let identities = BTreeMap::from_iter(pairs);
-                for (_, entries) in &mut lacking {
-                    let renamed = Vec::from_iter(entries.iter().filter_map(|entry| {
-                        let (identity, tenant) = split_lacking(entry);
-                        Some([*identities.get(identity)?, tenant].concat())
-                    }));
-                    entries.extend(renamed);
-                }
-            }
-            this.take_answer(pair, lacking);
-        });
+        self.ask(
+            pair,
+            Question::Destinations,
+            |this, pair, reply| match reply {
+                Reply::Destinations(theirs) => this.take_answer(pair, lacking, &theirs),
+                _ => this.take_answer(pair, lacking, &[]),
+            },
+        );
     }
 
-    fn take_answer(&mut self, pair: Pair, lacking: Lacking) {
+    fn take_answer(&mut self, pair: Pair, mut lacking: Lacking, theirs: &[Destination]) {
+        let entries = lacking.iter_mut().map(|(_, entries)| entries);
+        receivers::add_own_identities(entries, theirs, &self.destinations);
         let now = self.now;
         let marked = self.fences_of(&pair).filter(|one| one.mark.is_some());
         marked.for_each(|one| one.note_answer(now));
