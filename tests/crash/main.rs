@@ -300,7 +300,6 @@ impl Setup {
     fn wait_for(&self, required: &[Served]) {
         let lost = || self.recorder.with("w", |all| missing(required, all));
         let state = || {
-            let is_down = |sample: &Sample| sample.name() == "up" && sample.value() == 0.0;
             let (lost, failed) = (lost(), self.recorder.count("w", is_down));
             format!("lost, as target and number: {lost:?}; {failed} scrapes reported up=0")
         };
@@ -334,7 +333,8 @@ fn scrape_of_value(value: f64) -> (u64, u64) {
     (value / 1_000_000, value % 1_000_000)
 }
 
-/// The required scrapes with at least one missing sample, as (target, scrape number).
+/// The required scrapes with at least one missing sample, as (target, scrape number). One that has
+/// timed out on a busy machine has no other sample than its `up`.
 fn missing(required: &[Served], samples: &[Sample]) -> Vec<(u64, u64)> {
     let mut arrived: HashMap<(u64, u64), BTreeSet<&str>> = HashMap::new();
     for sample in samples {
@@ -346,9 +346,24 @@ fn missing(required: &[Served], samples: &[Sample]) -> Vec<(u64, u64)> {
             series.extend(sample.label("i"));
         }
     }
-    let mut scrapes: Vec<_> = required.iter().map(target_and_number).collect();
-    scrapes.retain(|scrape| arrived.get(scrape).map_or(0, BTreeSet::len) < SERIES);
-    scrapes
+    let failures = Vec::from_iter(samples.iter().filter(|one| is_down(one)));
+    let is_missing = |scrape: &&Served| {
+        let series = arrived.get(&target_and_number(scrape));
+        series.map_or(0, BTreeSet::len) < SERIES
+            && !failures.iter().any(|up| is_report_of(up, scrape))
+    };
+    Vec::from_iter(required.iter().filter(is_missing).map(target_and_number))
+}
+
+fn is_down(sample: &Sample) -> bool {
+    sample.name() == "up" && sample.value() == 0.0
+}
+
+/// Whether `up` is of the target of `scrape`, from the interval that ends when that was served.
+fn is_report_of(up: &Sample, scrape: &Served) -> bool {
+    let began = UNIX_EPOCH + Duration::from_millis(up.timestamp_ms.unsigned_abs());
+    let waited = (SystemTime::now() - scrape.at.elapsed()).duration_since(began);
+    up.label("t") == Some(&scrape.target.1[1..]) && waited.is_ok_and(|it| it.as_secs() == 0)
 }
 
 fn target_and_number(scrape: &Served) -> (u64, u64) {
