@@ -8,9 +8,9 @@ use super::sent::Sent;
 use super::update::{Origin, Update};
 use super::version::{Basis, FoundKeys, Version};
 use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
-use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
+use ringscrape_cluster::{Timeline, View};
 use ringscrape_config::ScrapeConfig;
 use ringscrape_discovery::TargetGroup;
 use ringscrape_shard::internal::{CompactAssignment, Ending, ForcedError, OwnSlots, Removal};
@@ -422,6 +422,7 @@ impl Job {
         let of_job = [timeline.as_ref(), before.as_ref()];
         self.drop_versions(ownership, of_job);
         self.warn_of_loopback(ownership);
+        self.resends_all |= self.may_shift_otherwise(ownership);
         if let Some(newest) = self.versions.last()
             && (ownership.timeline.is_none() || !newest.config.is_clustered)
         {
@@ -681,6 +682,25 @@ impl Job {
             until.at_ms -= wanted.target.lead_ms();
         }
         slots
+    }
+
+    /// Whether a new timeline may shift a boundary that it leaves where it was, because another view
+    /// now lies next to it.
+    fn may_shift_otherwise(&self, ownership: Ownership<'_>) -> bool {
+        let (Some(timeline), Some(before)) = (ownership.timeline, ownership.before) else {
+            return false;
+        };
+        let is_by_url = |view: &View| {
+            let hash = view.job(self.id).map(|ring| ring.config_hash);
+            hash.is_some() && self.versions.iter().any(|one| one.hash_by_url() == hash)
+        };
+        [timeline, before].into_iter().any(|one| {
+            let mut later = one
+                .views()
+                .iter()
+                .filter(|(at_ms, _)| *at_ms > ownership.now_ms);
+            is_by_url(one.view_at(ownership.now_ms)) || later.any(|(_, view)| is_by_url(view))
+        })
     }
 
     fn drop_versions(&mut self, ownership: Ownership<'_>, of_job: [Option<&JobTimeline<'_>>; 2]) {

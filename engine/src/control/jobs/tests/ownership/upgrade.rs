@@ -57,6 +57,27 @@ fn no_slot_is_missed_or_doubled_wherever_the_change_falls() {
 }
 
 #[test]
+fn a_boundary_is_not_shifted_once_another_node_changes_the_kind_before_it() {
+    let (mut node, at_ms) = (Node::new("b", OTHER_PATH, 1_000), 10 * INTERVAL_MS);
+    let old = view(&[("b", &set_identity(&mut node, Identity::UrlAndLabels, 1_000))]);
+    node.timeline(vec![(0, old.clone())], 2_000);
+    let jobs = set_identity(&mut node, Identity::Labels, at_ms - LEAD_MS);
+    let [of_peer, own] = ["a", "b"].map(|name| view(&[(name, &jobs)]));
+    let starts = |node: &Node| {
+        let all = node.assigned.values().map(|(first, _)| first.slots.from_ms);
+        BTreeSet::from_iter(all.filter(|from_ms| *from_ms > at_ms - LEAD_MS))
+    };
+    node.timeline(
+        vec![(0, old.clone()), (at_ms, own.clone())],
+        at_ms - LEAD_MS,
+    );
+    assert!(starts(&node).first() < Some(&at_ms));
+    let views = vec![(0, old), (at_ms - 500, of_peer), (at_ms, own)];
+    node.timeline(views, at_ms - LEAD_MS);
+    assert_eq!(starts(&node), [at_ms].into());
+}
+
+#[test]
 fn a_replica_keeps_its_slots() {
     let kinds = [Identity::UrlAndLabels, Identity::Labels];
     for kinds in [kinds, [kinds[1], kinds[0]]] {
