@@ -77,7 +77,7 @@ fn a_node_whose_discovery_lags_gives_up_the_job_and_no_series_is_scraped_under_t
 }
 
 #[test]
-fn targets_that_move_to_a_node_with_late_discovery_are_not_marked_stale_and_count_their_gap() {
+fn targets_that_move_to_a_node_with_late_discovery_have_no_gap_and_no_staleness_marker() {
     let Some(mut bed) = Bed::running() else {
         return;
     };
@@ -94,10 +94,29 @@ fn targets_that_move_to_a_node_with_late_discovery_are_not_marked_stale_and_coun
             .map(|node| node.metric(name, labels))
             .sum::<f64>()
     };
-    wait::until_true("the gap is counted", LIMIT, || {
-        sum("ringscrape_slots_missed_total", &["discovery"]) > 0.0
-    });
+    bed.wait_rounds(3);
+    bed.wait_all_arrived();
+    assert_eq!(sum("ringscrape_slots_missed_total", &["discovery"]), 0.0);
     assert_eq!(sum("ringscrape_stale_markers_total", &[]), 0.0);
+}
+
+/// Of two nodes that disagree, neither gives up the job.
+#[test]
+fn a_node_scrapes_borrowed_targets_until_its_peer_no_longer_finds_them() {
+    let Some(mut bed) = Bed::new() else { return };
+    bed.discover(&["a"], 0..TARGETS + 30, "old");
+    bed.start(0);
+    bed.wait_series("x", TARGETS + 30);
+    bed.start(1);
+    node::wait_shared(&bed.nodes, TARGETS + 30);
+    bed.wait_rounds(6);
+    let instances = bed.nodes[1].instances().into_iter();
+    let last = instances.map(|it| it[1..].parse::<usize>().unwrap()).max();
+    assert!(last >= Some(TARGETS), "{last:?}");
+    bed.wait_all_arrived();
+    bed.discover(&["a"], 0..TARGETS, "old");
+    node::wait_shared(&bed.nodes, TARGETS);
+    bed.wait_series("x", TARGETS);
 }
 
 #[test]

@@ -107,6 +107,20 @@ impl<U> Checks<U> {
         self.findings.confirmed()
     }
 
+    /// Whether this node has given up the job for a fault of its discovery.
+    pub fn has_faulty_discovery(&self, job: JobId) -> bool {
+        (self.faults()).any(|one| matches!(one, Fault::Discovery(id, _) if *id == job.0))
+    }
+
+    /// The receivers without any result yet, as after a reload, if this node has given up its targets
+    /// for a receiver. It must probe them, or it would take having nothing to send for a recovery.
+    pub fn untried_receivers(&self, own: &Report) -> Vec<String> {
+        let is_cut_off = self.faults().any(|one| matches!(one, Fault::Receiver(_)));
+        let untried = (own.receivers.iter())
+            .filter(|(_, one)| is_cut_off && one.failing_ms.or(one.worked_ms_ago).is_none());
+        untried.map(|(identity, _)| identity.clone()).collect()
+    }
+
     /// The jobs with a discovery update that the peers have not confirmed in the usual time.
     pub fn contradicted(&self, now_ms: u64) -> impl Iterator<Item = JobId> {
         let is_late = now_ms > self.urgent_until_ms;

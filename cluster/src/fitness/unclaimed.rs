@@ -25,6 +25,15 @@ pub enum Owner {
     Undecided,
 }
 
+/// The state of a target that this node has borrowed from its previous owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loan {
+    /// This node scrapes it, or is going to.
+    Assigned,
+    /// It has moved on, or this node does not know yet that it comes.
+    Idle,
+}
+
 /// What to do with the last scrape of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict<'a> {
@@ -38,6 +47,9 @@ pub enum Verdict<'a> {
     Dropped,
     /// The target no longer exists, so its series need staleness markers.
     Ended,
+    /// The borrowed target is no longer needed. If it is still assigned and has not been found, its
+    /// series end as those of any removed target.
+    GiveBack,
 }
 
 /// How long ago a target was handed over, and how long ago a peer last confirmed that it exists.
@@ -49,6 +61,27 @@ pub struct Ages {
 
 /// Decides on a target that was handed over to the node `me`. A peer that did not answer is `None`.
 pub fn decide<'a>(
+    node: (&str, &'a Owner),
+    loan: Option<Loan>,
+    of_peers: &[Option<&'a Owner>],
+    mut ages: Ages,
+) -> Verdict<'a> {
+    let Some(loan) = loan else {
+        return decide_unborrowed(node, of_peers, ages);
+    };
+    if matches!(node.1, Owner::Node(_)) || loan == Loan::Idle && ages.arrived_ms >= PAUSE_MS {
+        return Verdict::GiveBack;
+    }
+    // It is scraped for as long as it exists.
+    ages.arrived_ms = ages.arrived_ms.min(KEPT_MS_MAX);
+    match decide_unborrowed(node, of_peers, ages) {
+        Verdict::GoesTo(_) => Verdict::Exists,
+        Verdict::Ended => Verdict::GiveBack,
+        other => other,
+    }
+}
+
+fn decide_unborrowed<'a>(
     (me, own): (&str, &'a Owner),
     of_peers: &[Option<&'a Owner>],
     ages: Ages,
@@ -92,6 +125,38 @@ fn elect<'a>(answers: impl Iterator<Item = &'a Owner>) -> Option<&'a Owner> {
 mod tests {
     use super::*;
     use Owner::*;
+
+    #[test]
+    fn a_borrowed_target_is_kept_while_it_is_needed_and_exists() {
+        let [me, other] = ["me", "other"].map(|name| Node(name.to_owned()));
+        for (own, loan, peer, arrived_ms, expected) in [
+            (
+                &NotFound,
+                Loan::Assigned,
+                &me,
+                2 * KEPT_MS_MAX,
+                Verdict::Exists,
+            ),
+            (&NotFound, Loan::Assigned, &other, PAUSE_MS, Verdict::Exists),
+            (&NotFound, Loan::Idle, &other, SPREAD_MS, Verdict::Exists),
+            (&NotFound, Loan::Idle, &other, PAUSE_MS, Verdict::GiveBack),
+            (
+                &NotFound,
+                Loan::Assigned,
+                &NotFound,
+                PAUSE_MS,
+                Verdict::GiveBack,
+            ),
+            (&me, Loan::Assigned, &me, SPREAD_MS, Verdict::GiveBack),
+        ] {
+            let ages = Ages {
+                arrived_ms,
+                confirmed_ms: 0,
+            };
+            let verdict = decide(("me", own), Some(loan), &[Some(peer)], ages);
+            assert_eq!(verdict, expected, "{own:?} {loan:?} {peer:?} {arrived_ms}");
+        }
+    }
 
     #[test]
     fn a_target_exists_if_half_of_the_peers_that_can_tell_have_found_it() {

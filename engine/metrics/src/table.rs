@@ -154,7 +154,7 @@ metrics! {
     SLOT_LATENESS = Summary "ringscrape_slot_lateness_seconds" []
         "Delay between the scheduled and the actual start of a scrape, in seconds.";
     SLOTS_MISSED = Counter "ringscrape_slots_missed_total" ["cause"]
-        "Scheduled scrapes that were skipped, by cause: overrun (the previous scrape was still running), late (the process fell behind), held (the node had stalled and was confirming which targets it still owns), discovery (the target had moved to a node whose discovery had not found it), restart (the node was killed and came back before others took over).";
+        "Scheduled scrapes that were skipped, by cause: overrun (the previous scrape was still running), late (the process fell behind), held (the node had stalled and was confirming which targets it still owns), discovery (the target had moved to a node that had neither found it nor got its labels in time), restart (the node was killed and came back before others took over).";
     TAKEOVER_MISSED = Counter "ringscrape_takeover_missed_slots_total" []
         "Scheduled scrapes that no node made, between the crash of a target's owner and this node taking it over.";
     TAKEOVER_SECONDS = Summary "ringscrape_takeover_seconds" []

@@ -318,6 +318,14 @@ impl Control {
                     _ => {}
                 }
             }
+            Event::Cluster(ClusterEvent::Unclaimed(batch)) => {
+                if let Some(clustering) = &mut self.clustering {
+                    let changes = clustering
+                        .settle(batch, (&self.shards, &mut self.jobs))
+                        .await;
+                    self.assign(changes).await;
+                }
+            }
             Event::Cluster(event) => {
                 if let Some(clustering) = &mut self.clustering {
                     let (node, queries) = ((&self.shards, &self.jobs), self.web.queries());

@@ -2,9 +2,13 @@
 
 use ringscrape_simulator::drill;
 
+/// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
+/// reloaded, and one with a reload between two questions.
+const RARE: [u64; 5] = [5761, 6014, 995, 1345, 7024];
+
 #[test]
 fn overlapping_faults_break_no_rule() {
-    for seed in 1..=48 {
+    for seed in (1..=48).chain(RARE) {
         let outcome = drill::run(seed, false);
         assert!(outcome.has_passed(), "{outcome}");
         assert!(outcome.records > 3_000, "{outcome}");

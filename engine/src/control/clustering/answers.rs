@@ -3,8 +3,9 @@
 use super::condition::Condition;
 use super::custodian::Finishing;
 use super::requests::{self, Request};
+use super::unclaimed::{self, Batch};
 use super::{ClusterEvent, Clustering, handover};
-use crate::control::jobs::Jobs;
+use crate::control::jobs::{Change, Jobs};
 use crate::control::series_budgets;
 use crate::control::shards::Shards;
 use crate::gossip::FromGossip;
@@ -12,6 +13,7 @@ use crate::task;
 use ringscrape_api::Query;
 use ringscrape_api::cluster::peers;
 use ringscrape_custody::Source;
+use ringscrape_runtime::clock;
 use tokio::sync::{mpsc, oneshot};
 
 /// Holding samples back for this long is reported as a problem.
@@ -21,7 +23,10 @@ impl ClusterEvent {
     /// Whether this is another node's question that neither changes nor relies on the assignments.
     pub(in crate::control) fn only_reads(&self) -> bool {
         match self {
-            Self::Gossip(FromGossip::Question { bytes, .. }) => !requests::is_tagged(bytes),
+            Self::Gossip(FromGossip::Question { bytes, .. }) => {
+                let is_lend = || matches!(requests::decode(bytes), Some((Request::Lend { .. }, _)));
+                !requests::is_tagged(bytes) || is_lend()
+            }
             _ => false,
         }
     }
@@ -100,7 +105,8 @@ impl Clustering {
                 let source = Some(Source::own_log_of(&from));
                 let saved = self.arrivals.take(source, &scrapes, shards).await;
                 let view = self.timeline.view_at(i64::MAX);
-                self.unclaimed.add_unknown((&from, id), scrapes, view, jobs);
+                let unknown = unclaimed::unknown(scrapes, view, jobs);
+                self.unclaimed.borrow((&from, id), unknown, false);
                 confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
             }
             Some((Request::PassOn { id, unsent_in }, payload)) => {
@@ -115,7 +121,12 @@ impl Clustering {
             }
             Some((Request::Owners { targets }, _)) => {
                 let view = self.timeline.view_at(i64::MAX);
-                reply(Ok(requests::encode(&jobs.owners(&targets, view), &[])));
+                let is_faulty = |job| self.fitness.has_faulty_discovery(job);
+                let owners = jobs.owners_for_peer(&targets, view, is_faulty);
+                reply(Ok(requests::encode(&owners, &[])));
+            }
+            Some((Request::Lend { targets }, _)) => {
+                reply(Ok(requests::encode(&jobs.lend(&targets), &[])));
             }
             Some((request, payload)) => {
                 let answering = self.serving.clone().answer(request, payload);
@@ -141,16 +152,36 @@ impl Clustering {
         (self.arrivals).forward_passing((from, id), &scrapes, jobs, &self.timeline);
         let last_view = self.timeline.view_at(i64::MAX);
         let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
-        self.unclaimed.add((from, id), unknown);
-        confirm_after(saved, || drop(taken.send(Ok(()))));
+        // The previous owner may stop once it has the confirmation.
+        let borrowed = self.unclaimed.borrow((from, id), unknown, true);
+        let both = Box::pin(async { tokio::join!(saved, borrowed).0 });
+        confirm_after(both, || drop(taken.send(Ok(()))));
+    }
+
+    /// Goes on with handed-over targets that no job here has found, once peers have answered.
+    pub(in crate::control) async fn settle(
+        &mut self,
+        mut batch: Batch,
+        (shards, jobs): (&Shards, &mut Jobs),
+    ) -> Vec<Change> {
+        let Some(lent) = batch.lent.take() else {
+            let view = self.timeline.view_at(i64::MAX);
+            let needless = self.unclaimed.conclude(batch, view, jobs, shards).await;
+            return jobs.give_back(&needless, clock::now_ms());
+        };
+        let room_bytes = shards.shared().budget.target_room_bytes();
+        let changes = jobs.borrow(lent, room_bytes, clock::now_ms());
+        if batch.may_forward {
+            let handover = (batch.from.as_str(), batch.id);
+            (self.arrivals).forward_passing(handover, &batch.scrapes, jobs, &self.timeline);
+        }
+        self.unclaimed.keep(batch, jobs, &self.timeline);
+        changes
     }
 
     /// The other members, and the way to ask them.
     pub(in crate::control) fn peers_now(&self) -> series_budgets::Others {
-        let members = self
-            .timeline
-            .view_at(ringscrape_runtime::clock::now_ms())
-            .members();
+        let members = self.timeline.view_at(clock::now_ms()).members();
         let names = members.iter().map(|member| member.name.clone());
         let others = names.filter(|name| name != self.timeline.me());
         (self.gossip.peers(), others.collect())

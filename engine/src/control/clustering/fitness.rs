@@ -171,6 +171,7 @@ impl Fitness {
         let (gossip, links) = (self.peers.clone(), self.links.all());
         let finished = self.finished.clone();
         let is_muted = (serving.custodian).with(|custody, now| custody.is_muted(now));
+        let untried = self.checks.untried_receivers(&own);
         task::spawn(async move {
             let reports = round::ask_peers(&gossip, asked.count, &own);
             let own_targets = OptionFuture::from(own_targets);
@@ -180,7 +181,9 @@ impl Fitness {
             // recovered while this node is still waiting to retry.
             let is_in_doubt = |identity: &str| {
                 let mut reports = peers.iter().flat_map(|(_, report)| report);
-                is_muted || reports.any(|peer| can_relay(&own, peer, identity))
+                is_muted
+                    || untried.iter().any(|one| one == identity)
+                    || reports.any(|peer| can_relay(&own, peer, identity))
             };
             let probed = links.into_iter().filter(|link| is_in_doubt(&link.identity));
             join_all(probed.map(|link| link.probe())).await;
@@ -256,6 +259,10 @@ impl Fitness {
     pub(super) fn causes(&self) -> [(&'static str, bool); 5] {
         let has = |cause| self.checks.faults().any(|one| one.cause() == cause);
         Fault::CAUSES.map(|cause| (cause, has(cause)))
+    }
+
+    pub(super) fn has_faulty_discovery(&self, job: JobId) -> bool {
+        self.checks.has_faulty_discovery(job)
     }
 
     /// What is wrong with this node, whether or not its peers are better off.

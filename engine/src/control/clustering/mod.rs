@@ -111,6 +111,7 @@ pub(super) enum ClusterEvent {
     Gossip(FromGossip),
     Costs(Vec<CostReport>),
     Fitness(Round),
+    /// This one changes the jobs, so it goes to [`Clustering::settle`].
     Unclaimed(Batch),
     /// The kind of target key that all members can compute.
     Identity(Identity),
@@ -249,10 +250,7 @@ impl Clustering {
                     self.upgrade.check();
                 }
             }
-            ClusterEvent::Unclaimed(batch) => {
-                let view = self.timeline.view_at(i64::MAX);
-                self.unclaimed.conclude(batch, view, jobs, shards).await;
-            }
+            ClusterEvent::Unclaimed(_) => unreachable!("BUG: it is for `settle`"),
             ClusterEvent::Identity(identity) => {
                 if self.upgrade.set(identity) {
                     self.apply_at_ms = Some(i64::MIN);

@@ -65,6 +65,9 @@ pub(super) enum Request {
     /// Asks who owns these targets, each given by its key and its `job` label. The reply is a
     /// `Vec<Owner>`.
     Owners { targets: Vec<(u64, String)> },
+    /// Asks for what is needed to scrape these targets, which are given in the same way. The reply
+    /// is a `Vec<Lent>`.
+    Lend { targets: Vec<(u64, String)> },
     /// The payload has last scrapes from handover `id`, which went to a node that had not found
     /// their targets. `unsent_in` is the log that still has older samples. The reply is `()`.
     PassOn { id: u64, unsent_in: Option<Source> },

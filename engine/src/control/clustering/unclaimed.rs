@@ -1,18 +1,19 @@
 //! Decides what becomes of handed-over targets that this node's discovery has not found.
 //!
-//! Either such a target no longer exists, and its series need staleness markers, or this node's
-//! discovery is late. The peers tell which. A target that they know is kept until a node that has
-//! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
+//! The node borrows them from their previous owner, and scrapes them. Either such a target no longer
+//! exists, and its series need staleness markers, or this node's discovery is late. The peers tell
+//! which. The last scrape of one that cannot be borrowed is kept until a node that has found it
+//! becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
 use super::gossip::GossipPeers;
 use super::requests::{self, Request};
-use crate::control::jobs::Jobs;
+use crate::control::jobs::{Jobs, Lent};
 use crate::control::shards::Shards;
 use crate::task;
 use futures_util::future::join_all;
 use ringscrape_api::cluster::peers::AskError;
-use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdict};
+use ringscrape_cluster::{Timeline, View};
 use ringscrape_custody::Source;
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
@@ -20,18 +21,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tracing::debug;
 
 const PAUSE: Duration = Duration::from_millis(unclaimed::PAUSE_MS);
 const SPREAD: Duration = Duration::from_millis(unclaimed::SPREAD_MS);
 const KEPT_MAX: Duration = Duration::from_millis(unclaimed::KEPT_MS_MAX);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The labels of this many targets fit into one answer.
+const LENT_AT_ONCE: usize = 500;
 
 /// The last scrapes of the unknown targets of one handover.
 pub(in crate::control) struct Batch {
-    from: String,
-    id: u64,
-    scrapes: Vec<Arc<Scrape>>,
+    pub(super) from: String,
+    pub(super) id: u64,
+    pub(super) scrapes: Vec<Arc<Scrape>>,
+    /// What the previous owner has lent, until the jobs have it.
+    pub(super) lent: Option<Vec<Lent>>,
+    has_loans: bool,
+    /// False if it has been forwarded already: nodes that disagree would send it to and fro.
+    pub(super) may_forward: bool,
     arrived: Instant,
     due: Instant,
     /// When the targets arrived, or a peer last confirmed that one of them exists.
@@ -45,7 +54,7 @@ pub(super) struct Unclaimed {
     peers: Arc<GossipPeers>,
     waiting: Vec<Batch>,
     sender: mpsc::UnboundedSender<Batch>,
-    /// The batches about which the peers have been asked, which are to be passed to `conclude`.
+    /// The batches about which the peers have been asked, which are to be settled.
     pub(super) answered: mpsc::UnboundedReceiver<Batch>,
     /// The scrapes that were missed because a target's owner had not found it.
     pub(super) slots_missed: u64,
@@ -63,6 +72,31 @@ pub(super) fn keys_and_jobs(scrapes: &[Arc<Scrape>]) -> Vec<(u64, String)> {
     scrapes.iter().map(target).collect()
 }
 
+/// Those of the targets that have no owner in `view` as far as this node knows.
+pub(super) fn unknown(mut scrapes: Vec<Arc<Scrape>>, view: &View, jobs: &Jobs) -> Vec<Arc<Scrape>> {
+    let mut owners = jobs.owners(&keys_and_jobs(&scrapes), view).into_iter();
+    scrapes.retain(|_| !matches!(owners.next(), Some(Owner::Node(_))));
+    scrapes
+}
+
+impl Batch {
+    fn new((from, id): (&str, u64), scrapes: Vec<Arc<Scrape>>) -> Self {
+        let arrived = Instant::now();
+        Self {
+            from: from.to_owned(),
+            id,
+            scrapes,
+            lent: None,
+            has_loans: false,
+            may_forward: false,
+            arrived,
+            confirmed: arrived,
+            due: arrived + PAUSE,
+            answers: Vec::new(),
+        }
+    }
+}
+
 impl Unclaimed {
     pub(super) fn new(peers: Arc<GossipPeers>) -> Self {
         let (sender, answered) = mpsc::unbounded_channel();
@@ -75,32 +109,41 @@ impl Unclaimed {
         }
     }
 
-    pub(super) fn add(&mut self, (from, id): (&str, u64), scrapes: Vec<Arc<Scrape>>) {
-        if !scrapes.is_empty() {
-            let arrived = Instant::now();
-            self.waiting.push(Batch {
-                from: from.to_owned(),
-                id,
-                scrapes,
-                arrived,
-                confirmed: arrived,
-                due: arrived + PAUSE,
-                answers: Vec::new(),
-            });
-        }
+    /// Asks the previous owner to lend the targets. The result is ready when it has answered.
+    pub(super) fn borrow(
+        &self,
+        handover: (&str, u64),
+        scrapes: Vec<Arc<Scrape>>,
+        may_forward: bool,
+    ) -> JoinHandle<()> {
+        let (peers, sender) = (self.peers.clone(), self.sender.clone());
+        let mut batch = Batch::new(handover, scrapes);
+        task::spawn(async move {
+            let lend = |some| Request::Lend {
+                targets: keys_and_jobs(some),
+            };
+            let all = Vec::from_iter(batch.scrapes.chunks(LENT_AT_ONCE).map(lend));
+            let ask = |it| requests::ask(&*peers, &batch.from, (it, &[]), ANSWER_TIMEOUT);
+            let answers: Vec<Result<Vec<Lent>, _>> = join_all(all.iter().map(ask)).await;
+            if !answers.is_empty() {
+                let lent = Vec::from_iter(answers.into_iter().flatten().flatten());
+                (batch.has_loans, batch.may_forward) = (!lent.is_empty(), may_forward);
+                batch.lent = Some(lent);
+                // Ignore the error: the control loop may have ended.
+                let _ = sender.send(batch);
+            }
+        })
     }
 
-    /// Like `add`, for those of the targets that have no owner in `view` as far as this node knows.
-    pub(super) fn add_unknown(
-        &mut self,
-        handover: (&str, u64),
-        mut scrapes: Vec<Arc<Scrape>>,
-        view: &View,
-        jobs: &Jobs,
-    ) {
-        let mut owners = jobs.owners(&keys_and_jobs(&scrapes), view).into_iter();
-        scrapes.retain(|_| !matches!(owners.next(), Some(Owner::Node(_))));
-        self.add(handover, scrapes);
+    /// Keeps a batch whose loans the jobs have taken, and counts the slots that have passed since.
+    pub(super) fn keep(&mut self, batch: Batch, jobs: &Jobs, timeline: &Timeline) {
+        let targets = keys_and_jobs(&batch.scrapes);
+        let last_ms = batch.scrapes.iter().map(|last| last.timestamp_ms);
+        let owners = jobs.next_owners(&targets, last_ms, timeline);
+        let all = batch.scrapes.iter().zip(jobs.loans(&targets)).zip(owners);
+        let own = all.filter(|((_, loan), owner)| loan.is_some() && *owner == Some(&self.peers.me));
+        self.count_missed(&Vec::from_iter(own.map(|((it, _), _)| it.clone())), jobs);
+        self.waiting.push(batch);
     }
 
     /// When to call `ask_if_due`.
@@ -134,26 +177,32 @@ impl Unclaimed {
         let me = Some(Owner::Node(self.peers.me.to_string()));
         let (own, others): (Vec<_>, _) = scrapes.into_iter().partition(|_| owners.next() == me);
         self.count_missed(&own, jobs);
-        self.add(("", id), others);
+        if !others.is_empty() {
+            self.waiting.push(Batch::new(("", id), others));
+        }
     }
 
-    /// Marks the batch's targets as stale, passes them to their owners, or keeps them.
+    /// Marks the batch's targets as stale, passes them to their owners, or keeps them. Returns the
+    /// keys of the borrowed ones that are to be given back.
     pub(super) async fn conclude(
         &mut self,
         mut batch: Batch,
         view: &View,
         jobs: &Jobs,
         shards: &Shards,
-    ) {
+    ) -> Vec<u64> {
         let (mut ended, mut by_owner) = (Vec::new(), BTreeMap::<String, Vec<_>>::new());
         let ages = Ages {
             arrived_ms: batch.arrived.elapsed().as_millis() as u64,
             confirmed_ms: batch.confirmed.elapsed().as_millis() as u64,
         };
-        let own = jobs.owners(&keys_and_jobs(&batch.scrapes), view);
+        let (targets, mut needless) = (keys_and_jobs(&batch.scrapes), Vec::new());
+        let (own, loans) = (jobs.owners(&targets, view), jobs.loans(&targets));
         for (index, scrape) in std::mem::take(&mut batch.scrapes).into_iter().enumerate() {
             let of_peers = Vec::from_iter(batch.answers.iter().map(|all| all.get(index)));
-            match unclaimed::decide((&self.peers.me, &own[index]), &of_peers, ages) {
+            let own = (&*self.peers.me, &own[index]);
+            match unclaimed::decide(own, loans[index], &of_peers, ages) {
+                Verdict::GiveBack => needless.push(scrape.target.key),
                 Verdict::GoesTo(owner) => {
                     by_owner.entry(owner.to_owned()).or_default().push(scrape)
                 }
@@ -178,6 +227,7 @@ impl Unclaimed {
                 Instant::now() + Duration::from_millis(unclaimed::pause_ms(ages.arrived_ms));
             self.waiting.push(batch);
         }
+        needless
     }
 
     /// Counts the scrapes that were due between these last ones and this node's first.
@@ -194,6 +244,7 @@ impl Unclaimed {
         let kept = Batch {
             from: batch.from.clone(),
             scrapes,
+            lent: None,
             confirmed: Instant::now(),
             answers: vec![Vec::new()],
             ..*batch
@@ -217,13 +268,15 @@ impl Unclaimed {
     }
 }
 
-/// Asks peers about the batch's targets. Their previous owner is left out, since it may be the late
-/// one, and so are nodes of a release that cannot answer.
+/// Asks peers about the batch's targets. Their previous owner may be the late one, so it is asked
+/// only about its loans, and only as the sole peer. Nodes of a release that cannot answer are left out.
 async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
     let targets = keys_and_jobs(&batch.scrapes);
     let request = &Request::Owners { targets };
     let mut others = peers.running().await;
-    others.retain(|(name, _)| **name != *batch.from);
+    if others.len() > 1 || !batch.has_loans {
+        others.retain(|(name, _)| **name != *batch.from);
+    }
     let ask = |name| requests::ask(peers, name, (request, &[]), ANSWER_TIMEOUT);
     let mut answers = join_all(others.iter().take(PEERS_MAX).map(|(name, _)| ask(name))).await;
     answers.retain(|answer| !matches!(answer, Err(AskError::Unsupported(_))));

@@ -13,10 +13,11 @@ use ringscrape_cluster::timeline::JobTimeline;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_config::ScrapeConfig;
 use ringscrape_discovery::TargetGroup;
+use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::{CompactAssignment, Ending, ForcedError, OwnSlots, Removal};
 use ringscrape_target::{CompactTarget, Identity, Prepared, TargetSet};
 use ringscrape_wal::definition::Route;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::warn;
@@ -41,6 +42,8 @@ pub(super) struct Job {
     pub(super) name: String,
     pub(super) id: JobId,
     pub(super) groups: Vec<Arc<TargetGroup>>,
+    /// The discovered labels of the targets that peers have lent, by key.
+    pub(super) borrowed: BTreeMap<u64, Labels>,
     origin: Origin,
     /// Whether every discovery source of the job has answered at least once.
     is_complete: bool,
@@ -149,6 +152,7 @@ impl Job {
             id: JobId::new(&name),
             name,
             groups: Vec::new(),
+            borrowed: BTreeMap::new(),
             origin: Origin::default(),
             is_complete: false,
             has_answered: false,
@@ -378,9 +382,19 @@ impl Job {
                 None => self.unchecked.add_all(),
             }
         }
+        self.build_borrowed();
         self.syncs.count += 1;
         self.syncs.time += relabelled.took + started.elapsed();
         self.syncs.failed += self.versions[newest].found.failed_count();
+    }
+
+    /// Relabels the borrowed targets, and drops those that get other keys than on their lender.
+    pub(super) fn build_borrowed(&mut self) {
+        for version in &mut self.versions {
+            self.unchecked.add(version.build_borrowed(&self.borrowed));
+        }
+        let has = |key: &u64| (self.versions.iter()).any(|one| one.borrowed.contains_key(key));
+        self.borrowed.retain(|key, _| has(key));
     }
 
     /// Leaves the targets with these keys out of each version, and takes those back that were left
@@ -435,6 +449,7 @@ impl Job {
                     true => self.sent.keys().collect(),
                     false => Vec::new(),
                 },
+                changed: self.borrowed.keys().copied().collect(),
                 found: self.versions.iter().map(Version::keys).collect(),
                 ..Unchecked::default()
             };
@@ -587,7 +602,7 @@ impl Job {
         let has_no_owner =
             ring.is_some_and(|one| one.is_refused(placement) || one.is_spare(placement));
         let mut versions = self.versions.iter();
-        let is_found = versions.any(|version| version.found.contains(target.key.0));
+        let is_found = versions.any(|version| version.get(target.key.0).is_some());
         match newest {
             _ if has_no_owner => Ending::Stale,
             _ if stays_elsewhere => Ending::ContinuedElsewhere,
@@ -624,7 +639,7 @@ impl Job {
         ownership: Ownership<'_>,
     ) -> Option<DesiredAssignment<'_>> {
         let version = &self.versions[own.version];
-        let target = version.found.get(key)?;
+        let target = version.get(key)?;
         if let Some(until) = &mut own.slots.until
             && until.series == Ending::Replaced
         {
@@ -727,6 +742,8 @@ impl Job {
         if self.is_removed && !needed[newest] && self.versions.len() == 1 {
             // The job is removed and no longer scraped.
             self.groups.clear();
+            self.borrowed.clear();
+            self.build_borrowed();
             self.versions[0].replace_found(TargetSet::default());
             self.check_all();
         }

@@ -105,11 +105,14 @@ impl Jobs {
 
     /// For each target, given by its key and `job` label, the job that has it, or else the job of
     /// that name. Relabelling may have changed the label, so all jobs may have to be searched.
-    fn jobs_of(&self, targets: &[(u64, String)]) -> Vec<Option<&Job>> {
+    pub(super) fn jobs_of(&self, targets: &[(u64, String)]) -> Vec<Option<&Job>> {
         let mut jobs = Vec::from_iter(targets.iter().map(|(_, label)| self.by_name(label)));
         let unnamed = (0..targets.len()).filter(|index| jobs[*index].is_none());
         let unnamed = AHashMap::from_iter(unnamed.map(|index| (targets[index].0, index)));
         for job in self.jobs.iter().filter(|_| !unnamed.is_empty()) {
+            for index in job.borrowed.keys().filter_map(|key| unnamed.get(key)) {
+                jobs[*index] = Some(job);
+            }
             for found in job.versions.iter().map(|version| &version.found) {
                 let mut take = |key: &u64| {
                     if let Some(index) = unnamed.get(key).filter(|_| found.contains(*key)) {
@@ -151,6 +154,21 @@ impl Jobs {
             .collect()
     }
 
+    /// Like `owners`, for a peer. This node cannot tell where its discovery `is_faulty`.
+    pub(in crate::control) fn owners_for_peer(
+        &self,
+        targets: &[(u64, String)],
+        view: &View,
+        is_faulty: impl Fn(JobId) -> bool,
+    ) -> Vec<Owner> {
+        let answer = |(owner, job): (Owner, Option<&Job>)| match job {
+            Some(job) if is_faulty(job.id) => Owner::Undecided,
+            _ => owner,
+        };
+        let owners = self.owners(targets, view).into_iter();
+        owners.zip(self.jobs_of(targets)).map(answer).collect()
+    }
+
     /// The number of scrapes that were due after each target's scrape at `last_ms` and before this
     /// node's first.
     pub(in crate::control) fn slots_before_own(
@@ -159,7 +177,7 @@ impl Jobs {
         last_ms: impl Iterator<Item = i64>,
     ) -> u64 {
         let count = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
-            let slots = job?.versions.last()?.found.get(*key)?.slots();
+            let slots = job?.versions.last()?.get(*key)?.slots();
             let from_ms = job?
                 .sent
                 .get(*key)
@@ -180,7 +198,7 @@ impl Jobs {
         timeline: &'a ringscrape_cluster::Timeline,
     ) -> Vec<Option<&'a str>> {
         let owner = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
-            let target = job?.versions.last()?.found.get(*key)?;
+            let target = job?.versions.last()?.get(*key)?;
             let slots = target.slots();
             let next_ms = slots.time_ms(slots.number_at(last_ms).saturating_add(1));
             timeline.view_at(next_ms).owner_of(job?.id, &target.spot)

@@ -1,6 +1,7 @@
 //! The set of all jobs: turns discovered groups and the cluster's target ownership into the targets
 //! that each shard must add and remove.
 
+mod borrowing;
 mod job;
 mod lookup;
 mod relabelling;
@@ -13,6 +14,7 @@ mod update;
 mod version;
 mod yielding;
 
+pub(super) use borrowing::Lent;
 pub(super) use job::{Change, Configured};
 use job::{Job, Relabelled};
 pub(super) use lookup::{JobFigures, discovered};

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use tracing::{error, info};
 
 /// About what a target takes on every node, besides the text of its labels.
-const KNOWN_BYTES: u64 = 600;
+pub(super) const KNOWN_BYTES: u64 = 600;
 /// About what it takes in addition on the node that scrapes it, without its series.
-const SCRAPED_BYTES: u64 = 2_000;
+pub(super) const SCRAPED_BYTES: u64 = 2_000;
 /// At most this many targets of an update are relabelled to estimate its memory.
 const SAMPLED_MAX: usize = 256;
 const RETRY: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ use ringscrape_discovery::TargetGroup;
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::ForcedError;
 use ringscrape_target::{CompactTarget, Identity, IndexChanges, Keys, Prepared, TargetSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use tracing::{info, warn};
 
@@ -106,6 +107,10 @@ pub(super) struct Version {
     pub(super) since_ms: i64,
     /// All discovered targets, whoever scrapes them.
     pub(super) found: TargetSet,
+    /// The job's borrowed targets to which these settings give the expected keys.
+    pub(super) borrowed: BTreeMap<u64, Arc<CompactTarget>>,
+    /// The settings with which those were built.
+    borrowed_with: Arc<ScrapeConfig>,
     /// The error with which every scrape fails while `target_limit` is exceeded.
     forced: Option<ForcedError>,
     /// Whether all targets have to be sent to the shards again.
@@ -134,10 +139,12 @@ impl Version {
         let identity = identity_of(&config, identity);
         Self {
             hash: shared_hash(&config, identity),
+            borrowed_with: config.clone(),
             config,
             identity,
             since_ms,
             found: TargetSet::default(),
+            borrowed: BTreeMap::new(),
             forced: None,
             changes_all: false,
             unstable: Unstable::default(),
@@ -157,6 +164,36 @@ impl Version {
 
     pub(super) fn keys(&self) -> FoundKeys {
         FoundKeys(Keys::new(self.found.list()))
+    }
+
+    /// The found or borrowed target with this key.
+    pub(super) fn get(&self, key: u64) -> Option<&Arc<CompactTarget>> {
+        self.found.get(key).or_else(|| self.borrowed.get(&key))
+    }
+
+    /// Builds the borrowed targets from their discovered labels. Returns the keys of those that
+    /// have changed.
+    pub(super) fn build_borrowed(&mut self, all: &BTreeMap<u64, Labels>) -> Vec<u64> {
+        let before = std::mem::replace(&mut self.borrowed_with, self.config.clone());
+        let are_all_outdated = !Arc::ptr_eq(&before, &self.config);
+        let outdated =
+            (self.borrowed).extract_if(.., |key, _| are_all_outdated || !all.contains_key(key));
+        let mut changed = Vec::from_iter(outdated.map(|(key, _)| key));
+        let new = (all.iter()).filter(|(key, _)| !self.borrowed.contains_key(key));
+        let (keys, targets): (Vec<u64>, _) = new.map(|(key, it)| (*key, it.clone())).unzip();
+        if !keys.is_empty() {
+            let groups = [Arc::new(TargetGroup {
+                targets,
+                ..TargetGroup::default()
+            })];
+            let set = Basis::new(TargetSet::default(), self.config.clone(), self.identity);
+            let set = set.build(&groups);
+            for target in keys.into_iter().filter_map(|key| set.get(key)) {
+                self.borrowed.insert(target.key.0, target.clone());
+                changed.push(target.key.0);
+            }
+        }
+        changed
     }
 
     /// A target with these labels.
@@ -299,11 +336,11 @@ impl SettingsVersion for Version {
     }
 
     fn placement(&self, key: u64) -> Option<&PlacementKey> {
-        self.found.get(key).map(|target| &target.spot)
+        self.get(key).map(|target| &target.spot)
     }
 
     fn continues_series(&self, previous: &Self, key: u64) -> bool {
-        let target = previous.found.get(key);
+        let target = previous.get(key);
         target.is_some_and(|target| self.with_labels(&target.labels).is_some())
     }
 }

@@ -50,16 +50,26 @@ impl Drill {
     pub(super) fn open_adopted(&mut self, id: NodeId, log: &str) {
         let (node, key) = (&mut self.nodes[id], Some(log.to_owned()));
         let folder = &node.volume.folders[&key];
-        let senders = senders((&folder.destinations, &folder.lacking), &node.endpoints);
         let fences = folder.fences.clone();
         let open = OpenLog::open(folder, &node.commons, self.now_ms);
-        node.logs.insert(key.clone(), open);
+        node.logs.insert(key, open);
         self.on_custody(id, |custody, now| custody.adopt(log, fences, now));
-        let node = &mut self.nodes[id];
+        self.connect_adopted(id, log);
+        self.nodes[id].custody.set_sending(log);
+    }
+
+    /// Gives an adopted log those of the node's endpoints that continue its own.
+    pub(super) fn connect_adopted(&mut self, id: NodeId, log: &str) {
+        let (node, key) = (&mut self.nodes[id], Some(log.to_owned()));
+        let folder = &node.volume.folders[&key];
+        let senders = senders((&folder.destinations, &folder.lacking), &node.endpoints);
         if let Some(open) = node.logs.get_mut(&key) {
-            open.connect(&senders, self.setup.requests_max, self.now_ms);
+            open.connect(
+                (&senders, self.setup.requests_max),
+                &mut self.books,
+                self.now_ms,
+            );
         }
-        node.custody.set_sending(log);
     }
 
     /// Deletes the adopted logs of a node that are sent.

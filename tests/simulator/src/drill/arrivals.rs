@@ -33,10 +33,6 @@ impl Drill {
                 self.nodes[id].handovers.push(handover);
             } else {
                 self.note(id, format_args!("cannot hand over to node-{}", handover.to));
-                for last in &handover.scrapes {
-                    self.books
-                        .note_limit(&last.target, Limit::HandoverFailed, self.now_ms);
-                }
             }
         }
         while let Some((to, _)) = self.nodes[id].shard.outgoing.first().cloned() {
@@ -57,31 +53,56 @@ impl Drill {
 
     fn receive_handover(&mut self, from: NodeId, mut handover: Handover) {
         self.take(handover.to, from, &handover.scrapes);
+        let node = &self.nodes[handover.to];
+        let is_found = |last: &Last| node.jobs[last.target.job()].version.has(last.target.key);
+        let unknown = handover.scrapes.iter().filter(|last| !is_found(last));
+        let unknown = Vec::from_iter(unknown.copied());
+        self.borrow((handover.to, from), &unknown);
         self.forward_passing(from, &handover);
-        let node = &mut self.nodes[handover.to];
-        (handover.scrapes)
-            .retain(|last| !node.jobs[last.target.job()].version.has(last.target.key));
+        handover.scrapes = unknown;
         self.keep_unclaimed(Some(from), handover);
+    }
+
+    /// Lets a node scrape the targets that their previous owner can lend, and counts the slots that
+    /// have passed since.
+    fn borrow(&mut self, (id, from): (NodeId, NodeId), scrapes: &[Last]) {
+        for last in scrapes {
+            let (target, job) = (last.target, last.target.job());
+            if self.nodes[from].is_serving()
+                && self.nodes[from].jobs[job].version.knows(target.key)
+                && self.relabels(id) == target.is_relabelled
+            {
+                self.note(id, format_args!("borrows t{}", target.instance));
+                let borrowed = &mut self.nodes[id].jobs[job].version.borrowed;
+                borrowed.insert(target.key, (target, target.placement()));
+                self.reconcile(id, job);
+                if self.next_owner(id, last) == Some(id) {
+                    self.count_missed_before_own(id, last);
+                }
+            }
+        }
+    }
+
+    /// Who has the slot after a last scrape, as far as node `id` knows.
+    fn next_owner(&self, id: NodeId, last: &Last) -> Option<NodeId> {
+        let (timeline, slots) = (self.nodes[id].state.timeline(), last.target.slots());
+        let next_ms = slots.time_ms(slots.number_at(last.timestamp_ms) + 1);
+        owner(timeline.view_at(next_ms), &last.target)
     }
 
     /// Forwards the last scrapes of targets that move on before their new owner has a slot.
     fn forward_passing(&mut self, from: NodeId, handover: &Handover) {
         for last in &handover.scrapes {
             let (node, target) = (&self.nodes[handover.to], &last.target);
-            let slots = target.slots();
-            let next_ms = slots.time_ms(slots.number_at(last.timestamp_ms) + 1);
-            let next = owner(node.state.timeline().view_at(next_ms), target);
-            if next == Some(from) {
-                self.books
-                    .note_limit(target, Limit::ReturnWithoutScrape, self.now_ms);
-            }
+            let next = self.next_owner(handover.to, last);
             if let Some(next) = next
-                && node.jobs[target.job()].version.has(target.key)
+                && node.jobs[target.job()].version.knows(target.key)
                 && ![from, handover.to].contains(&next)
                 && self.nodes[next].is_serving()
             {
                 self.take(next, from, &[*last]);
                 if !self.nodes[next].jobs[target.job()].version.has(target.key) {
+                    self.borrow((next, from), &[*last]);
                     let forwarded = Handover {
                         to: next,
                         scrapes: vec![*last],
@@ -145,7 +166,9 @@ impl Drill {
         {
             let mut batch = self.nodes[id].unclaimed.remove(index);
             let mut peers = Vec::from_iter(self.running(id).into_iter().map(|(peer, _)| peer));
-            peers.retain(|peer| Some(*peer) != batch.from);
+            if peers.len() > 1 {
+                peers.retain(|peer| Some(*peer) != batch.from);
+            }
             let ages = Ages {
                 arrived_ms: (now_ms - batch.handover.since_ms).unsigned_abs(),
                 confirmed_ms: (now_ms - batch.confirmed_ms).unsigned_abs(),
@@ -164,16 +187,21 @@ impl Drill {
     fn settle(&mut self, batch: &mut Unclaimed, last: Last, peers: &[NodeId], ages: Ages) {
         let (id, target) = (batch.handover.to, last.target);
         let ask = |peer: &NodeId| {
-            self.nodes[*peer]
-                .is_serving()
-                .then(|| self.owner_known_to(*peer, &target))
+            let node = &self.nodes[*peer];
+            (node.is_serving()).then(|| {
+                match node.checks.has_faulty_discovery(job_id(target.job())) {
+                    true => Owner::Undecided,
+                    false => self.owner_known_to(*peer, &target),
+                }
+            })
         };
         let (own, answers) = (
             self.owner_known_to(id, &target),
             Vec::from_iter(peers.iter().map(ask)),
         );
         let answers = Vec::from_iter(answers.iter().map(Option::as_ref));
-        let verdict = unclaimed::decide((&name(id), &own), &answers, ages);
+        let loan = self.nodes[id].jobs[target.job()].loan(target.key);
+        let verdict = unclaimed::decide((&name(id), &own), loan, &answers, ages);
         self.note(
             id,
             format_args!(
@@ -186,6 +214,10 @@ impl Drill {
         let witnesses = Vec::from_iter(witnesses.map(|(peer, _)| *peer));
         self.note_unclaimed_limits((id, &witnesses), &target, verdict);
         match verdict {
+            Verdict::GiveBack => {
+                (self.nodes[id].jobs[target.job()].version.borrowed).remove(&target.key);
+                self.reconcile(id, target.job());
+            }
             Verdict::GoesTo(owner) if self.nodes[id_of(owner)].is_serving() => {
                 self.pass_on((id, batch.handover.id), id_of(owner), last);
             }
@@ -222,7 +254,7 @@ impl Drill {
             self.books
                 .note_limit(target, Limit::UnclaimedInRollout, self.now_ms);
         }
-        if is_misled && verdict == Verdict::Ended {
+        if is_misled && matches!(verdict, Verdict::Ended | Verdict::GiveBack) {
             self.books
                 .note_limit(target, Limit::BlindWitness, self.now_ms);
         }
@@ -246,16 +278,15 @@ impl Drill {
                 },
             );
         }
-        let sent = self.nodes[to].jobs[target.job()].sent.get(&target.key);
-        let (slots, from_ms) = (
-            target.slots(),
-            sent.map_or(self.now_ms, |(_, own)| own.from_ms),
-        );
-        if from_ms < self.now_ms && to != from {
-            self.books
-                .note_limit(&target, Limit::PassedOnLate, self.now_ms);
-        }
+        self.count_missed_before_own(to, &last);
+    }
+
+    /// Counts the slots between a last scrape and the node's first.
+    fn count_missed_before_own(&mut self, id: NodeId, last: &Last) {
+        let (target, slots) = (&last.target, last.target.slots());
+        let sent = self.nodes[id].jobs[target.job()].sent.get(&target.key);
+        let from_ms = sent.map_or(self.now_ms, |(_, own)| own.from_ms);
         let missed = slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1;
-        self.books.count_missed(&target, missed);
+        self.books.count_missed(target, missed);
     }
 }

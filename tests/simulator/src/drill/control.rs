@@ -99,6 +99,11 @@ impl Drill {
         });
     }
 
+    /// Whether the node's settings give targets the label that a rollout adds.
+    pub(super) fn relabels(&self, id: NodeId) -> bool {
+        self.nodes[id].is_rolled && self.faults.iter().any(|one| one.relabels())
+    }
+
     /// Reads the discovery source, which happens at least once a second.
     fn discover(&mut self, id: NodeId) {
         self.nodes[id].discover_ms = self.now_ms + self.random.between(200, 1_000) as Ms;
@@ -110,8 +115,7 @@ impl Drill {
                 (_, Some(_)) => self.nodes[id].listed[job],
                 _ => self.world.newest(),
             };
-            let is_relabelled =
-                self.nodes[id].is_rolled && self.faults.iter().any(|one| one.relabels());
+            let is_relabelled = self.relabels(id);
             let node = &mut self.nodes[id];
             node.listed[job] = list;
             if node.discovered[job].replace(list) == Some(list) {
@@ -139,6 +143,11 @@ impl Drill {
             format_args!("finds {} targets of job {job}", targets.len()),
         );
         self.nodes[id].jobs[job].find(targets);
+        self.reconcile(id, job);
+    }
+
+    /// Brings the shard in line with a job's targets.
+    pub(super) fn reconcile(&mut self, id: NodeId, job: usize) {
         let (node, mut change) = (&mut self.nodes[id], Change::default());
         node.jobs[job].reconcile((&node.applied, None), self.now_ms, &mut change);
         self.assign(id, change);

@@ -85,9 +85,13 @@ impl Drill {
             }
         }
         let is_muted = self.nodes[id].custody.is_muted(now(self.now_ms));
+        let untried = self.nodes[id].checks.untried_receivers(&own);
         for endpoint in self.nodes[id].endpoints.clone() {
             let mut reports = peers.iter().flat_map(|(_, report)| report);
-            if is_muted || reports.any(|peer| can_relay(&own, peer, &endpoint.identity)) {
+            if is_muted
+                || untried.contains(&endpoint.identity)
+                || reports.any(|peer| can_relay(&own, peer, &endpoint.identity))
+            {
                 self.probe_receiver(id, &endpoint.identity, &endpoint.url);
             }
         }

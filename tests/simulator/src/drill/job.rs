@@ -4,6 +4,7 @@
 use super::Ms;
 use super::targets::{Target, job_id};
 use ringscrape_assignment::{Ending, JobVersions, OwnSlots, Ownership, SettingsVersion};
+use ringscrape_cluster::fitness::unclaimed::Loan;
 use ringscrape_cluster::{PlacementKey, Timeline};
 use std::collections::BTreeMap;
 
@@ -14,6 +15,8 @@ pub(super) struct Version {
     /// Sorted by key.
     pub(super) found: Vec<Target>,
     placements: Vec<PlacementKey>,
+    /// The targets that previous owners have lent, by key.
+    pub(super) borrowed: BTreeMap<u64, (Target, PlacementKey)>,
 }
 
 impl Version {
@@ -23,6 +26,11 @@ impl Version {
 
     pub(super) fn has(&self, key: u64) -> bool {
         self.index_of(key).is_some()
+    }
+
+    /// Whether the target is found or borrowed.
+    pub(super) fn knows(&self, key: u64) -> bool {
+        self.placement(key).is_some()
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -41,11 +49,12 @@ impl SettingsVersion for Version {
     }
 
     fn placement(&self, key: u64) -> Option<&PlacementKey> {
-        self.index_of(key).map(|index| &self.placements[index])
+        let found = self.index_of(key).map(|index| &self.placements[index]);
+        found.or_else(|| Some(&self.borrowed.get(&key)?.1))
     }
 
     fn continues_series(&self, _: &Self, key: u64) -> bool {
-        self.has(key)
+        self.knows(key)
     }
 }
 
@@ -72,6 +81,7 @@ impl Job {
             hash,
             found: Vec::new(),
             placements: Vec::new(),
+            borrowed: BTreeMap::new(),
         };
         Self {
             index,
@@ -86,6 +96,11 @@ impl Job {
         self.has_answered = true;
         self.version.placements = targets.iter().map(Target::placement).collect();
         self.version.found = targets;
+    }
+
+    pub(super) fn loan(&self, key: u64) -> Option<Loan> {
+        let loan = self.sent.get(&key).map_or(Loan::Idle, |_| Loan::Assigned);
+        self.version.borrowed.contains_key(&key).then_some(loan)
     }
 
     /// Appends to `change` what the shard needs to match `timeline`, which may just have replaced
@@ -112,7 +127,9 @@ impl Job {
         };
         let mut known = std::mem::take(&mut self.sent);
         known.retain(|_, (_, own)| own.until.as_ref().is_none_or(|until| until.at_ms > now_ms));
-        for target in &self.version.found {
+        let borrowed = self.version.borrowed.values().map(|(target, _)| target);
+        let borrowed = borrowed.filter(|target| !self.version.has(target.key));
+        for target in self.version.found.iter().chain(borrowed) {
             let from_ms = known.get(&target.key).map(|(_, own)| own.from_ms);
             let (Some(wanted), _) = ownership.own_slots(job, target.key, from_ms) else {
                 continue;
@@ -130,7 +147,7 @@ impl Job {
             self.sent.insert(target.key, (*target, own));
         }
         for (key, (target, own)) in known {
-            let series = match self.version.has(key) {
+            let series = match self.version.knows(key) {
                 true => ownership.unplanned_ending(id, &target.placement(), own.from_ms),
                 false => Ending::Stale,
             };

@@ -19,20 +19,10 @@ pub enum Limit {
     KeptOnFullDisk,
     /// A process ends while its disk is full, so the next does not learn when or how.
     KillOnFullDisk,
-    /// The new owner of a target does not answer its handover.
-    HandoverFailed,
-    /// A target moves to another node and back between two scrapes, and its last scrape is lost.
-    ReturnWithoutScrape,
-    /// A process ends while it keeps a handed-over target that it has not found.
-    UnclaimedLost,
-    /// A handed-over target that a node has not found reaches its owner after the first slot.
-    PassedOnLate,
     /// During a rollout, a target that goes on is handed to a node that has not found it.
     UnclaimedInRollout,
     /// The only peers that can tell whether a target exists have faulty discovery.
     BlindWitness,
-    /// A target's old labels are marked stale a few seconds before a rollout changes them.
-    MarkedBeforeSwitch,
     /// A target that is down is removed between a handover and the new owner's first scrape.
     DownTargetRemoved,
     /// A node with faulty discovery takes over from a crashed one, or is restarted.
@@ -41,8 +31,6 @@ pub enum Limit {
     NewTargetUnseen,
     /// A node with late discovery scrapes a removed target that had another owner.
     RemovedTargetRevived,
-    /// During a rollout, the old settings regain the majority.
-    SettingsFlipBack,
     /// A sick node is restarted, and takes targets until it has noticed again.
     SicknessForgotten,
     /// During a rollout, too few peers have targets or a sick node's settings to compare with.

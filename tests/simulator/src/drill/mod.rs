@@ -104,7 +104,8 @@ pub fn run(seed: u64, tells: bool) -> Outcome {
 impl Drill {
     fn new(seed: u64, tells: bool) -> Self {
         let mut random = Random::new(seed);
-        let faults = plan::plan(&mut random);
+        let mut faults = plan::plan(&mut random);
+        faults.extend(plan::reload(&faults, &mut Random::new(!seed)));
         let setup = Setup::draw(&mut random);
         disk::NOW_MS.set(START_MS);
         let world = World::new(&mut random, START_MS);

@@ -103,7 +103,7 @@ pub(super) struct Node {
     pub(super) phase: Phase,
     pub(super) paused_ms: Option<Ms>,
     pub(super) started_ms: Ms,
-    /// Whether it has the configuration of the restart.
+    /// Whether it has the configuration of the restart or the reload.
     pub(super) is_rolled: bool,
     pub(super) before: Runs,
     /// Whether the latest write of `runs.json` has failed.
@@ -217,9 +217,15 @@ impl Node {
     }
 
     pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
+        let mut before = std::mem::take(&mut self.links);
         for endpoint in endpoints {
-            let link = self.links.entry(endpoint.identity.clone()).or_default();
-            link.hash = endpoint_hash(endpoint);
+            let hash = endpoint_hash(endpoint);
+            let known = (before.remove(&endpoint.identity)).filter(|link| link.hash == hash);
+            let link = Link {
+                hash,
+                ..known.unwrap_or_default()
+            };
+            self.links.insert(endpoint.identity.clone(), link);
         }
         self.endpoints = endpoints.to_vec();
     }

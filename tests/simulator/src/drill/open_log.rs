@@ -64,6 +64,21 @@ struct Outlet {
     answers: mpsc::UnboundedSender<PosterReply>,
 }
 
+impl Outlet {
+    fn new(endpoint: &Arc<Endpoint>, allowance: PosterReply) -> (Self, Option<Channel>) {
+        let (sender, receiver) = mpsc::channel(CHANNEL_LEN);
+        let (answering, answers) = mpsc::unbounded_channel();
+        let _ = answering.send(allowance);
+        let outlet = Self {
+            endpoint: endpoint.clone(),
+            requests: receiver,
+            answers: answering,
+        };
+        let requests = Box::new(sender);
+        (outlet, Some(Channel { requests, answers }))
+    }
+}
+
 /// A request, with the way back to its shard.
 pub(super) struct Posted {
     pub(super) endpoint: Arc<Endpoint>,
@@ -170,7 +185,7 @@ impl OpenLog {
             parts,
             reports,
             restored,
-            scrapes: Scrapes::new(&[]),
+            scrapes: Scrapes::new(),
         }
     }
 
@@ -183,23 +198,28 @@ impl OpenLog {
     }
 
     /// Gives the shards their endpoints, to each of which they may have `requests` under way.
-    pub(super) fn connect(&mut self, endpoints: &[Arc<Endpoint>], requests: u32, now_ms: Ms) {
-        self.scrapes = Scrapes::new(endpoints);
+    pub(super) fn connect(
+        &mut self,
+        (endpoints, requests): (&[Arc<Endpoint>], u32),
+        books: &mut Books,
+        now_ms: Ms,
+    ) {
+        // Counters begin anew for some changes of an endpoint, and go on for others.
+        self.add_to(books, now_ms);
+        self.scrapes.set_endpoints(endpoints);
         let bound = requests * self.parts.len() as u32;
         for part in &mut self.parts {
+            let mut before = std::mem::take(&mut part.outlets);
             let link = |endpoint: &Arc<Endpoint>| {
-                let (sender, receiver) = mpsc::channel(CHANNEL_LEN);
-                let (answering, answers) = mpsc::unbounded_channel();
-                let _ = answering.send(PosterReply::Allowance { requests, bound });
-                part.outlets.push(Outlet {
-                    endpoint: endpoint.clone(),
-                    requests: receiver,
-                    answers: answering,
-                });
-                let requests = Box::new(sender);
+                let same = before.iter().position(|one| one.endpoint == *endpoint);
+                let (outlet, channel) = match same {
+                    Some(index) => (before.swap_remove(index), None),
+                    None => Outlet::new(endpoint, PosterReply::Allowance { requests, bound }),
+                };
+                part.outlets.push(outlet);
                 Link {
                     endpoint: endpoint.clone(),
-                    channel: Some(Channel { requests, answers }),
+                    channel,
                     form: None,
                 }
             };
@@ -208,6 +228,7 @@ impl OpenLog {
             (part.delivery).apply_endpoints(&mut part.log.borrow_mut(), now(now_ms));
             part.due_ms.set(0);
         }
+        self.count(books, now_ms, |sum, count| *sum -= count);
         self.turn(now_ms);
     }
 
@@ -319,27 +340,27 @@ impl OpenLog {
     }
 
     /// Adds the counters to the books.
-    pub(super) fn count(&self, books: &mut Books, now_ms: Ms) {
+    pub(super) fn add_to(&self, books: &mut Books, now_ms: Ms) {
+        self.count(books, now_ms, |sum, count| *sum += count);
+    }
+
+    fn count(&self, books: &mut Books, now_ms: Ms, apply: impl Fn(&mut u64, u64)) {
         for part in &self.parts {
-            for (figures, outlet) in part
-                .delivery
-                .routing_figures(now(now_ms))
-                .iter()
-                .zip(&part.outlets)
-            {
+            let all = part.delivery.routing_figures(now(now_ms));
+            for (figures, outlet) in all.iter().zip(&part.outlets) {
                 let (_, own, resent) = figures.books();
                 let counters = &mut books.counters[address_of(&outlet.endpoint.url).0];
-                counters.sent += own.acknowledged - resent;
-                counters.resent += resent;
-                counters.lost += own.lost;
-                counters.doubtful += own.doubtful;
+                apply(&mut counters.sent, own.acknowledged - resent);
+                apply(&mut counters.resent, resent);
+                apply(&mut counters.lost, own.lost);
+                apply(&mut counters.doubtful, own.doubtful);
             }
         }
     }
 
     /// Counts, and notes the records that were only in memory.
     pub(super) fn end(self, books: &mut Books, now_ms: Ms) {
-        self.count(books, now_ms);
+        self.add_to(books, now_ms);
         let unwritten = self.parts.into_iter().flat_map(|part| part.unwritten);
         books.destroy(unwritten.map(|(_, id)| id), End::Unwritten(now_ms));
     }

@@ -21,6 +21,7 @@ pub(super) enum Kind {
     Leave,
     Rollout,
     RestartAll,
+    Reload,
     Kill,
     KillForGood,
     Pause,
@@ -29,7 +30,7 @@ pub(super) enum Kind {
 
 use Kind::*;
 
-/// What a restart changes in the first entry of `remote_write`.
+/// What a restart or a reload changes in the first entry of `remote_write`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     Name,
@@ -57,8 +58,8 @@ pub(super) const SICKNESSES: [Kind; 6] = [
 ];
 /// The faults that kill a process.
 pub(super) const KILLS: [Kind; 3] = [Kill, KillForGood, CrashLoop];
-/// The faults after which processes start with a new configuration. A run has at most one.
-pub(super) const RESTARTS: [Kind; 2] = [Rollout, RestartAll];
+/// The faults that bring a new configuration. A run has at most one.
+pub(super) const RESTARTS: [Kind; 3] = [Rollout, RestartAll, Reload];
 const BRIEF: [Kind; 8] = [
     Join,
     Leave,
@@ -128,12 +129,13 @@ impl Fault {
 
     pub(super) fn change(&self) -> Option<Change> {
         let all = [Change::Name, Change::Url, Change::Token, Change::Tuning];
-        all.get(self.choice(2, 6)).copied()
+        let choices = if self.kind == Reload { 4 } else { 6 };
+        all.get(self.choice(2, choices)).copied()
     }
 
     /// How many shards a restart adds. The count goes round from 3 to 1.
     pub(super) fn more_shards(&self) -> usize {
-        self.choice(3, 5).saturating_sub(2)
+        self.choice(3, 5).saturating_sub(2) * usize::from(self.kind != Reload)
     }
 
     pub(super) fn outage(&self) -> Outage {
@@ -233,6 +235,19 @@ pub(super) fn plan(random: &mut Random) -> Vec<Fault> {
     }
     faults.sort_by_key(|fault| fault.from_ms);
     faults
+}
+
+/// Plans a reload for some of the runs that have no restart. It takes up to 20 s to reach all nodes.
+pub(super) fn reload(faults: &[Fault], random: &mut Random) -> Option<Fault> {
+    let has_restart = faults.iter().any(|one| RESTARTS.contains(&one.kind));
+    let from_ms = super::START_MS + WARM_MS + random.between(40, 46 * 20) as Ms * 50;
+    (!has_restart && random.chance(0.4)).then(|| Fault {
+        kind: Reload,
+        node: None,
+        from_ms,
+        to_ms: from_ms + random.between(0, 20) as Ms * SECOND,
+        detail: random.next(),
+    })
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ impl Drill {
         fault.filter(|one| (one.from_ms..one.to_ms).contains(&self.now_ms))
     }
 
-    /// The restart whose configuration a process gets if it starts now.
+    /// The restart or reload whose configuration a process gets if it starts now.
     pub(super) fn restart(&self) -> Option<Fault> {
         let has_begun = |one: &&Fault| RESTARTS.contains(&one.kind) && one.from_ms <= self.now_ms;
         self.faults.iter().find(has_begun).copied()
@@ -121,6 +121,20 @@ impl Drill {
                 let is_old = |one: &Node| !one.is_rolled && one.phase != Phase::Off;
                 let is_over = self.nodes.iter().any(is_back) && !self.nodes.iter().any(is_old);
                 if !is_over && now_ms - fault.from_ms < PATIENCE_MS {
+                    self.faults[index].to_ms += STEP_MS;
+                }
+            }
+            // A node that is paused or stopping gets the configuration later.
+            Kind::Reload => {
+                for id in 0..self.nodes.len() {
+                    let node = &self.nodes[id];
+                    let is_due = now_ms >= fault.to_ms || self.random.chance(0.01);
+                    if is_due && node.is_serving() && !node.is_rolled {
+                        self.reload(id);
+                    }
+                }
+                let is_old = |one: &Node| !one.is_rolled && one.phase != Phase::Off;
+                if is_last && self.nodes.iter().any(is_old) {
                     self.faults[index].to_ms += STEP_MS;
                 }
             }

@@ -75,7 +75,7 @@ impl Drill {
         let (due_ms, node) = (self.now_ms + self.flight_ms(), &self.nodes[id]);
         self.flights.push(Flight {
             from: node.process(),
-            through: node.links[&posted.endpoint.identity].through,
+            through: (node.links.get(&posted.endpoint.identity)).and_then(|link| link.through),
             posted,
             began_ms: self.now_ms,
             due_ms,

@@ -3,7 +3,6 @@
 
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
-use super::limits::Limit;
 use super::node::{Node, Phase, Runs};
 use super::open_log::{OpenLog, set_shard_count};
 use super::plan::Kind;
@@ -36,10 +35,7 @@ impl Drill {
             shard_count,
             ..Folder::default()
         });
-        let mut endpoints = self.setup.endpoints(restart);
-        Destination::pass_on(&folder.destinations, &mut endpoints);
         if !self.is_disk_full(id) {
-            folder.destinations = Destination::of_all(&endpoints);
             set_shard_count(folder, shard_count);
         }
         let log = OpenLog::open(folder, &node.commons, now_ms);
@@ -53,15 +49,38 @@ impl Drill {
         };
         node.custody = Custody::new(&name(id), folder.shard_count, earlier, now(now_ms));
         node.logs.insert(None, log);
-        node.set_endpoints(&endpoints);
         self.nodes[id] = node;
         self.note(id, format_args!("starts"));
-        let destinations = Destination::of_all(&endpoints);
-        self.on_custody(id, |custody, _| custody.set_destinations(destinations));
-        (self.nodes[id].own_log()).connect(&endpoints, self.setup.requests_max, now_ms);
+        self.configure(id);
         for log in Vec::from_iter(self.nodes[id].volume.folders.keys().flatten().cloned()) {
             self.open_adopted(id, &log);
         }
+    }
+
+    pub(super) fn reload(&mut self, id: NodeId) {
+        self.note(id, format_args!("reloads"));
+        self.nodes[id].is_rolled = true;
+        self.configure(id);
+        for log in Vec::from_iter(self.nodes[id].logs.keys().flatten().cloned()) {
+            self.connect_adopted(id, &log);
+        }
+    }
+
+    /// Gives a node's own log the endpoints of the present configuration.
+    fn configure(&mut self, id: NodeId) {
+        let (mut endpoints, is_full) =
+            (self.setup.endpoints(self.restart()), self.is_disk_full(id));
+        let node = &mut self.nodes[id];
+        let folder = (node.volume.folders.get_mut(&None)).expect("the log has no folder");
+        Destination::pass_on(&folder.destinations, &mut endpoints);
+        let destinations = Destination::of_all(&endpoints);
+        if !is_full {
+            folder.destinations.clone_from(&destinations);
+        }
+        node.set_endpoints(&endpoints);
+        self.on_custody(id, |custody, _| custody.set_destinations(destinations));
+        let (requests, log) = (self.setup.requests_max, self.nodes[id].own_log());
+        log.connect((&endpoints, requests), &mut self.books, self.now_ms);
     }
 
     pub(super) fn run_logs(&mut self, id: NodeId) {
@@ -116,10 +135,6 @@ impl Drill {
             let ended_ms = node.paused_ms.take().unwrap_or(self.now_ms);
             for log in std::mem::take(&mut node.logs).into_values() {
                 log.end(&mut self.books, ended_ms);
-            }
-            for last in node.unclaimed.iter().flat_map(|one| &one.handover.scrapes) {
-                self.books
-                    .note_limit(&last.target, Limit::UnclaimedLost, self.now_ms);
             }
             self.books.has_ended_on_full_disk |=
                 self.is_disk_full(id) || self.nodes[id].are_runs_old;

@@ -21,15 +21,19 @@ pub(super) struct Scrapes {
 }
 
 impl Scrapes {
-    pub(super) fn new(endpoints: &[Arc<Endpoint>]) -> Self {
-        let mut identities = Vec::from_iter(endpoints.iter().map(|one| one.identity.as_str()));
-        identities.sort_unstable();
+    pub(super) fn new() -> Self {
         Self {
-            route: Route::new(identities),
+            route: Route::new(Vec::<&str>::new()),
             blocks: [block(3), block(4)],
             layouts: BTreeMap::new(),
             targets: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
+        let mut identities = Vec::from_iter(endpoints.iter().map(|one| one.identity.as_str()));
+        identities.sort_unstable();
+        self.route = Route::new(identities);
     }
 
     /// Each sample has the record's id as its value.

@@ -26,13 +26,11 @@ impl Drill {
     ) -> Option<Limit> {
         use Rule::*;
         let covers = |limit| match limit {
-            Limit::HandoverFailed | Limit::PassedOnLate => rule == NoMarker,
-            Limit::UnclaimedLost => matches!(rule, NoMarker | Uncounted),
             Limit::UnclaimedInRollout => {
                 matches!(rule, NoMarker | Uncounted | Overcounted)
             }
             Limit::BlindWitness => rule == FalseMarker,
-            Limit::DownTargetRemoved | Limit::ReturnWithoutScrape => rule == NoMarker,
+            Limit::DownTargetRemoved => rule == NoMarker,
             _ => false,
         };
         // A limit also harms the older records that are still unsent when it is met, and the next
@@ -48,9 +46,6 @@ impl Drill {
             {
                 Some(Limit::MemoryOnFullDisk)
             }
-            NoMarker | FalseMarker if self.was_marked_before_switch(instance) => {
-                Some(Limit::MarkedBeforeSwitch)
-            }
             FalseMarker
                 if self.all_stopped().contains(&from_ms) && self.blind(instance).count() > 0 =>
             {
@@ -62,7 +57,6 @@ impl Drill {
             {
                 Some(Limit::NewTargetUnseen)
             }
-            _ if self.has_flipped_back(instance) => Some(Limit::SettingsFlipBack),
             _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
             Uncounted | Overcounted if self.books.has_ended_on_full_disk => {
                 Some(Limit::KillOnFullDisk)
@@ -90,30 +84,6 @@ impl Drill {
         let mut records = self.books.records.iter();
         let next = records.find(|one| one.target.instance == instance && one.timestamp_ms > at_ms);
         next.is_some_and(|one| !self.is_delivered(one))
-    }
-
-    /// Whether the old labels were scraped after their markers, and then replaced soon.
-    fn was_marked_before_switch(&self, instance: usize) -> bool {
-        let mut records = self.books.records.iter();
-        let markers = records.find(|one| one.target.instance == instance && one.samples == 0);
-        markers.is_some_and(|markers| {
-            let mut later = self
-                .scrapes_of(instance)
-                .filter(|one| one.timestamp_ms > markers.timestamp_ms - INTERVAL_MS);
-            let is_soon = |one: &Record| one.timestamp_ms < markers.timestamp_ms + AROUND_MS;
-            later.any(|one| one.target.key == markers.target.key)
-                && later.any(|one| one.target.is_relabelled && is_soon(one))
-        })
-    }
-
-    /// Whether any instance of this one's job went back from the new labels to the old ones.
-    fn has_flipped_back(&self, instance: usize) -> bool {
-        let records = self.books.records.iter();
-        let of_job = records.filter(|one| one.samples != 0 && one.target.job() == job_of(instance));
-        let mut later = of_job.skip_while(|one| !one.target.is_relabelled);
-        later.next().is_some_and(|first| {
-            later.any(|one| !one.target.is_relabelled && one.logged_ms > first.logged_ms + 100)
-        })
     }
 
     fn was_revived(&self, instance: usize) -> bool {

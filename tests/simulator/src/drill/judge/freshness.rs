@@ -17,7 +17,7 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
         Kind::ReceiverAll => return false,
         Kind::ReceiverOne => (fault.to_ms + CATCH_UP_MS).min(fault.from_ms + SICK_MS),
         Kind::RestartAll if !fault.kills_all() => fault.to_ms + CATCH_UP_MS,
-        Kind::Join | Kind::Leave | Kind::Rollout | Kind::Targets => return false,
+        Kind::Join | Kind::Leave | Kind::Rollout | Kind::Reload | Kind::Targets => return false,
         _ => fault.from_ms + SICK_MS,
     };
     (fault.from_ms..until_ms).contains(&at_ms)

@@ -117,7 +117,7 @@ impl Drill {
         for (id, node) in std::mem::take(&mut self.nodes).into_iter().enumerate() {
             self.note(id, format_args!("ends with the fences {:?}", node.custody));
             for log in node.logs.values() {
-                log.count(&mut self.books, self.now_ms);
+                log.add_to(&mut self.books, self.now_ms);
             }
             self.nodes.push(node);
         }

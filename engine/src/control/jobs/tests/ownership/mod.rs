@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+mod borrowing;
 mod crashes;
 mod replicas;
 mod upgrade;
