@@ -127,6 +127,7 @@ impl Ownership<'_> {
 
     /// What becomes of the series of a target that goes on, and that this node has been assigned
     /// since `from_ms` but is no longer. Two nodes that found a cluster both own it for a moment.
+    #[doc(hidden)]
     pub fn unplanned_ending(&self, job: JobId, placement: &PlacementKey, from_ms: i64) -> Ending {
         let owner = self.timeline.and_then(|timeline| {
             let view = timeline.view_at(self.now_ms);
