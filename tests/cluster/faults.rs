@@ -206,7 +206,12 @@ fn one_way_cuts_and_flapping_links_miss_nothing() {
 fn a_paused_node_doubles_nothing_when_it_wakes() {
     // A short stall of a busy machine must not pass for a second crash.
     let flags = ["--cluster.forget-after=0", "--cluster.detection-time=4s"];
-    let Some(mut network) = Network::with_flags(3, SIZE_OF_CRASHES, &flags) else {
+    // The takeover must come within half an interval, or the fleet counts it for the next slot.
+    let size = Size {
+        interval_s: 16,
+        ..SIZE
+    };
+    let Some(mut network) = Network::with_flags(3, size, &flags) else {
         return;
     };
     network.nodes[0].signal(libc::SIGSTOP);
