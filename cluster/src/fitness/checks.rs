@@ -112,8 +112,9 @@ impl<U> Checks<U> {
         (self.faults()).any(|one| matches!(one, Fault::Discovery(id, _) if *id == job.0))
     }
 
-    /// The receivers without any result yet, as after a reload, if this node has given up its targets
-    /// for a receiver. It must probe them, or it would take having nothing to send for a recovery.
+    /// The receivers without any result yet, as after a reload, if this node has given up its
+    /// targets for a receiver. It must probe them, or it would take having nothing to send for a
+    /// recovery.
     pub fn untried_receivers(&self, own: &Report) -> Vec<String> {
         let is_cut_off = self.faults().any(|one| matches!(one, Fault::Receiver(_)));
         let untried = (own.receivers.iter())

@@ -1,9 +1,9 @@
 //! Decides what becomes of handed-over targets that this node's discovery has not found.
 //!
-//! The node borrows them from their previous owner, and scrapes them. Either such a target no longer
-//! exists, and its series need staleness markers, or this node's discovery is late. The peers tell
-//! which. The last scrape of one that cannot be borrowed is kept until a node that has found it
-//! becomes its owner, and that node counts the scrapes that were missed meanwhile.
+//! The node borrows them from their previous owner, and scrapes them. Either such a target no
+//! longer exists, and its series need staleness markers, or this node's discovery is late. The
+//! peers tell which. The last scrape of one that cannot be borrowed is kept until a node that has
+//! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
 use super::gossip::GossipPeers;
 use super::requests::{self, Request};
@@ -269,7 +269,8 @@ impl Unclaimed {
 }
 
 /// Asks peers about the batch's targets. Their previous owner may be the late one, so it is asked
-/// only about its loans, and only as the sole peer. Nodes of a release that cannot answer are left out.
+/// only about its loans, and only as the sole peer. Nodes of a release that cannot answer are left
+/// out.
 async fn ask(peers: &GossipPeers, batch: &Batch) -> Vec<Vec<Owner>> {
     let targets = keys_and_jobs(&batch.scrapes);
     let request = &Request::Owners { targets };

@@ -699,8 +699,8 @@ impl Job {
         slots
     }
 
-    /// Whether a new timeline may shift a boundary that it leaves where it was, because another view
-    /// now lies next to it.
+    /// Whether a new timeline may shift a boundary that it leaves where it was, because another
+    /// view now lies next to it.
     fn may_shift_otherwise(&self, ownership: Ownership<'_>) -> bool {
         let (Some(timeline), Some(before)) = (ownership.timeline, ownership.before) else {
             return false;

@@ -237,7 +237,8 @@ pub(super) fn plan(random: &mut Random) -> Vec<Fault> {
     faults
 }
 
-/// Plans a reload for some of the runs that have no restart. It takes up to 20 s to reach all nodes.
+/// Plans a reload for some of the runs that have no restart. It takes up to 20 s to reach all
+/// nodes.
 pub(super) fn reload(faults: &[Fault], random: &mut Random) -> Option<Fault> {
     let has_restart = faults.iter().any(|one| RESTARTS.contains(&one.kind));
     let from_ms = super::START_MS + WARM_MS + random.between(40, 46 * 20) as Ms * 50;
