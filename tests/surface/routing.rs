@@ -66,7 +66,7 @@ fn wait_for_all(wanted: &Scrapes, arrived: impl Fn() -> Scrapes) {
 }
 
 #[test]
-fn check_config_refuses_only_the_keys_that_do_not_go_together() {
+fn all_keys_of_an_endpoint_go_together() {
     let keys = [
         ("fresh_first", "{out_of_order_time_window: 2h}"),
         ("tenant", "{label: team}"),
@@ -78,13 +78,6 @@ fn check_config_refuses_only_the_keys_that_do_not_go_together() {
             "{rules: [{match: x, interval: 1m, outputs: [sum]}]}",
         ),
     ];
-    let refused = [
-        ("fresh_first", "downsampling_interval"),
-        ("fresh_first", "aggregation"),
-        ("tenant", "downsampling_interval"),
-        ("tenant", "aggregation"),
-        ("urls", "aggregation"),
-    ];
     let dir = temp_dir();
     for (index, (a, of_a)) in keys.into_iter().enumerate() {
         for (b, of_b) in keys.into_iter().skip(index + 1) {
@@ -94,19 +87,7 @@ fn check_config_refuses_only_the_keys_that_do_not_go_together() {
             }
             write_file(dir.path().join("c.yml"), &text);
             let mut check = command::cli(&["check", "config", "c.yml"]);
-            let output = command::run(check.current_dir(dir.path()));
-            let is_refused = refused.contains(&(a, b));
-            assert_eq!(
-                output.code,
-                Some(is_refused.into()),
-                "{text}{}",
-                output.text()
-            );
-            if is_refused {
-                let message = format!("`{a}` cannot be combined with `{b}`, ");
-                command::assert_contains(&output.text(), &message);
-                command::assert_contains(&output.text(), "c.yml:3");
-            }
+            command::run(check.current_dir(dir.path())).expect(0);
         }
     }
 }

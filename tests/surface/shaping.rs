@@ -2,6 +2,7 @@
 
 mod changes;
 mod convert;
+mod queries;
 mod vmagent;
 
 use std::collections::BTreeMap;
@@ -102,11 +103,12 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
     assert_eq!(far.count("w", |own| own.name() == "requests_total"), 0);
     assert_eq!(raw.count("w", |own| own.name().contains("aggregation")), 0);
     assert_eq!(raw.count("w", |own| own.name().contains(':')), 0);
-    // Each of the reload and the two starts may add a scrape.
+    // Within an interval, only a failure, a recovery and each of the two starts add a scrape.
     for times in by_pod(&far, "w", "scrape_samples_scraped").into_values() {
-        let mut intervals = Vec::from_iter(times.keys().map(|at_ms| at_ms / 2_000));
-        intervals.dedup();
-        assert!(times.len() <= intervals.len() + 3, "{times:?}");
+        let is_up = |value: &f64| *value > 0.0;
+        let mut spans = Vec::from_iter(times.iter().map(|(ms, own)| (ms / 2_000, is_up(own))));
+        spans.dedup();
+        assert!(times.len() <= spans.len() + 2, "{times:?}");
     }
 
     // On a busy machine scrapes time out now and then, and the rule has fewer inputs.
@@ -114,7 +116,9 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
     let shown = || rows().text();
     wait::until("the rule saves four series", LIMIT, shown, || {
         let all = rows().json()["data"]["rows"].as_array()?.clone();
-        let is_right = |row: &serde_json::Value| row["rule"] == "2" && row["saves"] == 4;
+        let is_right = |row: &serde_json::Value| {
+            row["rule"] == "2" && row["saves"] == 4 && row["matchesNothing"] == false
+        };
         all.iter().any(is_right).then_some(())
     });
     let address = format!("--address=http://{}", running.address);
@@ -128,7 +132,19 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
         &format!("into {{__name__=\"{TOTAL}\", job=\"j\"}}"),
     );
 
-    assert_eq!(running.reload(&config("")).status, 200);
+    let by_name = || command::run(&mut command::cli(&["explain", TOTAL, &address])).stdout;
+    wait::until("a result is found by its name", LIMIT, by_name, || {
+        by_name().contains("rule 2 takes it").then_some(())
+    });
+
+    let idle = "{name: idle, match: absent, interval: 1s, outputs: [max]}";
+    assert_eq!(running.reload(&config(idle)).status, 200);
+    wait::until("a rule without inputs is shown", LIMIT, shown, || {
+        let all = rows().json()["data"]["rows"].as_array()?.clone();
+        let is_idle =
+            |row: &serde_json::Value| row["rule"] == "idle" && row["matchesNothing"] == true;
+        all.iter().any(is_idle).then_some(())
+    });
     far.wait_for("w", 1, |own| {
         own.name().starts_with("up:") && own.is_stale()
     });

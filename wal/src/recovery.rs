@@ -280,8 +280,10 @@ impl Iterator for LastScrapes {
                 self.loader.clear();
                 self.window.clear();
                 if let Ok(file) = SegmentFile::open(&*self.storage, &self.dir, segment)
-                    && let Ok(index) = index_of(&file)
+                    && let Ok(mut index) = index_of(&file)
                 {
+                    // A key may have several definitions, and the latest record counts.
+                    (index.last_records).sort_unstable_by_key(|(_, record)| *record);
                     self.open = Some((file, limit, index.last_records));
                 }
                 continue;

@@ -1,9 +1,10 @@
-//! Sums up one group's inputs for one interval, in a form that can be merged across shards.
+//! Sums up one group's inputs for one interval, in a form that can be merged.
 
 use crate::histogram::Histogram;
-use ahash::AHashSet;
+use ahash::RandomState;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Quantiles are taken from at most this many samples, as in vmagent.
@@ -12,6 +13,30 @@ const DRAWN_MAX: usize = 1_000;
 /// `BUCKETS + 1` are for the values below and above.
 const BUCKETS: u16 = 27 * 18;
 
+/// What an output tells of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// The inputs' latest values.
+    Latest,
+    /// The samples of one interval.
+    Interval,
+    /// All samples so far.
+    Total,
+}
+
+impl Kind {
+    pub(crate) const ALL: &[Self] = &[Self::Latest, Self::Interval, Self::Total];
+
+    pub(crate) fn of(output: Output) -> Self {
+        use Output::*;
+        match output {
+            Sum => Self::Latest,
+            Total | TotalPrometheus | SumSamplesTotal | HistogramBucket => Self::Total,
+            _ => Self::Interval,
+        }
+    }
+}
+
 /// What a rule's outputs need to be kept.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Needs {
@@ -19,8 +44,9 @@ pub(crate) struct Needs {
     pub(crate) sum: bool,
     /// The increase of each input.
     pub(crate) counters: bool,
-    /// The first value of a new input.
-    pub(crate) firsts: bool,
+    pub(crate) has_running_totals: bool,
+    /// `dedup_interval`, or 0.
+    pub(crate) dedup_ms: i64,
     /// The times of each input's samples.
     pub(crate) spans: bool,
     /// Each sample, through `Cell::add`.
@@ -42,7 +68,8 @@ impl Needs {
         Self {
             sum: rule.has(&[Sum]),
             counters: rule.has(&totals) || rule.has(&[RateSum, RateAvg]),
-            firsts: rule.has(&[Total, Increase]),
+            has_running_totals: rule.outputs.iter().any(|one| Kind::of(*one) == Kind::Total),
+            dedup_ms: rule.dedup_interval_ms as i64,
             spans: rule.has(&[CountSeries, RateSum, RateAvg]),
             samples: rule.outputs.iter().any(is_of_samples),
             histogram_counters: rule.has(&totals),
@@ -52,25 +79,13 @@ impl Needs {
             buckets: rule.has(&[HistogramBucket]),
         }
     }
-
-    /// Whether each input's latest value is kept.
-    pub(crate) fn values(self) -> bool {
-        self.sum || self.ended()
-    }
-
-    /// Whether inputs are remembered after they have ended.
-    pub(crate) fn ended(self) -> bool {
-        self.counters || self.spans
-    }
 }
 
 /// One group in one interval.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Cell {
-    /// Whether an input belongs to the group, if only one that has ended.
-    pub(crate) is_known: bool,
-    /// Whether an input has not ended.
-    pub(crate) is_live: bool,
+    /// The inputs that have not ended.
+    pub(crate) inputs: u64,
     pub(crate) samples: u64,
     /// The inputs that have samples.
     pub(crate) series: u64,
@@ -94,11 +109,11 @@ pub(crate) struct Cell {
 }
 
 /// The parts of a cell that few rules need.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Rare {
     /// Samples with random numbers. Those with the lowest are an even draw, also after a merge.
     drawn: Vec<(u64, f64)>,
-    pub(crate) unique: AHashSet<u64>,
+    pub(crate) unique: HashSet<u64, RandomState>,
     pub(crate) buckets: BTreeMap<u16, u64>,
     /// As `Cell::latest`, `increase` and `firsts`, for native histograms.
     pub(crate) latest: Option<Histogram>,
@@ -142,7 +157,7 @@ impl Cell {
         }
     }
 
-    /// Adds another shard's cell. Returns the number of histograms whose buckets do not fit.
+    /// Adds another cell. Returns the number of histograms whose buckets do not fit.
     pub(crate) fn merge(&mut self, other: Self) -> u64 {
         if self.samples == 0 {
             (self.min, self.max, self.last) = (other.min, other.max, other.last);
@@ -158,8 +173,7 @@ impl Cell {
             self.squares += other.squares + distance * distance * self.samples as f64 * share;
             self.mean += distance * share;
         }
-        self.is_known |= other.is_known;
-        self.is_live |= other.is_live;
+        self.inputs += other.inputs;
         self.samples += other.samples;
         self.series += other.series;
         self.latest.0 += other.latest.0;
@@ -170,6 +184,48 @@ impl Cell {
         self.rates.1 += other.rates.1;
         self.sum += other.sum;
         other.rare.map_or(0, |rare| self.rare().merge(*rare))
+    }
+
+    /// Whether the group has had samples or increases.
+    pub(crate) fn has_samples(&self) -> bool {
+        let has_histograms = self.rare.as_ref().is_some_and(|own| own.increase.is_some());
+        let has_increase = self.increase != 0.0 || self.firsts != 0.0 || has_histograms;
+        self.samples > 0 || self.series > 0 || has_increase
+    }
+
+    /// Only what the inputs' latest values have added.
+    pub(crate) fn only_latest(&self) -> Self {
+        let latest = self.rare.as_ref().and_then(|rare| rare.latest.clone());
+        let mut cell = Self {
+            inputs: self.inputs,
+            latest: self.latest,
+            ..Self::default()
+        };
+        if latest.is_some() {
+            cell.rare().latest = latest;
+        }
+        cell
+    }
+
+    /// What another interval can take over: not what it settles itself, and of `is_old` samples
+    /// only the increases.
+    pub(crate) fn for_later(mut self, is_old: bool) -> Self {
+        (self.inputs, self.series, self.latest, self.rates) = Default::default();
+        (self.rare.iter_mut()).for_each(|rare| rare.latest = None);
+        if !is_old {
+            return self;
+        }
+        let rare = |rare: Box<Rare>| Rare {
+            increase: rare.increase,
+            firsts: rare.firsts,
+            ..Rare::default()
+        };
+        Self {
+            increase: self.increase,
+            firsts: self.firsts,
+            rare: self.rare.map(rare).map(Box::new),
+            ..Self::default()
+        }
     }
 
     /// The samples from which quantiles are taken, ascending.

@@ -1,6 +1,6 @@
 //! Works out one group's results from its cell, and keeps its running totals.
 
-use crate::cell::Cell;
+use crate::cell::{Cell, Kind};
 use crate::histogram::Histogram;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub(crate) enum State {
     Sample,
     /// The first sample of a running total. A 0 goes before it, or `increase()` would miss it.
     First,
-    /// Nothing, though the group goes on.
+    /// Nothing, because only other outputs were worked out.
     Quiet,
     /// A staleness marker.
     Ended,
@@ -46,7 +46,7 @@ pub(crate) struct Group {
     pub(crate) labels: Arc<[u8]>,
     /// The series that the receiver has no staleness marker for, or has just got one; by slot.
     pub(crate) series: Vec<Series>,
-    /// For how long no shard has known an input.
+    /// For how long it has had no input, not even one that has ended.
     pub(crate) idle_ms: u64,
     totals: Option<Box<Totals>>,
 }
@@ -65,23 +65,49 @@ impl Group {
         self.totals.is_some()
     }
 
-    /// Works out the results of an interval. Returns whether a series has begun or ended.
-    pub(crate) fn update(&mut self, rule: &AggregationRule, mut cell: Cell) -> bool {
+    /// A group whose results of these kinds are all staleness markers. It lacks the buckets of
+    /// `histogram_bucket`, which only the node that has counted them knows.
+    pub(crate) fn ended(labels: Arc<[u8]>, rule: &AggregationRule, kinds: &[Kind]) -> Self {
+        let mut group = Self::new(labels);
+        for (index, output) in (0..).zip(&rule.outputs) {
+            let count = match output {
+                _ if !kinds.contains(&Kind::of(*output)) => 0,
+                Output::HistogramBucket => 0,
+                Output::Quantiles => rule.quantiles.len() as u16,
+                _ => 1,
+            };
+            (0..count)
+                .for_each(|number| group.set((index, number), 0.0, false).state = State::Ended);
+        }
+        group
+    }
+
+    /// Works out the results of these kinds. One without a value ends, as that of a recording rule
+    /// does. Returns whether a series has begun or ended.
+    pub(crate) fn update(
+        &mut self,
+        rule: &AggregationRule,
+        mut cell: Cell,
+        kinds: &[Kind],
+    ) -> bool {
         self.series.retain(|series| series.state != State::Ended);
-        let before = self.series.len();
-        let has_histograms = cell.rare.as_ref().is_some_and(|own| own.increase.is_some());
-        let is_active = cell.is_live || cell.samples > 0 || has_histograms;
+        let (before, is_active) = (self.series.len(), cell.inputs > 0 || cell.has_samples());
+        let is_due = |output: &Output| kinds.contains(&Kind::of(*output));
         for series in &mut self.series {
-            // A sum without inputs ends at once, as in PromQL.
-            let is_sum = rule.outputs.get(usize::from(series.slot.0)) == Some(&Output::Sum);
-            series.state = match is_active && !is_sum {
-                true => State::Quiet,
-                false => State::Ended,
+            series.state = match rule
+                .outputs
+                .get(usize::from(series.slot.0))
+                .is_none_or(is_due)
+            {
+                true => State::Ended,
+                false => State::Quiet,
             };
             series.histogram = None;
         }
-        for (index, output) in (0..).zip(&rule.outputs).filter(|_| is_active) {
-            self.work_out(rule, (index, *output), &mut cell);
+        for (index, output) in (0..).zip(&rule.outputs) {
+            if is_active && is_due(output) {
+                self.work_out(rule, (index, *output), &mut cell);
+            }
         }
         let has_ended = self.series.iter().any(|own| own.state == State::Ended);
         has_ended || self.series.len() != before
@@ -108,7 +134,7 @@ impl Group {
                         increase.is_gauge = true;
                         return self.set_histogram(slot, increase, false);
                     }
-                    None if cell.samples == 0 => return,
+                    None if cell.samples == 0 && increase == 0.0 => return,
                     None => increase,
                 }
             }

@@ -3,15 +3,16 @@
 //! A queue keeps the records of one target in order. A lane is such a target for results: a group
 //! is always in the same lane, and the lanes are spread over the shards.
 
-use crate::cell::{Cell, bucket_range};
+use crate::cell::{Cell, Kind, bucket_range};
 use crate::group::{Group, Series, State};
 use crate::histogram::Histogram;
 use crate::labels;
-use crate::record::run_of;
+use crate::record::{result_target, run_of};
 use ahash::AHashMap;
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::Verdict;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
+use ringscrape_model::routing::Tenants;
 use ringscrape_wal::definition::{BlockEntry, Layout, Route, Run, Target};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes};
 use serde::{Deserialize, Serialize};
@@ -26,9 +27,11 @@ const BLOCK_SERIES_MAX: usize = 1_000;
 pub struct Naming {
     /// The rule.
     pub rule: Arc<AggregationRule>,
-    /// In a cluster, the name and value of the node's label.
+    /// The name and value of the node's label, if results have one.
     pub node: Option<(String, String)>,
-    /// The endpoint alone.
+    /// The endpoint's `tenant`.
+    pub tenants: Option<Tenants>,
+    /// The endpoint alone, or all of its `urls`.
     pub route: Arc<Route>,
 }
 
@@ -55,12 +58,26 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
+    /// A lane in which the results of these kinds end for all `groups`.
+    pub(crate) fn ended(groups: Vec<Arc<[u8]>>, rule: &AggregationRule, kinds: &[Kind]) -> Self {
+        let ended = |labels| Group::ended(labels, rule, kinds);
+        Self {
+            groups: groups.into_iter().map(ended).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
     /// Works out the results of an interval from the cells of the lane's groups. `is_sent` is false
     /// if only the running totals are wanted.
     pub(crate) fn update(
         &mut self,
         rule: &AggregationRule,
         mut cells: AHashMap<Arc<[u8]>, Cell>,
+        kinds: &[Kind],
         is_sent: bool,
     ) {
         let mut has_changed = false;
@@ -70,7 +87,7 @@ impl Lane {
                 Some(_) => 0,
                 None => group.idle_ms + rule.interval_ms,
             };
-            has_changed |= group.update(rule, cell.unwrap_or_default());
+            has_changed |= group.update(rule, cell.unwrap_or_default(), kinds);
             !group.series.is_empty() || (group.has_totals() && group.idle_ms <= IDLE_MS_MAX)
         });
         let mut new = Vec::from_iter(cells);
@@ -78,7 +95,7 @@ impl Lane {
         new.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         for (labels, cell) in new {
             let mut group = Group::new(labels);
-            if group.update(rule, cell) {
+            if group.update(rule, cell, kinds) {
                 has_changed = true;
                 self.groups.push(group);
             }
@@ -103,10 +120,11 @@ impl Lane {
     pub(crate) fn records(
         &mut self,
         naming: &Naming,
-        key: u64,
+        (key, tenant): (u64, &str),
         (start_ms, at_ms): (i64, i64),
     ) -> Vec<Scrape> {
-        let target = (self.target).get_or_insert_with(|| Target::new(key, Box::default()));
+        let label = naming.tenants.as_ref().map(|tenants| &*tenants.label);
+        let target = (self.target).get_or_insert_with(|| result_target(key, label, tenant));
         let target = target.clone();
         let record = |timestamp_ms, layout: Arc<Layout>| Scrape {
             target: target.clone(),

@@ -1,51 +1,72 @@
-//! Downsamples and aggregates the records of the log for one endpoint (pure).
+//! Downsamples and aggregates the records of the log (pure).
 //!
 //! ```text
-//! each shard's log --> Collector --Partial--> Merger --> checkpoint file
-//!        ^   \                                   |
-//!        |    `--> RawFilter --> queue           |
-//!        `---------------- results --------------'
+//! scrape --> Intake --> a shard's log --> RawFilter --> queue
+//!                         ^       |
+//!                 results |       | Batch
+//!                         |       v
+//!                         Aggregator --> checkpoint files
 //! ```
 //!
-//! A rule has one [`Collector`] in each shard, and one [`Merger`]. A collector reduces the shard's
-//! scrapes of one interval to a [`Partial`]. The merger joins these, and names the next interval.
-//! Its results are appended to the logs, so the endpoint's queue sends them like any record, and
-//! aggregation never waits for a receiver. [`RawFilter`] hides from the queue what is not sent,
-//! which each record's [`Coverage`] has fixed when it was logged.
+//! Each shard's [`Intake`] decides what downsampling keeps of a scrape, and which rules take it.
+//! That is logged with the record, so [`RawFilter`] hides the same samples wherever the log goes.
 //!
-//! A checkpoint holds the state of all of them at the end of an interval. It is written before the
-//! results are logged. After a restart, the collectors read their logs again from there.
+//! The process has one [`Aggregator`], which reads the logs of all shards. So an input is a series,
+//! whichever target or shard brings it. Results are appended to the logs, and sent like any record.
+//!
+//! A checkpoint holds a rule's state, and how far it has read each log. It is written before the
+//! results are logged. After a restart, the logs are read again from there.
 
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
+mod aggregator;
 mod cell;
 mod checkpoint;
 mod collector;
 mod coverage;
+mod cut;
+mod downsampling;
 mod group;
 mod histogram;
 mod inputs;
+mod intake;
+mod intervals;
 mod labels;
 mod lane;
-mod merger;
+mod messages;
 mod plan;
 mod raw;
 mod record;
-mod target;
+mod results;
+mod rules;
+mod running;
+mod sources;
+mod takeovers;
 #[cfg(test)]
 mod tests;
 
-pub use checkpoint::Checkpoint;
-pub use collector::{Collector, Conditions, Partial};
-pub use coverage::{Coverage, StatedRoutes};
+pub use aggregator::Aggregator;
+pub use checkpoint::Checkpoints;
+pub use collector::{Counts, Damaged};
+pub use coverage::Coverage;
+pub use intake::{Intake, Scraped};
 pub use lane::Naming;
-pub use merger::{Ending, Merger};
+pub use messages::{Batch, Beginning, End, Input, Read, Reply};
 pub use raw::RawFilter;
-pub use record::{LastValues, NOTES_ROUTE, Note, Notes, is_own};
-pub use target::Counts;
+pub use record::{NOTES_ROUTE, is_own};
+pub use rules::{Node, Rule, RuleFigures, Rules, Settings};
+pub use takeovers::Takeovers;
 
-/// A checkpoint cannot be used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is damaged, or of another version")]
-pub struct Damaged;
+/// How long PromQL takes a series without a staleness marker to be there.
+const LOOKBACK_MS: i64 = 5 * 60_000;
+
+/// The first multiple of `step_ms` that is not before `at_ms`.
+fn round_up(at_ms: i64, step_ms: i64) -> i64 {
+    at_ms.saturating_add(at_ms.wrapping_neg().rem_euclid(step_ms))
+}
+
+/// The last multiple of `step_ms` that is not after `at_ms`.
+fn round_down(at_ms: i64, step_ms: i64) -> i64 {
+    at_ms.saturating_sub(at_ms.rem_euclid(step_ms))
+}

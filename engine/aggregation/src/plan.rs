@@ -5,8 +5,10 @@ use ahash::AHashMap;
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::Verdict;
 use ringscrape_model::relabel::shaping::AggregationRule;
-use ringscrape_wal::definition::{Block, Id, Layout, Target};
+use ringscrape_model::routing::Tenants;
+use ringscrape_wal::definition::{Block, Id, Layout, Run, Target};
 use ringscrape_wal::scrape::Scrape;
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 
 /// A plan that no target holds is kept for this long, because its targets have no inputs.
@@ -14,32 +16,57 @@ const UNUSED_MS_MAX: i64 = 10 * 60_000;
 /// The caches are not swept for their size below this many layouts.
 const SWEEP_LEN_MIN: usize = 1_024;
 
-/// Numbers the groups of one shard by their encoded labels.
+/// Names a group.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct GroupKey {
+    /// Empty for the default tenant, and without `tenant`.
+    pub(crate) tenant: Arc<str>,
+    pub(crate) labels: Arc<[u8]>,
+}
+
+/// Numbers the groups.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
-    labels: Vec<Option<Arc<[u8]>>>,
-    numbers: AHashMap<Arc<[u8]>, u32>,
+    keys: Vec<Option<GroupKey>>,
+    numbers: AHashMap<Arc<str>, AHashMap<Arc<[u8]>, u32>>,
     free: Vec<u32>,
 }
 
 impl Groups {
-    pub(crate) fn number(&mut self, labels: &[u8]) -> u32 {
-        if let Some(number) = self.numbers.get(labels) {
+    fn number(&mut self, tenant: &str, labels: &[u8]) -> u32 {
+        let known = self.numbers.get_key_value(tenant);
+        if let Some(number) = known.and_then(|(_, numbers)| numbers.get(labels)) {
             return *number;
         }
+        let key = GroupKey {
+            tenant: known.map_or_else(|| tenant.into(), |(tenant, _)| tenant.clone()),
+            labels: labels.into(),
+        };
         let number = self.free.pop().unwrap_or_else(|| {
-            self.labels.push(None);
-            self.labels.len() as u32 - 1
+            self.keys.push(None);
+            self.keys.len() as u32 - 1
         });
-        let labels = Arc::<[u8]>::from(labels);
-        self.labels[number as usize] = Some(labels.clone());
-        self.numbers.insert(labels, number);
+        (self.numbers.entry(key.tenant.clone()).or_default()).insert(key.labels.clone(), number);
+        self.keys[number as usize] = Some(key);
         number
     }
 
-    /// The labels of each number that is in use.
-    pub(crate) fn labels(&self) -> &[Option<Arc<[u8]>>] {
-        &self.labels
+    pub(crate) fn number_of(&mut self, key: &GroupKey) -> u32 {
+        self.number(&key.tenant, &key.labels)
+    }
+
+    pub(crate) fn key(&self, number: u32) -> GroupKey {
+        (self.keys[number as usize].clone()).expect("BUG: a group that is in use has been freed")
+    }
+
+    /// The key of each number that is in use.
+    pub(crate) fn keys(&self) -> &[Option<GroupKey>] {
+        &self.keys
+    }
+
+    /// All numbers are below this.
+    pub(crate) fn len(&self) -> usize {
+        self.keys.len()
     }
 }
 
@@ -50,7 +77,7 @@ struct BlockPlan {
     groups: Vec<u32>,
     hashes: Vec<u64>,
     /// As `Plan::lacking`.
-    lacking: Vec<u64>,
+    lacking: Vec<(u64, u64)>,
 }
 
 /// The inputs among the series of one layout.
@@ -59,36 +86,39 @@ pub(crate) struct Plan {
     pub(crate) layout: Id,
     /// Where each input's value is in a scrape, ascending.
     pub(crate) positions: Box<[u32]>,
-    pub(crate) groups: Arc<[u32]>,
+    pub(crate) groups: Box<[u32]>,
     /// For each input, the sum of the hashes of the labels that its block spells out.
-    hashes: Arc<[u64]>,
-    /// For each input, a bit for each label that it does not take from the target. Empty if all
-    /// take all.
-    lacking: Box<[u64]>,
+    hashes: Box<[u64]>,
+    /// For each input, a bit for each label that it does not take from the target, and the sum of
+    /// the hashes of its own labels of those names. Empty if all take all.
+    lacking: Box<[(u64, u64)]>,
     /// Keeps the plans of the blocks in the cache, for the next layout.
     _blocks: Vec<Arc<BlockPlan>>,
 }
 
 impl Plan {
-    /// Identifies each input within its target: the sum of the hashes of all its labels, less that
-    /// of the target's labels. So it is the same whichever labels a block spells out, and targets
-    /// share the list unless rules have changed their labels.
-    pub(crate) fn ids(&self, target: &Target) -> Arc<[u64]> {
-        if self.lacking.is_empty() {
-            return self.hashes.clone();
-        }
-        let mut last = (0, 0_u64);
-        let id = |(hash, lacking): (&u64, &u64)| {
-            if *lacking != last.0 {
-                let all = (0..u64::BITS).zip(&target.labels);
-                let lacked = all.filter(|(bit, _)| lacking >> bit & 1 == 1);
-                let hashes = lacked.map(|(_, (name, value))| labels::hash(name, value));
-                last = (*lacking, hashes.fold(0, u64::wrapping_add));
+    /// For each input the sum of the hashes of all its labels, which is the same whichever of them
+    /// a block spells out, and whether it has all labels of the target.
+    pub(crate) fn ids(&self, target: &Target) -> impl Iterator<Item = (u64, bool)> {
+        let (all, mut last) = (labels::hash_all(target), (0, 0_u64));
+        self.hashes.iter().enumerate().map(move |(index, hash)| {
+            let (lacking, in_place) = self.lacking.get(index).copied().unwrap_or_default();
+            if lacking != last.0 {
+                let hashes = lacked(target, lacking).map(|(name, value)| labels::hash(name, value));
+                last = (lacking, hashes.fold(0, u64::wrapping_add));
             }
-            hash.wrapping_sub(last.1)
-        };
-        self.hashes.iter().zip(&self.lacking).map(id).collect()
+            (
+                hash.wrapping_add(all).wrapping_sub(last.1),
+                in_place == last.1,
+            )
+        })
     }
+}
+
+/// The target's labels that have a bit in `lacking`.
+fn lacked(target: &Target, lacking: u64) -> impl Iterator<Item = &(Box<str>, Box<str>)> {
+    let all = (0..u64::BITS).zip(&target.labels);
+    all.filter_map(move |(bit, label)| (lacking >> bit & 1 == 1).then_some(label))
 }
 
 #[derive(Debug)]
@@ -98,26 +128,46 @@ struct Cached {
     used_ms: i64,
 }
 
-/// One rule's plans in one shard, by the id of a block or layout and the shape of its targets.
+/// One rule's plans, by the id of a block or layout and the shape of its targets.
 #[derive(Debug, Default)]
 pub(crate) struct Plans {
+    tenants: Option<Tenants>,
     pub(crate) groups: Groups,
     blocks: AHashMap<(Id, u64), Arc<BlockPlan>>,
     layouts: AHashMap<(Id, u64), Cached>,
     swept_len: usize,
-    /// The number of series whose labels have been read since `take_work`.
-    work: usize,
 }
 
 impl Plans {
+    pub(crate) fn new(tenants: Option<Tenants>) -> Self {
+        Self {
+            tenants,
+            ..Self::default()
+        }
+    }
+
+    fn shape(&self, rule: &AggregationRule, target: &Target) -> u64 {
+        let is_tenant = |name: &str| self.tenants.as_ref().is_some_and(|own| own.label == name);
+        labels::shape(target, |name| rule.reads(name) || is_tenant(name))
+    }
+
+    /// The inputs among the series that a record ends.
+    pub(crate) fn of_stale(&mut self, rule: &AggregationRule, scrape: &Scrape) -> Plan {
+        self.plan_runs(
+            rule,
+            (scrape, &scrape.stale),
+            self.shape(rule, &scrape.target),
+        )
+    }
+
     pub(crate) fn of(&mut self, rule: &AggregationRule, scrape: &Scrape) -> Arc<Plan> {
-        let shape = labels::shape(&scrape.target, |name| rule.reads(name));
+        let shape = self.shape(rule, &scrape.target);
         let (key, used_ms) = ((scrape.layout.id, shape), scrape.timestamp_ms);
         if let Some(cached) = self.layouts.get_mut(&key) {
             cached.used_ms = used_ms;
             return cached.plan.clone();
         }
-        let plan = Arc::new(self.plan_layout(rule, scrape, shape));
+        let plan = Arc::new(self.plan_runs(rule, (scrape, &scrape.layout.runs), shape));
         let cached = Cached {
             layout: Arc::downgrade(&scrape.layout),
             plan: plan.clone(),
@@ -130,26 +180,26 @@ impl Plans {
         plan
     }
 
-    pub(crate) fn take_work(&mut self) -> usize {
-        std::mem::take(&mut self.work)
-    }
-
-    fn plan_layout(&mut self, rule: &AggregationRule, scrape: &Scrape, shape: u64) -> Plan {
+    fn plan_runs(
+        &mut self,
+        rule: &AggregationRule,
+        (scrape, runs): (&Scrape, &[Run]),
+        shape: u64,
+    ) -> Plan {
         let (mut all, mut blocks, mut position) = (BlockPlan::default(), Vec::new(), 0);
-        for run in &scrape.layout.runs {
+        let tenant = self
+            .tenants
+            .as_ref()
+            .map_or("", |own| tenant_of(own, &scrape.target));
+        for run in runs {
             let block = self.blocks.entry((run.block.id, shape)).or_insert_with(|| {
-                self.work += run.block.labels.count() as usize;
-                Arc::new(plan_block(
-                    rule,
-                    &run.block,
-                    &scrape.target,
-                    &mut self.groups,
-                ))
+                let group = |labels: &[u8]| self.groups.number(tenant, labels);
+                Arc::new(plan_block(rule, &run.block, &scrape.target, group))
             });
             let before = |index| block.indexes.partition_point(|own| *own < index);
             let range = before(run.from)..before(run.to);
             if !block.lacking.is_empty() {
-                all.lacking.resize(all.indexes.len(), 0);
+                all.lacking.resize(all.indexes.len(), (0, 0));
                 all.lacking.extend(&block.lacking[range.clone()]);
             }
             let indexes = block.indexes[range.clone()].iter();
@@ -161,7 +211,7 @@ impl Plans {
         }
         blocks.dedup_by(|a, b| Arc::ptr_eq(a, b));
         if !all.lacking.is_empty() {
-            all.lacking.resize(all.indexes.len(), 0);
+            all.lacking.resize(all.indexes.len(), (0, 0));
         }
         Plan {
             layout: scrape.layout.id,
@@ -189,20 +239,37 @@ impl Plans {
             is_used[*group as usize] = true;
         }
         let groups = &mut self.groups;
-        for ((labels, is_used), number) in groups.labels.iter_mut().zip(is_used).zip(0..) {
-            if let Some(labels) = labels.take_if(|_| !is_used) {
-                groups.numbers.remove(&labels);
+        for ((key, is_used), number) in groups.keys.iter_mut().zip(is_used).zip(0..) {
+            if let Some(key) = key.take_if(|_| !is_used) {
+                groups
+                    .numbers
+                    .entry(key.tenant)
+                    .or_default()
+                    .remove(&key.labels);
                 groups.free.push(number);
             }
         }
+        groups.numbers.retain(|_, numbers| !numbers.is_empty());
     }
+}
+
+/// A target's tenant. That is empty for the default one, whether or not its label names that.
+fn tenant_of<'a>(tenants: &Tenants, target: &'a Target) -> &'a str {
+    let found = target
+        .labels
+        .iter()
+        .find(|(name, _)| **name == *tenants.label);
+    let named = found.map(|(_, value)| &**value);
+    named
+        .filter(|_| named != tenants.default.as_deref())
+        .unwrap_or_default()
 }
 
 fn plan_block(
     rule: &AggregationRule,
     block: &Block,
     target: &Target,
-    groups: &mut Groups,
+    mut group_of: impl FnMut(&[u8]) -> u32,
 ) -> BlockPlan {
     let block = block.labels.peek();
     let mut plan = BlockPlan::default();
@@ -222,11 +289,14 @@ fn plan_block(
         let holes = block.entry(index).1.iter();
         let lacking = holes.fold(all, |rest, hole| rest & !bit(hole.target_label.into()));
         plan.indexes.push(index);
-        plan.groups.push(groups.number(&bytes));
+        plan.groups.push(group_of(&bytes));
         plan.hashes.push(series.own_hash());
-        plan.lacking.push(lacking);
+        let in_place =
+            lacked(target, lacking).map(|(name, _)| labels::hash(name, series.get(name)));
+        plan.lacking
+            .push((lacking, in_place.fold(0, u64::wrapping_add)));
     }
-    if plan.lacking.iter().all(|lacking| *lacking == 0) {
+    if plan.lacking.iter().all(|(lacking, _)| *lacking == 0) {
         plan.lacking = Vec::new();
     }
     plan.indexes.shrink_to_fit();

@@ -14,14 +14,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The name that notes are routed to.
 pub const NOTES_ROUTE: &str = "(aggregation)";
-/// The targets of results and notes have no labels, and `MARK` in these bits of their keys. The
-/// other bits choose the shard.
+/// The targets of results and notes have `MARK` in these bits of their keys. The other bits choose
+/// the shard. They have no labels, or else `OWN_LABEL`, which no scraped target can have.
 const MARK_BITS: u64 = 0xfffe;
 const MARK: u64 = 0xa66e;
+const OWN_LABEL: &str = "__aggregation__";
 const NOTE_KEY: u64 = MARK;
-/// The first byte of a note, and of the values in a handover.
+/// The first byte of a note, and of the values in a handover of `f3ba5ddf`.
 const VERSION: u8 = 1;
-/// Larger values do not travel with a handover, which must fit into one message.
+/// That of the parcels in a handover. The hash of the job's settings follows.
+const PARCELS_VERSION: u8 = 2;
+/// Larger parcels do not travel with a handover, which must fit into one message.
 const HANDED_BYTES_MAX: usize = 32 << 20;
 
 /// The target key of one lane of the results of the rule with this fingerprint.
@@ -29,9 +32,22 @@ pub(crate) fn result_key(rule: u64, lane: u8) -> u64 {
     xxh3_64_with_seed(&[lane], rule) & !MARK_BITS | MARK
 }
 
+/// The target of results. Its queue finds the tenant by its label, as for any target.
+pub(crate) fn result_target(key: u64, tenant_label: Option<&str>, tenant: &str) -> Arc<Target> {
+    let label = tenant_label.filter(|_| !tenant.is_empty());
+    let labels = label
+        .into_iter()
+        .flat_map(|label| [(OWN_LABEL, "1"), (label, tenant)]);
+    let mut labels = Vec::from_iter(labels.map(|(name, value)| (name.into(), value.into())));
+    labels.sort_unstable();
+    Target::new(key, labels.into())
+}
+
 /// Whether a record holds results or a note.
 pub fn is_own(scrape: &Scrape) -> bool {
-    scrape.target.labels.is_empty() && scrape.target.key & MARK_BITS == MARK
+    let labels = &scrape.target.labels;
+    scrape.target.key & MARK_BITS == MARK
+        && (labels.is_empty() || labels.iter().any(|(name, _)| **name == *OWN_LABEL))
 }
 
 pub(crate) fn is_note(scrape: &Scrape) -> bool {
@@ -73,9 +89,9 @@ pub(crate) fn without_unsent(scrape: &Scrape) -> Option<Scrape> {
     })
 }
 
-/// The last values of a target's inputs, by the hash of their labels.
+/// The last values of a target's inputs, as `f3ba5ddf` hands them over.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct LastValues {
+pub(crate) struct LastValues {
     /// Each value with its timestamp.
     pub(crate) floats: BTreeMap<u64, (f64, i64)>,
     pub(crate) histograms: BTreeMap<u64, Box<[u8]>>,
@@ -83,38 +99,50 @@ pub struct LastValues {
     pub(crate) rules: Vec<u64>,
 }
 
-impl LastValues {
-    /// Puts the values into a handover, in the place of a histogram. A handover has no other
-    /// histograms, and nodes without aggregation do not look at them.
-    pub fn attach(&self, handover: &mut Scrape) {
-        let bytes = encode(self);
-        // A target that was never scraped here is passed on with the values that it came with.
-        let is_wanted = !self.rules.is_empty() && Self::of(handover).rules.is_empty();
-        if is_wanted && bytes.len() <= HANDED_BYTES_MAX && handover.layout.len > 0 {
-            handover.sides.get_or_insert_default().histograms = vec![SideBytes { index: 0, bytes }];
-        }
-    }
-
-    /// The values that came with a handover; none from a node that does not aggregate them.
-    pub fn of(handover: &Scrape) -> Self {
-        decode(handover).unwrap_or_default()
+/// Puts parcels into a handover, in the place of a histogram. A handover has no other histograms,
+/// and nodes without aggregation do not look at them.
+pub(crate) fn attach(handover: &mut Scrape, settings: u64, parcels: &[u8]) {
+    if parcels.len() <= HANDED_BYTES_MAX && handover.layout.len > 0 {
+        let bytes = [&[PARCELS_VERSION][..], &settings.to_le_bytes(), parcels]
+            .concat()
+            .into();
+        handover.sides.get_or_insert_default().histograms = vec![SideBytes { index: 0, bytes }];
     }
 }
 
-/// What aggregation must know about a target beyond its scrapes.
+/// The note of what came with a handover, and the hash of the job's settings if that is known.
+pub(crate) fn attached(handover: &Scrape) -> Option<(Note, Option<u64>)> {
+    let side = handover.sides.as_ref()?.histograms.first()?;
+    let Some(rest) = side.bytes.strip_prefix(&[PARCELS_VERSION]) else {
+        return Some((Note::HandedOver(decode(handover)?), None));
+    };
+    let (settings, parcels) = rest.split_first_chunk()?;
+    Some((
+        Note::Arrived(parcels.to_vec()),
+        Some(u64::from_le_bytes(*settings)),
+    ))
+}
+
+/// What aggregation must know about a target beyond its scrapes. The order is part of the format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Note {
-    /// Another node has scraped it and may have counted its values, but has not said how far.
+pub(crate) enum Note {
+    /// Only `f3ba5ddf` has logged this.
     Moved,
-    /// Another node has counted it up to these values.
+    /// A node of `f3ba5ddf` has counted it up to these values.
     HandedOver(LastValues),
-    /// Its series go on elsewhere from this time, without staleness markers.
-    Left {
-        /// The time of the first scrape that is not this node's.
-        at_ms: i64,
-    },
-    /// It is a second or later replica, and does not count.
+    /// It is handed over, and counts on its next owner in the intervals that end from `at_ms` on.
+    Left { at_ms: i64 },
+    /// It is a second or later replica. Only `f3ba5ddf` has logged this.
     Replica,
+    /// It has come with these parcels.
+    Arrived(Vec<u8>),
+    /// It is no longer scraped here, but has neither a handover nor staleness markers.
+    Dropped,
+    /// Its series are going to get markers at `at_ms`. Those with timestamps of their own do only
+    /// if it `ends_all`.
+    Removed { at_ms: i64, ends_all: bool },
+    /// It has neither left nor been removed after all.
+    Stays,
 }
 
 impl Note {
@@ -126,7 +154,7 @@ impl Note {
 
 /// Makes the records of notes.
 #[derive(Debug)]
-pub struct Notes(Scrape);
+pub(crate) struct Notes(Scrape);
 
 impl Default for Notes {
     fn default() -> Self {
@@ -151,7 +179,7 @@ impl Default for Notes {
 
 impl Notes {
     /// The record of a note about the target `key`.
-    pub fn record(&self, key: u64, note: &Note, timestamp_ms: i64) -> Arc<Scrape> {
+    pub(crate) fn record(&self, key: u64, note: &Note, timestamp_ms: i64) -> Arc<Scrape> {
         let bytes = encode(&(key, note));
         Arc::new(Scrape {
             timestamp_ms,

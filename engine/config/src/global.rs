@@ -157,6 +157,8 @@ const PROTOCOL_NAMES: [(ScrapeProtocol, &str); 5] = [
 pub struct Global {
     /// Whether these are the defaults of a stored configuration, where some keys are not allowed.
     pub(crate) is_stored: bool,
+    /// `--config.expand-env`.
+    pub(crate) expands_env: bool,
     /// The files that a job's HTTP client may name despite `is_stored`, each after its key.
     pub(crate) allowed_files: Vec<(String, String)>,
     /// `scrape_interval`.
@@ -246,6 +248,7 @@ pub(crate) fn read(
     series_limits.per_config = super::service::series_budget(file);
     Global {
         is_stored: false,
+        expands_env: features.expands_env,
         allowed_files: Vec::new(),
         scrape_interval_ms,
         scrape_timeout_ms: scrape_timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT.min(scrape_interval_ms)),

@@ -186,10 +186,13 @@ impl Config {
         let mut notes = document.notes();
         let service = scraping_service.as_deref();
         let ring = service.and_then(|service| ring::read(&file, service, folder, &mut notes));
+        let scrape_configs = scrape::read(&file, &global, folder, &[]);
+        let remote_write = remote_write::read(&file, &global, folder);
+        notes.extend(problems.notes.take());
         global.of_file = Arc::new(global::OfFile { notes, ring });
         Self {
-            scrape_configs: scrape::read(&file, &global, folder, &[]),
-            remote_write: remote_write::read(&file, &global, folder),
+            scrape_configs,
+            remote_write,
             external_labels: global.external_labels.clone(),
             scraping_service,
             kubernetes_monitors: scrape::monitors(&file, &global, folder),

@@ -17,6 +17,8 @@ const MESSAGE_BYTES_MAX: usize = 4 << 10;
 pub(crate) struct Problems {
     kept: RefCell<BTreeSet<Problem>>,
     count: Cell<usize>,
+    /// Remarks on the files that the document names.
+    pub(crate) notes: RefCell<Vec<String>>,
 }
 
 impl Problems {

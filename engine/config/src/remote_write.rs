@@ -45,7 +45,7 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
             "duration",
             "0 = none (not in Prometheus)",
         )
-        .doc("Sends one scrape of each target per interval; see [shaping.md](shaping.md)."),
+        .doc("Sends one sample of each series per interval; see [shaping.md](shaping.md)."),
         key("aggregation", "mapping", "none (not in Prometheus)")
             .doc("Sends sums and other results instead of their inputs."),
         key("send_exemplars", "true or false", "false").doc("Whether exemplars are sent."),

@@ -19,30 +19,19 @@ const TENANTS_MAX: u32 = 100_000;
 /// A backlog counts from 10 s on, so a smaller window would never be enough.
 const WINDOW_MS_MIN: u64 = 30_000;
 
-const IN_ORDER: &str = "which needs each target's scrapes once and in order";
-/// Keys that do not work together, and why.
-#[rustfmt::skip]
-const NOT_TOGETHER: [(&str, &str, &str); 5] = [
-    ("fresh_first", "downsampling_interval", IN_ORDER),
-    ("fresh_first", "aggregation", IN_ORDER),
-    ("tenant", "downsampling_interval", IN_ORDER),
-    ("tenant", "aggregation", "whose results belong to no tenant"),
-    ("urls", "aggregation", "because each URL would get all results"),
-];
-
 const NONE: &str = "none (not in Prometheus)";
 pub(crate) const URLS_KEY: Key = key("urls", "list of URLs", NONE).doc(
-    "Instead of `url`: [several receivers](shaping.md#several-urls) that share the series. Needs \
+    "Instead of `url`: [several receivers](routing.md#several-urls) that share the series. Needs \
      `name`.",
 );
 pub(crate) const SPREAD_KEY: Key =
     key("spread", "mapping", NONE).doc("How series are divided among `urls`.");
 pub(crate) const TENANT_KEY: Key = key("tenant", "mapping", NONE)
-    .doc("Sends each target's samples to [the tenant that its label names](shaping.md#tenants).");
+    .doc("Sends each target's samples to [the tenant that its label names](routing.md#tenants).");
 pub(crate) const RATE_LIMIT_KEY: Key = key("rate_limit", "mapping", NONE)
-    .doc("[The most that this process sends](shaping.md#a-rate-limit) to each URL.");
+    .doc("[The most that this process sends](routing.md#a-rate-limit) to each URL.");
 pub(crate) const FRESH_FIRST_KEY: Key = key("fresh_first", "mapping", NONE).doc(
-    "After an outage, sends [new samples before the backlog](shaping.md#fresh-samples-first).",
+    "After an outage, sends [new samples before the backlog](routing.md#fresh-samples-first).",
 );
 
 pub(crate) const TENANT: Section = Section::new(
@@ -151,7 +140,6 @@ pub(crate) fn endpoints(
     mut entry: Endpoint,
     urls: &[String],
 ) -> Vec<Endpoint> {
-    refuse_combinations(fields);
     let routing = Routing {
         tenants: tenants(fields, &entry),
         spread: spread(fields, &entry.identity, urls),
@@ -196,16 +184,6 @@ pub(crate) fn name(endpoint: &Endpoint) -> &str {
 /// Whether two endpoints come from different entries with one name. Their URLs would share series.
 pub(crate) fn clash(a: &Endpoint, b: &Endpoint) -> bool {
     a.routing().spread != b.routing().spread && name(a) == name(b)
-}
-
-fn refuse_combinations(fields: &Fields<'_>) {
-    let has = |key: &str| fields.entries().any(|entry| entry.key == key);
-    for (own, other, cause) in NOT_TOGETHER {
-        if has(own) && has(other) {
-            let message = format!("`{own}` cannot be combined with `{other}`, {cause}");
-            fields.refuse(own, message);
-        }
-    }
 }
 
 fn tenants(entry: &Fields<'_>, endpoint: &Endpoint) -> Option<Tenants> {
@@ -351,11 +329,6 @@ mod tests {
                 one,
                 "fresh_first: {out_of_order_time_window: 5s}",
                 "30s or more",
-            ),
-            (
-                one,
-                "downsampling_interval: 2m, fresh_first: {}",
-                "cannot be combined",
             ),
             (two, "spread: {copies: 3}", "has only 2"),
             (two, "spread: {by: [a], without: [b]}", "either `by` or"),

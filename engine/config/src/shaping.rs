@@ -1,10 +1,11 @@
 //! Parses an endpoint's `downsampling_interval` and `aggregation`, with rules in vmagent's format.
 
+use super::document::Document;
 use super::error::ConfigError;
 use super::global::Global;
-use super::section::{Fields, Problems, Section, key, one_of, parse_yaml, pick, texts};
+use super::section::{Fields, Problems, Section, key, one_of, pick, texts};
 use super::yaml::{Node, Value};
-use super::{relabel, text};
+use super::{Features, relabel, text, variables};
 use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output, Shaping};
 use ringscrape_model::selector::Selector;
@@ -28,8 +29,10 @@ pub(crate) const AGGREGATION: Section = Section::new(
             .doc("Whether series that a rule matches are sent too."),
         key("drop_input", "true or false", "false")
             .doc("Whether series that no rule matches are left out."),
-        key("node_label", "label name", "`ringscrape_node`")
-            .doc("In a cluster, the label that holds the node's name in each result."),
+        key("node_label", "label name", "`ringscrape_node`").doc(
+            "The label that holds the node's name in each result. Without a cluster, results \
+             have it only if the key is set, with the value of `NODE_NAME` or the host's name.",
+        ),
         key("dedup_interval", "duration", "none").doc("The default for the rules."),
         key("drop_input_labels", "list of label names", "none").doc("The default for the rules."),
         key("ignore_first_intervals", "count", "0").doc("The default for the rules."),
@@ -65,13 +68,12 @@ pub(crate) const RULE: Section = Section::new(
             "Only the last sample of an input in each such period counts. Must divide `interval`.",
         ),
         key("staleness_interval", "duration", "see the effect").doc(
-            "How long a target counts that is no longer scraped but got no staleness markers. By \
-             default the longest of `interval`, two scrape intervals and, outside a cluster, 5m.",
+            "How long an input counts after its last scrape, unless it gets a staleness marker. By \
+             default the longest of 5m, `interval` and two scrape intervals.",
         ),
-        key("ignore_first_sample_interval", "duration", "see the effect").doc(
-            "For this long after the rule is added or jobs change, `total` and `increase` do not \
-             count the first value of a new input. By default `staleness_interval` or \
-             `interval`, and at least two scrape intervals.",
+        key("ignore_first_sample_interval", "duration", "none").doc(
+            "For this long after the rule is added, `total` and `increase` do not count the first \
+             value of any input. With `0s` and without a cluster, they count that of every input.",
         ),
         key("ignore_first_intervals", "count", "as `aggregation`")
             .doc("How many of a new rule's first results are not sent."),
@@ -113,9 +115,10 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
     reader.add(fields.list("rules").unwrap_or_default(), fields.problems);
     for item in fields.items("rule_files") {
         for path in texts("rule_files", std::slice::from_ref(item), fields.problems) {
-            if let Err(error) = reader.add_file(&folder.join(path)) {
-                for line in error.to_string().lines() {
-                    fields.refuse_at(item.at, line);
+            match reader.add_file(&folder.join(path), global.expands_env) {
+                Ok(notes) => fields.problems.notes.borrow_mut().extend(notes),
+                Err(error) => {
+                    (error.to_string().lines()).for_each(|line| fields.refuse_at(item.at, line))
                 }
             }
         }
@@ -131,6 +134,7 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
         shaping.rules = reader.rules;
         (shaping.keep_input, shaping.drop_input) = (keep_input, drop_input);
         shaping.node_label = node_label.to_owned();
+        shaping.is_node_label_set = fields.non_empty("node_label").is_some();
     }
     shaping
 }
@@ -144,19 +148,22 @@ struct Reader {
 }
 
 impl Reader {
-    fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+    /// Returns the notes on its variables.
+    fn add_file(&mut self, path: &Path, expands_env: bool) -> Result<Vec<String>, ConfigError> {
         let text = text::read(path).map_err(|cause| {
             ConfigError::of_file(path, format!("cannot read this file of rules: {cause}"))
         })?;
-        let root = parse_yaml(&text).map_err(|problems| ConfigError::new(path, problems))?;
-        let problems = Problems::default();
+        let features = Features::default().expanding_env(expands_env);
+        let document = Document::parse(path, &text, features, &variables::of_process)?;
+        let (root, problems) = (&document.root, &document.problems);
         match &root.value {
             Value::Null => {}
-            Value::List(items) => self.add(items, &problems),
+            Value::List(items) => self.add(items, problems),
             // The value is not shown: the path may lead to a secret by mistake.
             _ => problems.add(root.at, "the file must hold a list of aggregation rules"),
         }
-        (problems.finish()).map_err(|problems| ConfigError::new(path, problems))
+        let notes = document.notes();
+        document.finish().map(|()| notes)
     }
 
     fn add(&mut self, items: &[Node], problems: &Problems) {
@@ -460,6 +467,28 @@ mod tests {
         let kept = format!("- {good}\n  keep_metric_names: true");
         let error = load("keep_input: true", &kept).unwrap_err();
         assert!(error.contains("would mix inputs and results"), "{error}");
+    }
+
+    #[test]
+    fn variables_in_a_file_of_rules_are_replaced_or_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let main = "remote_write: [{url: 'http://a/', aggregation: {rule_files: [r.yml]}}]";
+        let rules = "- {match: '${RINGSCRAPE_UNSET:-x}', interval: 1m, outputs: [max]}";
+        let load = |rules: &str, expands| {
+            std::fs::write(dir.path().join("main.yml"), main).unwrap();
+            std::fs::write(dir.path().join("r.yml"), rules).unwrap();
+            let features = crate::Features::default().expanding_env(expands);
+            Config::load_with(&dir.path().join("main.yml"), features).unwrap()
+        };
+        let config = load(rules, true);
+        let rule = &config.remote_write[0].shaping().unwrap().rules[0];
+        assert_eq!((rule.selectors[0].as_str(), config.notes().len()), ("x", 0));
+        let rules = "- {match: '{job=\"${JOB}\"}', interval: 1m, outputs: [max]}";
+        let notes = load(rules, false).notes().join("\n");
+        assert!(
+            notes.contains("r.yml:1") && notes.contains("JOB"),
+            "{notes}"
+        );
     }
 
     #[test]

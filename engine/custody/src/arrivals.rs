@@ -226,6 +226,15 @@ impl Arrivals {
         found
     }
 
+    /// The owners of a target's place in the recent views.
+    pub(crate) fn recent_owners(
+        &self,
+        job: JobId,
+        placement: &PlacementKey,
+    ) -> impl Iterator<Item = &str> {
+        (self.views.iter()).filter_map(move |(_, view)| view.owner_of(job, placement))
+    }
+
     fn add_owners(&self, target: &Assigned, found: &mut Unannounced) {
         for (until_ms, view) in &self.views {
             let owner = view.owner_of(target.job, &target.placement);

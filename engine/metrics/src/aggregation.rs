@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 /// Adds the metrics of all rules. Rules of one endpoint with the same name are added up.
 pub fn write(out: &mut Exposition, aggregation: &Aggregation, now_ms: i64) {
     let mut named = BTreeMap::<(&str, &str), RuleFigures>::new();
-    let views = aggregation.views();
-    for view in &views {
-        let more = view.figures;
+    for view in aggregation.rules() {
+        let more = view.figures();
         let add = |sum: &mut RuleFigures| {
             sum.counts += more.counts;
             sum.results += more.results;
@@ -19,7 +18,7 @@ pub fn write(out: &mut Exposition, aggregation: &Aggregation, now_ms: i64) {
             sum.series += more.series;
             sum.open_ms = sum.open_ms.min(more.open_ms);
         };
-        let entry = named.entry((&view.endpoint.identity, &view.naming.rule.name));
+        let entry = named.entry((&view.entry, &view.naming.rule.name));
         entry.and_modify(add).or_insert(more);
     }
     for ((endpoint, rule), figures) in named {
@@ -43,8 +42,7 @@ pub fn write(out: &mut Exposition, aggregation: &Aggregation, now_ms: i64) {
             let labels = [labels[0], labels[1], ("cause", cause)];
             out.sample(&AGGREGATION_IGNORED_SAMPLES, &labels, samples as f64);
         }
-        if figures.open_ms > 0 {
-            let lag_ms = (now_ms - figures.open_ms).max(0);
+        if let Some(lag_ms) = figures.lag_ms(now_ms) {
             out.sample(&AGGREGATION_LAG, &labels, lag_ms as f64 / 1e3);
         }
     }

@@ -301,6 +301,7 @@ impl From<Assignment> for CompactAssignment {
             route: assignment.route,
             forced_error: assignment.forced_error,
             slots: assignment.slots,
+            is_new: false,
         }
     }
 }

@@ -110,16 +110,18 @@ impl Shard {
         };
         let (log, log_tasks) = LogTasks::open(dir, options.sync, log_options)?;
         let (index, run_start) = (options.shard, log.borrow().end());
+        let delivery = Delivery::new(
+            &options,
+            Arc::new(FsStorage),
+            run_start,
+            reports.clone(),
+            shared.delivery,
+        );
         Ok(Self {
             index,
             budget: shared.budget.clone(),
-            delivery: Delivery::new(
-                &options,
-                Arc::new(FsStorage),
-                run_start,
-                reports.clone(),
-                shared.delivery,
-            ),
+            aggregating: Aggregating::new(&delivery),
+            delivery,
             jobs_done: Rc::default(),
             scrapes: Scrapes::new(
                 index,
@@ -136,7 +138,6 @@ impl Shard {
             ticks: Ticks::default(),
             log,
             log_tasks,
-            aggregating: Aggregating::default(),
             inspection: Inspection::default(),
             totals: Totals::default(),
             sleeper,
@@ -182,12 +183,9 @@ impl Shard {
             self.ticks.note(&self.fetcher, in_flight, activity);
             self.keep_budget();
             more |= self.scrapes.hand_over_some();
-            more |= (self.aggregating).advance(
-                &mut self.scrapes,
-                &self.delivery,
-                &mut self.log.borrow_mut(),
-            );
-            let send_at_ms = self.deliver();
+            let feed_at_ms =
+                (self.aggregating).advance(&self.scrapes, &self.delivery, &self.log.borrow());
+            let send_at_ms = self.deliver().min(feed_at_ms);
             let now_ms = clock::monotonic_ms();
             if now_ms >= self.sweep_at_ms {
                 self.sweep(now_ms);
@@ -343,6 +341,7 @@ impl Shard {
                     self.scrapes.end_unclaimed(last);
                 }
             }
+            Message::PassedOn(keys) => keys.into_iter().for_each(|key| self.scrapes.pass_on(key)),
             Message::KeepRefused => self.delivery.keep_refused(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
             Message::SharedHealth(answer) => {
@@ -355,7 +354,7 @@ impl Shard {
             Message::SeriesLimits(message) => self.scrapes.handle_limits(message),
             Message::Aggregation(message) => {
                 let log = &mut self.log.borrow_mut();
-                (self.aggregating).handle(message, &mut self.scrapes, log);
+                (self.aggregating).handle(message, self.scrapes.intake_mut(), log);
             }
             Message::WatchLog(folder) => self.log_tasks.driver().watch(folder),
             Message::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
@@ -365,7 +364,7 @@ impl Shard {
                 self.stop_deadline_ms = Some(deadline_ms);
                 self.scrapes.cancel_running(&mut self.fetcher);
                 self.scrapes.end_removed(&mut self.fetcher);
-                self.aggregating.stop(self.scrapes.moves().left_ms);
+                self.aggregating.stop();
                 self.delivery.flush();
             }
         }
@@ -411,7 +410,6 @@ impl Shard {
     /// Frees the series that no target has any more.
     fn sweep_series(&mut self) {
         self.scrapes.sweep_series();
-        self.aggregating.sweep();
         self.delivery.sweep();
     }
 

@@ -35,7 +35,7 @@ use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
-use ringscrape_shard::internal::aggregating::Aggregation;
+use ringscrape_shard::internal::aggregating::{Aggregation, Node, name_without_cluster};
 use series_budgets::SeriesBudgets;
 pub(crate) use shards::Shards;
 use shards::{ClockSteps, ForCluster, ShardEvent, flatten, reply_with};
@@ -158,7 +158,11 @@ impl Control {
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
-        let node = gossip.as_ref().map(|gossip| gossip.thread.name.clone());
+        let node = Node {
+            name: (gossip.as_ref())
+                .map_or_else(name_without_cluster, |one| one.thread.name.to_string()),
+            is_clustered: gossip.is_some(),
+        };
         let aggregation = Aggregation::new(&options.storage_path, node, shards.for_aggregation());
         let clustering = gossip.map(|gossip| {
             let on_network = network.enter();
@@ -260,7 +264,7 @@ impl Control {
         let stopped = match self.clustering {
             Some(clustering) => {
                 // The series of these go on from here if the node starts again.
-                let kept = (self.jobs.assigned_keys()).chain(self.aggregation.result_keys());
+                let kept = (self.jobs.assigned_keys()).chain(self.aggregation.keys().0);
                 let shards = (self.shards, kept.collect());
                 clustering.stop(shards, flush, signal).await
             }

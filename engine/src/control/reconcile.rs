@@ -70,6 +70,7 @@ impl Control {
             let knows_stored = self.sources.knows_stored();
             clustering.propose(&self.jobs, knows_stored).await;
             clustering.note_progress(&self.jobs);
+            self.aggregation.set_takeovers(|| clustering.takeovers());
         }
         Ok(())
     }
@@ -151,10 +152,12 @@ impl Control {
             now_ms,
         )?;
         let in_force = self.jobs.without_awaited(&desired.scrape_configs);
-        self.aggregation
-            .apply(&config.remote_write, &in_force, now_ms)
-            .await;
+        (self
+            .aggregation
+            .apply(self.endpoints.in_force(), &in_force, now_ms))
+        .await;
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
+            clustering.set_result_keys(self.aggregation.keys());
             clustering.set_endpoints(self.endpoints.in_force());
         }
         if let (Some(adopted), Some(_)) = (&self.adopted, &links) {
@@ -172,16 +175,17 @@ impl Control {
         Ok(())
     }
 
-    pub(super) async fn assign(&mut self, changes: Vec<Change>) {
-        // Aggregation must expect series under other labels before the shards scrape them.
+    pub(super) async fn assign(&mut self, mut changes: Vec<Change>) {
+        // The next run must learn whether the jobs have changed while it was down.
         if let Some(in_force) = self.jobs.take_settings_after_wait() {
-            let config = self.sources.config();
-            self.aggregation
-                .apply(&config.remote_write, &in_force, clock::now_ms())
-                .await;
+            (self
+                .aggregation
+                .apply(self.endpoints.in_force(), &in_force, clock::now_ms()))
+            .await;
         }
         if let Some(clustering) = &self.clustering {
-            clustering.expect(&changes, &self.jobs).await;
+            self.aggregation.set_takeovers(|| clustering.takeovers());
+            clustering.expect(&mut changes, &self.jobs).await;
         }
         if changes.is_empty() {
             return;

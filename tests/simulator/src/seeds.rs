@@ -20,6 +20,9 @@ pub(crate) struct Seeds {
     /// The number of threads [default: one for each core].
     #[arg(long)]
     threads: Option<NonZeroUsize>,
+    /// Send aggregated and downsampled series, and check those.
+    #[arg(long)]
+    shaped: bool,
     /// Print all that the nodes did.
     #[arg(long)]
     verbose: bool,
@@ -30,9 +33,14 @@ impl Seeds {
         let threads = self.threads.or(std::thread::available_parallelism().ok());
         let threads = threads.map_or(1, NonZeroUsize::get);
         let seeds = u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds);
+        let run = if self.shaped {
+            drill::run_shaped
+        } else {
+            drill::run
+        };
         let run_share = |index| {
             let share = seeds.clone().skip(index).step_by(threads);
-            Vec::from_iter(share.map(|seed| drill::run(seed, self.verbose)))
+            Vec::from_iter(share.map(|seed| run(seed, self.verbose)))
         };
         let mut outcomes: Vec<Outcome> = std::thread::scope(|scope| {
             let running =

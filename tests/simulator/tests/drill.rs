@@ -16,6 +16,15 @@ fn overlapping_faults_break_no_rule() {
 }
 
 #[test]
+fn results_equal_a_plain_computation_from_the_scraped_samples() {
+    // In the last, a node that keeps crashing hands over targets that it has not scraped again.
+    for seed in (1..=24).chain([621]) {
+        let outcome = drill::run_shaped(seed, false);
+        assert!(outcome.has_passed(), "{outcome}");
+    }
+}
+
+#[test]
 fn a_seed_decides_everything() {
     assert_eq!(drill::run(1, true), drill::run(1, true));
     assert_ne!(drill::run(1, true).records, drill::run(2, true).records);

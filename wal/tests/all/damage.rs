@@ -283,6 +283,24 @@ fn last_scrapes_are_the_last_of_each_target() {
 }
 
 #[test]
+fn the_last_scrape_of_a_target_with_several_definitions_is_its_latest() {
+    let mut bench = Bench::new(LogOptions::default());
+    for (index, step) in steps(3, &[1]).iter().enumerate() {
+        let mut scrape = (*bench.world.scrape(step)).clone();
+        let usual = &bench.world.targets[0];
+        scrape.target = match index {
+            1 => ringscrape_wal::definition::Target::new(usual.key, usual.labels.clone()),
+            _ => usual.clone(),
+        };
+        bench.append_scrape(scrape.into());
+    }
+    bench.flush();
+    let last = last_scrapes(bench.shared(), dir(), bench.log.segments(), u64::MAX, 0);
+    let positions = Vec::from_iter(last.map(|entry| entry.position));
+    assert_eq!(positions, [bench.appended[2].0]);
+}
+
+#[test]
 fn samples_between_two_places_are_counted_with_and_without_an_index() {
     for close in [false, true] {
         let bench = bench(&steps(10, &[1, 2]), close);

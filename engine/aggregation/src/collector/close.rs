@@ -1,97 +1,281 @@
-//! Closes a collector's interval.
+//! Settles the inputs for an interval, closes it, and forgets what has ended long ago.
 
-use super::{Collector, Partial};
+use super::Collector;
 use crate::cell::Cell;
-use crate::target::Tracked;
-use ahash::AHashSet;
+use crate::histogram::Histogram;
+use crate::inputs::{Flags, NO_GROUP};
+use crate::plan::GroupKey;
+use crate::{LOOKBACK_MS, round_down, round_up};
 
 /// The last value of a counter that has ended is kept for at least this long.
 const ENDED_MS: i64 = 15 * 60_000;
-/// And that of a target that is no longer scraped but has not ended, as when discovery fails.
-const SILENT_MS: i64 = 60 * 60_000;
+/// For how long a handover may still fill the gap before a source's first values.
+const OPENING_MS: i64 = 2 * LOOKBACK_MS;
 
 impl Collector {
-    /// Closes the open interval. All its records must have been pushed and processed.
-    pub fn close(&mut self) -> Partial {
-        let end_ms = self.open_ms.unwrap_or(self.closed_ms);
-        let mut held = Vec::from_iter(self.held.keys().copied());
-        held.sort_unstable();
-        held.into_iter().for_each(|key| self.release(key));
-        (self.cells).resize_with(self.plans.groups.labels().len(), Cell::default);
-        let inputs = self.close_targets(end_ms);
-        (self.open_ms, self.closed_ms) = (None, end_ms);
-        let is_used = Vec::from_iter(self.cells.iter().map(|cell| cell.is_known));
-        let labels = self.plans.groups.labels().iter();
-        let cells = labels.zip(self.cells.drain(..));
-        let cells =
-            cells.filter(|(_, cell)| cell.is_known || cell.samples > 0 || cell.rare.is_some());
-        let cells = cells.filter_map(|(labels, cell)| Some((labels.clone()?, cell)));
-        let cells = cells.collect();
+    pub(crate) fn closed_ms(&self) -> i64 {
+        self.closed_ms
+    }
+
+    pub(crate) fn began_ms(&self) -> i64 {
+        self.began_ms
+    }
+
+    pub(crate) fn interval_ms(&self) -> i64 {
+        self.interval_ms
+    }
+
+    /// Whether the open interval ends so far ahead that the clock must have been set back.
+    pub(crate) fn is_ahead_of_clock(&self) -> bool {
+        self.closed_ms > self.process.now_ms + self.interval_ms + 2 * LOOKBACK_MS
+    }
+
+    /// The end of the interval to close next, if all scrapes up to `complete_ms` have been added.
+    /// Intervals without inputs are left out.
+    pub(crate) fn next_end_ms(&self, complete_ms: i64) -> i64 {
+        let next_ms = self.end_after(self.closed_ms);
+        let first_ms = self
+            .intervals
+            .all()
+            .first()
+            .map_or(i64::MAX, |one| one.end_ms);
+        match self.is_idle {
+            true => first_ms.min(next_ms.max(round_down(complete_ms, self.interval_ms))),
+            false => first_ms.min(next_ms),
+        }
+    }
+
+    /// The end of the next interval with results. While the process was down, those stop once
+    /// PromQL would find no raw sample.
+    fn end_after(&self, end_ms: i64) -> i64 {
+        let (process, next_ms) = (&self.process, end_ms + self.interval_ms);
+        match process.previous_ms > 0 && end_ms > process.previous_ms + LOOKBACK_MS {
+            true => next_ms.max(round_up(process.started_ms, self.interval_ms)),
+            false => next_ms,
+        }
+    }
+
+    /// Settles an input for all open intervals that end by `until_ms`.
+    #[inline(never)]
+    pub(super) fn settle_until(&mut self, slot: u32, until_ms: i64) {
+        let input = self.inputs.list[slot as usize];
+        let life_ms = self
+            .life_ms(&self.sources[input.source])
+            .max(self.interval_ms);
+        let until_ms = until_ms.min(input.at_ms.saturating_add(life_ms));
+        let mut end_ms = self.end_of(input.at_ms);
+        while end_ms <= until_ms {
+            self.settle(slot, end_ms);
+            if !self.inputs.flags[slot as usize].has(Flags::LIVE) {
+                break;
+            }
+            end_ms = self.end_after(end_ms);
+        }
+        self.release(slot);
+    }
+
+    #[inline]
+    fn settle(&mut self, slot: u32, end_ms: i64) {
+        self.settle_samples(slot, end_ms);
+        self.settle_latest(slot, end_ms);
+    }
+
+    /// Whether an input counts on this node in an interval.
+    #[inline]
+    fn is_here(&self, slot: u32, end_ms: i64) -> bool {
+        let input = &self.inputs.list[slot as usize];
+        let source = &self.sources[input.source];
+        (source.from_ms < end_ms && source.left_ms.is_none_or(|left_ms| end_ms <= left_ms))
+            && input.group != NO_GROUP
+    }
+
+    /// Adds what follows from an input's samples in an interval.
+    #[inline]
+    fn settle_samples(&mut self, slot: u32, end_ms: i64) {
+        self.release(slot);
+        let Some(span) = self.inputs.spans.get(slot as usize).copied() else {
+            return;
+        };
+        if i64::from(span.seen) * self.interval_ms == end_ms && self.is_here(slot, end_ms) {
+            let cell = (self.intervals.at(end_ms)).cell(self.inputs.list[slot as usize].group);
+            cell.series += 1;
+            if span.to_ms > span.from_ms {
+                cell.rates.0 += span.increase / ((span.to_ms - span.from_ms) as f64 / 1e3);
+                cell.rates.1 += 1;
+            }
+        }
+    }
+
+    /// Whether an input has not ended at `end_ms`.
+    #[inline]
+    fn is_live(&self, slot: u32, end_ms: i64) -> bool {
+        let (input, flags) = (
+            &self.inputs.list[slot as usize],
+            self.inputs.flags[slot as usize],
+        );
+        let source = &self.sources[input.source];
+        let is_removed =
+            |(at_ms, ends_all)| at_ms <= end_ms && (ends_all || !flags.has(Flags::STAMPED));
+        flags.has(Flags::LIVE)
+            && end_ms - input.at_ms < self.life_ms(source)
+            && self.is_here(slot, end_ms)
+            && !source.removed.is_some_and(is_removed)
+            && self
+                .owned_elsewhere_ms(source)
+                .is_none_or(|(taken_ms, takeovers)| {
+                    end_ms - takeovers.wait_ms(source.interval_ms, self.interval_ms) <= taken_ms
+                })
+    }
+
+    /// Adds an input's latest value, unless it has ended.
+    #[inline]
+    fn settle_latest(&mut self, slot: u32, end_ms: i64) {
+        if !self.is_live(slot, end_ms) {
+            return;
+        }
+        let input = &self.inputs.list[slot as usize];
+        let cell = self.intervals.at(end_ms).cell(input.group);
+        cell.inputs += 1;
+        if !self.needs.sum || end_ms <= self.sources[input.source].sum_from_ms {
+            return;
+        }
+        if !input.value.is_nan() {
+            cell.latest.0 += input.value;
+            cell.latest.1 += 1;
+        } else if let Some(bytes) = self.inputs.histograms.get(&slot) {
+            let latest = Histogram::decode(bytes);
+            let fits = latest.is_ok_and(|latest| latest.add_to(&mut cell.rare().latest));
+            self.counts.histograms += u64::from(!fits);
+        }
+    }
+
+    /// Closes the interval of `next_end_ms`. Returns a cell for each group that has an input, if
+    /// only one that has ended.
+    pub(crate) fn close(&mut self, end_ms: i64) -> Vec<(GroupKey, Cell)> {
+        assert!(end_ms > self.closed_ms, "BUG: an interval is closed twice");
+        for slot in 0..self.inputs.list.len() as u32 {
+            if self.inputs.is_used(slot) && self.inputs.list[slot as usize].at_ms <= end_ms {
+                self.settle(slot, end_ms);
+            }
+        }
+        let mut is_used = self.forget_ended(end_ms);
+        let cells = self.take_cells(end_ms, &is_used);
+        self.is_idle = cells.iter().all(|(_, cell)| cell.inputs == 0);
+        self.closed_ms = end_ms;
+        let open = self.intervals.all().iter().flat_map(|one| &one.cells);
+        open.for_each(|(group, _)| is_used[*group as usize] = true);
         self.plans.sweep(end_ms);
         self.plans.free_groups(is_used);
-        (self.cells).resize_with(self.plans.groups.labels().len(), Cell::default);
-        let waiting = || self.later.iter().chain(&self.unsorted);
-        let resume = waiting().next().map_or(self.read, |entry| entry.position);
-        Partial {
-            cells,
-            next_record_ms: waiting().map(|entry| entry.scrape.timestamp_ms).min(),
-            state: self.save(resume),
-            logged: self.logged.take().unwrap_or_default(),
-            resume,
-            inputs,
+        cells
+    }
+
+    /// Takes the samples of the open interval out, and leaves it open for the next run. The cells
+    /// also have the latest values of the inputs that stay.
+    pub(crate) fn empty_open(&mut self) -> (i64, Vec<(GroupKey, Cell)>) {
+        let end_ms = self.end_of(self.process.now_ms);
+        for slot in Vec::from_iter(self.inputs.slots()) {
+            if self.is_live(slot, end_ms) {
+                self.settle_latest(slot, end_ms);
+            } else {
+                self.settle_samples(slot, end_ms);
+                let span = self.inputs.spans.get_mut(slot as usize);
+                span.into_iter().for_each(|span| span.seen = 0);
+            }
+        }
+        (end_ms, self.take_cells(end_ms, &[]))
+    }
+
+    fn take_cells(&mut self, end_ms: i64, is_known: &[bool]) -> Vec<(GroupKey, Cell)> {
+        self.merge_into(end_ms, end_ms - 1);
+        let interval = self.intervals.at(end_ms);
+        for (group, _) in (0..).zip(is_known).filter(|(_, is_known)| **is_known) {
+            interval.cell(group);
+        }
+        let cells = (self.intervals.take_until(end_ms)).map_or_else(Vec::new, |own| own.cells);
+        let named = cells
+            .into_iter()
+            .map(|(group, cell)| (self.plans.groups.key(group), cell));
+        named.collect()
+    }
+
+    /// Makes the interval that ends at `end_ms` the next one, in place of all that end by
+    /// `until_ms`.
+    pub(crate) fn skip_to(&mut self, end_ms: i64, until_ms: i64) {
+        self.merge_into(end_ms, until_ms);
+        self.closed_ms = end_ms - self.interval_ms;
+    }
+
+    /// Gives an interval the samples of all that end by `until_ms`, or only their increases if they
+    /// are too old to tell anything else.
+    fn merge_into(&mut self, end_ms: i64, until_ms: i64) {
+        let skipped = std::iter::from_fn(|| self.intervals.take_until(until_ms));
+        for interval in Vec::from_iter(skipped) {
+            let is_old = interval.end_ms.abs_diff(end_ms) > LOOKBACK_MS as u64;
+            for (group, cell) in interval.cells {
+                let sum = self.intervals.at(end_ms).cell(group);
+                self.counts.histograms += sum.merge(cell.for_later(is_old));
+            }
         }
     }
 
-    /// Adds what is worked out once per interval, and forgets what has ended long ago. Returns the
-    /// number of inputs.
-    fn close_targets(&mut self, end_ms: i64) -> u64 {
-        let (needs, live_ms, mut inputs) = (self.needs, self.live_ms(), 0);
-        let mut marked = AHashSet::new();
-        self.targets.retain(|_, own| {
-            // From the first scrape elsewhere on, the target's rate and value count there.
-            if own.left_ms.is_some_and(|left_ms| left_ms <= end_ms) {
-                let counted_ms = own.counted_ms;
-                *own = Tracked::moved(end_ms);
-                own.counted_ms = counted_ms;
-                return needs.firsts;
-            }
-            let is_live = end_ms.saturating_sub(own.last_ms) <= live_ms;
-            if is_live {
-                inputs += own.current.groups.len() as u64;
-                if needs.sum {
-                    own.add_latest(&mut self.cells, &mut self.counts);
+    /// Removes the inputs and sources that are no longer needed. Returns whether each group still
+    /// has an input.
+    fn forget_ended(&mut self, end_ms: i64) -> Vec<bool> {
+        // The time in which the process was down does not count.
+        let started_ms = self.process.started_ms.min(end_ms);
+        let mut is_listed = vec![false; self.inputs.list.len()];
+        for (_, source) in self.sources.iter() {
+            (source.slots.iter()).for_each(|slot| is_listed[*slot as usize] = true);
+        }
+        let mut has_inputs = vec![false; self.sources.capacity()];
+        let (mut is_used, mut ended) = (vec![false; self.plans.groups.len()], Vec::new());
+        for slot in self.inputs.slots() {
+            let (input, flags) = (
+                &self.inputs.list[slot as usize],
+                self.inputs.flags[slot as usize],
+            );
+            let source = &self.sources[input.source];
+            let is_kept = is_listed[slot as usize] || input.at_ms > end_ms || {
+                let is_needed =
+                    flags.has(Flags::LIVE) && source.left_ms.is_none_or(|ms| ms > end_ms);
+                match self.needs.counters {
+                    true => {
+                        let known_ms = input.at_ms.max(source.down_ms).max(started_ms);
+                        end_ms - known_ms <= self.life_ms(source).max(ENDED_MS)
+                    }
+                    false => is_needed && end_ms - input.at_ms < self.life_ms(source),
                 }
-            }
-            for one in own.all_inputs_mut() {
-                one.close_spans(&mut self.cells);
-            }
-            own.forget_ended(live_ms.max(ENDED_MS));
-            let has_ended = own.current.groups.is_empty() && !own.is_up;
-            let keep_ms = match (own.is_replica, needs.ended(), has_ended) {
-                (false, true, true) => ENDED_MS,
-                (false, false, _) => 0,
-                _ => SILENT_MS,
             };
-            let is_kept = own.idle_ms <= keep_ms.max(live_ms)
-                && (!own.is_empty() || own.is_replica || own.is_baseline);
-            own.idle_ms += self.rule.interval_ms as i64;
-            let lists = own.ended.iter().map(|(_, one)| (&one.groups, false));
-            for (groups, is_live) in lists.chain([(&own.current.groups, is_live)]) {
-                if is_kept && marked.insert((groups.as_ptr(), is_live)) {
-                    mark(&mut self.cells, groups, is_live);
-                }
+            if is_kept {
+                has_inputs[input.source as usize] = true;
+                (is_used.get_mut(input.group as usize).into_iter()).for_each(|it| *it = true);
+            } else {
+                ended.push(slot);
             }
-            is_kept
-        });
-        inputs
-    }
-}
-
-fn mark(cells: &mut [Cell], groups: &[u32], is_live: bool) {
-    for group in groups {
-        if let Some(cell) = cells.get_mut(*group as usize) {
-            cell.is_known = true;
-            cell.is_live |= is_live;
         }
+        self.inputs.remove(&ended);
+        self.inputs.tidy();
+        let mut sources = std::mem::take(&mut self.sources);
+        sources.retain(|number, source| {
+            let idle_ms = end_ms - source.last_ms.max(source.from_ms).max(started_ms);
+            let is_over = idle_ms > self.life_ms(source);
+            let is_gone =
+                source.left_ms.is_some() || source.removed.is_some_and(|it| it.0 <= end_ms);
+            if is_gone && !source.has_relative_ids || idle_ms > self.life_ms(source).max(ENDED_MS) {
+                (source.plan, source.slots) = Default::default();
+            }
+            let is_awaited = (source.is_expected || source.taken_ms.is_some()) && !is_over;
+            source
+                .opening
+                .take_if(|(at_ms, _)| end_ms - *at_ms > OPENING_MS);
+            has_inputs[number as usize] || !source.slots.is_empty() || is_awaited
+        });
+        self.sources = sources;
+        is_used
+    }
+
+    /// Frees the plans of series that no longer exist.
+    pub(crate) fn sweep(&mut self) {
+        self.plans.sweep(self.process.now_ms);
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that counters neither jump nor lose an increase.
 
 use super::*;
-use ahash::AHashMap;
+use crate::collector::{self, Collector};
 
 const TOTAL: &str = "match: x, by: [job], outputs: [total]";
 
@@ -29,11 +29,13 @@ fn first_values_count_except_after_a_start_or_a_change_of_jobs() {
     process.scrape(1, 5, &[("x", 1000.0)]);
     process.scrape(2, 5, &[]);
     process.scrape(2, 15, &[("x", 1000.0)]);
+    process.discover(3);
     process.scrape(3, 15, &[("x", 1.0)]);
     process.run_until(22);
-    process.conditions.jobs_hash = 2;
-    process.collectors[0].observe(process.conditions, ms(22));
+    process.job.settings = 2;
+    process.scrape(1, 25, &[("x relabelled=1", 1000.0)]);
     process.scrape(4, 25, &[("x", 1000.0)]);
+    process.discover(5);
     process.scrape(5, 35, &[("x", 2.0)]);
     process.run_until(40);
     assert_eq!(process.series(""), "10:0 20:1 30:1 40:3");
@@ -46,10 +48,27 @@ fn targets_that_are_found_long_after_the_start_are_not_new() {
         process.run_until(40);
         process.scrape(1, 41, &[("x", 1000.0)]);
         process.scrape(2, 45, &[("x", 1000.0)]);
+        process.discover(3);
         process.scrape(3, 55, &[("x", 1.0)]);
         process.run_until(60);
         assert_eq!(process.series(""), "50:0 60:1");
     }
+}
+
+#[test]
+fn a_series_that_another_target_brings_is_the_same_input() {
+    let rule = "match: x, by: [job], outputs: [total, sum]";
+    let mut process = Process::new(rule, 2, None);
+    let pushed = "x instance=far job=batch";
+    process.scrape(1, 5, &[(pushed, 1_000_000.0)]);
+    process.scrape(1, 15, &[(pushed, 1_000_002.0)]);
+    process.run_until(20);
+    process.discover(2);
+    process.scrape(2, 25, &[(pushed, 1_000_006.0)]);
+    process.run_until(30);
+    assert_eq!(process.series("total job=batch"), "10:0 20:2 30:6");
+    let sums = process.series("sum job=batch");
+    assert_eq!(sums, "10:1000000 20:1000002 30:1000006");
 }
 
 /// Logs three targets, of which one comes late, fails and is reset.
@@ -99,12 +118,14 @@ fn records_that_are_rewritten_before_a_restart_count_once() {
         1,
         None,
     );
-    process.note(1, 5, &Note::HandedOver(LastValues::default()));
     for second in [5, 12, 18] {
         process.scrape(1, second, &[("x", 100.0 + second as f64)]);
     }
     process.run_until(20);
-    process.logs[0].extend_from_within(..);
+    let shard = process.shard(1);
+    for entry in shard.batch(Position::default()).records {
+        shard.log.append(entry.scrape, ms(20));
+    }
     process.restart(21, 1);
     process.scrape(1, 25, &[("x", 125.0)]);
     process.run_until(30);
@@ -129,14 +150,16 @@ fn a_total_goes_on_after_a_long_stop_with_other_shards() {
     for (second, value) in [(5, 100.0), (15, 101.0), (25, 105.0), (86_405, 110.0)] {
         if second > 100 {
             process.restart(second, 3);
-            // These results are in the old logs.
-            process.merger.forget_unlogged();
         }
         (1..=4).for_each(|target| process.scrape(target, second, &[("x", value)]));
         process.run_until(second);
     }
     process.run_until(86_410);
-    assert_eq!(process.series(""), "10:0 20:4 30:4 86410:40");
+    let totals = process.series("");
+    assert!(totals.starts_with("10:0 20:4 30:20 "), "{totals}");
+    assert!(totals.ends_with(" 86410:40"), "{totals}");
+    // Queries saw the last raw samples for five minutes.
+    assert!(totals.split(' ').count() < 40, "{totals}");
 }
 
 #[test]
@@ -146,32 +169,33 @@ fn a_move_counts_each_increase_and_each_gauge_once() {
     for second in [5, 15, 22] {
         a.scrape(1, second, &[("x", 100.0 + second as f64)]);
     }
-    // The last scrape waits for the close of the interval before it.
-    a.run_until(19);
-    let mut last = AHashMap::from_iter([(1, LastValues::default())]);
-    a.collectors[0].add_last_values(&mut last);
-    let mut handover = scrape(1, 22, &[("x", 0.0)]);
-    last[&1].attach(&mut handover);
-    let bytes = ringscrape_wal::handover::encode(&[Arc::new(handover)]);
+    a.run_until(23);
+    let Shard { intake, log, .. } = a.shard(1);
+    let handover = ("b".into(), scrape(1, 22, &[("x", 0.0)]).into());
+    intake.hand_over(handover, (ms(23), ms(32)), log, ms(23));
+    a.run_until(23);
+    let (_, handover) = a.shard(1).intake.take_handovers(ms(23)).next().unwrap();
+    let bytes = ringscrape_wal::handover::encode(&[handover]);
     let handover = &ringscrape_wal::handover::decode(&bytes).unwrap()[0];
-    a.note(1, 23, &Note::Left { at_ms: ms(32) });
-    while !a.close(ms(24), Some(Ending::at_stop(ms(24), Some(ms(32))))) {}
-    b.note(1, 32, &Note::HandedOver(LastValues::of(handover)));
+    b.run_until(23);
+    let Shard { intake, log, .. } = b.shard(1);
+    intake.receive(handover, true, log, ms(23));
     b.scrape(1, 32, &[("x", 132.0)]);
-    // These come from a node that has crashed, and from one that hands over no values.
-    b.note(2, 33, &Note::Moved);
-    b.note(3, 33, &Note::HandedOver(LastValues::default()));
-    b.note(4, 33, &Note::Replica);
-    (2..=4).for_each(|target| b.scrape(target, 33, &[("x", 1000.0)]));
+    // This one comes without a handover, and the next is a second replica.
+    b.scrape(2, 33, &[("x", 1000.0)]);
+    b.job.is_replica = true;
+    b.scrape(3, 33, &[("x", 1000.0)]);
+    a.run_until(40);
     b.run_until(40);
     let of = |process: &Process, output: &str, node: &str| {
-        process.series(&format!("job_{output} job=j node={node}"))
+        process.series(&format!("job_{output} job=j ringscrape_node={node}"))
     };
-    assert_eq!(of(&a, "total", "a"), "10:0 20:10 30:17 39.999:end");
-    assert_eq!(of(&b, "total", "b"), "30.001:0 40:10");
-    assert_eq!(of(&a, "sum", "a"), "10:105 20:115 30:122 39.999:end");
-    assert_eq!(of(&b, "sum", "b"), "40:2132");
-    assert_eq!(of(&b, "rate_sum", "b"), "40:1");
+    assert_eq!(of(&a, "total", "a"), "10:0 20:10 30:17 40:end");
+    assert_eq!(of(&b, "total", "b"), "30:0 40:10");
+    assert_eq!(of(&a, "sum", "a"), "10:105 20:115 30:end");
+    assert_eq!(of(&b, "sum", "b"), "30:122 40:1132");
+    assert_eq!(of(&a, "rate_sum", "a"), "20:1 30:end");
+    assert_eq!(of(&b, "rate_sum", "b"), "30:1 40:1");
 }
 
 #[test]
@@ -179,10 +203,19 @@ fn a_damaged_checkpoint_is_refused() {
     let mut process = Process::new(TOTAL, 2, None);
     process.scrape(1, 5, &[("x", 1.0)]);
     process.run_until(10);
-    let good = process.checkpoint;
+    let (good, rule) = (process.checkpoint(), &process.rules.settings().rules[0]);
+    let is_read = |bytes: &[u8]| {
+        let mut new = Collector::new(
+            rule.naming.rule.clone(),
+            None,
+            collector::Process::default(),
+        );
+        checkpoint::read(bytes, &mut new).is_ok()
+    };
+    assert!(is_read(good));
     for at in 0..good.len() {
-        let mut bytes = good.clone();
+        let mut bytes = good.to_vec();
         bytes[at] ^= 0x10;
-        assert!(Checkpoint::read(&bytes).is_err() && Checkpoint::read(&good[..at]).is_err());
+        assert!(!is_read(&bytes) && !is_read(&good[..at]));
     }
 }

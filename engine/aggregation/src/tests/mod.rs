@@ -1,4 +1,5 @@
-//! Runs collectors and a merger on made-up logs, with a made-up clock.
+//! Runs the intakes and the aggregator of one process on logs in memory, with a made-up clock. The
+//! simulator runs them in a cluster.
 
 mod counters;
 mod outputs;
@@ -8,11 +9,14 @@ use crate::labels::{self, Series};
 use crate::*;
 use ringscrape_config::Config;
 use ringscrape_model::labels::LabelsBuilder;
-use ringscrape_model::relabel::shaping::Shaping;
+use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole};
 use ringscrape_wal::definition::{Layout, Route, Run, Target};
-use ringscrape_wal::scrape::{Position, STALE_NAN_BITS, Scrape};
-use ringscrape_wal::tail::Entry;
+use ringscrape_wal::log::{LogOptions, ShardLog};
+use ringscrape_wal::scrape::{OptionalColumns, Position, STALE_NAN_BITS, Scrape, SideTimestamp};
+use ringscrape_wal::tail::TailRead;
+use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -23,11 +27,10 @@ fn ms(seconds: i64) -> i64 {
     START_MS + seconds * 1_000
 }
 
-fn shaping(keys: &str) -> Arc<Shaping> {
-    let text = format!("remote_write: [{{url: 'http://a/', {keys}}}]");
+fn endpoints(keys: &str) -> Vec<Arc<Endpoint>> {
+    let text = format!("remote_write: [{{name: a, url: 'http://a/', {keys}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).expect("a valid file");
-    let shaping = config.remote_write[0].shaping();
-    shaping.expect("the keys are set").clone()
+    config.remote_write
 }
 
 /// A new block of series written as `NAME LABEL=VALUE ...`, with both labels of the target.
@@ -83,6 +86,23 @@ fn scrape(target: u64, second: i64, samples: &[(&str, f64)]) -> Scrape {
     }
 }
 
+/// Gives the first samples of a scrape these seconds as their own timestamps. `None` makes one a
+/// repeat of the last scrape's.
+fn stamped(mut record: Scrape, seconds: &[Option<i64>]) -> Scrape {
+    let mut sides = OptionalColumns::default();
+    for (index, second) in (0..).zip(seconds) {
+        match second.map(ms) {
+            Some(timestamp_ms) => sides.timestamps.push(SideTimestamp {
+                index,
+                timestamp_ms,
+            }),
+            None => sides.skipped.push(index),
+        }
+    }
+    record.sides = Some(sides.into());
+    record
+}
+
 /// The samples that a queue would send, as labels and value.
 fn samples(record: &Scrape) -> Vec<(String, f64)> {
     let markers = std::iter::repeat(f64::from_bits(STALE_NAN_BITS));
@@ -106,133 +126,226 @@ fn samples(record: &Scrape) -> Vec<(String, f64)> {
     samples
 }
 
-/// A process with one rule.
+#[derive(Default)]
+struct Files(BTreeMap<u64, Vec<u8>>);
+
+impl Checkpoints for Files {
+    fn load(&mut self, _: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
+        if let Some(bytes) = self.0.get(&file) {
+            read(bytes).expect("the checkpoint is whole");
+        }
+    }
+
+    fn save(
+        &mut self,
+        _: &str,
+        file: u64,
+        write: &dyn Fn(&mut dyn io::Write) -> io::Result<()>,
+    ) -> bool {
+        let mut bytes = Vec::new();
+        write(&mut bytes).expect("memory is written");
+        self.0.insert(file, bytes);
+        true
+    }
+
+    fn keep_only(&mut self, files: &[u64]) {
+        self.0.retain(|file, _| files.contains(file));
+    }
+}
+
+struct Shard {
+    intake: Intake,
+    log: ShardLog,
+    read: Option<Read>,
+}
+
+impl Shard {
+    fn new() -> Self {
+        let mut log = ShardLog::new(LogOptions::default(), 1);
+        log.keep_unread_from(Some(Position::default()));
+        Self {
+            intake: Intake::default(),
+            log,
+            read: None,
+        }
+    }
+
+    fn batch(&self, from: Position) -> Batch {
+        let mut batch = Batch {
+            from,
+            next: from.max(self.log.tail_start()),
+            ..Batch::default()
+        };
+        while let TailRead::Entry(entry) = self.log.tail_after(batch.next) {
+            batch.next = entry.end;
+            batch.records.push(entry.clone());
+        }
+        batch
+    }
+}
+
+/// A process with one endpoint.
 struct Process {
-    naming: Naming,
-    conditions: Conditions,
-    logs: Vec<Vec<Arc<Scrape>>>,
-    collectors: Vec<Collector>,
-    merger: Merger,
-    checkpoint: Vec<u8>,
+    endpoints: Vec<Arc<Endpoint>>,
+    node: Node,
+    rules: Rules,
+    aggregator: Aggregator,
+    shards: Vec<Shard>,
+    files: Files,
+    now_ms: i64,
+    /// What holds for the next scrapes.
+    job: Scraped,
+    /// The series of each target's last scrape.
+    exposed: BTreeMap<u64, Vec<String>>,
+    /// The scrapes that have not ended.
+    running: Vec<(u64, i64)>,
     results: Vec<Scrape>,
     /// Whether results are lost between the checkpoint and the log.
     is_dying: bool,
 }
 
+fn shard_of(key: u64, count: usize) -> usize {
+    key as usize % count
+}
+
 impl Process {
-    /// Starts at second 0. The rule's interval is 10 s.
+    /// Starts at second 0, with one rule whose interval is 10 s.
     fn new(rule: &str, shards: usize, node: Option<&str>) -> Self {
-        let shaping = shaping(&format!(
-            "aggregation: {{rules: [{{interval: 10s, {rule}}}]}}"
-        ));
-        let conditions = Conditions {
-            scrape_interval_ms: 5_000,
-            scrape_timeout_ms: 5_000,
-            jobs_hash: 1,
-            is_clustered: node.is_some(),
-        };
-        let rule = shaping.rules[0].clone();
-        let new = || Collector::new(rule.clone(), Position::new(1, 0), conditions, ms(0));
+        let keys = format!("aggregation: {{rules: [{{interval: 10s, {rule}}}]}}");
+        Self::with(&keys, shards, node)
+    }
+
+    fn with(keys: &str, shards: usize, node: Option<&str>) -> Self {
         let mut process = Self {
-            conditions,
-            logs: vec![Vec::new(); shards],
-            collectors: (0..shards).map(|_| new()).collect(),
-            naming: Naming {
-                rule,
-                node: node.map(|name| ("node".to_owned(), name.to_owned())),
-                route: Route::new(["a"]),
+            endpoints: endpoints(keys),
+            node: Node {
+                name: node.unwrap_or("host").to_owned(),
+                is_clustered: node.is_some(),
             },
-            merger: Merger::default(),
-            checkpoint: Vec::new(),
+            rules: Rules::default(),
+            aggregator: Aggregator::new((0, shard_of), false, 0),
+            shards: Vec::new(),
+            files: Files::default(),
+            now_ms: 0,
+            job: Scraped {
+                interval_ms: 5_000,
+                timeout_ms: 5_000,
+                ..Scraped::default()
+            },
+            exposed: BTreeMap::new(),
+            running: Vec::new(),
             results: Vec::new(),
             is_dying: false,
         };
-        process.collectors.iter_mut().for_each(|own| own.open(0));
+        process.restart(0, shards);
         process.run_until(0);
         process
     }
 
-    fn log(&mut self, key: u64, record: Arc<Scrape>) {
-        let shard = key as usize % self.logs.len();
-        self.logs[shard].push(record);
-    }
-
-    fn scrape(&mut self, target: u64, second: i64, samples: &[(&str, f64)]) {
-        self.log(target, Arc::new(scrape(target, second, samples)));
-    }
-
-    fn note(&mut self, target: u64, second: i64, note: &Note) {
-        self.log(target, Notes::default().record(target, note, ms(second)));
-    }
-
-    fn read(&mut self, now_ms: i64) {
-        for (collector, log) in self.collectors.iter_mut().zip(&self.logs) {
-            while collector.work(&mut 1_000_000, now_ms)
-                && let Some(position) = collector.wanted()
-                && let Some(scrape) = log.get(position.offset as usize).cloned()
-            {
-                let end = Position::new(1, position.offset + 1);
-                let entry = Entry {
-                    position,
-                    end,
-                    scrape,
-                };
-                collector.push(entry, now_ms);
-            }
-        }
-    }
-
-    /// Closes the open interval, and returns whether it was the last.
-    fn close(&mut self, now_ms: i64, ending: Option<Ending>) -> bool {
-        self.read(now_ms);
-        let mut partials = Vec::from_iter(self.collectors.iter_mut().map(Collector::close));
-        let parts = Vec::from_iter(partials.iter_mut().map(|own| own.state.clone()));
-        let mut records = self.merger.unlogged(&self.naming, &partials);
-        let is_last = self
-            .merger
-            .merge(&self.naming.rule, partials, ending, now_ms);
-        records.extend(self.merger.records(&self.naming));
-        if let Some(ending) = ending.filter(|_| is_last) {
-            self.merger.end_all(&self.naming.rule, ending);
-            records.extend(self.merger.records(&self.naming));
-        }
-        self.checkpoint.clear();
-        Checkpoint::write(&self.merger, &parts, &mut self.checkpoint).expect("memory is written");
-        records.retain(|_| !self.is_dying);
-        for record in records {
-            self.results.push(record.clone());
-            self.log(record.target.key, Arc::new(record));
-        }
-        let end_ms = self.merger.end_ms();
-        self.collectors.iter_mut().for_each(|own| own.open(end_ms));
-        is_last
-    }
-
-    /// Closes the intervals that end by this second.
-    fn run_until(&mut self, second: i64) {
-        while self.merger.end_ms() <= ms(second) {
-            self.close(ms(second), None);
-        }
-        self.read(ms(second));
-    }
-
     /// Starts again from the checkpoint, with new logs if the number of shards differs.
     fn restart(&mut self, second: i64, shards: usize) {
-        let Checkpoint { merger, parts } = Checkpoint::read(&self.checkpoint).expect("it is whole");
-        (self.merger, self.is_dying) = (merger, false);
-        if shards != self.logs.len() {
-            self.logs = vec![Vec::new(); shards];
+        (self.now_ms, self.is_dying) = (ms(second), false);
+        if shards != self.shards.len() {
+            self.shards = (0..shards).map(|_| Shard::new()).collect();
         }
-        let start = |(shard, log): (usize, &Vec<_>)| {
-            let (rule, end) = (self.naming.rule.clone(), Position::new(1, log.len() as u32));
-            let mut own = Collector::new(rule, end, self.conditions, ms(second));
-            let is_here = |key| key as usize % shards == shard;
-            let restored = own.restore(&parts, (shard, shards), &is_here, ms(second));
-            restored.expect("the parts are whole");
-            own.open(self.merger.end_ms());
-            own
-        };
-        self.collectors = self.logs.iter().enumerate().map(start).collect();
+        self.rules = Rules::new(self.node.clone());
+        self.aggregator = Aggregator::new((shards, shard_of), self.node.is_clustered, self.now_ms);
+        self.rules.apply(&self.endpoints, 1, self.now_ms);
+        let settings = self.rules.settings().clone();
+        for shard in &mut self.shards {
+            (shard.intake, shard.read) = Default::default();
+            shard.intake.configure(&settings);
+        }
+        self.tell(Input::Settings(settings.clone()));
+        if self.node.is_clustered {
+            self.tell(Input::Takeovers(Takeovers::default()));
+        }
+        for (shard, rule) in
+            (0..shards).flat_map(|at| settings.rules.iter().map(move |it| (at, it)))
+        {
+            let end = self.shards[shard].log.end();
+            let beginning = Beginning {
+                run_start: end,
+                added: end,
+                cursor: end,
+                ..Beginning::default()
+            };
+            self.tell(Input::Began(shard, rule.serial, beginning));
+        }
+    }
+
+    fn tell(&mut self, input: Input) {
+        for (index, reply) in self.aggregator.take(input, &mut self.files, self.now_ms) {
+            let shard = &mut self.shards[index];
+            for record in reply.results.into_iter().filter(|_| !self.is_dying) {
+                self.results.push(record.clone());
+                shard.log.append(record.into(), self.now_ms);
+            }
+            shard.intake.attach(reply.parcels);
+            shard.read = reply.read.or(shard.read);
+        }
+    }
+
+    fn shard(&mut self, key: u64) -> &mut Shard {
+        let index = shard_of(key, self.shards.len());
+        &mut self.shards[index]
+    }
+
+    fn log(&mut self, record: Scrape) {
+        self.now_ms = self.now_ms.max(record.timestamp_ms);
+        let (job, now_ms) = (self.job, self.now_ms);
+        let Shard { intake, log, .. } = self.shard(record.target.key);
+        let record = intake.decide(record, || job, log, now_ms);
+        log.append(record.into(), now_ms);
+    }
+
+    /// Logs a scrape, with staleness markers for the series that it no longer has.
+    fn scrape(&mut self, target: u64, second: i64, samples: &[(&str, f64)]) {
+        let now = Vec::from_iter(samples.iter().map(|own| own.0.replace(" job=j", "")));
+        let before = self.exposed.insert(target, now.clone()).unwrap_or_default();
+        let gone = Vec::from_iter(
+            before
+                .iter()
+                .filter(|own| !now.contains(own))
+                .map(|own| &**own),
+        );
+        self.log(Scrape {
+            stale: Box::from_iter((!gone.is_empty()).then(|| run(&gone))),
+            ..scrape(target, second, samples)
+        });
+    }
+
+    /// Notes that a target has come into being.
+    fn discover(&mut self, target: u64) {
+        let now_ms = self.now_ms;
+        let Shard { intake, log, .. } = self.shard(target);
+        intake.assign((target, now_ms, true), log, now_ms);
+    }
+
+    /// Lets the aggregator read all logs, and close the intervals that end by this second.
+    fn run_until(&mut self, second: i64) {
+        self.now_ms = ms(second);
+        for index in (0..self.shards.len()).cycle().take(2 * self.shards.len()) {
+            let shard = &mut self.shards[index];
+            let Some(read) = shard.read.take() else {
+                continue;
+            };
+            let batch = Batch {
+                shard: index,
+                generation: self.rules.settings().generation,
+                end: Some(End {
+                    scrapes: Some((self.now_ms, self.running.clone())),
+                    leaving: shard.intake.leaving().collect(),
+                    ..End::default()
+                }),
+                ..shard.batch(read.from.unwrap_or(shard.log.end()))
+            };
+            self.tell(Input::Batch(batch));
+        }
+    }
+
+    fn checkpoint(&self) -> &[u8] {
+        self.files.0.values().next().expect("there is a checkpoint")
     }
 
     /// The results of the series whose labels end with `end`, as `SECOND:VALUE ...`.
@@ -243,7 +356,8 @@ impl Process {
             for (_, value) in samples(record).iter().filter(|own| own.0.ends_with(end)) {
                 words.push(match value.to_bits() {
                     STALE_NAN_BITS => format!("{second}:end"),
-                    _ => format!("{second}:{value}"),
+                    // The order of the samples decides the last digits.
+                    _ => format!("{second}:{}", (value * 1e9).round() / 1e9),
                 });
             }
         }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::histogram::Histogram;
 use crate::histogram::tests::histogram;
-use ringscrape_wal::scrape::{OptionalColumns, SideBytes, SideTimestamp};
+use ringscrape_wal::scrape::SideBytes;
 
 #[test]
 fn each_output_is_the_same_on_any_number_of_shards() {
@@ -74,8 +74,8 @@ fn a_sum_holds_an_input_until_it_ends_and_then_ends_itself() {
     process.run_until(60);
     let sum = process.series("x:10s_without_instance_sum job=j");
     assert_eq!(sum, "10:11 20:11 30:1 40:end");
-    assert_eq!(process.series("_max job=j"), "10:10 40:end");
-    assert_eq!(process.merger.series(), 0);
+    assert_eq!(process.series("_max job=j"), "10:10 20:end");
+    assert_eq!(process.rules.settings().rules[0].figures().series, 0);
 }
 
 #[test]
@@ -106,24 +106,50 @@ fn rules_relabel_and_deduplicate_and_skip_first_intervals() {
 }
 
 #[test]
-fn a_repeated_timestamp_is_no_new_sample_and_rates_use_own_timestamps() {
+fn a_repeated_timestamp_keeps_its_value_and_rates_use_own_timestamps() {
     let rule = "match: x, by: [job], outputs: [rate_sum, count_samples, sum]";
     let mut process = Process::new(rule, 1, None);
     for (second, own, value) in [(3, Some(1), 0.0), (6, Some(5), 8.0), (9, None, 99.0)] {
-        let mut record = scrape(1, second, &[("x", value)]);
-        let stamp = |own| SideTimestamp {
-            index: 0,
-            timestamp_ms: ms(own),
-        };
-        record.sides = Some(Box::new(OptionalColumns {
-            timestamps: Vec::from_iter(own.map(stamp)),
-            skipped: Vec::from_iter(own.is_none().then_some(0)),
-            ..OptionalColumns::default()
-        }));
-        process.log(1, Arc::new(record));
+        process.log(stamped(scrape(1, second, &[("x", value)]), &[own]));
     }
+    process.log(stamped(scrape(1, 15, &[("x", 8.0)]), &[None]));
+    process.run_until(20);
+    assert_eq!(process.series("rate_sum job=j"), "10:2 20:2");
+    assert_eq!(process.series("samples job=j"), "10:3 20:1");
+    assert_eq!(process.series("job_sum job=j"), "10:8 20:8");
+}
+
+#[test]
+fn only_the_running_scrapes_of_its_own_targets_hold_a_rule_up() {
+    let mut process = Process::new("match: x, by: [job], outputs: [sum]", 1, None);
+    process.scrape(1, 4, &[("x", 1.0)]);
+    process.job.timeout_ms = 864_000;
+    process.scrape(2, 4, &[("y", 1.0)]);
+    process.job.timeout_ms = 5_000;
+    process.running = vec![(1, ms(9)), (2, ms(9))];
+    process.run_until(11);
+    assert_eq!(process.series(""), "");
+    process.scrape(1, 9, &[("x", 2.0)]);
+    process.running.remove(0);
+    process.run_until(12);
+    assert_eq!(process.series(""), "10:2");
+}
+
+#[test]
+fn a_group_lies_within_one_tenant_and_node_label_needs_no_cluster() {
+    let keys = "tenant: {label: instance}, aggregation: {node_label: agent, rules: \
+                [{match: x, interval: 10s, by: [job], outputs: [sum]}]}";
+    let mut process = Process::with(keys, 1, None);
+    (1..=2).for_each(|target| process.scrape(target, 5, &[("x", target as f64)]));
     process.run_until(10);
-    assert_eq!(process.series(""), "10:2 10:2 10:8");
+    let of_tenant = |record: &Scrape| {
+        let (_, tenant) = record.target.labels.last().unwrap();
+        (tenant.to_string(), samples(record))
+    };
+    let name = "x:10s_by_job_sum agent=host job=j";
+    let expected = [1.0, 2.0].map(|own| (own.to_string(), vec![(name.to_owned(), own)]));
+    let found = BTreeMap::from_iter(process.results.iter().map(of_tenant));
+    assert_eq!(found, expected.into());
 }
 
 #[test]
@@ -139,7 +165,7 @@ fn native_histograms_are_merged() {
         let mut record = scrape(target, second, &[("h", 0.0)]);
         let bytes = histogram(schema, buckets).encode();
         record.sides.get_or_insert_default().histograms = vec![SideBytes { index: 0, bytes }];
-        process.log(target, Arc::new(record));
+        process.log(record);
     }
     process.run_until(10);
     let sides = process.results.iter().filter_map(|own| own.sides.as_ref());
@@ -158,15 +184,9 @@ fn ended_series_leave_no_state_behind() {
         process.scrape(1, round * 10, &[(&name, 1.0)]);
         process.run_until(round * 10);
         // The log no longer keeps the series alive.
-        let filler = Arc::new(scrape(9, 0, &[]));
-        process.logs[0]
-            .iter_mut()
-            .rev()
-            .take(40)
-            .for_each(|own| *own = filler.clone());
-        let end = Position::new(1, process.logs[0].len() as u32);
-        process.collectors[0].skip(end);
-        sizes.push(process.checkpoint.len());
+        let log = &mut process.shard(1).log;
+        *log = ShardLog::new(LogOptions::default(), round as u64 + 1);
+        sizes.push(process.checkpoint().len());
     }
     assert!(sizes[399] < sizes[249] * 21 / 20, "{sizes:?}");
 }

@@ -1,7 +1,6 @@
 //! Checks what is left of the raw records.
 
 use super::*;
-use ringscrape_wal::scrape::SideTimestamp;
 
 fn names(record: Option<Arc<Scrape>>) -> String {
     let samples = record.iter().flat_map(|record| samples(record));
@@ -21,9 +20,8 @@ fn inputs_and_other_series_are_sent_as_the_keys_say() {
     let record = Arc::new(record);
     let filter = |keys: &str| {
         let rule = "{match: '{__name__=~\"b|d\", instance=\"1\"}', interval: 1m, outputs: [sum]}";
-        RawFilter::new(shaping(&format!(
-            "aggregation: {{rules: [{rule}], {keys}}}"
-        )))
+        let endpoints = endpoints(&format!("aggregation: {{rules: [{rule}], {keys}}}"));
+        RawFilter::new(endpoints[0].shaping().unwrap().clone())
     };
     for (keys, expected) in [
         ("", "a:1 c:3 u:1 e:NaN"),
@@ -48,11 +46,47 @@ fn inputs_and_other_series_are_sent_as_the_keys_say() {
     assert_eq!(names(filter.apply(&Arc::new(other))).len(), 27);
 }
 
+/// What a reader that has no settings sends of the first shard's log.
+fn sent(process: &Process) -> String {
+    let records = process.shards[0].batch(Position::default()).records;
+    let sent = records.iter().filter_map(|entry| {
+        let coverage = Coverage::in_route(&entry.scrape.route, &["a".into()])?;
+        Some(names(coverage.filter().apply(&entry.scrape)))
+    });
+    Vec::from_iter(sent.filter(|names| !names.is_empty())).join(", ")
+}
+
 #[test]
-fn downsampling_keeps_one_scrape_per_interval_and_all_markers() {
-    let mut filter = RawFilter::new(shaping("downsampling_interval: 1m"));
+fn downsampling_keeps_a_sample_of_each_series_in_each_interval() {
+    let mut process = Process::with("downsampling_interval: 1m", 1, None);
+    let (old, new, up) = (run(&["x", "y"]), run(&["z"]), run(&["up"]));
+    let mut log = |second: i64, runs: &[&Run], own: &[Option<i64>]| {
+        let mut record = scrape(1, second, &[]);
+        record.layout = Layout::new(runs.iter().copied().chain([&up]).cloned().collect());
+        record.values = vec![second as f64; record.layout.len as usize - 1];
+        record.values.push(f64::from(u8::from(!runs.is_empty())));
+        process.log(stamped(record, own));
+    };
+    // `x` has timestamps of its own, and is new only in the second scrape.
+    log(0, &[&old], &[None]);
+    log(15, &[&old], &[Some(12)]);
+    log(30, &[&old, &new], &[Some(28)]);
+    log(45, &[&old, &new], &[None]);
+    // A failed scrape does not empty the interval.
+    log(60, &[], &[]);
+    log(75, &[&old], &[]);
+    log(90, &[&old], &[]);
+    assert_eq!(sent(&process), "y:0 u:1, x:15, z:30, u:0, x:75 y:75 u:1");
+}
+
+#[test]
+fn records_without_a_decision_are_thinned_to_one_per_interval_and_all_markers() {
+    let endpoints = endpoints("downsampling_interval: 1m");
+    let mut filter = RawFilter::new(endpoints[0].shaping().unwrap().clone());
+    let layout = scrape(1, 0, &[("x", 0.0)]).layout;
     let at = |second: i64| {
         let mut record = scrape(1, second, &[("x", second as f64)]);
+        record.layout = layout.clone();
         if second == 85 {
             record.stale = [run(&["y"])].into();
         }
@@ -68,40 +102,43 @@ fn downsampling_keeps_one_scrape_per_interval_and_all_markers() {
     };
     let later = "x:70 u:1, y:NaN, x:130 u:1, x:190 u:1";
     assert_eq!(sent(40), format!("x:40 u:1, {later}"));
-    // Records that were held back are read a second time.
-    assert_eq!(sent(55), later);
+    // Records that were held back are read a second time, and none of them is left out.
+    let again = sent(55);
+    assert!(later.split(", ").all(|own| again.contains(own)), "{again}");
 }
 
 #[test]
-fn a_route_states_the_settings_under_which_it_was_made() {
-    let endpoints = |keys: &str| {
-        let text = format!("remote_write: [{{url: 'http://r/', {keys}}}]");
-        let config = ringscrape_config::Config::parse("/r.yml".as_ref(), &text, &|_| None);
-        Arc::from(config.unwrap().remote_write)
-    };
+fn a_record_states_the_settings_under_which_it_was_logged() {
     let rule = "{match: '{__name__=\"a\"}', interval: 1m, outputs: [sum]}";
     let only = "keep_input: true, drop_input: true";
-    let (mut routes, mut route) = (StatedRoutes::default(), Route::new(["e", "other"]));
     for (keys, expected) in [
         (
-            format!("name: e, aggregation: {{rules: [{rule}]}}"),
+            format!("aggregation: {{rules: [{rule}]}}"),
             "b:2 u:1, b:2 u:1",
         ),
-        ("name: e, downsampling_interval: 1h".into(), "a:1 b:2 u:1, "),
-        ("name: e".into(), "a:1 b:2 u:1, a:1 b:2 u:1"),
+        ("downsampling_interval: 1h".into(), "a:1 b:2 u:1"),
+        (String::new(), "a:1 b:2 u:1, a:1 b:2 u:1"),
         (
-            format!("name: f, former_names: [e], aggregation: {{rules: [{rule}], {only}}}"),
+            format!("aggregation: {{rules: [{rule}], {only}}}"),
             "a:1, a:1",
         ),
     ] {
-        routes.set_endpoints(endpoints(&keys));
-        route = routes.of(&route);
-        assert_eq!((route.identities().count(), route.endpoints.len()), (2, 3));
-        assert_eq!(Coverage::in_route(&route, &["other".into()]), None);
-        let coverage = Coverage::in_route(&route, &["f".into(), "e".into()]).unwrap();
-        let mut filter = RawFilter::new(coverage.shaping().into());
-        let at = |second| Arc::new(scrape(1, second, &[("a", 1.0), ("b", 2.0)]));
-        let sent = [1, 2].map(|second| names(filter.apply(&at(second))));
-        assert_eq!(sent.join(", "), expected, "{keys}");
+        let mut process = Process::with(&keys, 1, None);
+        let first = Scrape {
+            route: Route::new(["a", "other"]),
+            ..scrape(1, 1, &[("a", 1.0), ("b", 2.0)])
+        };
+        for timestamp_ms in [ms(1), ms(2)] {
+            process.log(Scrape {
+                timestamp_ms,
+                ..first.clone()
+            });
+        }
+        assert_eq!(sent(&process), expected, "{keys}");
+        for entry in process.shards[0].batch(Position::default()).records {
+            let route = &entry.scrape.route;
+            assert_eq!(route.identities().count(), 2);
+            assert_eq!(Coverage::in_route(route, &["other".into()]), None);
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! Says what an endpoint's aggregation and downsampling make of a series.
 
+use super::selector;
 use ringscrape_config::format_duration;
 use ringscrape_model::labels::{Labels, LabelsBuilder};
 use ringscrape_model::relabel::Verdict;
-use ringscrape_model::relabel::shaping::Output;
-use ringscrape_shard::internal::aggregating::RuleView;
+use ringscrape_model::relabel::shaping::ANY_RANGE;
+use ringscrape_shard::internal::aggregating::Rule;
 use ringscrape_shard::internal::questions::Receiver;
 
 /// What one rule does with one of its inputs.
@@ -19,12 +20,15 @@ pub(super) struct Aggregated {
 pub(super) fn aggregate(labels: &Labels, replica: u8, receiver: &Receiver) -> Vec<Aggregated> {
     let rules = receiver.rules.iter();
     let rules = rules.filter(|view| view.naming.rule.matches(|name| labels.get(name)));
-    let of_rule = |view: &RuleView| {
+    let of_rule = |view: &Rule| {
         let (name, mut group) = (&view.naming.rule.name, LabelsBuilder::from(labels));
         let (fate, results) = match view.naming.rule.group(&mut group) {
             _ if replica > 0 => ("leaves it out, since only replica 0 counts".into(), vec![]),
             Verdict::Drop => ("drops it in `input_relabel_configs`".into(), vec![]),
-            Verdict::Keep => (saving(view), results(view, &group)),
+            Verdict::Keep => (
+                saving(view),
+                view.naming.rule.results(&group, view.naming.node.as_ref()),
+            ),
         };
         let text = format!("aggregation rule {name} {fate}");
         Aggregated { text, results }
@@ -32,9 +36,10 @@ pub(super) fn aggregate(labels: &Labels, replica: u8, receiver: &Receiver) -> Ve
     rules.map(of_rule).collect()
 }
 
-fn saving(view: &RuleView) -> String {
+fn saving(view: &Rule) -> String {
     let every = &view.naming.rule.interval_text;
-    match (view.figures.inputs, view.figures.series) {
+    let figures = view.figures();
+    match (figures.inputs, figures.series) {
         (0, _) => format!("takes it, and sends results every {every}"),
         (inputs, series) => {
             format!("takes it, and makes {series} series of {inputs} on this node, every {every}")
@@ -42,26 +47,20 @@ fn saving(view: &RuleView) -> String {
     }
 }
 
-fn results(view: &RuleView, group: &LabelsBuilder) -> Vec<Labels> {
-    let (rule, mut results) = (&view.naming.rule, Vec::new());
-    for output in &rule.outputs {
-        let quantiles = (0..).map_while(|index| Some(("quantile", rule.quantile(index)?.1)));
-        let extras: Vec<_> = match output {
-            Output::Quantiles => quantiles.map(Some).collect(),
-            Output::HistogramBucket => vec![Some(("vmrange", "…".to_owned()))],
-            _ => vec![None],
-        };
-        for extra in extras {
-            let mut labels = group.clone();
-            if let Some((name, value)) = extra {
-                labels.set_text(name, &value);
-            }
-            if view.naming.finish(*output, &mut labels) == Verdict::Keep {
-                results.push(labels.to_labels());
-            }
-        }
-    }
-    results
+/// Whether a rule's results may have another value of a label than its inputs, apart from the end
+/// of their names and the labels that they lose.
+pub(super) fn may_change(view: &Rule, name: &str) -> bool {
+    let (rule, node) = (&view.naming.rule, view.naming.node.as_ref());
+    ["quantile", ANY_RANGE.0].contains(&name)
+        || node.is_some_and(|(label, _)| label == name)
+        || selector::may_change(&rule.input_relabel_configs, name)
+        || selector::may_change(&rule.output_relabel_configs, name)
+}
+
+/// What a rule adds to the names of its inputs, for each output.
+pub(super) fn suffixes(view: &Rule) -> impl Iterator<Item = String> {
+    let rule = &view.naming.rule;
+    rule.outputs.iter().map(|own| rule.result_name("", *own))
 }
 
 /// The state and reason of a series that the endpoint does not get raw.
@@ -82,7 +81,7 @@ pub(super) fn downsampling(receiver: &Receiver) -> String {
     match receiver.endpoint.shaping() {
         Some(shaping) if shaping.downsampling_ms > 0 => {
             let interval = format_duration(shaping.downsampling_ms);
-            format!("; one scrape per {interval}, by `downsampling_interval`")
+            format!("; one sample per {interval}, by `downsampling_interval`")
         }
         _ => String::new(),
     }

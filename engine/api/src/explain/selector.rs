@@ -15,8 +15,8 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 /// A selector such as `http_requests_total{code=~"5.."}`.
 #[derive(Clone)]
 pub(crate) struct SeriesSelector {
-    /// The name before the braces, or empty.
-    name: String,
+    /// The name before the braces, if there is one, and others that may stand for it.
+    names: Vec<String>,
     /// Each matcher, with the name of its label.
     matchers: Vec<(String, Selector)>,
 }
@@ -39,13 +39,13 @@ impl SeriesSelector {
             ));
         }
         Ok(Self {
-            name: name.to_owned(),
+            names: Vec::from_iter((!name.is_empty()).then(|| name.to_owned())),
             matchers: Selector::parse(if braces.is_empty() { "{}" } else { braces })?.each(),
         })
     }
 
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
-        (self.name.is_empty() || labels.get("__name__") == self.name)
+        (self.names.is_empty() || self.names.iter().any(|own| labels.get("__name__") == own))
             && self.matchers.iter().all(|(_, one)| one.matches(labels))
     }
 
@@ -54,9 +54,19 @@ impl SeriesSelector {
         let mut part = self.clone();
         part.matchers.retain(|(name, _)| keeps(name));
         if !keeps("__name__") {
-            part.name.clear();
+            part.names.clear();
         }
         part
+    }
+
+    /// A selector that also matches the series whose names would match with one of the `suffixes`.
+    pub(crate) fn or_before(mut self, suffixes: impl Iterator<Item = String>) -> Self {
+        for suffix in suffixes {
+            let stem = self.names.first().and_then(|own| own.strip_suffix(&suffix));
+            self.names.extend(stem.map(str::to_owned));
+            self.matchers.retain(|(name, _)| name != "__name__");
+        }
+        self
     }
 
     /// The targets whose labels do not rule out a match, the likeliest first. Jobs take turns,

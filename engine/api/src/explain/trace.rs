@@ -120,14 +120,17 @@ impl Tracer {
     /// The part of the selector that a series must match already before the rules.
     pub(crate) fn prefilter(&self) -> SeriesSelector {
         let endpoints = || self.receivers.iter().map(|one| &one.endpoint);
-        self.selector.only(|name| {
+        let aggregating = || self.receivers.iter().flat_map(|one| &one.rules);
+        let unchanged = self.selector.only(|name| {
             let of_endpoints = endpoints().map(|one| &one.write_relabel_configs);
             let mut rules = of_endpoints.chain(&self.tried);
             (self.is_shown(name) || self.own_rules().is_empty())
                 && !job_may_change(&self.target.scrape_config.rules, name)
                 && !rules.any(|rules| may_change(rules, name))
                 && endpoints().all(|one| one.external_labels.get(name).is_empty())
-        })
+                && !aggregating().any(|rule| aggregation::may_change(rule, name))
+        });
+        unchanged.or_before(aggregating().flat_map(aggregation::suffixes))
     }
 
     /// Explains `series`, which are from before the job's rules, for as long as there is time.
@@ -197,15 +200,21 @@ impl Tracer {
         found
     }
 
-    /// Whether a series matches as the job's rules leave it, or as it is sent to an endpoint.
+    /// Whether a series matches as the job's rules leave it, as it is sent to an endpoint, or in
+    /// a result of aggregation.
     fn matches_from_job(&self, labels: &Labels) -> bool {
-        let as_sent = |receiver: &Receiver| {
+        let as_sent = |labels: &Labels, receiver: &Receiver| {
             let input = with_external(labels, receiver);
             let output = relabel(&receiver.endpoint.write_relabel_configs, &input);
             self.selector.matches(&input)
                 || output.is_ok_and(|output| output.is_some_and(|one| self.selector.matches(&one)))
         };
-        self.selector.matches(labels) || self.receivers.iter().any(as_sent)
+        let at_endpoint = |receiver: &Receiver| {
+            let rules = aggregation::aggregate(labels, 0, receiver);
+            let results = rules.iter().flat_map(|rule| &rule.results);
+            results.chain([labels]).any(|one| as_sent(one, receiver))
+        };
+        self.selector.matches(labels) || self.receivers.iter().any(at_endpoint)
     }
 
     fn explain(
@@ -371,6 +380,7 @@ fn send_raw(labels: &Labels, receiver: &Receiver) -> Value {
     let input = with_external(labels, receiver);
     let steps = steps(&endpoint.write_relabel_configs, &input);
     let result = relabel(&endpoint.write_relabel_configs, &input);
+    let thinned = aggregation::downsampling(receiver);
     let (state, reason) = match &result {
         Err(reason) => ("dropped", format!("not sent: {reason}")),
         Ok(None) => ("dropped", dropped_by(&steps, "write_relabel_configs")),
@@ -378,8 +388,8 @@ fn send_raw(labels: &Labels, receiver: &Receiver) -> Value {
             ("elsewhere", "`spread` gives it to another URL".to_owned())
         }
         Ok(Some(labels)) => match (&receiver.tenant, at_receiver(labels, receiver)) {
-            (None, (state, reason)) => (state, reason + &aggregation::downsampling(receiver)),
-            (Some(Ok(id)), (state, reason)) => (state, format!("{reason} (tenant {id})")),
+            (None, (state, reason)) => (state, reason + &thinned),
+            (Some(Ok(id)), (state, reason)) => (state, format!("{reason} (tenant {id}){thinned}")),
             (Some(Err(cause)), _) => ("dropped", format!("not sent: {cause}")),
         },
     };

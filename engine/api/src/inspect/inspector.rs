@@ -320,7 +320,8 @@ impl Inspector {
             }
             Ask::Aggregated => {
                 let rules = self.shards.aggregation_rules().await?;
-                encode(move || Vec::from_iter(rules.iter().map(RuleRow::of))).await
+                let row = |rule| RuleRow::of(&rule, clock::now_ms());
+                encode(move || Vec::from_iter(rules.into_iter().map(row))).await
             }
             Ask::Refused => {
                 let rows = series_owner::refused(&self.shards).await?;

@@ -1,6 +1,9 @@
 // Takes the aggregation rules of the cluster, and shows how many series each saves.
 
-import { ask, count, fill, make, missing, pageLink, table } from "./dom.js";
+import { ask, badge, count, fill, make, missing, pageLink, span, table } from "./dom.js";
+
+/** Results wait for running scrapes, whose timeouts are seldom longer than this. */
+const LAG_MS_MAX = 60_000;
 
 /** A section that is hidden while there is no rule. */
 export function aggregatedSeries() {
@@ -8,6 +11,8 @@ export function aggregatedSeries() {
   const rows = table("Aggregation rules", [
     { head: "Rule", class: "break", show: (row) =>
       [row.rule, make("div", { class: "quiet" }, row.endpoint)] },
+    { head: "State", show: (row) => row.lagMs > LAG_MS_MAX ? badge(`${span(row.lagMs)} late`, "bad")
+      : row.matchesNothing ? badge("matches nothing", "warn") : badge("on time", "good") },
     { head: "Takes", class: "break", show: (row) => row.selectors.length === 0 ? "all series"
       : lines(row.selectors, (match) => pageLink("explain", { match }, match)) },
     { head: "Makes", class: "break", show: (row) =>

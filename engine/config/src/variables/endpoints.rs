@@ -4,7 +4,7 @@
 //! receivers expect a password. If a variable fills that query, the endpoint gets a name.
 
 use super::Variables;
-use crate::remote_write::identity;
+use crate::endpoint_identity::identity;
 use crate::yaml::{Entry, Node, Value};
 
 impl Variables {

@@ -1,7 +1,7 @@
 //! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
 //! `closing` and `unannounced` close fences, `asking` opens them, `answering` serves those of other
-//! nodes, and `departure` gives the logs away.
+//! nodes, `results` minds those of aggregation, and `departure` gives the logs away.
 //!
 //! Each step that needs an effect leaves a closure, which gets the reply.
 
@@ -9,6 +9,7 @@ mod answering;
 mod asking;
 mod closing;
 mod departure;
+mod results;
 #[cfg(test)]
 mod tests;
 mod unannounced;
@@ -74,6 +75,7 @@ pub struct Custody {
     shard_count: usize,
     now: Now,
     arrivals: Arrivals,
+    results: results::Results,
     probation: Option<unannounced::Probation>,
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
@@ -109,6 +111,7 @@ impl Custody {
             shard_count,
             now,
             arrivals: Arrivals::new(&earlier.peers, now.unix_ms),
+            results: results::Results::new(&earlier.peers, earlier.was_last, now.unix_ms),
             probation: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
@@ -229,7 +232,13 @@ impl Custody {
             (self.now.monotonic_ms).saturating_add_signed(at_ms.saturating_sub(self.now.unix_ms))
         });
         let probation_ms = self.probation.as_ref().map(|one| one.until_ms);
-        let others = [catch_up_ms, arrival_ms, self.slow_move_ms, probation_ms];
+        let others = [
+            catch_up_ms,
+            arrival_ms,
+            self.slow_move_ms,
+            probation_ms,
+            self.results.poll_ms,
+        ];
         times.chain(others.into_iter().flatten()).min()
     }
 
@@ -240,6 +249,7 @@ impl Custody {
         self.inquire_if_due();
         self.catch_up_if_due();
         self.warn_if_slow();
+        self.poll_former_if_due();
     }
 
     /// Takes the outcome of an effect.

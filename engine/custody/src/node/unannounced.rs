@@ -25,6 +25,8 @@ const PROBATION_MS: u64 = 1_500;
 /// Logs, each with how many ms ago its holder last had targets.
 type Logs = BTreeMap<Source, u64>;
 
+type WithLogs = Box<dyn FnOnce(&mut Custody, Logs) + Send>;
+
 /// The id and the position of fences that are to be closed.
 type Place = (u64, Arc<[Position]>);
 
@@ -46,9 +48,11 @@ impl Custody {
     /// Sets the owners of all targets. Call `assign` next, with the changes that follow from them.
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
         self.inherit_notices(|_| {});
-        if self.arrivals.set_timeline(timeline, now.unix_ms) {
+        let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
+        if is_first_owner {
             self.follow_all(now);
         }
+        self.follow_results(&timeline, is_first_owner, now);
     }
 
     /// Takes note of a change of this node's targets, or of a part if it `has_more`. Each removed
@@ -85,7 +89,7 @@ impl Custody {
     pub fn follow_all(&mut self, now: Now) {
         self.now = now;
         self.own().gates_for_all += 1;
-        self.close_gate(all_targets());
+        self.close_gate(all_targets(), Self::with_all_logs);
     }
 
     /// Records that this node has kept the targets of its crashed run. Peers may be taking them
@@ -132,11 +136,29 @@ impl Custody {
         if (self.probation.as_ref()).is_some_and(|one| one.until_ms <= self.now.monotonic_ms) {
             self.end_probation(true);
         }
-        let found = self.arrivals.take_due(self.now.unix_ms);
-        self.close_gate(found);
+        let mut found = self.arrivals.take_due(self.now.unix_ms);
+        // The markers for an owner's results must not overtake these either.
+        for (_, keys) in found.by_owner.values_mut() {
+            keys.extend(&self.results.ending_keys);
+        }
+        match found.moved.is_empty() {
+            true => self.close_gate(found, |this, then| then(this, Logs::new())),
+            false => self.close_gate(found, Self::with_backlogs),
+        }
     }
 
-    fn close_gate(&mut self, found: Unannounced) {
+    pub(super) fn hold_for_all_logs(&mut self, moved: Vec<u64>) {
+        let found = Unannounced {
+            moved,
+            ..Unannounced::default()
+        };
+        self.close_gate(found, |this, then| {
+            this.inherit_notices(|this| this.with_all_logs(then))
+        });
+    }
+
+    /// `with_logs` finds those that the moved targets wait for.
+    fn close_gate(&mut self, found: Unannounced, with_logs: fn(&mut Self, WithLogs)) {
         let owned = found.by_owner.values().flat_map(|(_, keys)| keys);
         let keys = Vec::from_iter(BTreeSet::from_iter(owned.chain(&found.moved).copied()));
         if keys.is_empty() {
@@ -150,13 +172,9 @@ impl Custody {
             from,
         };
         self.ask_shards(&OWN, hold, move |this, reply| {
-            let (place, first) = ((id, this.positions_in(reply)), found.moved.first().copied());
+            let place = (id, this.positions_in(reply));
             let replace = move |this: &mut Self, logs| this.replace_gate(fence, place, found, logs);
-            match first {
-                Some(EVERY_TARGET) => this.with_all_logs(replace),
-                Some(_) => this.with_backlogs(replace),
-                None => replace(this, Logs::new()),
-            }
+            with_logs(this, Box::new(replace));
         });
     }
 

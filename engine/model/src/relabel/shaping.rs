@@ -3,16 +3,18 @@
 //! Source of the rules' meaning and of the names: VictoriaMetrics lib/streamaggr/streamaggr.go.
 
 use super::{Rules, Verdict};
-use crate::labels::LabelsBuilder;
+use crate::labels::{Labels, LabelsBuilder};
 use crate::selector::Selector;
 use std::sync::Arc;
 
 const NAME: &str = "__name__";
+/// The label of `histogram_bucket`, and what stands for its values where they are not known.
+pub const ANY_RANGE: (&str, &str) = ("vmrange", "…");
 
 /// What an endpoint gets instead of all raw samples.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Shaping {
-    /// One scrape of each target is sent per this time; 0 sends all.
+    /// One sample of each series is sent per this time; 0 sends all.
     pub downsampling_ms: u64,
     /// The aggregation rules. Each sees all series.
     pub rules: Vec<Arc<AggregationRule>>,
@@ -20,8 +22,10 @@ pub struct Shaping {
     pub keep_input: bool,
     /// Whether series that no rule matches are left out.
     pub drop_input: bool,
-    /// The name of the label that tells the results of a cluster's nodes apart.
+    /// The name of the label that tells the results of several processes apart.
     pub node_label: String,
+    /// Whether the file names it, so that results have it without a cluster too.
+    pub is_node_label_set: bool,
 }
 
 impl Shaping {
@@ -120,9 +124,9 @@ pub struct AggregationRule {
     pub output_relabel_configs: Rules,
     /// Only the last sample of an input in each period of this length counts; 0 counts all.
     pub dedup_interval_ms: u64,
-    /// How long a target counts that is no longer scraped but has no staleness markers.
+    /// How long an input counts after its last scrape, unless it gets a staleness marker.
     pub staleness_interval_ms: Option<u64>,
-    /// For how long after a start the first value of a counter is no increase.
+    /// For how long after the rule is added the first value of a counter is no increase.
     pub ignore_first_sample_interval_ms: Option<u64>,
     /// How many of a new rule's first results are not sent.
     pub ignore_first_intervals: u64,
@@ -199,6 +203,32 @@ impl AggregationRule {
             Verdict::Keep if !labels.is_empty() => Verdict::Keep,
             _ => Verdict::Drop,
         }
+    }
+
+    /// The labels of all results of a group, with the name and the value of the node's label.
+    pub fn results(&self, group: &LabelsBuilder, node: Option<&(String, String)>) -> Vec<Labels> {
+        let mut results = Vec::new();
+        for output in &self.outputs {
+            let quantiles = (0..).map_while(|index| Some(("quantile", self.quantile(index)?.1)));
+            let extras: Vec<_> = match output {
+                Output::Quantiles => quantiles.map(Some).collect(),
+                Output::HistogramBucket => vec![Some((ANY_RANGE.0, ANY_RANGE.1.to_owned()))],
+                _ => vec![None],
+            };
+            for extra in extras {
+                let mut labels = group.clone();
+                if let Some((name, value)) = extra {
+                    labels.set_text(name, &value);
+                }
+                if self.result(*output, &mut labels) == Verdict::Keep {
+                    if let Some((name, value)) = node {
+                        labels.set_text(name, value);
+                    }
+                    results.push(labels.to_labels());
+                }
+            }
+        }
+        results
     }
 
     /// The quantile with this index, and its label value in Go's shortest form.

@@ -65,8 +65,7 @@ impl Filter {
         let known = self.stated.iter().position(|one| *one.0 == *coverage.0);
         let index = known.unwrap_or_else(|| {
             self.stated.drain(..self.stated.len() / STATED_MAX);
-            let filter = RawFilter::new(Arc::new(coverage.shaping()));
-            self.stated.push((coverage.0.into(), filter));
+            self.stated.push((coverage.0.into(), coverage.filter()));
             self.stated.len() - 1
         });
         &mut self.stated[index].1
@@ -139,11 +138,20 @@ impl<S: LogSource> LogSource for Filtered<'_, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringscrape_aggregation::{NOTES_ROUTE, Note, Notes};
+    use ringscrape_aggregation::NOTES_ROUTE;
+    use ringscrape_wal::definition::{Layout, Target};
 
     #[test]
     fn a_backfill_leaves_out_what_aggregation_has_logged_for_others() {
-        let record = Notes::default().record(1, &Note::Moved, 0);
+        let record = Scrape {
+            target: Target::new(0xa66e, Box::default()),
+            route: Route::new([NOTES_ROUTE]),
+            timestamp_ms: 0,
+            layout: Layout::new(Box::default()),
+            values: Vec::new(),
+            stale: Box::default(),
+            sides: None,
+        };
         let mut filter = Filter::default();
         assert!(!filter.is_foreign(&record));
         filter.set_identities(vec!["new".into()], true);

@@ -1,7 +1,7 @@
 //! Describes how the endpoints of one target answer, for its page.
 
 use super::Delivery;
-use super::aggregating::{Aggregating, RuleView};
+use super::aggregating::{Aggregating, Rule};
 use crate::targets::TargetEntry;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::settings::Endpoint;
@@ -27,7 +27,7 @@ pub struct Receiver {
     /// The target's series that it refuses.
     pub refused: Vec<RefusedSeries>,
     /// Its aggregation rules.
-    pub rules: Vec<RuleView>,
+    pub rules: Vec<Rule>,
     /// With `tenant`: the target's tenant, or why it has none. `answer` and `lag_ms` are its own.
     pub tenant: Option<Result<String, String>>,
 }
@@ -51,8 +51,10 @@ impl Delivery {
             (entry.route.endpoints.iter()).any(|identity| **identity == outlet.endpoint.identity)
         });
         Vec::from_iter(outlets.map(|outlet| {
-            let mut rules = aggregating.views();
-            rules.retain(|rule| rule.endpoint.identity == outlet.endpoint.identity);
+            let is_own = |rule: &&Rule| {
+                (rule.endpoints.iter()).any(|one| one.identity == outlet.endpoint.identity)
+            };
+            let rules = Vec::from_iter(aggregating.rules().iter().filter(is_own).cloned());
             let tenants = outlet.endpoint.routing().tenants.as_ref();
             let value = tenants.map_or("", |one| entry.target.labels.get(&one.label));
             let tenant = outlet

@@ -9,7 +9,7 @@ pub use ringscrape_scrape::listing::Fate;
 
 use super::{Task, View};
 use crate::clock;
-use crate::delivery::aggregating::RuleView;
+use crate::delivery::aggregating::Rule;
 use crate::delivery::routing;
 use crate::interface::sending_now;
 use crate::interface::status::{Health, TargetStatus};
@@ -331,8 +331,8 @@ impl Shards {
     }
 
     /// The aggregation rules of the process, which each shard knows.
-    pub async fn aggregation_rules(&self) -> Result<Vec<RuleView>, InspectError> {
-        let step = |shard: &View| Some(shard.aggregating.views());
+    pub async fn aggregation_rules(&self) -> Result<Vec<Rule>, InspectError> {
+        let step = |shard: &View| Some(shard.aggregating.rules().to_vec());
         let mut all = self.ask_all::<Vec<_>, _>(move || step).await?;
         Ok(all.pop().unwrap_or_default())
     }

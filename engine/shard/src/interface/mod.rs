@@ -114,6 +114,8 @@ pub struct CompactAssignment {
     pub forced_error: Option<ForcedError>,
     /// The period in which this node scrapes the target.
     pub slots: OwnSlots,
+    /// Whether it has just come into being, so that the first values of its counters are increases.
+    pub is_new: bool,
 }
 
 /// Why every scrape of a target fails without a request.

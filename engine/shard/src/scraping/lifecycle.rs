@@ -5,7 +5,7 @@ use super::{Fetcher, Scrapes};
 use crate::clock;
 use crate::interface::{CompactAssignment, Ending, HANDOVERS_PER_MESSAGE_MAX, Removal, Until};
 use crate::targets::{Departure, Lifecycle, TargetEntry};
-use ringscrape_aggregation::{LastValues, Note};
+use ringscrape_aggregation::Scraped;
 use ringscrape_scrape::admission::Admitted;
 use ringscrape_wal::definition::{Layout, Run, next_id};
 use ringscrape_wal::scrape::Scrape;
@@ -21,7 +21,12 @@ impl Scrapes {
         let now_ms = clock::now_ms();
         for assignment in assignments {
             self.limits.note(&assignment.target);
-            self.moves.note_assignment(&assignment, now_ms);
+            let own = (
+                assignment.target.key.0,
+                assignment.slots.from_ms,
+                assignment.is_new,
+            );
+            (self.intake).assign(own, &mut self.log.borrow_mut(), now_ms);
             self.assign(assignment, now_ms);
         }
     }
@@ -61,7 +66,7 @@ impl Scrapes {
             && !next.slots.after_crash
             && entry.running.is_none()
         {
-            self.hand_over(index, node);
+            self.hand_over(index, node, until.at_ms);
             self.handovers.needs_flush = true;
         }
         self.targets.replace(index, *next, until.at_ms);
@@ -118,7 +123,7 @@ impl Scrapes {
             Ending::Stale => return self.mark_removed(index, false),
             Ending::Replaced => return self.mark_removed(index, true),
             Ending::ContinuedElsewhere => {}
-            Ending::HandOverTo(node) => self.hand_over(index, node),
+            Ending::HandOverTo(node) => self.hand_over(index, node, clock::now_ms()),
         }
         self.handovers.needs_flush = true;
         self.leave(index);
@@ -136,6 +141,11 @@ impl Scrapes {
         entry.lifecycle = Lifecycle::Removed {
             stale_at_ms: (!has_successor).then_some(end_ms),
         };
+        let rules = &entry.target.scrape_config.rules;
+        if !has_successor && !rules.options().no_stale_markers {
+            let removal = (entry.target.key.0, end_ms, rules.track_timestamps_staleness);
+            (self.intake).remove(removal, &mut self.log.borrow_mut(), clock::now_ms());
+        }
         // Wait another 1.1 scrape intervals before writing staleness markers, as Prometheus does.
         // If the target comes back or moves to another job, its new samples are then logged first.
         self.set_timer(index, end_ms + interval_ms + interval_ms / 10);
@@ -148,11 +158,14 @@ impl Scrapes {
             self.wheel.cancel(timer);
         }
         self.hand_over_if_leaving(index);
-        self.note_departure(index, true);
-        let entry = &mut self.targets[index];
-        self.log
-            .borrow_mut()
-            .forget_target(entry.state().target().id);
+        self.forget(index);
+    }
+
+    /// Drops a target that has no timer.
+    pub(super) fn forget(&mut self, index: usize) {
+        let (entry, mut log) = (&mut self.targets[index], self.log.borrow_mut());
+        (self.intake).forget(entry.target.key.0, &mut log, clock::now_ms());
+        log.forget_target(entry.state().target().id);
         self.targets.remove(index);
     }
 
@@ -168,6 +181,12 @@ impl Scrapes {
             // The target may have been reassigned or dropped since it was queued.
             if let Some(index) = self.targets.find(key) {
                 self.hand_over_if_leaving(index);
+            }
+        }
+        if !self.intake.is_at_rest() {
+            (self.intake).expire(&mut self.log.borrow_mut(), clock::now_ms());
+            for (to, scrape) in self.intake.take_handovers(clock::now_ms()) {
+                self.handovers.push(&to, scrape);
             }
         }
         self.handovers.send();
@@ -186,18 +205,18 @@ impl Scrapes {
             .outgoing
             .iter()
             .map(|(_, scrapes)| scrapes.len());
-        ending + waiting.sum::<usize>() + self.moves.waiting()
+        ending + waiting.sum::<usize>() + self.intake.waiting()
     }
 
     fn hand_over_if_leaving(&mut self, index: usize) {
         if let Lifecycle::Leaving(departure) = &self.targets[index].lifecycle
             && let Some(to) = &departure.next_owner
         {
-            self.hand_over(index, &to.clone());
+            self.hand_over(index, &to.clone(), departure.until_ms);
         }
     }
 
-    fn hand_over(&mut self, index: usize, to: &Arc<str>) {
+    fn hand_over(&mut self, index: usize, to: &Arc<str>, until_ms: i64) {
         let entry = &mut self.targets[index];
         if let Lifecycle::Leaving(departure) = &mut entry.lifecycle
             && std::mem::replace(&mut departure.is_handed_over, true)
@@ -223,7 +242,12 @@ impl Scrapes {
                 (self.limits.copies).keep(vec![scrape.clone()], clock::monotonic_ms());
             }
             self.figures.handovers_sent += 1;
-            self.push_handover(to, scrape);
+            let times = (
+                until_ms,
+                entry.slots.time_ms(entry.slots.number_from(until_ms)),
+            );
+            let log = &mut self.log.borrow_mut();
+            (self.intake).hand_over((to.clone(), scrape), times, log, clock::now_ms());
         }
     }
 
@@ -238,7 +262,7 @@ impl Scrapes {
         let now_ms = clock::now_ms();
         let markers = Scrape {
             target: last.target.clone(),
-            route: self.routes.of(&last.route),
+            route: last.route.clone(),
             timestamp_ms: now_ms.max(last.timestamp_ms.saturating_add(1)),
             layout: Arc::new(Layout {
                 id: next_id(),
@@ -250,8 +274,15 @@ impl Scrapes {
             sides: None,
         };
         let mut log = self.log.borrow_mut();
+        let markers = (self.intake).decide(markers, Scraped::default, &mut log, now_ms);
         log.append(Arc::new(markers), now_ms);
+        self.intake.forget(last.target.key, &mut log, now_ms);
         log.forget_target(last.target.id);
+    }
+
+    /// See `Message::PassedOn`.
+    pub(crate) fn pass_on(&mut self, key: u64) {
+        (self.intake).pass_on(key, &mut self.log.borrow_mut(), clock::now_ms());
     }
 
     /// Accepts the previous owners' last scrapes of targets that move to this node. The first
@@ -259,18 +290,21 @@ impl Scrapes {
     pub(crate) fn receive_handovers(&mut self, scrapes: Vec<Arc<Scrape>>) {
         for scrape in scrapes {
             let key = scrape.target.key;
-            let entry = self
-                .targets
-                .find(key)
-                .and_then(|index| Some((index, self.targets[index].last_scrape_ms()?)));
-            match entry {
+            let index = self.targets.find(key);
+            let stays =
+                |index: usize| !matches!(self.targets[index].lifecycle, Lifecycle::Leaving(_));
+            let is_assigned = index.is_some_and(stays);
+            (self.intake).receive(
+                &scrape,
+                is_assigned,
+                &mut self.log.borrow_mut(),
+                clock::now_ms(),
+            );
+            match index.filter(|index| self.targets[*index].last_scrape_ms().is_some()) {
                 // A handover that arrives while the target's first scrape is still running is in
                 // time.
-                Some((index, at_ms)) => match self.targets[index].state().take_over(&scrape) {
-                    true => {
-                        self.figures.handovers_used += 1;
-                        self.note_arrival(index, Some(&scrape), at_ms);
-                    }
+                Some(index) => match self.targets[index].state().take_over(&scrape) {
+                    true => self.figures.handovers_used += 1,
                     false => self.figures.handovers_late += 1,
                 },
                 None => {
@@ -333,55 +367,6 @@ impl Scrapes {
         let paused: Vec<usize> = self.targets.iter().filter_map(paused).collect();
         for index in paused {
             self.schedule(index);
-        }
-    }
-
-    /// Queues a handover, which first gets its values if there are rules.
-    fn push_handover(&mut self, to: &Arc<str>, scrape: Arc<Scrape>) {
-        match self.moves.notes {
-            Some(_) => self.moves.handovers.push((to.clone(), scrape)),
-            None => self.handovers.push(to, scrape),
-        }
-    }
-
-    /// Notes where a target comes from, before its first scrape, which has the timestamp `at_ms`,
-    /// is logged. Aggregation needs that to count each increase once in the whole cluster.
-    pub(crate) fn note_arrival(&mut self, index: usize, handover: Option<&Scrape>, at_ms: i64) {
-        if self.moves.notes.is_none() {
-            return;
-        }
-        let target = &self.targets[index].target;
-        let has_moved = self.moves.moved.remove(&target.key.0);
-        let note = match handover {
-            _ if target.spot.replica.index > 0 => Note::Replica,
-            Some(handover) => Note::HandedOver(LastValues::of(handover)),
-            None if has_moved => Note::Moved,
-            None => return,
-        };
-        self.log_note(target.key.0, &note, at_ms);
-    }
-
-    /// Notes that a target is dropped. `goes_on` says that its series get no staleness markers,
-    /// because another node or target continues them.
-    pub(crate) fn note_departure(&mut self, index: usize, goes_on: bool) {
-        let entry = &self.targets[index];
-        let (key, now_ms) = (entry.target.key.0, self.now.unix_ns / 1_000_000);
-        if self.moves.notes.is_none() {
-            return;
-        }
-        self.moves.moved.remove(&key);
-        if goes_on {
-            let next = |last_ms| entry.slots.time_ms(entry.slots.number_at(last_ms) + 1);
-            let at_ms = entry.last_scrape_ms().map_or(now_ms, next);
-            self.moves.left_ms = self.moves.left_ms.max(at_ms);
-            self.log_note(key, &Note::Left { at_ms }, now_ms.min(at_ms));
-        }
-    }
-
-    fn log_note(&self, key: u64, note: &Note, at_ms: i64) {
-        if let Some(notes) = &self.moves.notes {
-            let now_ms = self.now.unix_ns / 1_000_000;
-            (self.log.borrow_mut()).append(notes.record(key, note, at_ms), now_ms);
         }
     }
 }

@@ -13,10 +13,10 @@ mod history;
 mod host_cache;
 mod lifecycle;
 pub(crate) mod malformed;
-mod moves;
 mod resolver;
 mod scrape;
 pub mod series_limits;
+mod shaping;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticks;
@@ -37,14 +37,14 @@ use crate::targets::schedule::{Due, Wheel};
 use failure_log::FailureLog;
 use handovers::Handovers;
 use malformed::MalformedLines;
-use moves::Moves;
 use resolver::Resolver;
-use ringscrape_aggregation::StatedRoutes;
+use ringscrape_aggregation::Intake;
 use ringscrape_cluster::now::{ClockWatch, SetBack};
 use ringscrape_fetch::{Epoll, Now, Sockets, Uring};
 use ringscrape_scrape::matcher::Tables;
 use ringscrape_wal::log::ShardLog;
 use series_limits::Limits;
+use shaping::JobHashes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -66,8 +66,8 @@ pub(crate) struct Scrapes {
     log: Rc<RefCell<ShardLog>>,
     figures: ShardFigures,
     handovers: Handovers,
-    moves: Moves,
-    routes: StatedRoutes,
+    intake: Intake,
+    job_hashes: JobHashes,
     names: Resolver,
     failure_log: FailureLog,
     changes: Changes,
@@ -115,8 +115,8 @@ impl Scrapes {
             failure_log: FailureLog::default(),
             changes: Changes::default(),
             error_bodies: ErrorBodies::default(),
-            moves: Moves::default(),
-            routes: StatedRoutes::default(),
+            intake: Intake::default(),
+            job_hashes: JobHashes::default(),
             names: Resolver::new(),
             shard,
             reports,
@@ -144,12 +144,8 @@ impl Scrapes {
         &mut self.handovers
     }
 
-    pub(crate) fn moves(&mut self) -> &mut Moves {
-        &mut self.moves
-    }
-
-    pub(crate) fn routes(&mut self) -> &mut StatedRoutes {
-        &mut self.routes
+    pub(crate) fn intake_mut(&mut self) -> &mut Intake {
+        &mut self.intake
     }
 
     /// What questions may read.
@@ -204,7 +200,8 @@ impl Scrapes {
     /// Drops what has expired or is unused. Returns the bytes freed since the last call.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> usize {
         self.targets.sweep();
-        self.routes.sweep();
+        self.intake.sweep();
+        self.job_hashes.sweep();
         self.names.cache.sweep(now_ms);
         self.expire_handovers(now_ms);
         self.limits.copies.expire(now_ms);

@@ -154,10 +154,7 @@ impl Scrapes {
             self.note_end(index, &outcome);
             self.log_outcome(index, outcome, end_ms);
         }
-        self.note_departure(index, stale_at_ms.is_none());
-        let id = self.targets[index].state().target().id;
-        self.log.borrow_mut().forget_target(id);
-        self.targets.remove(index);
+        self.forget(index);
     }
 
     /// Starts a target's scrape that has come due.
@@ -191,17 +188,14 @@ impl Scrapes {
         }
         if entry.last_scrape_ms().is_none() {
             let last = self.handovers.last_scrape(entry.target.key.0).cloned();
-            let mut handover = self.handovers.inherited(entry.target.key.0).cloned();
-            let inherited_ms = handover.as_ref().map(|last| last.timestamp_ms);
+            let inherited = self.handovers.inherited(entry.target.key.0);
+            let inherited_ms = inherited.map(|last| last.timestamp_ms);
             if self.handovers.restore(entry.state()) {
                 self.figures.handovers_used += 1;
                 entry.recent.was_there = last.is_none();
                 entry.recent.layout = last.map(|last| last.layout.clone());
-            } else {
-                handover = None;
             }
             self.limits.copies.restore(entry.state(), inherited_ms);
-            self.note_arrival(index, handover.as_deref(), begun.timestamp_ms);
         }
         let entry = &mut self.targets[index];
         self.limits.claims.apply(entry);
@@ -442,7 +436,7 @@ impl Scrapes {
         }
         let scrape = Scrape {
             target: entry.state().target().clone(),
-            route: self.routes.of(&entry.route),
+            route: entry.route.clone(),
             timestamp_ms: outcome.timestamp_ms,
             layout: outcome.layout,
             values: outcome.values,
@@ -450,6 +444,8 @@ impl Scrapes {
             sides: outcome.sides,
         };
         let mut log = self.log.borrow_mut();
+        let target = || self.job_hashes.scraped(&entry.target);
+        let scrape = self.intake.decide(scrape, target, &mut log, now_ms);
         let scrape = log.pool().share(scrape);
         log.append(scrape, now_ms);
     }

@@ -149,7 +149,9 @@ impl Clustering {
         };
         let source = Some(Source::own_log_of(from));
         let saved = self.arrivals.take(source, &scrapes, shards).await;
-        (self.arrivals).forward_passing((from, id), &scrapes, jobs, &self.timeline);
+        (self.arrivals)
+            .forward_passing((from, id), &scrapes, (shards, jobs), &self.timeline)
+            .await;
         let last_view = self.timeline.view_at(i64::MAX);
         let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
         // The previous owner may stop once it has the confirmation.
@@ -173,7 +175,9 @@ impl Clustering {
         let changes = jobs.borrow(lent, room_bytes, clock::now_ms());
         if batch.may_forward {
             let handover = (batch.from.as_str(), batch.id);
-            (self.arrivals).forward_passing(handover, &batch.scrapes, jobs, &self.timeline);
+            (self.arrivals)
+                .forward_passing(handover, &batch.scrapes, (shards, jobs), &self.timeline)
+                .await;
         }
         self.unclaimed.keep(batch, jobs, &self.timeline);
         changes

@@ -69,11 +69,11 @@ impl Arrivals {
 
     /// Forwards the last scrapes of targets that move on before this node has a slot of them. The
     /// node that scrapes them next must wait for `from` too.
-    pub(super) fn forward_passing(
+    pub(super) async fn forward_passing(
         &self,
         (from, id): (&str, u64),
         scrapes: &[Arc<Scrape>],
-        jobs: &Jobs,
+        (shards, jobs): (&Shards, &Jobs),
         timeline: &Timeline,
     ) {
         let last_ms = scrapes.iter().map(|last| last.timestamp_ms);
@@ -84,7 +84,9 @@ impl Arrivals {
                 by_owner.entry(owner).or_default().push(scrape.clone());
             }
         }
+        let keys = Vec::from_iter(by_owner.values().flatten().map(|last| last.target.key));
         self.forward((from, id), by_owner);
+        shards.passed_on(keys).await;
     }
 
     /// Finds the handed-over targets that no job on this node has. If another target has the same
@@ -145,7 +147,13 @@ impl Arrivals {
 
     /// Tells custody of `changes`, so that targets which come without a handover wait too. Call it
     /// before the shards get them.
-    pub(super) async fn expect(&self, changes: &[Change], has_more: bool) {
+    pub(super) async fn expect(&self, changes: &mut [Change], has_more: bool) {
+        self.custodian.with(|custody, _| {
+            for one in changes.iter_mut().flatten().flat_map(|(_, added)| added) {
+                one.is_new =
+                    one.is_new && !custody.had_other_owner(one.target.job, &one.target.spot);
+            }
+        });
         let all = || changes.iter().flatten();
         let removed = all().flat_map(|(removed, _)| removed);
         let removed = removed.map(|one| (one.key, one.series == Ending::Stale));

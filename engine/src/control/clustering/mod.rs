@@ -52,6 +52,7 @@ use ringscrape_config::Endpoint;
 use ringscrape_custody::Custody;
 use ringscrape_discovery::Discovery;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::aggregating::Takeovers;
 use ringscrape_shard::internal::series_limits::LimitsMessage;
 use ringscrape_shard::internal::{CostReport, Message};
 use ringscrape_target::Identity;
@@ -373,8 +374,18 @@ impl Clustering {
     }
 
     /// Prepares for changes of the targets that the shards are about to get.
-    pub(super) async fn expect(&self, changes: &[Change], jobs: &Jobs) {
+    pub(super) async fn expect(&self, changes: &mut [Change], jobs: &Jobs) {
         self.arrivals.expect(changes, jobs.is_unfinished()).await;
+    }
+
+    /// See `Custody::set_result_keys`.
+    pub(super) fn set_result_keys(&self, keys: (Vec<u64>, Vec<u64>)) {
+        (self.serving.custodian).with(|custody, _| custody.set_result_keys(keys));
+    }
+
+    pub(super) fn takeovers(&self) -> Takeovers {
+        let detection_ms = self.gossip.options.detection_time_ms;
+        (self.serving.custodian).with(|custody, _| custody.takeovers(detection_ms))
     }
 
     /// Records that the shards have been sent the changes of the latest ownership.

@@ -219,7 +219,11 @@ impl Unclaimed {
         for (owner, scrapes) in by_owner {
             match *owner == *self.peers.me {
                 true => self.count_missed(&scrapes, jobs),
-                false => self.pass_on(owner, &batch, scrapes),
+                false => {
+                    let keys = Vec::from_iter(scrapes.iter().map(|last| last.target.key));
+                    self.pass_on(owner, &batch, scrapes);
+                    shards.passed_on(keys).await;
+                }
             }
         }
         if !batch.scrapes.is_empty() {

@@ -47,6 +47,8 @@ pub(super) struct Job {
     origin: Origin,
     /// Whether every discovery source of the job has answered at least once.
     is_complete: bool,
+    /// Whether all sources had answered in the last update.
+    was_complete: bool,
     /// Whether the shards have also been sent this node's part of those answers.
     pub(super) has_answered: bool,
     /// Versions of the job's settings, oldest first and never empty. The last is the configured
@@ -103,12 +105,16 @@ struct Unchecked {
     /// Those of each version of the job's settings. They are in the order in which the targets lie
     /// in memory, so that replacing them leaves no scattered gaps.
     found: Vec<FoundKeys>,
+    /// Whether only a discovery update that follows a complete one has changed them, so that a
+    /// target that the shards lack has just come into being.
+    are_new: bool,
     /// The time for which they are checked.
     now_ms: i64,
 }
 
 impl Unchecked {
     fn add(&mut self, keys: Vec<u64>) {
+        self.are_new = false;
         match self.changed.is_empty() {
             true => self.changed = keys.into(),
             false => self.changed.extend(keys),
@@ -116,7 +122,7 @@ impl Unchecked {
     }
 
     fn add_all(&mut self) {
-        (self.is_all, self.may_have_gone) = (true, true);
+        (self.is_all, self.may_have_gone, self.are_new) = (true, true, false);
     }
 
     fn is_empty(&self) -> bool {
@@ -155,6 +161,7 @@ impl Job {
             borrowed: BTreeMap::new(),
             origin: Origin::default(),
             is_complete: false,
+            was_complete: false,
             has_answered: false,
             versions: vec![version],
             awaited: None,
@@ -358,9 +365,14 @@ impl Job {
         }
         // Otherwise a reload has given up the update's sources, and another update follows.
         if (self.versions.last()).is_some_and(|one| origin.is_related_to(&one.config)) {
+            let follows = std::mem::replace(&mut self.was_complete, update.is_complete)
+                && self.origin.is_like(&origin);
+            let unchecked = &self.unchecked;
+            let is_only_cause = unchecked.are_new || unchecked.is_empty() && !unchecked.is_all;
             (self.groups, self.origin) = (update.groups, origin);
             self.is_complete |= update.is_complete;
             self.build(relabelled);
+            self.unchecked.are_new = follows && is_only_cause;
         }
         is_answer
     }
@@ -451,6 +463,7 @@ impl Job {
                 },
                 changed: self.borrowed.keys().copied().collect(),
                 found: self.versions.iter().map(Version::keys).collect(),
+                are_new: self.unchecked.are_new,
                 ..Unchecked::default()
             };
         }
@@ -481,7 +494,7 @@ impl Job {
     /// Makes the next `reconcile` check the owner of every target.
     pub(super) fn check_owners(&mut self) {
         self.unchecked.may_have_gone |= self.is_unfinished();
-        self.unchecked.is_all = true;
+        (self.unchecked.is_all, self.unchecked.are_new) = (true, false);
     }
 
     /// Whether `reconcile` has left targets unchecked.
@@ -578,7 +591,10 @@ impl Job {
                 || known_next.is_none_or(|(target, slots)| !unchanged(second, target, slots))
         });
         if sends_first {
-            added.push(self.assignment(&first, ownership));
+            added.push(CompactAssignment {
+                is_new: self.unchecked.are_new && known.is_none(),
+                ..self.assignment(&first, ownership)
+            });
         }
         if let Some(second) = second.as_ref().filter(|_| sends_second) {
             added.push(self.assignment(second, ownership));
@@ -671,6 +687,7 @@ impl Job {
     ) -> CompactAssignment {
         let forced = wanted.version.forced_error(wanted.target);
         CompactAssignment {
+            is_new: false,
             target: wanted.target.clone(),
             route: self.route.clone(),
             forced_error: forced.or_else(|| self.limit_error.clone()),

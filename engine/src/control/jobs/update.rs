@@ -39,6 +39,11 @@ impl Origin {
         (self.0.as_ref()).is_none_or(|own| has_same_sources(own, config))
     }
 
+    /// Whether both are known, and have the same sources.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        (self.0.as_ref().zip(other.0.as_ref())).is_some_and(|(a, b)| has_same_sources(a, b))
+    }
+
     /// Whether `config` may relabel the groups, if those of `intended` are the rules for them.
     pub(super) fn suits(&self, config: &ScrapeConfig, intended: &ScrapeConfig) -> bool {
         config.relabel_configs == intended.relabel_configs || self.has_sources_of(config)

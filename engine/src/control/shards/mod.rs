@@ -196,6 +196,13 @@ impl Shards {
         }
     }
 
+    /// See `Message::PassedOn`.
+    pub(super) async fn passed_on(&self, keys: Vec<u64>) {
+        for (shard, keys) in self.by_shard(keys, |key| *key) {
+            self.send(shard, Message::PassedOn(keys)).await;
+        }
+    }
+
     /// The messages that give each shard the targets that it has to remove and add. The shards
     /// take turns, so that they work at the same time.
     pub(super) fn messages(changes: Vec<Change>) -> Vec<(ShardIndex, Message)> {

@@ -4,7 +4,7 @@
 use super::judge::AROUND_MS;
 use super::limits::Limit;
 use super::node::{Handover, Unclaimed, id_of};
-use super::shard::Last;
+use super::shard::{Last, Shard};
 use super::targets::{Target, job_id};
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
@@ -35,6 +35,7 @@ impl Drill {
                 self.note(id, format_args!("cannot hand over to node-{}", handover.to));
             }
         }
+        self.on_shard(id, Shard::finish_handovers);
         while let Some((to, _)) = self.nodes[id].shard.outgoing.first().cloned() {
             let scrapes = self.nodes[id]
                 .shard
@@ -75,7 +76,7 @@ impl Drill {
                 self.note(id, format_args!("borrows t{}", target.instance));
                 let borrowed = &mut self.nodes[id].jobs[job].version.borrowed;
                 borrowed.insert(target.key, (target, target.placement()));
-                self.reconcile(id, job);
+                self.reconcile(id, job, false);
                 if self.next_owner(id, last) == Some(id) {
                     self.count_missed_before_own(id, last);
                 }
@@ -101,6 +102,7 @@ impl Drill {
                 && self.nodes[next].is_serving()
             {
                 self.take(next, from, &[*last]);
+                self.tell_passed_on(handover.to, last);
                 if !self.nodes[next].jobs[target.job()].version.has(target.key) {
                     self.borrow((next, from), &[*last]);
                     let forwarded = Handover {
@@ -112,6 +114,11 @@ impl Drill {
                 }
             }
         }
+    }
+
+    fn tell_passed_on(&mut self, id: NodeId, last: &Last) {
+        let (key, now_ms) = (last.target.key, self.now_ms);
+        (self.nodes[id].own_log()).tell(key, |it, log| it.pass_on(key, log, now_ms));
     }
 
     fn keep_unclaimed(&mut self, from: Option<NodeId>, mut handover: Handover) {
@@ -134,7 +141,9 @@ impl Drill {
         let last_ms = scrapes.iter().fold(0, |ms, last| last.timestamp_ms.max(ms));
         let source = Source::own_log_of(&name(from));
         self.on_custody(id, |it, now| it.receive(source, (&keys, last_ms), now));
-        (scrapes.iter()).for_each(|last| self.nodes[id].shard.inherit(*last));
+        self.on_shard(id, |shard, io| {
+            scrapes.iter().for_each(|it| shard.receive(*it, io))
+        });
     }
 
     /// What a node knows of a target's future owner.
@@ -216,7 +225,7 @@ impl Drill {
         match verdict {
             Verdict::GiveBack => {
                 (self.nodes[id].jobs[target.job()].version.borrowed).remove(&target.key);
-                self.reconcile(id, target.job());
+                self.reconcile(id, target.job(), false);
             }
             Verdict::GoesTo(owner) if self.nodes[id_of(owner)].is_serving() => {
                 self.pass_on((id, batch.handover.id), id_of(owner), last);
@@ -265,6 +274,7 @@ impl Drill {
         let (target, since_ms) = (last.target, self.now_ms);
         if to != from {
             self.take(to, from, &[last]);
+            self.tell_passed_on(from, &last);
         }
         if self.owner_known_to(to, &target) != Owner::Node(name(to)) {
             let scrapes = vec![last];

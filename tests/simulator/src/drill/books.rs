@@ -5,7 +5,8 @@ use super::limits::Limit;
 use super::receiver::{Sample, SeriesId};
 use super::targets::{SERIES_NAMES, Series, Target};
 use crate::network::NodeId;
-use ringscrape_wal::scrape::STALE_NAN_BITS;
+use ringscrape_wal::scrape::{STALE_NAN_BITS, Scrape};
+use std::sync::Arc;
 
 /// An index into [`Books::records`].
 pub(super) type RecordId = usize;
@@ -20,6 +21,12 @@ pub(super) struct Record {
     /// The series that have a sample; none if the target is gone.
     pub(super) samples: Series,
     pub(super) markers: Series,
+    /// The timestamp of the target's last successful scrape by the same process.
+    pub(super) succeeded_ms: Option<Ms>,
+    /// Whether its process has scraped the target last, or has had its handover.
+    pub(super) continues: bool,
+    /// Whether the target has just been discovered.
+    pub(super) is_new: bool,
     /// What destroyed it, which matters only if the receiver did not have it by then.
     pub(super) end: Option<End>,
 }
@@ -63,6 +70,12 @@ pub(super) struct Books {
     pub(super) accounts: Vec<Account>,
     /// By store.
     pub(super) counters: [Counters; 2],
+    /// The handovers that have parcels for aggregation.
+    pub(super) handovers: Vec<Arc<Scrape>>,
+    /// Each process's node, and when it started.
+    pub(super) starts: Vec<(NodeId, Ms)>,
+    /// The times of the records that have gone unsent with a disk, or with a process on a full one.
+    pub(super) results_lost: Vec<(Ms, Ms)>,
     /// Whether a full disk has kept a node from giving up a log that a peer had adopted.
     pub(super) is_kept_on_full_disk: bool,
     /// Whether a process has ended with a `runs.json` that a full disk has left out of date.

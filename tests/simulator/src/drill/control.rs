@@ -67,10 +67,12 @@ impl Drill {
             job.reconcile((&timeline, Some(&before)), now_ms, &mut change);
         }
         self.on_custody(id, |it, now| it.set_timeline(timeline, now));
-        self.assign(id, change);
+        self.assign(id, change, false);
     }
 
-    fn assign(&mut self, id: NodeId, change: Change) {
+    /// Targets `are_new` if discovery has found them after its first answer.
+    fn assign(&mut self, id: NodeId, change: Change, are_new: bool) {
+        self.tell_takeovers(id);
         for (key, series) in &change.removed {
             self.note(id, format_args!("removes {key:x}: {series:?}"));
         }
@@ -93,9 +95,14 @@ impl Drill {
             is_after_crash: own.after_crash,
         });
         self.on_custody(id, |it, now| it.assign(removed, added, false, now));
+        let custody = &self.nodes[id].custody;
+        let added = Vec::from_iter(change.added.into_iter().map(|(it, own)| {
+            let is_new = are_new && !custody.had_other_owner(job_id(it.job()), &it.placement());
+            (it, (own, is_new))
+        }));
         self.on_shard(id, |shard, io| {
             (change.removed.into_iter()).for_each(|(key, series)| shard.remove(key, series, io));
-            (change.added.into_iter()).for_each(|(target, own)| shard.assign(target, own, io));
+            (added.into_iter()).for_each(|(target, own)| shard.assign(target, own, io));
         });
     }
 
@@ -142,15 +149,16 @@ impl Drill {
             id,
             format_args!("finds {} targets of job {job}", targets.len()),
         );
+        let are_new = self.nodes[id].jobs[job].has_answered;
         self.nodes[id].jobs[job].find(targets);
-        self.reconcile(id, job);
+        self.reconcile(id, job, are_new);
     }
 
     /// Brings the shard in line with a job's targets.
-    pub(super) fn reconcile(&mut self, id: NodeId, job: usize) {
+    pub(super) fn reconcile(&mut self, id: NodeId, job: usize, are_new: bool) {
         let (node, mut change) = (&mut self.nodes[id], Change::default());
         node.jobs[job].reconcile((&node.applied, None), self.now_ms, &mut change);
-        self.assign(id, change);
+        self.assign(id, change, are_new);
     }
 
     pub(super) fn propose(&mut self, id: NodeId) {

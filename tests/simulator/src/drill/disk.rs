@@ -2,6 +2,7 @@
 
 use super::books::RecordId;
 use super::node::Runs;
+use super::shaping::CheckpointFiles;
 use super::{Ms, START_MS};
 use ringscrape_config::Destination;
 use ringscrape_custody::{LogId, MovedLog, SavedFences};
@@ -29,6 +30,9 @@ pub(super) struct Volume {
     pub(super) folders: BTreeMap<LogId, Folder>,
     pub(super) moves: Vec<MovedLog>,
     pub(super) runs: Runs,
+    /// For the judge: the timestamps of the records that were unsent when the process was killed.
+    pub(super) unsent_ms: Option<(Ms, Ms)>,
+    pub(super) checkpoints: CheckpointFiles,
 }
 
 /// One log with the files that move with it. Only the shards' files are kept as bytes.

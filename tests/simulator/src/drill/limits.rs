@@ -47,4 +47,12 @@ pub enum Limit {
     SlowDuplicates,
     /// Records are held back for a node that keeps crashing before it has sent its own.
     CrashLoopAwaited,
+    /// Results are inexact from a kill or a pause until the node's targets are scraped again.
+    ResultsAfterCrash,
+    /// Results go unsent with a lost or a full disk.
+    ResultsLost,
+    /// A target comes to a node without a handover.
+    ResultsWithoutHandover,
+    /// A dead node's result stays, because no target that was taken over shows its group again.
+    ResultsLinger,
 }

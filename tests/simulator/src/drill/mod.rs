@@ -5,6 +5,7 @@
 //!
 //! - `setup`, `plan`, `play`: the configuration and the faults.
 //! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
+//! - `shaping`, `pages`, `database`: the same for runs with aggregation and downsampling.
 //! - `node`, `job`, `shard`, `disk`, `open_log`: the parts of one node.
 //! - `gossip`, `control`, `health`, `arrivals`, `custodian`, `adoption`, `posting`, `process`: what
 //!   a node does in a step.
@@ -15,6 +16,7 @@ mod arrivals;
 mod books;
 mod control;
 mod custodian;
+mod database;
 mod disk;
 mod gossip;
 mod health;
@@ -23,6 +25,7 @@ mod judge;
 mod limits;
 mod node;
 mod open_log;
+mod pages;
 mod plan;
 mod play;
 mod posting;
@@ -30,12 +33,14 @@ mod process;
 mod receiver;
 mod scrapes;
 mod setup;
+mod shaping;
 mod shard;
 mod targets;
 
 use crate::network::NodeId;
 use crate::random::Random;
 use books::Books;
+use database::Database;
 pub use judge::Outcome;
 use judge::Watch;
 pub use limits::Limit;
@@ -88,6 +93,8 @@ struct Drill {
     flights: Vec<Flight>,
     /// One for each entry of `remote_write`.
     stores: Vec<Store>,
+    /// In place of those, if the only entry has aggregation rules.
+    database: Option<Database>,
     books: Books,
     watch: Watch,
     /// What the nodes did, if that is wanted.
@@ -101,8 +108,27 @@ pub fn run(seed: u64, tells: bool) -> Outcome {
     drill.judge(seed)
 }
 
+/// The same, with aggregation and downsampling.
+pub fn run_shaped(seed: u64, tells: bool) -> Outcome {
+    let mut drill = Drill::unstarted(seed, tells);
+    drill.setup.entries.truncate(1);
+    drill.setup.shaping = shaping::draw(&mut drill.random);
+    drill.stores.clear();
+    let database = drill.database.insert(Database::default());
+    database.has_window = drill.setup.entries[0].is_fresh_first;
+    drill.found();
+    drill.play_all();
+    drill.judge(seed)
+}
+
 impl Drill {
     fn new(seed: u64, tells: bool) -> Self {
+        let mut drill = Self::unstarted(seed, tells);
+        drill.found();
+        drill
+    }
+
+    fn unstarted(seed: u64, tells: bool) -> Self {
         let mut random = Random::new(seed);
         let mut faults = plan::plan(&mut random);
         faults.extend(plan::reload(&faults, &mut Random::new(!seed)));
@@ -116,7 +142,7 @@ impl Drill {
         for node in &mut nodes[1..NODES] {
             node.start_ms = Some(START_MS + STEP_MS * random.between(20, 24) as Ms);
         }
-        let mut drill = Self {
+        Self {
             now_ms: START_MS,
             random,
             faults,
@@ -125,16 +151,19 @@ impl Drill {
             forgets: Vec::new(),
             flights: Vec::new(),
             stores: setup.entries.iter().copied().map(Store::new).collect(),
+            database: None,
             setup,
             world,
             nodes,
             books,
             watch: Watch::default(),
             story: tells.then(String::new),
-        };
-        drill.start(0);
-        drill.nodes[0].state.join_round_over(now(START_MS));
-        drill
+        }
+    }
+
+    fn found(&mut self) {
+        self.start(0);
+        self.nodes[0].state.join_round_over(now(START_MS));
     }
 
     fn play_all(&mut self) {

@@ -5,7 +5,10 @@ use super::books::{Books, End, Record, RecordId};
 use super::disk::{Files, Folder, NOW_MS};
 use super::scrapes::Scrapes;
 use super::setup::address_of;
+use super::shaping::{Aggregation, Instant};
+use super::targets::INTERVAL_MS;
 use super::{Ms, SECOND, START_MS};
+use ringscrape_aggregation::{Input, Intake, Scraped, Takeovers, is_own};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Endpoint;
 use ringscrape_custody::{Reply, ShardQuestion, ShardState};
@@ -13,6 +16,7 @@ use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::post::PosterReply;
 use ringscrape_shard::figures::EndpointFigures;
+use ringscrape_shard::internal::aggregating::Feed;
 use ringscrape_shard::internal::{Channel, Commons, Delivery, FromShard, Link, ShardIndex};
 use ringscrape_shard::log::disk::Disk;
 use ringscrape_shard::log::driver::{Driver, DriverOptions};
@@ -40,7 +44,9 @@ pub(super) struct OpenLog {
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     /// The last scrapes that were found in the files.
     restored: Vec<Arc<Scrape>>,
-    scrapes: Scrapes,
+    pub(super) scrapes: Scrapes,
+    /// Only for a node's own log, in a run with rules.
+    pub(super) aggregation: Option<Aggregation>,
 }
 
 /// One shard's part of a log.
@@ -50,6 +56,8 @@ struct Part {
     driver: Driver<Files>,
     driving: Pin<Box<dyn Future<Output = ()>>>,
     delivery: Delivery,
+    intake: Intake,
+    feed: Feed,
     outlets: Vec<Outlet>,
     posted: Vec<Posted>,
     /// When to give it its next turn.
@@ -186,6 +194,7 @@ impl OpenLog {
             reports,
             restored,
             scrapes: Scrapes::new(),
+            aggregation: None,
         }
     }
 
@@ -207,6 +216,7 @@ impl OpenLog {
         // Counters begin anew for some changes of an endpoint, and go on for others.
         self.add_to(books, now_ms);
         self.scrapes.set_endpoints(endpoints);
+        self.configure_rules(endpoints, now_ms);
         let bound = requests * self.parts.len() as u32;
         for part in &mut self.parts {
             let mut before = std::mem::take(&mut part.outlets);
@@ -235,9 +245,107 @@ impl OpenLog {
     pub(super) fn append(&mut self, id: RecordId, record: &Record) {
         let shard = shard_of(record.target.key, self.parts.len());
         let (part, scrape) = (&mut self.parts[shard], self.scrapes.of(id, record));
-        let position = part.log.borrow_mut().append(scrape, record.logged_ms);
+        let (log, mut scrape) = (&mut part.log.borrow_mut(), scrape);
+        if self.aggregation.is_some() {
+            let target = || Scraped {
+                settings: 1,
+                interval_ms: INTERVAL_MS,
+                timeout_ms: INTERVAL_MS,
+                is_replica: false,
+            };
+            scrape = part.intake.decide(scrape, target, log, record.logged_ms);
+        }
+        let position = log.append(Arc::new(scrape), record.logged_ms);
         part.unwritten.push_back((position, id));
         part.due_ms.set(0);
+    }
+
+    /// Lets `tell` inform aggregation about the target `key`, if there are rules.
+    pub(super) fn tell(&mut self, key: u64, tell: impl FnOnce(&mut Intake, &mut ShardLog)) {
+        if self.aggregation.is_some() {
+            let shard = shard_of(key, self.parts.len());
+            let part = &mut self.parts[shard];
+            tell(&mut part.intake, &mut part.log.borrow_mut());
+            part.due_ms.set(0);
+        }
+    }
+
+    /// The handovers that aggregation has finished.
+    pub(super) fn take_handovers(&mut self, now_ms: Ms) -> Vec<Arc<Scrape>> {
+        let all = self
+            .parts
+            .iter_mut()
+            .flat_map(|part| part.intake.take_handovers(now_ms));
+        all.map(|(_, scrape)| scrape).collect()
+    }
+
+    fn configure_rules(&mut self, endpoints: &[Arc<Endpoint>], now_ms: Ms) {
+        let Some(own) = &mut self.aggregation else {
+            return;
+        };
+        own.rules.apply(endpoints, 1, now_ms);
+        let settings = own.rules.settings().clone();
+        for part in &mut self.parts {
+            (part.feed).configure(
+                settings.clone(),
+                &mut part.intake,
+                &mut part.log.borrow_mut(),
+            );
+        }
+        self.aggregate(Input::Settings(settings), now_ms);
+    }
+
+    pub(super) fn set_takeovers(&mut self, takeovers: Takeovers, now_ms: Ms) {
+        let own = self.aggregation.as_mut();
+        if let Some(own) = own.filter(|own| own.takeovers.as_ref() != Some(&takeovers)) {
+            own.takeovers = Some(takeovers.clone());
+            self.aggregate(Input::Takeovers(takeovers), now_ms);
+        }
+    }
+
+    /// Has the aggregator give its last results.
+    pub(super) fn stop_feeding(&mut self, now_ms: Ms) {
+        for part in &mut self.parts {
+            part.feed.stop();
+            part.due_ms.set(0);
+        }
+        self.turn(now_ms);
+    }
+
+    pub(super) fn awaits_results(&self) -> bool {
+        self.parts.iter().any(|part| part.feed.awaits_results())
+    }
+
+    fn aggregate(&mut self, input: Input, now_ms: Ms) {
+        let Some(own) = &mut self.aggregation else {
+            return;
+        };
+        for (shard, reply) in own.aggregator.take(input, &mut own.files, now_ms) {
+            let part = &mut self.parts[shard];
+            (part.feed).take(reply, &mut part.intake, &mut part.log.borrow_mut(), now_ms);
+            part.due_ms.set(0);
+        }
+    }
+
+    /// Passes the aggregator what a shard has for it. Returns when there will be more.
+    fn feed(&mut self, shard: usize, now_ms: Ms) -> Ms {
+        while let Some(own) = &self.aggregation {
+            let (part, mut inputs) = (&mut self.parts[shard], Vec::new());
+            part.intake.expire(&mut part.log.borrow_mut(), now_ms);
+            let scraping = Instant {
+                intake: &part.intake,
+                begun_ms: (!own.is_paused).then_some(now_ms),
+            };
+            let (sides, send) = ((&part.delivery, &scraping as _), |input| inputs.push(input));
+            let due_ms = part.feed.poll(sides, &part.log.borrow(), send, now_ms);
+            if inputs.is_empty() {
+                return due_ms;
+            }
+            inputs
+                .into_iter()
+                .for_each(|input| self.aggregate(input, now_ms));
+        }
+        Ms::MAX
     }
 
     pub(super) fn hurry(&mut self, now_ms: Ms) {
@@ -251,9 +359,13 @@ impl OpenLog {
     /// Writes and sends what is due.
     pub(super) fn turn(&mut self, now_ms: Ms) {
         let mut has_run = false;
-        for part in self.parts.iter_mut().filter(|it| it.due_ms.get() <= now_ms) {
-            part.turn(now_ms);
-            has_run = true;
+        for shard in 0..self.parts.len() {
+            if self.parts[shard].due_ms.get() <= now_ms {
+                let (feed_ms, part) = (self.feed(shard, now_ms), &mut self.parts[shard]);
+                part.turn(now_ms);
+                part.due_ms.set(part.due_ms.get().min(feed_ms));
+                has_run = true;
+            }
         }
         while has_run && let Ok((_, report)) = self.reports.try_recv() {
             if let FromShard::OldLogScrapes(scrapes) = report {
@@ -268,7 +380,8 @@ impl OpenLog {
 
     /// The targets' last scrapes that have been found in the files since the last call.
     pub(super) fn take_restored(&mut self) -> impl Iterator<Item = RecordId> {
-        (self.restored.drain(..)).filter_map(|scrape| Some(*scrape.values.first()? as RecordId))
+        let scrapes = self.restored.drain(..).filter(|scrape| !is_own(scrape));
+        scrapes.filter_map(|scrape| Some(*scrape.values.last()? as RecordId))
     }
 
     pub(super) fn answer(
@@ -389,14 +502,12 @@ impl Part {
         };
         let driver = Driver::over(files.clone(), log.clone(), driver_options);
         let (running, run_start) = (driver.clone(), log.borrow().end());
+        let storage = Arc::new(files.clone());
+        let delivery = Delivery::new(options, storage, run_start, reports, commons);
         let mut part = Self {
-            delivery: Delivery::new(
-                options,
-                Arc::new(files.clone()),
-                run_start,
-                reports,
-                commons,
-            ),
+            intake: Intake::default(),
+            feed: Feed::new(&delivery),
+            delivery,
             files: files.clone(),
             log,
             driver,

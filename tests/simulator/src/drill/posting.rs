@@ -120,7 +120,10 @@ impl Drill {
             self.note_result(poster, &endpoint.identity, failure.as_ref());
         }
         let result = failure.unwrap_or_else(|| {
-            let taken = self.stores[store].take(url, sent, self.now_ms);
+            let taken = match &mut self.database {
+                Some(database) => database.take(url, sent),
+                None => self.stores[store].take(url, sent, self.now_ms),
+            };
             taken.map_or_else(|text| status(400, text), |()| status(204, ""))
         });
         if let SendResult::Status { code: 400, .. } = result {

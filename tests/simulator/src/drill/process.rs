@@ -3,16 +3,18 @@
 
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
-use super::node::{Node, Phase, Runs};
+use super::node::{DETECTION_MS, Node, Phase, Runs};
 use super::open_log::{OpenLog, set_shard_count};
 use super::plan::Kind;
+use super::shaping::Aggregation;
 use super::shard::{Last, Shard};
-use super::{Drill, Ms, SECOND, now};
+use super::{Drill, Ms, SECOND, START_MS, now};
 use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_config::Destination;
 use ringscrape_custody::{Custody, Earlier, Leaving, OwnLog, is_waiting_futile};
 use ringscrape_shard::internal::Delivery;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The default of `--remote.flush-deadline`.
 const FLUSH_MS: u64 = 10_000;
@@ -38,7 +40,7 @@ impl Drill {
         if !self.is_disk_full(id) {
             set_shard_count(folder, shard_count);
         }
-        let log = OpenLog::open(folder, &node.commons, now_ms);
+        let mut log = OpenLog::open(folder, &node.commons, now_ms);
         let earlier = Earlier {
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
@@ -48,7 +50,11 @@ impl Drill {
             peers: node.before.peers.clone(),
         };
         node.custody = Custody::new(&name(id), folder.shard_count, earlier, now(now_ms));
+        let shard_count = folder.shard_count;
+        let aggregation = |_| Aggregation::new(name(id), &node.volume, shard_count, now_ms);
+        log.aggregation = self.database.as_ref().map(aggregation);
         node.logs.insert(None, log);
+        self.books.starts.push((id, now_ms));
         self.nodes[id] = node;
         self.note(id, format_args!("starts"));
         self.configure(id);
@@ -81,9 +87,27 @@ impl Drill {
         self.on_custody(id, |custody, _| custody.set_destinations(destinations));
         let (requests, log) = (self.setup.requests_max, self.nodes[id].own_log());
         log.connect((&endpoints, requests), &mut self.books, self.now_ms);
+        let keys = log.aggregation.as_ref().map(|own| own.rules.keys());
+        self.nodes[id]
+            .custody
+            .set_result_keys(keys.unwrap_or_default());
+    }
+
+    /// Tells a node's aggregator what its cluster and its shard know.
+    pub(super) fn tell_takeovers(&mut self, id: NodeId) {
+        let node = &mut self.nodes[id];
+        if let Some(log) = node
+            .logs
+            .get_mut(&None)
+            .filter(|log| log.aggregation.is_some())
+        {
+            (log.aggregation.iter_mut()).for_each(|own| own.is_paused = node.shard.is_paused);
+            log.set_takeovers(node.custody.takeovers(DETECTION_MS as u64), self.now_ms);
+        }
     }
 
     pub(super) fn run_logs(&mut self, id: NodeId) {
+        self.tell_takeovers(id);
         self.send(id);
         let node = &mut self.nodes[id];
         for (log, open) in &mut node.logs {
@@ -93,6 +117,7 @@ impl Drill {
                     target: record.target,
                     timestamp_ms: record.timestamp_ms,
                     series: record.samples,
+                    parcels: None,
                 });
             }
         }
@@ -133,6 +158,20 @@ impl Drill {
         let node = &mut self.nodes[id];
         if std::mem::replace(&mut node.phase, Phase::Off) != Phase::Off {
             let ended_ms = node.paused_ms.take().unwrap_or(self.now_ms);
+            let figures = node.logs.values().flat_map(|log| log.figures(ended_ms));
+            node.volume.unsent_ms = figures
+                .map(|one| ended_ms - one.lag_ms as Ms)
+                .min()
+                .map(|it| (it, ended_ms));
+            if node.volume.is_full.load(Relaxed) || node.logs.values().any(OpenLog::is_suspended) {
+                // The lag does not tell, because a log that has moved counts as sent.
+                let full = self
+                    .faults
+                    .iter()
+                    .filter(|one| one.kind == Kind::FullDisk && one.from_ms <= ended_ms);
+                let since_ms = full.map(|one| one.from_ms).min().unwrap_or(ended_ms);
+                self.books.results_lost.push((since_ms - SECOND, ended_ms));
+            }
             for log in std::mem::take(&mut node.logs).into_values() {
                 log.end(&mut self.books, ended_ms);
             }
@@ -150,6 +189,11 @@ impl Drill {
             is_full: node.volume.is_full.clone(),
             ..Volume::default()
         };
+        if was_killed || !node.not_adopted.is_empty() {
+            self.books
+                .results_lost
+                .push(node.volume.unsent_ms.unwrap_or((START_MS, self.now_ms)));
+        }
         for (log, folder) in std::mem::replace(&mut node.volume, empty).folders {
             if was_killed {
                 self.books.destroy(folder.records, End::DiskLost);
@@ -187,7 +231,9 @@ impl Drill {
                 }
             }
             Phase::Stopping(until_ms) => {
-                if now_ms >= until_ms || node.own_log().may_stop(now_ms) || is_futile(node) {
+                let is_over =
+                    now_ms >= until_ms || node.own_log().may_stop(now_ms) || is_futile(node);
+                if is_over && !node.own_log().awaits_results() {
                     self.depart(id);
                 }
             }
@@ -207,6 +253,7 @@ impl Drill {
         self.note(id, format_args!("stops"));
         self.nodes[id].phase = Phase::Stopping(until_ms);
         self.on_shard(id, Shard::stop);
+        self.nodes[id].own_log().stop_feeding(self.now_ms);
         for log in self.nodes[id].logs.values_mut() {
             log.each(Delivery::flush);
         }
@@ -217,12 +264,14 @@ impl Drill {
     }
 
     fn depart(&mut self, id: NodeId) {
+        let aggregation = self.nodes[id].own_log().aggregation.as_ref();
+        let kept = aggregation.map_or_else(Vec::new, |own| own.rules.keys().0);
         self.close_log(id, &None);
         let node = &mut self.nodes[id];
         let folder = &node.volume.folders[&None];
         let own = (!folder.lacking.is_empty()).then(|| OwnLog {
             id: format!("{:016x}", self.random.next()),
-            kept: Vec::new(),
+            kept,
         });
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});

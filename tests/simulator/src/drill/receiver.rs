@@ -134,14 +134,14 @@ impl Store {
     }
 }
 
-fn decompress(request: &Request) -> Option<Vec<u8>> {
+pub(super) fn decompress(request: &Request) -> Option<Vec<u8>> {
     thread_local! {
         static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
     }
     match request.form.compression {
         Compression::Snappy => snap::raw::Decoder::new().decompress_vec(&request.body).ok(),
         _ => {
-            let bytes_max = 200 * request.samples as usize;
+            let bytes_max = 300 * request.samples as usize;
             ZSTD.with_borrow_mut(|zstd| zstd.decompress(&request.body, bytes_max).ok())
         }
     }
@@ -177,7 +177,7 @@ fn decode(mut request: &[u8]) -> Vec<Sample> {
 }
 
 /// Takes the next field of a message: its number and its bytes.
-fn field<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
+pub(super) fn field<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     if message.is_empty() {
         return None;
     }
@@ -191,7 +191,7 @@ fn field<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     Some((tag >> 3, content))
 }
 
-fn varint(bytes: &mut &[u8]) -> u64 {
+pub(super) fn varint(bytes: &mut &[u8]) -> u64 {
     let (mut value, mut shift) = (0, 0);
     while let Some(byte) = bytes.split_off_first() {
         value |= u64::from(byte & 0x7f) << shift;

@@ -26,6 +26,8 @@ pub(super) struct Entry {
 #[derive(Debug, Clone)]
 pub(super) struct Setup {
     pub(super) entries: Vec<Entry>,
+    /// More keys of the first entry.
+    pub(super) shaping: Vec<String>,
     shard_count: usize,
     /// How many requests a shard may have under way to one endpoint.
     pub(super) requests_max: u32,
@@ -49,6 +51,7 @@ impl Setup {
         };
         Self {
             entries: (0..count).map(entry).collect(),
+            shaping: Vec::new(),
             shard_count: [1, 1, 2, 3][random.below(4) as usize],
             requests_max: random.between(1, 3) as u32,
         }
@@ -67,6 +70,7 @@ impl Setup {
             // New URLs would share the series anew, which one store for all cannot tell apart.
             let change = change.filter(|it| *it != Change::Url || !entry.has_urls);
             entry.write(store, change, &mut text);
+            text.extend(self.shaping.iter().flat_map(|line| ["  ", line, "\n"]));
         }
         let config = Config::parse(Path::new("drill.yml"), &text, &|_| None);
         config.expect("the configuration is invalid").remote_write

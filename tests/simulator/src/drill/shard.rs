@@ -18,6 +18,8 @@ pub(super) struct Last {
     pub(super) target: Target,
     pub(super) timestamp_ms: Ms,
     pub(super) series: Series,
+    /// An index into `Books::handovers`.
+    pub(super) parcels: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -40,6 +42,10 @@ struct Entry {
     due_ms: Ms,
     /// The last scrape by this process.
     last: Option<Last>,
+    /// As in `Record`.
+    succeeded_ms: Option<Ms>,
+    continues: bool,
+    is_new: bool,
 }
 
 /// What a shard reads and writes.
@@ -54,16 +60,38 @@ pub(super) struct Io<'a> {
 }
 
 impl Io<'_> {
-    fn append(&mut self, target: Target, timestamp_ms: Ms, samples: Series, markers: Series) {
-        let id = self.books.add(Record {
+    /// A record that has only staleness markers.
+    fn markers(&self, target: Target, timestamp_ms: Ms, markers: Series) -> Record {
+        Record {
             target,
             node: self.node,
             logged_ms: self.now_ms,
             timestamp_ms,
-            samples,
+            samples: 0,
             markers,
+            succeeded_ms: None,
+            continues: true,
+            is_new: false,
             end: None,
-        });
+        }
+    }
+
+    /// Gives aggregation the parcels of a handover.
+    fn receive(&mut self, last: &Last, is_assigned: bool) {
+        if let Some(handover) = last.parcels.map(|index| &self.books.handovers[index]) {
+            (self.log).tell(last.target.key, |it, log| {
+                it.receive(handover, is_assigned, log, self.now_ms)
+            });
+        }
+    }
+
+    fn forget(&mut self, key: u64) {
+        self.log
+            .tell(key, |it, log| it.forget(key, log, self.now_ms));
+    }
+
+    fn append(&mut self, record: Record) {
+        let id = self.books.add(record);
         self.log.append(id, &self.books.records[id]);
         self.logged.push(id);
     }
@@ -78,6 +106,8 @@ pub(super) struct Shard {
     pub(super) is_paused: bool,
     /// The last scrapes from the log of earlier runs and from previous owners, by key.
     inherited: BTreeMap<u64, Last>,
+    /// Those of targets that leave, until they have their parcels.
+    unfinished: Vec<(Arc<str>, Last)>,
     /// The last scrapes of targets that leave, with their new owners.
     pub(super) outgoing: Vec<(Arc<str>, Last)>,
 }
@@ -102,7 +132,9 @@ impl Shard {
                 Lifecycle::Assigned(Some(_)) | Lifecycle::Leaving
             )
         };
-        !self.outgoing.is_empty() || self.entries.iter().any(is_ending)
+        !self.outgoing.is_empty()
+            || !self.unfinished.is_empty()
+            || self.entries.iter().any(is_ending)
     }
 
     /// The numbers of targets whose last scrape succeeded, and failed.
@@ -127,7 +159,62 @@ impl Shard {
         }
     }
 
-    pub(super) fn assign(&mut self, target: Target, own: OwnSlots, io: &mut Io<'_>) {
+    /// Takes a last scrape from a target's previous owner.
+    pub(super) fn receive(&mut self, last: Last, io: &mut Io<'_>) {
+        let entry = self
+            .find(last.target.key)
+            .map(|index| &mut self.entries[index]);
+        let entry = entry.filter(|one| !matches!(one.lifecycle, Lifecycle::Leaving));
+        io.receive(&last, entry.is_some());
+        entry
+            .into_iter()
+            .for_each(|one| one.continues |= last.parcels.is_some());
+        self.inherit(last);
+    }
+
+    /// Lets the handovers go that have got their parcels.
+    pub(super) fn finish_handovers(&mut self, io: &mut Io<'_>) {
+        for scrape in io.log.take_handovers(io.now_ms) {
+            let is_its = |(_, last): &(_, Last)| last.target.key == scrape.target.key;
+            if let Some(index) = self.unfinished.iter().position(is_its) {
+                let (node, last) = self.unfinished.remove(index);
+                let parcels = Some(io.books.handovers.len());
+                io.books.handovers.push(scrape);
+                self.outgoing.push((node, Last { parcels, ..last }));
+            }
+        }
+    }
+
+    fn hand_over(&mut self, (node, last): (Arc<str>, Last), until_ms: Ms, io: &mut Io<'_>) {
+        if io.log.aggregation.is_none() {
+            return self.outgoing.push((node, last));
+        }
+        let record = Record {
+            samples: AUTOMATIC,
+            ..io.markers(last.target, last.timestamp_ms, 0)
+        };
+        let passed = last.parcels.map(|index| io.books.handovers[index].clone());
+        let scrape = passed.unwrap_or_else(|| io.log.scrapes.of(0, &record).into());
+        let slots = last.target.slots();
+        let (times, to) = (
+            (until_ms, slots.time_ms(slots.number_from(until_ms))),
+            node.clone(),
+        );
+        (io.log).tell(last.target.key, |it, log| {
+            it.hand_over((to, scrape), times, log, io.now_ms)
+        });
+        self.unfinished.push((node, last));
+    }
+
+    pub(super) fn assign(
+        &mut self,
+        target: Target,
+        (own, is_new): (OwnSlots, bool),
+        io: &mut Io<'_>,
+    ) {
+        let assigned = (target.key, own.from_ms, is_new);
+        let handover = self.inherited.get(&target.key);
+        (io.log).tell(target.key, |it, log| it.assign(assigned, log, io.now_ms));
         let slots = target.slots();
         let before = |at_ms| slots.number_from(at_ms) - 1;
         let mut entry = Entry {
@@ -138,10 +225,14 @@ impl Shard {
             lifecycle: Lifecycle::Assigned(own.until),
             due_ms: 0,
             last: None,
+            succeeded_ms: None,
+            continues: handover.is_some_and(|last| last.parcels.is_some()),
+            is_new: is_new && handover.is_none(),
         };
         if let Some(index) = self.find(target.key) {
             let known = self.entries.swap_remove(index);
-            entry.last = known.last;
+            (entry.last, entry.succeeded_ms) = (known.last, known.succeeded_ms);
+            (entry.continues, entry.is_new) = (entry.continues || known.continues, known.is_new);
             if !own.after_crash {
                 let used = match known.from_ms > io.now_ms.max(own.from_ms) {
                     true => known.last.map(|last| slots.number_at(last.timestamp_ms)),
@@ -180,23 +271,30 @@ impl Shard {
     }
 
     fn end(&mut self, index: usize, (series, at_ms): (Ending, Ms), io: &mut Io<'_>) {
-        let entry = &mut self.entries[index];
+        let (entry, mut leaving) = (&mut self.entries[index], None);
         if series == Ending::Stale {
             let end_ms = entry.next_ms(io.now_ms);
             entry.lifecycle = Lifecycle::Removed(end_ms);
             entry.due_ms = end_ms + INTERVAL_MS + INTERVAL_MS / 10;
+            let key = entry.target.key;
+            (io.log).tell(key, |it, log| {
+                it.remove((key, end_ms, false), log, io.now_ms)
+            });
         } else {
             let was_leaving = matches!(entry.lifecycle, Lifecycle::Leaving);
             if let (Ending::HandOverTo(node), false) = (series, was_leaving) {
                 let last = entry
                     .last
                     .or_else(|| self.inherited.remove(&entry.target.key));
-                self.outgoing.extend(last.map(|last| (node, last)));
+                leaving = last.map(|last| (node, last));
             }
             (entry.lifecycle, entry.due_ms) = (Lifecycle::Leaving, at_ms);
             io.log.hurry(io.now_ms);
         }
         self.due_ms = self.due_ms.min(entry.due_ms);
+        leaving
+            .into_iter()
+            .for_each(|it| self.hand_over(it, at_ms, io));
     }
 
     pub(super) fn is_due(&self, now_ms: Ms) -> bool {
@@ -210,7 +308,7 @@ impl Shard {
                 _ if self.entries[index].due_ms > io.now_ms => {}
                 Lifecycle::Assigned(_) if self.is_paused => {}
                 Lifecycle::Assigned(_) => self.scrape(index, io),
-                Lifecycle::Leaving => drop(self.entries.swap_remove(index)),
+                Lifecycle::Leaving => io.forget(self.entries.swap_remove(index).target.key),
                 Lifecycle::Removed(stale_ms) => self.end_series(index, stale_ms, io),
             }
         }
@@ -233,11 +331,22 @@ impl Shard {
             };
             let before = entry.last.or_else(|| self.inherited.remove(&target.key));
             let markers = before.map_or(0, |last| last.series & !series);
-            io.append(target, timestamp_ms, series, markers);
+            io.append(Record {
+                samples: series,
+                succeeded_ms: entry.succeeded_ms,
+                continues: std::mem::replace(&mut entry.continues, true),
+                is_new: entry.is_new,
+                ..io.markers(target, timestamp_ms, markers)
+            });
+            entry.succeeded_ms = io
+                .are_targets_up
+                .then_some(timestamp_ms)
+                .or(entry.succeeded_ms);
             entry.last = Some(Last {
                 target,
                 timestamp_ms,
                 series,
+                parcels: None,
             });
         }
         self.schedule(index, io);
@@ -251,22 +360,23 @@ impl Shard {
             .last
             .or(inherited.filter(|last| last.series != AUTOMATIC));
         if let Some(last) = last {
-            io.append(entry.target, at_ms, 0, last.series);
+            io.append(io.markers(entry.target, at_ms, last.series));
         } else if inherited.is_some() {
             io.books
                 .note_limit(&entry.target, Limit::DownTargetRemoved, at_ms);
         }
+        io.forget(entry.target.key);
     }
 
     /// Logs staleness markers for a handed-over target that no node continues.
     pub(super) fn end_unclaimed(&mut self, last: &Last, io: &mut Io<'_>) {
         self.inherited.remove(&last.target.key);
-        io.append(
+        io.append(io.markers(
             last.target,
             io.now_ms.max(last.timestamp_ms + 1),
-            0,
             last.series,
-        );
+        ));
+        io.forget(last.target.key);
     }
 
     /// Stops scraping, and logs the markers of removed targets without the usual delay.

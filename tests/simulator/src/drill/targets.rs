@@ -16,7 +16,7 @@ pub(super) const AUTOMATIC: Series = 1;
 /// A series that the target always exposes.
 pub(super) const STEADY: Series = 2;
 /// A series that comes and goes.
-const PASSING: Series = 4;
+pub(super) const PASSING: Series = 4;
 
 /// The names of the three, by bit. The queue knows a scrape's own `up` by the name that follows it.
 pub(super) const SERIES_NAMES: [&str; 3] = ["up", "scrape_duration_seconds", "passing"];

@@ -3,6 +3,8 @@
 mod excuses;
 mod freshness;
 mod markers;
+mod plain;
+mod results;
 mod samples;
 mod slots;
 mod steps;
@@ -62,6 +64,14 @@ enum Rule {
     Flapping,
     /// More than half of the nodes have given up a job.
     TooManySteps,
+    /// The nodes' results of an interval do not add up to a plain computation.
+    WrongResult,
+    /// A running total has counted an increase that never was.
+    TotalJumps,
+    /// Downsampling has left a series no sample in an interval in which it had a new one.
+    Thinned,
+    /// It has left more than one without a cause.
+    NotThinned,
 }
 
 /// The result of one run.
@@ -108,6 +118,9 @@ impl Watch {
 impl Drill {
     /// The checks that run once a second.
     pub(super) fn observe(&mut self) {
+        if self.database.is_some() {
+            return;
+        }
         self.note_causes();
         self.check_freshness();
         self.check_share_given_up();
@@ -122,10 +135,14 @@ impl Drill {
             self.nodes.push(node);
         }
         let mut watch = std::mem::take(&mut self.watch);
-        self.check_samples(&mut watch);
-        self.check_slots(&mut watch);
-        self.check_markers(&mut watch);
-        self.check_steps(&mut watch);
+        if let Some(database) = &self.database {
+            self.check_results(database, &mut watch);
+        } else {
+            self.check_samples(&mut watch);
+            self.check_slots(&mut watch);
+            self.check_markers(&mut watch);
+            self.check_steps(&mut watch);
+        }
         let mut story = self.story.take();
         if let Some(story) = &mut story {
             let spots = watch.breaches.values().flatten();

@@ -1,0 +1,220 @@
+//! Runs all rules of a process: asks the shards for their records, and answers with results.
+//!
+//! A shard sends one [`Batch`] for each [`Read`], so the logs are the only queue.
+
+use crate::Takeovers;
+use crate::checkpoint::Checkpoints;
+use crate::collector::Process;
+use crate::messages::{Batch, Input, Item, Read, Reply};
+use crate::rules::Settings;
+use crate::running::Running;
+use ringscrape_wal::scrape::{Position, Scrape};
+use std::sync::Arc;
+
+/// A shard with a backlog is not read while it is this far ahead of another, which bounds the
+/// number of open intervals.
+const LEAD_MS_MAX: i64 = 10_000;
+const SWEEP_MS: u64 = 10_000;
+
+/// What the aggregator knows of a shard.
+#[derive(Debug, Clone, Default)]
+struct Shard {
+    is_asked: bool,
+    /// If it has a backlog: the timestamp that it has got to.
+    behind_ms: Option<i64>,
+    has_stopped: bool,
+    /// The last `Reply::generation` and `Reply::keep_from`.
+    told: (u64, Option<Position>),
+}
+
+/// All rules of a process.
+#[derive(Debug)]
+pub struct Aggregator {
+    process: Process,
+    settings: Arc<Settings>,
+    rules: Vec<Running>,
+    shards: Vec<Shard>,
+    shard_of: fn(u64, usize) -> usize,
+    /// The checkpoints that are in use.
+    files: Option<Vec<u64>>,
+    swept_ms: i64,
+    has_stopped: bool,
+}
+
+impl Aggregator {
+    /// `shard_of` tells a target's shard by its key and the number of shards.
+    pub fn new(
+        (shard_count, shard_of): (usize, fn(u64, usize) -> usize),
+        is_clustered: bool,
+        now_ms: i64,
+    ) -> Self {
+        let unknown = Takeovers {
+            founded_ms: i64::MAX,
+            ..Takeovers::default()
+        };
+        Self {
+            process: Process {
+                started_ms: now_ms,
+                takeovers: is_clustered.then(|| unknown.into()),
+                ..Process::default()
+            },
+            settings: Arc::default(),
+            rules: Vec::new(),
+            shards: vec![Shard::default(); shard_count],
+            shard_of,
+            files: None,
+            swept_ms: now_ms,
+            has_stopped: false,
+        }
+    }
+
+    /// Takes a message, and returns those for the shards with these numbers.
+    pub fn take(
+        &mut self,
+        input: Input,
+        checkpoints: &mut dyn Checkpoints,
+        now_ms: i64,
+    ) -> Vec<(usize, Reply)> {
+        if self.has_stopped {
+            return Vec::new();
+        }
+        self.process.now_ms = now_ms;
+        let mut replies = Vec::from_iter(self.shards.iter().map(|_| Reply::default()));
+        match input {
+            Input::Settings(settings) => self.configure(settings, checkpoints),
+            Input::Takeovers(takeovers) => {
+                let takeovers = self.process.takeovers.insert(takeovers.into());
+                (self.rules.iter_mut()).for_each(|rule| rule.set_takeovers(takeovers.clone()));
+            }
+            Input::Began(shard, serial, beginning) => {
+                let rule = self.rules.iter_mut().find(|own| own.rule.serial == serial);
+                rule.into_iter()
+                    .for_each(|rule| rule.begin(shard, beginning));
+            }
+            Input::Batch(batch) => {
+                replies[batch.shard].parcels = self.add(&batch);
+                for record in self.advance(checkpoints) {
+                    let shard = (self.shard_of)(record.target.key, replies.len());
+                    replies[shard].results.push(record);
+                }
+            }
+        }
+        let files = self.rules.iter().filter(|own| own.removed.is_none());
+        let files = Vec::from_iter(files.filter_map(|own| own.file));
+        if self.settings.generation > 0 && self.files.as_ref() != Some(&files) {
+            checkpoints.keep_only(self.files.insert(files));
+        }
+        let replies = replies.into_iter().enumerate();
+        replies
+            .filter_map(|(shard, reply)| Some((shard, self.complete(shard, reply)?)))
+            .collect()
+    }
+
+    fn configure(&mut self, settings: Arc<Settings>, checkpoints: &mut dyn Checkpoints) {
+        for own in &mut self.rules {
+            match settings
+                .rules
+                .iter()
+                .find(|rule| rule.serial == own.rule.serial)
+            {
+                Some(rule) => own.set_rule(rule.clone()),
+                None => {
+                    _ = own
+                        .removed
+                        .get_or_insert((settings.generation, settings.at_ms))
+                }
+            }
+        }
+        for rule in &settings.rules {
+            if self.rules.iter().all(|own| own.rule.serial != rule.serial) {
+                let place = (self.shards.len(), settings.jobs_hash);
+                (self.rules).push(Running::new(
+                    rule.clone(),
+                    &self.process,
+                    place,
+                    checkpoints,
+                ));
+            }
+        }
+        self.settings = settings;
+    }
+
+    /// Passes a batch to all rules. Returns the parcels that it asks for.
+    fn add(&mut self, batch: &Batch) -> Vec<(u64, Option<Vec<u8>>)> {
+        let items = batch
+            .records
+            .iter()
+            .map(|entry| Item::of(&entry.scrape, &batch.replicas));
+        let (items, now_ms) = (Vec::from_iter(items), self.process.now_ms);
+        (self.rules.iter_mut()).for_each(|rule| rule.take(batch, &items, now_ms));
+        let is_read = |rule: &Running| rule.next(batch.shard).is_none_or(|next| next >= batch.next);
+        let end = batch
+            .end
+            .as_ref()
+            .filter(|_| self.rules.iter().all(is_read));
+        let shard = &mut self.shards[batch.shard];
+        let scrapes = batch
+            .records
+            .iter()
+            .zip(&items)
+            .filter(|(_, it)| matches!(it, Item::Scrape { .. }));
+        let newest_ms = scrapes
+            .map(|(entry, _)| entry.scrape.timestamp_ms)
+            .next_back();
+        shard.behind_ms = newest_ms.filter(|_| end.is_none());
+        (shard.is_asked, shard.has_stopped) = (false, end.is_some_and(|end| end.is_last));
+        let Some(leaving) = end.map(|end| &end.leaving).filter(|it| !it.is_empty()) else {
+            return Vec::new();
+        };
+        let rules = self.rules.iter_mut().filter(|own| own.removed.is_none());
+        let mut all = Vec::from_iter(rules.map(|own| (own.rule.parcel_id(), own.export(leaving))));
+        let parcels = leaving.iter().map(|(key, _)| {
+            let own = all
+                .iter_mut()
+                .filter_map(|(id, parcels)| Some((*id, parcels.remove(key)?)));
+            let own = Some(Vec::from_iter(own)).filter(|own| !own.is_empty());
+            (*key, own.and_then(|own| postcard::to_stdvec(&own).ok()))
+        });
+        parcels.collect()
+    }
+
+    /// The results that are due.
+    fn advance(&mut self, checkpoints: &mut dyn Checkpoints) -> Vec<Scrape> {
+        self.has_stopped = self.shards.iter().all(|shard| shard.has_stopped);
+        let (jobs_hash, mut records) = (self.settings.jobs_hash, Vec::new());
+        self.rules.retain_mut(|rule| {
+            let last = rule.end_if_removed();
+            let goes_on = last.is_none();
+            records.extend(last.unwrap_or_else(|| match self.has_stopped {
+                true => rule.stop(jobs_hash, checkpoints),
+                false => rule.advance(jobs_hash, checkpoints),
+            }));
+            goes_on
+        });
+        if self.process.now_ms.abs_diff(self.swept_ms) >= SWEEP_MS {
+            self.swept_ms = self.process.now_ms;
+            self.rules.iter_mut().for_each(Running::sweep);
+        }
+        records
+    }
+
+    /// Adds the next request to a reply. Returns `None` if it tells the shard nothing.
+    fn complete(&mut self, index: usize, mut reply: Reply) -> Option<Reply> {
+        let slowest_ms = self.shards.iter().filter_map(|shard| shard.behind_ms).min();
+        let (shard, rules) = (&mut self.shards[index], || self.rules.iter());
+        let is_ahead = shard.behind_ms > slowest_ms.map(|at_ms| at_ms.saturating_add(LEAD_MS_MAX));
+        if !shard.is_asked && !shard.has_stopped && !is_ahead {
+            let from = rules().filter_map(|rule| rule.next(index)).min();
+            let awaited_ms = rules().map(|rule| rule.awaited_ms(index)).min();
+            reply.read = awaited_ms.map(|awaited_ms| Read { from, awaited_ms });
+            shard.is_asked = reply.read.is_some();
+        }
+        reply.generation = self.settings.generation;
+        reply.keep_from = rules().map(|rule| rule.needs_log_from(index)).min();
+        reply.is_last = self.has_stopped;
+        let told = (reply.generation, reply.keep_from);
+        let is_news = std::mem::replace(&mut shard.told, told) != told || reply.is_last;
+        let has_content = !reply.results.is_empty() || !reply.parcels.is_empty();
+        (is_news || has_content || reply.read.is_some()).then_some(reply)
+    }
+}

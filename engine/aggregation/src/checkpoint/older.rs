@@ -1,0 +1,168 @@
+//! Reads the checkpoints of `f3ba5ddf`, which followed inputs for each shard and target.
+//!
+//! After the version come 17 bytes that are not needed, and then parts: each its length in 8 bytes
+//! and its content in postcard's format. The results come first, then one part for each shard.
+
+use super::{Damaged, Head, Standpoint};
+use crate::collector::SavedCollector;
+use crate::inputs::{Flags, NO_GROUP, Saved};
+use crate::lane::Lane;
+use crate::plan::GroupKey;
+use crate::results::{LANES, Results};
+use crate::sources::Source;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) const VERSION: u8 = 2;
+const UNUSED_BYTES: usize = 17;
+
+#[derive(Deserialize)]
+struct Merger {
+    lanes: [Lane; LANES as usize],
+    end_ms: i64,
+    last_ms: (i64, i64),
+    intervals: u64,
+}
+
+#[derive(Deserialize)]
+struct Shard {
+    /// From where the log is needed, and how far it had been read.
+    positions: [(u64, u32); 2],
+    closed_ms: i64,
+    _baseline: (i64, bool, bool),
+    /// The longest scrape interval and timeout, the jobs' hash, and whether there was a cluster.
+    conditions: (i64, i64, u64, bool),
+    labels: Vec<Option<Arc<[u8]>>>,
+    ids: Vec<Vec<u64>>,
+    groups: Vec<Vec<u32>>,
+    /// For all `Inputs` of all targets in turn, the indexes of their `ids` and `groups`.
+    lists: Vec<(usize, usize)>,
+    targets: Vec<(u64, Target)>,
+}
+
+#[derive(Deserialize)]
+struct Target {
+    current: Inputs,
+    ended: Vec<(i64, Inputs)>,
+    histograms: BTreeMap<u64, (Box<[u8]>, i64)>,
+    last_ms: i64,
+    counted_ms: i64,
+    _idle_ms: i64,
+    left_ms: Option<i64>,
+    _is_up: bool,
+    is_baseline: bool,
+    _is_inherited: bool,
+    is_replica: bool,
+}
+
+#[derive(Deserialize)]
+struct Inputs {
+    values: Vec<f64>,
+    /// The second number is the timestamp of the last sample.
+    spans: Vec<(f64, i64, i64)>,
+}
+
+pub(super) fn read(bytes: &[u8], interval_ms: i64) -> Result<(Head, Vec<Saved>), Damaged> {
+    let (mut rest, mut parts) = (bytes.get(UNUSED_BYTES..).ok_or(Damaged)?, Vec::new());
+    while let Some((len, after)) = rest.split_first_chunk() {
+        let len = usize::try_from(u64::from_le_bytes(*len)).map_err(|_| Damaged)?;
+        let (part, after) = after.split_at_checked(len).ok_or(Damaged)?;
+        parts.push(part);
+        rest = after;
+    }
+    let (merger, shards) = parts.split_first().ok_or(Damaged)?;
+    let merger: Merger = postcard::from_bytes(merger).map_err(|_| Damaged)?;
+    let mut standpoint = Standpoint {
+        are_results_new: true,
+        ..Standpoint::default()
+    };
+    let (mut saved, mut inputs) = (SavedCollector::default(), Vec::new());
+    for part in shards {
+        let shard: Shard = postcard::from_bytes(part).map_err(|_| Damaged)?;
+        standpoint.positions.push(shard.positions[0]);
+        (standpoint.saved_ms, standpoint.jobs_hash) = (shard.closed_ms, shard.conditions.2);
+        add_shard(shard, &mut saved, &mut inputs)?;
+    }
+    saved.closed_ms = (merger.end_ms - interval_ms).max(0);
+    let lanes = (0..)
+        .zip(merger.lanes)
+        .map(|(number, lane)| ((Arc::default(), number), lane));
+    let results = Results {
+        lanes: lanes.collect(),
+        last_ms: merger.last_ms,
+        intervals: merger.intervals,
+        ..Results::default()
+    };
+    Ok(((standpoint, results, saved), inputs))
+}
+
+fn add_shard(
+    shard: Shard,
+    saved: &mut SavedCollector,
+    inputs: &mut Vec<Saved>,
+) -> Result<(), Damaged> {
+    let (first_group, mut lists) = (saved.groups.len() as u32, shard.lists.into_iter());
+    let key = |labels| GroupKey {
+        tenant: Arc::default(),
+        labels,
+    };
+    (saved.groups).extend(shard.labels.into_iter().map(|labels| labels.map(key)));
+    for (key, mut target) in shard.targets {
+        let (number, mut own) = (saved.sources.len() as u32, BTreeMap::new());
+        let ended = target.ended.iter().map(|(_, list)| (list, false));
+        for (list, is_live) in ended.chain([(&target.current, true)]) {
+            let (ids, groups) = lists.next().ok_or(Damaged)?;
+            let (ids, groups) = shard
+                .ids
+                .get(ids)
+                .zip(shard.groups.get(groups))
+                .ok_or(Damaged)?;
+            for (index, ((id, group), value)) in
+                ids.iter().zip(groups).zip(&list.values).enumerate()
+            {
+                let histogram = target.histograms.get(id).map(|(bytes, _)| bytes.clone());
+                if value.is_nan() && histogram.is_none() {
+                    continue;
+                }
+                let is_known = saved
+                    .groups
+                    .get(first_group.saturating_add(*group) as usize);
+                let group = is_known
+                    .and_then(Option::as_ref)
+                    .map_or(NO_GROUP, |_| first_group + group);
+                let sampled_ms = list.spans.get(index).map_or(0, |span| span.1);
+                let mut input = Saved::new(id.wrapping_add(key), (*value, sampled_ms), group);
+                (input.input.at_ms, input.histogram) = (target.counted_ms, histogram);
+                input.flags.set(Flags::LIVE, is_live);
+                own.insert(*id, input);
+            }
+        }
+        for (id, (bytes, _)) in std::mem::take(&mut target.histograms) {
+            let new = || {
+                Saved::new(
+                    id.wrapping_add(key),
+                    (f64::NAN, target.counted_ms),
+                    NO_GROUP,
+                )
+            };
+            own.entry(id).or_insert_with(new).histogram = Some(bytes);
+        }
+        inputs.extend(own.into_values().map(|mut input| {
+            input.input.source = number;
+            input
+        }));
+        saved.replicas.extend(target.is_replica.then_some(key));
+        let source = Source {
+            key,
+            interval_ms: shard.conditions.0.min(crate::LOOKBACK_MS / 2),
+            last_ms: target.counted_ms.min(target.last_ms),
+            is_complete: !target.is_baseline,
+            left_ms: target.left_ms.map(|left_ms| left_ms - 1),
+            has_relative_ids: true,
+            ..Source::default()
+        };
+        saved.sources.push((number, source));
+    }
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Makes a record of some of another's samples.
+
+use ringscrape_wal::definition::Layout;
+use ringscrape_wal::scrape::{OptionalColumns, Scrape};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A record with only the samples at the positions in `ranges`, which are the series of `layout`.
+pub(crate) fn cut_record(scrape: &Scrape, layout: Arc<Layout>, ranges: &[Range<u32>]) -> Scrape {
+    let mut values = Vec::with_capacity(layout.len as usize);
+    for range in ranges {
+        let range = range.start as usize..range.end as usize;
+        values.extend_from_slice(scrape.values.get(range).unwrap_or_default());
+    }
+    let sides = scrape.sides.as_deref().filter(|_| layout.len > 0);
+    Scrape {
+        target: scrape.target.clone(),
+        route: scrape.route.clone(),
+        timestamp_ms: scrape.timestamp_ms,
+        layout,
+        values,
+        stale: Box::default(),
+        sides: sides.map(|sides| Box::new(cut_sides(sides, ranges))),
+    }
+}
+
+/// The columns of the values at the positions in `ranges`, which are numbered anew.
+fn cut_sides(sides: &OptionalColumns, ranges: &[Range<u32>]) -> OptionalColumns {
+    let starts = ranges.iter().scan(0, |next, range| {
+        Some(std::mem::replace(next, *next + range.len() as u32))
+    });
+    let starts = Vec::from_iter(starts);
+    let moves = |index: &mut u32| {
+        let at = ranges.partition_point(|range| range.end <= *index);
+        let range = ranges.get(at).filter(|range| range.contains(index));
+        range
+            .inspect(|own| *index = starts[at] + (*index - own.start))
+            .is_some()
+    };
+    let mut sides = sides.clone();
+    sides.timestamps.retain_mut(|side| moves(&mut side.index));
+    (sides.start_timestamps).retain_mut(|side| moves(&mut side.index));
+    sides.exemplars.retain_mut(|side| moves(&mut side.index));
+    sides.histograms.retain_mut(|side| moves(&mut side.index));
+    sides.skipped.retain_mut(moves);
+    sides
+}

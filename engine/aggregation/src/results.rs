@@ -1,0 +1,124 @@
+//! Keeps a rule's results from one interval to the next, in lanes for each tenant.
+
+use crate::cell::{Cell, Kind};
+use crate::lane::{Lane, Naming};
+use crate::plan::GroupKey;
+use crate::record::result_key;
+use ahash::AHashMap;
+use ringscrape_model::relabel::shaping::AggregationRule;
+use ringscrape_wal::scrape::Scrape;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// It must never change, since a series must stay in its lane.
+pub(crate) const LANES: u8 = 32;
+/// A named tenant uses this many of them, because tenants do not share requests.
+const TENANT_LANES: u64 = 4;
+
+/// The running totals and the last results of all groups.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Results {
+    /// By tenant and number.
+    pub(crate) lanes: BTreeMap<(Arc<str>, u8), Lane>,
+    /// The timestamp of the zeros that go before the last results, and of these.
+    pub(crate) last_ms: (i64, i64),
+    /// How many intervals the rule has had.
+    pub(crate) intervals: u64,
+    /// The end of the last interval in which the node has stopped.
+    pub(crate) stopped_ms: i64,
+    /// An earlier run that has left no checkpoint may have written totals until this time.
+    #[serde(skip)]
+    pub(crate) zeros_from_ms: i64,
+}
+
+impl Results {
+    /// The target keys of a rule's results.
+    pub(crate) fn keys(rule: &AggregationRule) -> impl Iterator<Item = u64> {
+        (0..LANES).map(|lane| result_key(rule.fingerprint, lane))
+    }
+
+    /// The target key of the staleness markers for the results of other nodes.
+    pub(crate) fn ending_key(rule: &AggregationRule) -> u64 {
+        result_key(rule.fingerprint, LANES)
+    }
+
+    /// The number of series in the last `records` that have not ended.
+    pub(crate) fn series(&self) -> u64 {
+        self.lanes.values().map(|lane| lane.len() as u64).sum()
+    }
+
+    /// `at_ms`, or the time after the last results if that is later.
+    pub(crate) fn next_ms(&self, at_ms: i64) -> i64 {
+        at_ms.max(self.last_ms.1 + 1)
+    }
+
+    /// Works out the results of these kinds from the cells, and returns their records.
+    pub(crate) fn update(
+        &mut self,
+        naming: &Naming,
+        cells: impl IntoIterator<Item = (GroupKey, Cell)>,
+        kinds: &[Kind],
+        at_ms: i64,
+    ) -> Vec<Scrape> {
+        let rule = &naming.rule;
+        let start_ms = (at_ms - rule.interval_ms as i64).max(self.zeros_from_ms.min(at_ms - 2));
+        self.last_ms = (self.next_ms(start_ms + 1), at_ms);
+        let mut by_lane = BTreeMap::<_, AHashMap<_, _>>::new();
+        for (key, cell) in cells {
+            let lane = lane_of(&key);
+            (by_lane.entry((key.tenant, lane)).or_default()).insert(key.labels, cell);
+        }
+        self.lanes.retain(|_, lane| !lane.is_empty());
+        for key in by_lane.keys() {
+            self.lanes.entry(key.clone()).or_default();
+        }
+        let is_sent =
+            self.intervals > rule.ignore_first_intervals || rule.ignore_first_intervals == 0;
+        for (key, lane) in &mut self.lanes {
+            lane.update(
+                rule,
+                by_lane.remove(key).unwrap_or_default(),
+                kinds,
+                is_sent,
+            );
+        }
+        self.records(naming)
+    }
+
+    /// The last results. Each record belongs in the shard of its target's key.
+    pub(crate) fn records(&mut self, naming: &Naming) -> Vec<Scrape> {
+        let records = self.lanes.iter_mut().flat_map(|((tenant, number), lane)| {
+            let key = result_key(naming.rule.fingerprint, *number);
+            lane.records(naming, (key, tenant), self.last_ms)
+        });
+        records.collect()
+    }
+
+    /// The staleness markers for the results of these kinds and groups on the node of `naming`.
+    pub(crate) fn markers(
+        naming: &Naming,
+        mut groups: Vec<GroupKey>,
+        kinds: &[Kind],
+        at_ms: i64,
+    ) -> Vec<Scrape> {
+        groups.sort_unstable();
+        let records = groups
+            .chunk_by(|a, b| a.tenant == b.tenant)
+            .flat_map(|of_tenant| {
+                let labels = of_tenant.iter().map(|key| key.labels.clone()).collect();
+                let target = (Self::ending_key(&naming.rule), &*of_tenant[0].tenant);
+                Lane::ended(labels, &naming.rule, kinds).records(naming, target, (at_ms, at_ms))
+            });
+        records.collect()
+    }
+}
+
+fn lane_of(key: &GroupKey) -> u8 {
+    let hash = match key.tenant.is_empty() {
+        true => xxh3_64(&key.labels),
+        false => xxh3_64(key.tenant.as_bytes()).wrapping_add(xxh3_64(&key.labels) % TENANT_LANES),
+    };
+    (hash % u64::from(LANES)) as u8
+}

@@ -1,0 +1,118 @@
+//! Gives the results of a rule that is removed, or whose process stops.
+
+use super::Running;
+use crate::cell::Kind;
+use crate::checkpoint::Checkpoints;
+use crate::intake::HANDOVER_MS;
+use crate::results::Results;
+use crate::{LOOKBACK_MS, round_up};
+use ringscrape_wal::scrape::Scrape;
+
+/// An interval that ends this soon after a stop is closed, to leave room for the last results.
+pub(super) const AHEAD_MS: i64 = 10;
+/// Prometheus and Mimir accept samples up to ten minutes ahead.
+const FUTURE_MS_MAX: i64 = 9 * 60_000;
+
+impl Running {
+    /// If the rule is removed and has all its records: its last results, and their markers. A rule
+    /// that replaces it has no result until 2 ms after the removal.
+    pub(crate) fn end_if_removed(&mut self) -> Option<Vec<Scrape>> {
+        let (generation, at_ms) = self.removed?;
+        if self.shards.iter().any(|own| own.generation < generation) {
+            return None;
+        }
+        let mut records = self.close_until(at_ms - 1);
+        records.extend(self.close_early(at_ms));
+        let at_ms = self.results.next_ms(at_ms + 1);
+        records.extend(self.results.update(&self.rule.naming, [], Kind::ALL, at_ms));
+        Some(records)
+    }
+
+    /// Closes the open interval, with results no later than `latest_ms`.
+    fn close_early(&mut self, latest_ms: i64) -> Vec<Scrape> {
+        let (now_ms, interval_ms) = (self.collector.process.now_ms, self.collector.interval_ms());
+        let end_ms = round_up(now_ms.max(self.collector.closed_ms() + 1), interval_ms);
+        self.collector.skip_to(end_ms, end_ms - 1);
+        self.close(end_ms, end_ms.min(latest_ms))
+    }
+
+    /// Saves the rule after the last scrapes of the process, and returns the results that are due.
+    pub(crate) fn stop(
+        &mut self,
+        jobs_hash: u64,
+        checkpoints: &mut dyn Checkpoints,
+    ) -> Vec<Scrape> {
+        if self.shards.iter().any(|own| own.beginning.is_none()) {
+            return Vec::new();
+        }
+        let now_ms = self.collector.process.now_ms;
+        let mut records = self.unlogged();
+        if self.collector.process.takeovers.is_some() {
+            let left_ms = self
+                .collector
+                .left_ms()
+                .unwrap_or(0)
+                .min(now_ms + HANDOVER_MS);
+            records.extend(self.close_until(left_ms.max(now_ms + AHEAD_MS)));
+            records.extend(self.leave());
+        } else {
+            records.extend(self.close_until(now_ms));
+            if self.rule.naming.rule.flush_on_shutdown && self.collector.closed_ms() < now_ms {
+                records.extend(self.close_early(now_ms + LOOKBACK_MS));
+            }
+        }
+        self.save(false, jobs_hash, checkpoints);
+        self.publish(&records);
+        records
+    }
+
+    /// Gives the results of a node's open interval. The node may or may not be back by its end,
+    /// with or without its disk. So it writes nothing at that time under its own name.
+    fn leave(&mut self) -> Vec<Scrape> {
+        let (naming, results) = (&self.rule.naming, &mut self.results);
+        let (now_ms, interval_ms) = (self.collector.process.now_ms, self.collector.interval_ms());
+        let (end_ms, cells) = self.collector.empty_open();
+        let staying = || {
+            cells
+                .iter()
+                .map(|(key, cell)| (key.clone(), cell.only_latest()))
+        };
+
+        let mut records = results.update(
+            naming,
+            cells.clone(),
+            &[Kind::Total],
+            results.next_ms(now_ms),
+        );
+        records.extend(results.update(naming, staying(), &[Kind::Total], results.next_ms(now_ms)));
+
+        // The last millisecond is for the markers of those who take over.
+        if std::mem::replace(&mut results.stopped_ms, end_ms) != end_ms {
+            let (last_ms, at_ms) = (results.last_ms, (end_ms - 2).min(now_ms + LOOKBACK_MS));
+            records.extend(results.update(
+                naming,
+                staying(),
+                &[Kind::Latest, Kind::Interval],
+                at_ms,
+            ));
+            results.last_ms = last_ms;
+        }
+
+        let mut naming = naming.clone();
+        (naming.node.iter_mut()).for_each(|(_, node)| *node = format!("{node}@{}", now_ms / 1_000));
+        let mut rest = Results {
+            intervals: results.intervals + 1,
+            ..Results::default()
+        };
+        let sampled = cells.into_iter().filter(|(_, cell)| cell.has_samples());
+        records.extend(rest.update(
+            &naming,
+            sampled,
+            &[Kind::Interval],
+            end_ms.min(now_ms + LOOKBACK_MS),
+        ));
+        let at_ms = (end_ms + interval_ms - 1).min(now_ms + FUTURE_MS_MAX);
+        records.extend(rest.update(&naming, [], Kind::ALL, at_ms));
+        records
+    }
+}

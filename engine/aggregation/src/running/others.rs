@@ -1,0 +1,91 @@
+//! Ends the results of nodes that have gone without a handover, for the groups of their targets.
+//!
+//! Several nodes may end one series. They do so with the same timestamp, which receivers accept.
+
+use crate::cell::Kind;
+use crate::collector::Collector;
+use crate::lane::Naming;
+use crate::plan::GroupKey;
+use crate::results::Results;
+use crate::{LOOKBACK_MS, round_up};
+use ahash::AHashMap;
+use ringscrape_wal::scrape::Scrape;
+use std::collections::BTreeMap;
+
+/// A node's name, the time until which it had targets, and the kind of its results.
+type Silent = (String, i64, Kind);
+
+/// The results of other nodes that this one ends.
+#[derive(Debug, Default)]
+pub(super) struct Others {
+    /// For each group the end of the first interval without them, until they have been ended.
+    groups: BTreeMap<Silent, AHashMap<GroupKey, Option<i64>>>,
+}
+
+impl Others {
+    /// Takes the groups of the targets that the collector has taken over.
+    pub(super) fn add(&mut self, collector: &mut Collector) {
+        let (taken_over, interval_ms) = (
+            std::mem::take(&mut collector.taken_over),
+            collector.interval_ms(),
+        );
+        let Some(takeovers) = collector
+            .process
+            .takeovers
+            .as_ref()
+            .filter(|_| !taken_over.is_empty())
+        else {
+            return;
+        };
+        for (node, left_ms) in &takeovers.absent {
+            let owned_ms = takeovers.owned_ms(*left_ms);
+            // Queries no longer see results that are older.
+            if owned_ms == i64::MAX
+                || owned_ms - round_up(*left_ms, interval_ms) + interval_ms >= LOOKBACK_MS
+            {
+                continue;
+            }
+            for kind in Kind::ALL {
+                let groups = self
+                    .groups
+                    .entry((node.clone(), *left_ms, *kind))
+                    .or_default();
+                for (group, scrape_interval_ms) in &taken_over {
+                    let wait_ms = takeovers.wait_ms(*scrape_interval_ms, interval_ms).max(0);
+                    let until_ms = owned_ms + if *kind == Kind::Latest { wait_ms } else { 0 };
+                    groups
+                        .entry(group.clone())
+                        .or_insert(Some(round_up(until_ms + 1, interval_ms)));
+                }
+            }
+        }
+    }
+
+    /// The markers that are due now that the collector has closed an interval. They come just
+    /// before its end, which is left to a node that returns.
+    pub(super) fn take_due(&mut self, naming: &Naming, collector: &Collector) -> Vec<Scrape> {
+        let absent = collector
+            .process
+            .takeovers
+            .as_ref()
+            .map_or(&[][..], |own| &own.absent);
+        (self.groups).retain(|(node, left_ms, _), _| {
+            absent.iter().any(|it| (&it.0, it.1) == (node, *left_ms))
+        });
+        let mut records = Vec::new();
+        for ((node, _, kind), groups) in &mut self.groups {
+            let mut due = BTreeMap::<i64, Vec<GroupKey>>::new();
+            for (group, end_ms) in groups {
+                if let Some(end_ms) = end_ms.take_if(|end_ms| *end_ms <= collector.closed_ms()) {
+                    due.entry(end_ms).or_default().push(group.clone());
+                }
+            }
+            let mut naming = naming.clone();
+            (naming.node.iter_mut()).for_each(|(_, own)| own.clone_from(node));
+            for (end_ms, groups) in due {
+                records.extend(Results::markers(&naming, groups, &[*kind], end_ms - 1));
+            }
+        }
+        records
+    }
+}

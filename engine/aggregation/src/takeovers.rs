@@ -1,0 +1,47 @@
+//! Says from when a target counts on its new owner, if the previous one could not hand it over.
+//!
+//! Queries see a silent node's last results until they are ended. So these stand for its targets
+//! until the new owners have scraped them all. Each node works that time out alike, and the sum
+//! over the nodes is briefly old, but neither too low nor too high.
+
+use crate::LOOKBACK_MS;
+
+/// What a node knows of the targets that have changed their owners without a handover.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Takeovers {
+    /// How long it takes at most until a crashed node's targets have new owners.
+    pub delay_ms: i64,
+    /// Since when the cluster has had owners, if this node knows that it was without any.
+    /// `i64::MAX` while it is, and 0 if it never was.
+    pub founded_ms: i64,
+    /// Whether other nodes had targets before that.
+    pub had_peers: bool,
+    /// The latest time until which a node had targets that it has lost without a handover.
+    pub left_ms: i64,
+    /// Those of such nodes that are not running, each with that time.
+    pub absent: Vec<(String, i64)>,
+}
+
+impl Takeovers {
+    /// By when the targets have new owners that a node has had until `left_ms`.
+    pub(crate) fn owned_ms(&self, left_ms: i64) -> i64 {
+        let was_among_last = (left_ms..=left_ms + LOOKBACK_MS).contains(&self.founded_ms);
+        match was_among_last || self.founded_ms == i64::MAX {
+            true => self.founded_ms,
+            false => left_ms + self.delay_ms,
+        }
+    }
+
+    /// By when all targets without a handover have had new owners.
+    pub(crate) fn latest_ms(&self) -> i64 {
+        let founded_ms = Some(self.founded_ms).filter(|at_ms| self.had_peers && *at_ms < i64::MAX);
+        let owned_ms = Some(self.owned_ms(self.left_ms)).filter(|at_ms| *at_ms < i64::MAX);
+        founded_ms.max(owned_ms).unwrap_or(0)
+    }
+
+    /// For how long after `owned_ms` the previous owner's `sum` stands for a target: until its
+    /// first scrape, unless that result has left the lookback by then.
+    pub(crate) fn wait_ms(&self, scrape_interval_ms: i64, rule_interval_ms: i64) -> i64 {
+        scrape_interval_ms.min(LOOKBACK_MS - rule_interval_ms - self.delay_ms - 1)
+    }
+}

@@ -1,0 +1,53 @@
+//! Tells downsampling and aggregation about the shard's targets.
+
+use super::Scrapes;
+use crate::delivery::aggregating::Scraping;
+use ahash::AHashMap;
+use ringscrape_aggregation::{Intake, Scraped};
+use ringscrape_config::{ScrapeConfig, settings_hash};
+use ringscrape_target::CompactTarget;
+use std::sync::{Arc, Weak};
+
+/// The hashes of the jobs' settings, by their addresses. The `Weak` keeps other settings from
+/// getting the same address.
+#[derive(Default)]
+pub(super) struct JobHashes(AHashMap<*const ScrapeConfig, (Weak<ScrapeConfig>, u64)>);
+
+impl JobHashes {
+    pub(super) fn scraped(&mut self, target: &CompactTarget) -> Scraped {
+        let config = &target.scrape_config;
+        let new = || (Arc::downgrade(config), settings_hash(config));
+        Scraped {
+            settings: self.0.entry(Arc::as_ptr(config)).or_insert_with(new).1,
+            interval_ms: target.slots().interval_ms() as i64,
+            timeout_ms: target.timeout_ms as i64,
+            is_replica: target.spot.replica.index > 0,
+        }
+    }
+
+    pub(super) fn sweep(&mut self) {
+        self.0.retain(|_, (config, _)| config.strong_count() > 0);
+    }
+}
+
+impl Scraping for Scrapes {
+    fn intake(&self) -> &Intake {
+        &self.intake
+    }
+
+    fn begun_ms(&self) -> Option<i64> {
+        (!self.is_paused).then_some(self.now.unix_ns / 1_000_000)
+    }
+
+    fn running(&self) -> Vec<(u64, i64)> {
+        let entries = self.targets.iter().map(|(_, entry)| entry);
+        let running =
+            entries.filter_map(|it| Some((it.target.key.0, it.running.as_ref()?.timestamp_ms)));
+        running.collect()
+    }
+
+    fn is_replica(&self, key: u64) -> bool {
+        (self.targets.find(key))
+            .is_some_and(|index| self.targets[index].target.spot.replica.index > 0)
+    }
+}

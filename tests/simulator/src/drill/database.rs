@@ -1,0 +1,98 @@
+//! Stores the series of a run with aggregation or downsampling, whatever their labels.
+
+use super::Ms;
+use super::receiver::{decompress, field, varint};
+use ringscrape_remote_write::internal::Outgoing;
+use std::collections::BTreeMap;
+
+pub(super) const NODE_LABEL: &str = "ringscrape_node";
+
+/// A tenant, and all labels but the node's as `NAME=VALUE,...`.
+pub(super) type Name = (String, String);
+/// The bits of the values, by timestamp.
+pub(super) type Samples = BTreeMap<Ms, u64>;
+
+/// What all URLs and tenants have got.
+#[derive(Debug, Default)]
+pub(super) struct Database {
+    pub(super) has_window: bool,
+    /// By the value of the node's label, which is empty for raw series.
+    pub(super) series: BTreeMap<Name, BTreeMap<String, Samples>>,
+    urls: BTreeMap<(Name, String), usize>,
+    /// The first sample that was wrong in each refused request.
+    pub(super) refused: Vec<(Name, String, Ms, u64)>,
+    /// Whether a series has come to two URLs.
+    pub(super) is_misrouted: bool,
+}
+
+impl Database {
+    /// Stores all samples of a request to this URL, or none, as Prometheus does.
+    pub(super) fn take(&mut self, url: usize, sent: &Outgoing) -> Result<(), &'static str> {
+        let body = decompress(&sent.request).expect("a request is damaged");
+        let (mut rest, mut added) = (&body[..], Vec::<(Name, String, Ms)>::new());
+        while let Some((1, message)) = field(&mut rest) {
+            let (labels, node, samples) = decode(message);
+            let name = (
+                sent.tenant.as_deref().unwrap_or_default().to_owned(),
+                labels,
+            );
+            self.is_misrouted |=
+                *self.urls.entry((name.clone(), node.clone())).or_insert(url) != url;
+            let all = self
+                .series
+                .entry(name.clone())
+                .or_default()
+                .entry(node.clone())
+                .or_default();
+            for (at_ms, bits) in samples {
+                let is_old = all
+                    .last_key_value()
+                    .is_some_and(|(last_ms, _)| at_ms < *last_ms);
+                let text = match all.get(&at_ms) {
+                    _ if is_old && !self.has_window => "out of order sample",
+                    Some(known) if is_old || *known == bits => continue,
+                    Some(_) => "duplicate sample for timestamp",
+                    None => {
+                        all.insert(at_ms, bits);
+                        added.push((name.clone(), node.clone(), at_ms));
+                        continue;
+                    }
+                };
+                if all.get(&at_ms) != Some(&bits) {
+                    self.refused.push((name, node, at_ms, bits));
+                }
+                for (name, node, at_ms) in added {
+                    self.series
+                        .entry(name)
+                        .or_default()
+                        .entry(node)
+                        .or_default()
+                        .remove(&at_ms);
+                }
+                return Err(text);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The labels, the node and the samples of a `prometheus.TimeSeries`.
+fn decode(mut message: &[u8]) -> (String, String, Vec<(Ms, u64)>) {
+    let (mut labels, mut node, mut samples) = (String::new(), String::new(), Vec::new());
+    while let Some((number, mut part)) = field(&mut message) {
+        let mut pair = [&[][..]; 2];
+        while let Some((number, content)) = field(&mut part) {
+            pair[number as usize - 1] = content;
+        }
+        if number == 2 {
+            let bits = pair[0].try_into().map_or(0, u64::from_le_bytes);
+            samples.push((varint(&mut pair[1]) as Ms, bits));
+            continue;
+        }
+        match pair.map(|text| str::from_utf8(text).expect("a label is not UTF-8")) {
+            [NODE_LABEL, value] => value.clone_into(&mut node),
+            [name, value] => labels.extend([name, "=", value, ","]),
+        }
+    }
+    (labels, node, samples)
+}

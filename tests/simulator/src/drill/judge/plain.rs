@@ -1,0 +1,179 @@
+//! Works out a rule's outputs plainly, from all scraped samples of a group.
+
+use crate::drill::{Ms, SECOND};
+use ringscrape_model::relabel::shaping::{AggregationRule, Output};
+use std::collections::BTreeSet;
+
+/// How long PromQL takes a series without a staleness marker to be there.
+pub(super) const LOOKBACK_MS: Ms = 300 * SECOND;
+
+/// One series in one scrape.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Point {
+    pub(super) at_ms: Ms,
+    /// Its own timestamp, or else that of the scrape.
+    pub(super) time_ms: Ms,
+    pub(super) value: f64,
+}
+
+/// One series of one target.
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    pub(super) points: Vec<Point>,
+    pub(super) markers: Vec<Ms>,
+    /// The timestamp and the node of each scrape of the target.
+    pub(super) scraped_by: Vec<(Ms, usize)>,
+    /// Whether the series came into being while its target was watched.
+    pub(super) is_new: bool,
+    /// When its target went, if that gave it no marker. Its node may forget it from then on.
+    pub(super) orphaned_ms: Option<Ms>,
+}
+
+impl Input {
+    fn latest(&self, end_ms: Ms) -> Option<f64> {
+        let last = self.points[..self.points.partition_point(|one| one.at_ms <= end_ms)].last()?;
+        let has_ended = self
+            .markers
+            .iter()
+            .any(|at_ms| (last.at_ms + 1..=end_ms).contains(at_ms));
+        (!has_ended && end_ms - last.at_ms < LOOKBACK_MS).then_some(last.value)
+    }
+
+    /// The samples that `dedup_interval` leaves, each with its increase. That of the first is 0.
+    fn counted(&self, rule: &AggregationRule) -> Vec<(Point, f64)> {
+        let period = |one: &Point| (one.at_ms - 1) / (rule.dedup_interval_ms as Ms).max(1);
+        let periods = self.points.chunk_by(|a, b| period(a) == period(b));
+        let mut before = None;
+        let with_increase = |point: &Point| match before.replace(point.value) {
+            Some(before) if point.value >= before => (*point, point.value - before),
+            Some(_) => (*point, point.value),
+            None => (*point, 0.0),
+        };
+        periods
+            .filter_map(<[Point]>::last)
+            .map(with_increase)
+            .collect()
+    }
+}
+
+/// The inputs of one group, for one rule.
+pub(super) struct Group<'a> {
+    inputs: Vec<(&'a Input, Vec<(Point, f64)>)>,
+    interval_ms: Ms,
+}
+
+impl<'a> Group<'a> {
+    pub(super) fn new(inputs: &[&'a Input], rule: &AggregationRule) -> Self {
+        Self {
+            inputs: inputs.iter().map(|one| (*one, one.counted(rule))).collect(),
+            interval_ms: rule.interval_ms as Ms,
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.inputs.len()
+    }
+
+    /// The samples of the interval that ends at `end_ms`.
+    fn within<'b>(&self, all: &'b [(Point, f64)], end_ms: Ms) -> &'b [(Point, f64)] {
+        let count_until = |at_ms| all.partition_point(|(one, _)| one.at_ms <= at_ms);
+        &all[count_until(end_ms - self.interval_ms)..count_until(end_ms)]
+    }
+
+    /// The part of `sum` that a node may have forgotten.
+    pub(super) fn orphaned(&self, end_ms: Ms) -> f64 {
+        let inputs = self.inputs.iter().map(|(input, _)| input);
+        let orphans = inputs.filter(|one| one.orphaned_ms.is_some_and(|at_ms| at_ms <= end_ms));
+        orphans.filter_map(|one| one.latest(end_ms)).sum()
+    }
+
+    /// An output's value at the end of an interval. For a running total, that is its increase.
+    pub(super) fn value(&self, output: Output, end_ms: Ms) -> Option<f64> {
+        use Output::*;
+        let is_in = |point: &Point| (end_ms - self.interval_ms + 1..=end_ms).contains(&point.at_ms);
+        let counted = || {
+            self.inputs
+                .iter()
+                .flat_map(|(_, all)| self.within(all, end_ms))
+        };
+        let mut values = Vec::from_iter(counted().map(|(point, _)| point.value));
+        values.sort_by(f64::total_cmp);
+        let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
+        let increase = || counted().map(|(_, increase)| increase).sum::<f64>();
+        let firsts = self.inputs.iter().filter(|(input, _)| input.is_new);
+        let firsts = firsts
+            .filter_map(|(_, all)| all.first())
+            .filter(|(one, _)| is_in(one));
+        let sampled = self
+            .inputs
+            .iter()
+            .filter(|(_, all)| !self.within(all, end_ms).is_empty());
+        let rates = || {
+            Vec::from_iter(
+                sampled
+                    .clone()
+                    .filter_map(|(_, all)| self.rate(all, end_ms)),
+            )
+        };
+        let variance = || {
+            values
+                .iter()
+                .map(|one| (one - sum / count).powi(2))
+                .sum::<f64>()
+                / count
+        };
+        Some(match output {
+            Sum => {
+                return self
+                    .inputs
+                    .iter()
+                    .filter_map(|(one, _)| one.latest(end_ms))
+                    .reduce(|a, b| a + b);
+            }
+            _ if values.is_empty() => return None,
+            Total | Increase => increase() + firsts.map(|(one, _)| one.value).sum::<f64>(),
+            TotalPrometheus | IncreasePrometheus => increase(),
+            SumSamples | SumSamplesTotal => sum,
+            CountSamples => count,
+            CountSeries => sampled.clone().count() as f64,
+            RateSum => return rates().into_iter().reduce(|a, b| a + b),
+            RateAvg => rates().into_iter().reduce(|a, b| a + b)? / rates().len() as f64,
+            Avg => sum / count,
+            Min => values[0],
+            Max => values[values.len() - 1],
+            Stdvar => variance(),
+            Stddev => variance().sqrt(),
+            Quantiles => values[values.len() / 2],
+            UniqueSamples => {
+                BTreeSet::from_iter(values.iter().map(|one| one.to_bits())).len() as f64
+            }
+            Last => counted().max_by_key(|(point, _)| point.time_ms)?.0.value,
+            HistogramBucket => unreachable!("no rule has this output"),
+        })
+    }
+
+    /// Whether several samples of an interval have its latest timestamp.
+    pub(super) fn has_tie(&self, end_ms: Ms) -> bool {
+        let points = self
+            .inputs
+            .iter()
+            .flat_map(|(_, all)| self.within(all, end_ms));
+        let points = points.map(|(point, _)| point);
+        let latest_ms = points.clone().map(|one| one.time_ms).max();
+        points.filter(|one| Some(one.time_ms) == latest_ms).count() > 1
+    }
+
+    /// An input's rate in the last interval up to `end_ms` in which its timestamp rose.
+    fn rate(&self, all: &[(Point, f64)], end_ms: Ms) -> Option<f64> {
+        let mut renewals = Vec::from_iter(all.iter().filter(|(one, _)| one.at_ms <= end_ms));
+        renewals.dedup_by_key(|(one, _)| one.time_ms);
+        let (number, (last, _)) = (
+            |one: &Point| (one.at_ms - 1) / self.interval_ms,
+            renewals.last()?,
+        );
+        let first = renewals.partition_point(|(one, _)| number(one) < number(last));
+        let span_ms = last.time_ms - renewals[first.saturating_sub(1)].0.time_ms;
+        let increase: f64 = renewals[first..].iter().map(|(_, increase)| increase).sum();
+        (span_ms > 0).then(|| increase / (span_ms as f64 / 1e3))
+    }
+}

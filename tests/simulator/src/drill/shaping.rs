@@ -1,0 +1,134 @@
+//! Draws aggregation rules and a downsampling interval, and runs the real aggregator for a node.
+
+use super::Ms;
+use super::disk::Volume;
+use crate::random::Random;
+use ringscrape_aggregation::{Aggregator, Checkpoints, Damaged, Intake, Node, Rules, Takeovers};
+use ringscrape_assignment::shard_of;
+use ringscrape_model::relabel::shaping::Output;
+use ringscrape_shard::internal::aggregating::Scraping;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The keys of an entry of `remote_write`, on one line each.
+pub(super) fn draw(random: &mut Random) -> Vec<String> {
+    let mut pick = |count: usize| random.below(count as u64) as usize;
+    let (first, mut rules) = (pick(5), Vec::new());
+    for index in 0..1 + pick(2) {
+        let seconds = [1, 3, 4, 6, 10][(first + index) % 5];
+        let names = ["counter", "gauge", "passing", "counter|passing"][pick(4)];
+        let groupings = [
+            "by: [job]",
+            "without: [instance]",
+            "by: [instance]",
+            "by: []",
+        ];
+        let grouping = groupings[pick(if seconds < 4 { 2 } else { 4 })];
+        let mut outputs = Vec::from_iter(Output::ALL.map(|(_, name)| name));
+        outputs.retain(|name| *name != "histogram_bucket");
+        // The outputs that remember their inputs have the most to get wrong.
+        let mut drawn = vec![["sum", "total", "rate_sum"][pick(3)]];
+        drawn.extend((0..pick(4)).map(|_| outputs[pick(outputs.len())]));
+        drawn.sort_unstable();
+        drawn.dedup();
+        let outputs = drawn.join(", ").replace("quantiles", "'quantiles(0.5)'");
+        let dedup_ms = [0, 0, seconds * 1_000, seconds * 500][pick(4)];
+        rules.push(format!(
+            "{{match: '{{__name__=~\"{names}\"}}', interval: {seconds}s, {grouping}, \
+             dedup_interval: {dedup_ms}ms, outputs: [{outputs}]}}"
+        ));
+    }
+    let downsampling_s = [0, 0, 5, 12][pick(4)];
+    let (rules, drops) = (rules.join(", "), downsampling_s == 0);
+    vec![
+        format!("aggregation: {{drop_input: {drops}, rules: [{rules}]}}"),
+        format!("downsampling_interval: {downsampling_s}s"),
+    ]
+}
+
+/// The folder `aggregation` of a disk.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CheckpointFiles {
+    files: Rc<RefCell<BTreeMap<u64, Vec<u8>>>>,
+    is_full: Arc<AtomicBool>,
+}
+
+impl Checkpoints for CheckpointFiles {
+    fn load(&mut self, _: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
+        if let Some(bytes) = self.files.borrow().get(&file) {
+            read(bytes).expect("a checkpoint cannot be read");
+        }
+    }
+
+    fn save(
+        &mut self,
+        _: &str,
+        file: u64,
+        write: &dyn Fn(&mut dyn Write) -> io::Result<()>,
+    ) -> bool {
+        let mut bytes = Vec::new();
+        let is_saved = !self.is_full.load(Relaxed) && write(&mut bytes).is_ok();
+        (self.files.borrow_mut()).extend(is_saved.then_some((file, bytes)));
+        is_saved
+    }
+
+    fn keep_only(&mut self, files: &[u64]) {
+        self.files
+            .borrow_mut()
+            .retain(|file, _| files.contains(file));
+    }
+}
+
+/// What the engine's control loop and its thread for aggregation hold.
+pub(super) struct Aggregation {
+    pub(super) rules: Rules,
+    pub(super) aggregator: Aggregator,
+    pub(super) files: CheckpointFiles,
+    pub(super) takeovers: Option<Takeovers>,
+    /// Whether scraping is paused.
+    pub(super) is_paused: bool,
+}
+
+impl Aggregation {
+    pub(super) fn new(name: String, volume: &Volume, shard_count: usize, now_ms: Ms) -> Self {
+        let is_clustered = true;
+        Self {
+            rules: Rules::new(Node { name, is_clustered }),
+            aggregator: Aggregator::new((shard_count, shard_of), is_clustered, now_ms),
+            files: CheckpointFiles {
+                files: volume.checkpoints.files.clone(),
+                is_full: volume.is_full.clone(),
+            },
+            takeovers: None,
+            is_paused: false,
+        }
+    }
+}
+
+/// A shard whose scrapes take no time.
+pub(super) struct Instant<'a> {
+    pub(super) intake: &'a Intake,
+    pub(super) begun_ms: Option<Ms>,
+}
+
+impl Scraping for Instant<'_> {
+    fn intake(&self) -> &Intake {
+        self.intake
+    }
+
+    fn begun_ms(&self) -> Option<i64> {
+        self.begun_ms
+    }
+
+    fn running(&self) -> Vec<(u64, i64)> {
+        Vec::new()
+    }
+
+    fn is_replica(&self, _: u64) -> bool {
+        false
+    }
+}
