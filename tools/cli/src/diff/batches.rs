@@ -1,14 +1,16 @@
 //! Scrapes the targets on a few threads, and compares their series with the receiver's, a batch of
-//! units for each query. Only the series of one batch and of the running scrapes are in memory.
+//! units for each query. Only the series of one batch and of the running scrapes are in memory,
+//! and the results of aggregation, which are compared last.
 
 use super::findings::Findings;
-use super::outlet::Outlet;
+use super::outlet::{Outlet, Sent};
 use super::plan::{Key, Plan};
 use super::progress::Progress;
 use super::receiver::Receiver;
 use super::renames;
 use regex_automata::meta::Regex;
 use ringscrape_model::labels::Labels;
+use ringscrape_model::relabel::shaping::ANY_RANGE;
 use ringscrape_shard::internal::trial_scrape::Scraper;
 use ringscrape_target::Target;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -24,10 +26,12 @@ pub(super) struct Work<'a> {
     pub(super) outlet: &'a Outlet,
     pub(super) receiver: &'a Receiver,
     pub(super) ignored: Option<&'a Regex>,
+    /// Whether only some jobs are scraped.
+    pub(super) has_chosen_jobs: bool,
 }
 
 /// One scrape: the index of its unit, the series that would be sent, and its error.
-type Prediction<'a> = (usize, &'a Target, Vec<Labels>, Option<String>);
+type Prediction<'a> = (usize, &'a Target, Sent, Option<String>);
 
 /// What would be sent for one unit.
 #[derive(Default)]
@@ -45,6 +49,8 @@ struct Expected<'a> {
 struct Batch<'a> {
     units: BTreeMap<Key, Expected<'a>>,
     series: usize,
+    /// The results of aggregation of all scrapes so far.
+    results: BTreeSet<Labels>,
 }
 
 impl<'a> Work<'a> {
@@ -87,7 +93,17 @@ impl<'a> Work<'a> {
         // With `honor_labels`, any target may have series of any key. They wait until the end.
         let mut foreign: BTreeMap<Key, BTreeSet<Labels>> = BTreeMap::new();
         let mut batch = Batch::default();
-        for (index, target, series, error) in predictions {
+        for (
+            index,
+            target,
+            Sent {
+                raw: series,
+                results,
+            },
+            error,
+        ) in predictions
+        {
+            batch.results.extend(results);
             findings.targets_scraped += 1;
             progress.advance();
             let (unit, expected) = (&self.plan.units[index], open.entry(index).or_default());
@@ -107,12 +123,14 @@ impl<'a> Work<'a> {
                 self.add(&mut batch, unit.old_key.clone(), expected, findings)?;
             }
         }
-        self.compare(std::mem::take(&mut batch), findings)?;
+        self.compare(&mut batch, findings)?;
         for key in &self.plan.unpaired {
             if !foreign.contains_key(key) {
                 findings.lose_target(&key[0], &key[1]);
             }
         }
+        let mut compared = BTreeSet::from_iter(foreign.keys().cloned());
+        compared.extend(self.plan.units.iter().map(|unit| unit.old_key.clone()));
         for (key, series) in foreign {
             let is_of_unit = (self.plan.units).binary_search_by(|unit| unit.key.cmp(&key));
             let expected = Expected {
@@ -122,7 +140,40 @@ impl<'a> Work<'a> {
             };
             self.add(&mut batch, key, expected, findings)?;
         }
-        self.compare(batch, findings)
+        self.compare(&mut batch, findings)?;
+        self.compare_results(&batch.results, &compared, findings)
+    }
+
+    /// The receiver's other series with the keys in `compared` have been reported already.
+    fn compare_results(
+        &self,
+        results: &BTreeSet<Labels>,
+        compared: &BTreeSet<Key>,
+        findings: &mut Findings,
+    ) -> Result<(), String> {
+        let is_partial =
+            self.plan.is_sampled || self.has_chosen_jobs || findings.failing.total() > 0;
+        let mut by_name = BTreeMap::<&str, Vec<&Labels>>::new();
+        for one in results.iter().filter(|one| !self.is_ignored(one)) {
+            by_name.entry(name(one)).or_default().push(one);
+        }
+        for (name, new) in by_name {
+            let delivered = self.receiver.query(&self.plan.query_name(name, &new))?;
+            let mut old = BTreeSet::from_iter(delivered.iter().map(|(one, _)| with_any_range(one)));
+            old.retain(|one| results.contains(one) || !compared.contains(&self.plan.key(one)));
+            report(
+                &old,
+                &new.into_iter().cloned().collect(),
+                is_partial,
+                findings,
+            );
+        }
+        Ok(())
+    }
+
+    fn is_ignored(&self, series: &Labels) -> bool {
+        self.ignored
+            .is_some_and(|regex| regex.is_match(name(series)))
     }
 
     fn add(
@@ -135,25 +186,28 @@ impl<'a> Work<'a> {
         batch.series += expected.series.len();
         batch.units.insert(key, expected);
         match batch.series >= BATCH_SERIES || batch.units.len() >= BATCH_UNITS {
-            true => self.compare(std::mem::take(batch), findings),
+            true => self.compare(batch, findings),
             false => Ok(()),
         }
     }
 
-    fn compare(&self, batch: Batch<'a>, findings: &mut Findings) -> Result<(), String> {
+    fn compare(&self, batch: &mut Batch<'a>, findings: &mut Findings) -> Result<(), String> {
         if batch.units.is_empty() {
             return Ok(());
         }
         let keys: Vec<&Key> = batch.units.keys().collect();
         let series = Vec::from_iter(batch.units.values().flat_map(|unit| &unit.series));
         let mut delivered: HashMap<Key, Vec<(Labels, bool)>> = HashMap::new();
-        for one in self.receiver.query(&self.plan.query(&keys, &series))? {
+        let mut found = self.receiver.query(&self.plan.query(&keys, &series))?;
+        found.retain(|(one, _)| !batch.results.contains(&with_any_range(one)));
+        for one in found {
             delivered
                 .entry(self.plan.key(&one.0))
                 .or_default()
                 .push(one);
         }
-        for (key, expected) in batch.units {
+        batch.series = 0;
+        for (key, expected) in std::mem::take(&mut batch.units) {
             let delivered = delivered.remove(&key).unwrap_or_default();
             self.compare_unit(expected, delivered, findings);
         }
@@ -180,28 +234,45 @@ impl<'a> Work<'a> {
                 expected.is_partial = true;
             }
         }
-        let is_ignored = |one: &Labels| self.ignored.is_some_and(|regex| regex.is_match(name(one)));
         let mut new = expected.series;
-        new.retain(|one| !is_ignored(one));
+        new.retain(|one| !self.is_ignored(one));
         let mut old = BTreeSet::new();
         for (one, _) in delivered {
             if is_of_rule(name(&one)) && !new.contains(&one) {
                 findings.series_of_rules += 1;
-            } else if !is_ignored(&one) {
+            } else if !self.is_ignored(&one) {
                 old.insert(one);
             }
         }
-        let changes = renames::between(&old, &new);
-        findings.same += changes.same;
-        for (before, after) in changes.renamed {
-            findings.rename(&renames::pattern(before, after), before, after);
-        }
-        for series in changes.new {
-            findings.new.add_series(series);
-        }
-        for series in changes.gone.into_iter().filter(|_| !expected.is_partial) {
-            findings.gone.add_series(series);
-        }
+        report(&old, &new, expected.is_partial, findings);
+    }
+}
+
+/// If `new` `is_partial`, no series is known to be gone.
+fn report(
+    old: &BTreeSet<Labels>,
+    new: &BTreeSet<Labels>,
+    is_partial: bool,
+    findings: &mut Findings,
+) {
+    let changes = renames::between(old, new);
+    findings.same += changes.same;
+    for (before, after) in changes.renamed {
+        findings.rename(&renames::pattern(before, after), before, after);
+    }
+    for series in changes.new {
+        findings.new.add_series(series);
+    }
+    for series in changes.gone.into_iter().filter(|_| !is_partial) {
+        findings.gone.add_series(series);
+    }
+}
+
+/// The buckets of `histogram_bucket` depend on values, so they are compared as one series.
+fn with_any_range(series: &Labels) -> Labels {
+    match series.get(ANY_RANGE.0) {
+        "" => series.clone(),
+        _ => Labels::from_pairs(series.iter().chain([ANY_RANGE])),
     }
 }
 

@@ -146,6 +146,7 @@ fn compare(arguments: &DiffArguments, config: &Config) -> Result<Findings, Strin
         outlet: &outlet,
         receiver: &receiver,
         ignored: arguments.ignore.as_ref(),
+        has_chosen_jobs: !arguments.job.is_empty(),
     };
     work.run(usize::from(arguments.concurrency), &mut findings)?;
     Ok(findings)

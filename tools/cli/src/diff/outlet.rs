@@ -2,10 +2,12 @@
 
 use ringscrape_config::{Config, Endpoint};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
+use ringscrape_model::relabel::shaping::Shaping;
 use ringscrape_model::relabel::{Limit, Rules, Verdict};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::ProtobufMessage;
 use ringscrape_shard::internal::trial_scrape::Scraped;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The endpoints that lead to one receiver and tenant.
@@ -13,6 +15,16 @@ pub(super) struct Outlet {
     first: Arc<Endpoint>,
     others: Vec<Arc<Endpoint>>,
     single_rules: Vec<Rules>,
+    /// The value of `node_label`.
+    node: String,
+}
+
+/// The series of a scrape as the receiver would get them.
+#[derive(Default)]
+pub(super) struct Sent {
+    pub(super) raw: Vec<Labels>,
+    /// The results of aggregation that they go into.
+    pub(super) results: BTreeSet<Labels>,
 }
 
 impl Outlet {
@@ -42,15 +54,11 @@ impl Outlet {
                 names()
             ));
         }
-        if first.shaping().is_some() {
-            let note = "the endpoint's aggregation is not applied: its inputs count as sent, and \
-                        its results do not";
-            notes.push(note.to_owned());
-        }
         Ok(Self {
             single_rules: first.write_relabel_configs.each().collect(),
             first: first.clone(),
             others,
+            node: ringscrape_shard::internal::aggregating::name_without_cluster(),
         })
     }
 
@@ -71,24 +79,47 @@ impl Outlet {
         Ok(Some((tenants, id)))
     }
 
-    /// The series of a scrape as the receiver would get them.
-    pub(super) fn sent(&self, scraped: &Scraped) -> Vec<Labels> {
-        let mut sent = Vec::new();
+    pub(super) fn sent(&self, scraped: &Scraped) -> Sent {
+        let mut sent = Sent::default();
         for endpoint in std::iter::once(&self.first).chain(&self.others) {
             let sends_histograms = endpoint.send_native_histograms
                 || endpoint.protobuf_message != ProtobufMessage::default();
             let histograms = scraped.histograms.iter().filter(|_| sends_histograms);
             let all = scraped.floats.iter().chain(histograms);
-            sent.extend(all.filter_map(|series| relabel(endpoint, series)));
+            for series in all {
+                if let Some(shaping) = endpoint.shaping() {
+                    let results = self.results(shaping, series);
+                    let as_sent = results.iter().filter_map(|one| relabel(endpoint, one));
+                    sent.results.extend(as_sent);
+                }
+                sent.raw.extend(raw(endpoint, series));
+            }
         }
         sent
+    }
+
+    fn results(&self, shaping: &Shaping, series: &Labels) -> Vec<Labels> {
+        let node =
+            (shaping.is_node_label_set).then(|| (shaping.node_label.clone(), self.node.clone()));
+        let mut results = Vec::new();
+        for rule in shaping
+            .rules
+            .iter()
+            .filter(|own| own.matches(|name| series.get(name)))
+        {
+            let mut group = LabelsBuilder::from(series);
+            if rule.group(&mut group) == Verdict::Keep {
+                results.extend(rule.results(&group, node.as_ref()));
+            }
+        }
+        results
     }
 
     /// The labels of the `up` series of a target, and whether it is sent. If a rule drops it, the
     /// other rules still tell which labels the target's series get.
     pub(super) fn up(&self, target: &Labels) -> (Labels, bool) {
         let up = Labels::from_pairs(target.iter().chain([("__name__", "up")]));
-        if let Some(sent) = relabel(&self.first, &up) {
+        if let Some(sent) = raw(&self.first, &up) {
             return (sent, true);
         }
         let mut labels = with_external(&self.first, &up);
@@ -107,6 +138,15 @@ fn with_external(endpoint: &Endpoint, series: &Labels) -> LabelsBuilder {
         }
     }
     labels
+}
+
+/// A series as it is sent, unless aggregation or a rule leaves it out.
+fn raw(endpoint: &Endpoint, series: &Labels) -> Option<Labels> {
+    let is_sent = endpoint.shaping().is_none_or(|shaping| {
+        let mut rules = shaping.rules.iter();
+        shaping.sends_raw(rules.any(|rule| rule.matches(|name| series.get(name))))
+    });
+    is_sent.then(|| relabel(endpoint, series))?
 }
 
 fn relabel(endpoint: &Endpoint, series: &Labels) -> Option<Labels> {

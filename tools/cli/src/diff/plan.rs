@@ -152,6 +152,13 @@ impl Plan {
         format!("{{{}}}", matchers.join(","))
     }
 
+    /// A query for the series with this name. `series` are those expected.
+    pub(super) fn query_name(&self, name: &str, series: &[&Labels]) -> String {
+        let mut matchers = self.scope(series);
+        matchers.push(matcher("__name__", [name]));
+        format!("{{{}}}", matchers.join(","))
+    }
+
     /// Finds the old key of each unit that the receiver does not know by its own: where one unit
     /// and one of the receiver's targets are left that agree in a part of the key.
     fn pair(&mut self, mut listed: BTreeSet<Key>) {
