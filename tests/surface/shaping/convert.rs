@@ -45,3 +45,60 @@ fn vmagents_rules_and_flags_are_carried_over() {
     let notes = convert(&line).stderr;
     assert_contains(&notes, "`write_relabel_configs` apply after aggregation");
 }
+
+#[test]
+fn converted_rules_give_vmagents_results_or_are_named() {
+    let Some(engine) = ringscrape() else { return };
+    let (exporter, recorder, dir) = (Exporter::counting(), Recorder::start(), temp_dir());
+    let convert = |rule: &str, of_job: &str| {
+        let jobs = format!(
+            "global: {{external_labels: {{env: prod}}}}\n\
+             scrape_configs: [{{job_name: j, scrape_interval: 200ms, \
+             static_configs: [{{targets: ['{}']}}], {of_job}}}]",
+            exporter.address()
+        );
+        write_file(dir.path().join("jobs.yml"), jobs);
+        let rules = format!(
+            "- {{match: x, interval: 1s, without: [instance], outputs: [min]}}\n\
+             - {{interval: 1s, by: [job], outputs: [max], {rule}}}"
+        );
+        write_file(dir.path().join("rules.yml"), rules);
+        let line = format!(
+            "convert vmagent -promscrape.config=jobs.yml -remoteWrite.flushInterval=100ms \
+             -remoteWrite.url={} -streamAggr.config=rules.yml -streamAggr.dedupInterval=1s",
+            recorder.url("w"),
+        );
+        run(cli(&Vec::from_iter(line.split(' '))).current_dir(&dir))
+    };
+    let labeldrop = "metric_relabel_configs: [{action: labeldrop, regex: ip}]";
+    for (rule, of_job, expected) in [
+        (
+            "match: 'x{env=\"prod\"}'",
+            "",
+            "rule 2: it reads the external label `env`",
+        ),
+        (
+            "keep_metric_names: true",
+            "",
+            "rule 2: its results gain the external label",
+        ),
+        (
+            "match: x",
+            labeldrop,
+            "job j: its `metric_relabel_configs` may make",
+        ),
+    ] {
+        assert_contains(&convert(rule, of_job).expect(3).stderr, expected);
+    }
+
+    let converted = convert("match: x", "").expect(0).stdout;
+    assert_contains(&converted, "downsampling_interval: 1s");
+    let _running = Running::start(engine, dir.path(), &converted, &[]).ready();
+    for (name, env) in [
+        ("x:1s_by_job_max", None),
+        ("x:1s_without_instance_min", Some("prod")),
+        ("up", Some("prod")),
+    ] {
+        recorder.wait_for("w", 1, |own| own.name() == name && own.label("env") == env);
+    }
+}

@@ -87,7 +87,7 @@ fn keys(
         None => Vec::new(),
     };
     if rules.is_empty() {
-        return Ok(without_rules(values, prefix, report));
+        return Ok(of_raw_series(values, prefix, report));
     }
     let flag = format!("{prefix}config");
     match is_relabelled {
@@ -98,7 +98,7 @@ fn keys(
         ),
         false => report.note(
             &flag,
-            "results get external labels and staleness markers, and totals outlast a restart; \
+            "results get staleness markers, and totals outlast a restart; \
              shaping.md in the manual lists all differences",
         ),
     }
@@ -113,11 +113,16 @@ fn keys(
         aggregation.set(key, node);
     }
     aggregation.set("rules", list(rules));
-    Ok(Mapping::default().with("aggregation", aggregation.into_node()))
+    let is_on = |key| values.get(key).is_some_and(|value| is_true(value));
+    let raw = match is_on("drop_input") && !is_on("keep_input") {
+        true => Mapping::default(),
+        false => of_raw_series(values, prefix, report),
+    };
+    Ok(raw.with("aggregation", aggregation.into_node()))
 }
 
-/// Without rules, vmagent's deduplication keeps one sample of each series per interval.
-fn without_rules(values: &Values, prefix: &str, report: &mut Report) -> Mapping {
+/// vmagent's deduplication keeps one sample per interval of each series that it sends raw.
+fn of_raw_series(values: &Values, prefix: &str, report: &mut Report) -> Mapping {
     let Some(interval) = values.get("dedup_interval") else {
         return Mapping::default();
     };

@@ -54,7 +54,12 @@ const KEYS: &[(&str, &str, ToValue)] = &[
     ("maxDiskUsagePerURL", "queue_config.max_disk_usage", |value| TEXT(&size(value))),
 ];
 
-pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node>, String> {
+/// `config` has the jobs and `global`.
+pub(super) fn convert(
+    flags: &mut Flags,
+    config: &Mapping,
+    report: &mut Report,
+) -> Result<Vec<Node>, String> {
     let urls = flags.take_array("remoteWrite.url");
     if urls.is_empty() {
         return Err("-remoteWrite.url is missing: pass all of vmagent's flags".to_owned());
@@ -87,6 +92,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Vec<Node
         }
     }
     super::aggregation::convert(&mut endpoints, flags, report)?;
+    super::results::keep(&mut endpoints, config, report);
     add_rules(&mut endpoints, flags, report)?;
     let endpoints = routing::convert(endpoints, flags, report)?;
     Ok(endpoints.into_iter().map(Mapping::into_node).collect())

@@ -11,6 +11,7 @@ mod flags;
 mod jobs;
 mod leftovers;
 mod relabel;
+mod results;
 mod routing;
 mod variables;
 
@@ -24,7 +25,8 @@ pub(super) fn convert(words: &[String], report: &mut Report) -> Result<Mapping, 
     environment::apply(&mut flags, report);
     leftovers::drop_empty_aggregations(&mut flags, report);
     let mut config = jobs::convert(&mut flags, report)?;
-    config.append("remote_write", endpoints::convert(&mut flags, report)?);
+    let endpoints = endpoints::convert(&mut flags, &config, report)?;
+    config.append("remote_write", endpoints);
     cluster::convert(&mut config, &mut flags, report);
     convert_process_flags(&mut flags, report);
     leftovers::report(&flags, report);
