@@ -127,10 +127,7 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
     let explained = wait::until("the rule is explained", LIMIT, explain, || {
         Some(explain()).filter(|text| text.contains("rule 2 takes it, and makes 2 series of 6"))
     });
-    assert_contains(
-        &explained,
-        &format!("into {{__name__=\"{TOTAL}\", job=\"j\"}}"),
-    );
+    assert_contains(&explained, &format!("into {TOTAL}{{job=\"j\"}}"));
 
     let by_name = || command::run(&mut command::cli(&["explain", TOTAL, &address])).stdout;
     wait::until("a result is found by its name", LIMIT, by_name, || {

@@ -13,10 +13,13 @@ pub(super) fn is_selector(text: &str) -> bool {
     text.contains('{')
 }
 
-/// Whether `text` may be the name of a metric.
+/// Whether `text` may be the name of a metric, and is no host with a port.
 pub(super) fn is_name(text: &str) -> bool {
-    let is_allowed = |one: char| one.is_ascii_alphanumeric() || one == '_';
-    text.starts_with(|first: char| !first.is_ascii_digit()) && text.chars().all(is_allowed)
+    let is_allowed = |one: char| one.is_ascii_alphanumeric() || "_:".contains(one);
+    let has_port = (text.rsplit_once(':')).is_some_and(|(_, end)| end.parse::<u16>().is_ok());
+    text.starts_with(|first: char| !first.is_ascii_digit())
+        && text.chars().all(is_allowed)
+        && !has_port
 }
 
 pub(super) fn run(client: &Client, arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
