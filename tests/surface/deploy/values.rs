@@ -127,6 +127,18 @@ fn the_jobs_follow_the_values() {
     assert!(!on_each_host.contains("own_node: false"), "{on_each_host}");
     assert!(!on_each_host.contains("apiserver"), "{on_each_host}");
 
+    for (kind, has_label) in [("DaemonSet", true), ("StatefulSet", false)] {
+        let rules = "{rules: [{interval: 1m, outputs: [sum]}]}";
+        let values =
+            format!("{{kind: {kind}, config: {{remote_write: [{{aggregation: {rules}}}]}}}}");
+        let text = configuration(&values).unwrap();
+        assert_eq!(
+            text.contains("node_label: ringscrape_node"),
+            has_label,
+            "{text}"
+        );
+    }
+
     let own = configuration("config: {scrape_configs: [{job_name: probes}]}").unwrap();
     assert!(!own.contains("/metrics/probes"), "{own}");
 

@@ -81,6 +81,13 @@ groups:
     annotations:
       summary: "{{ $labels.url }} is {{ $value | humanizeDuration }} behind."
       description: "Samples wait on disk. The overview page shows the last error of the receiver."
+  - alert: RingscrapeAggregationLate
+    expr: ringscrape_aggregation_lag_seconds > 120
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: "Aggregation rule {{ $labels.rule }} is {{ $value | humanizeDuration }} late."
+      description: "Its inputs wait on disk. Check the CPU, the disk, and scrapes with long timeouts."
   - alert: RingscrapeSamplesRefused
     # A counter may be above 0 at its first scrape, also after a restart. So the alerts on losses
     # look for a rise, for a new series and for a new process.

@@ -32,6 +32,7 @@ tests:
   - {series: 'ringscrape_cluster_drifted_jobs', values: 0x30 1x30}
   - {series: 'ringscrape_cluster_clock_skew_seconds', values: 0.1x30 -2x30}
   - {series: 'ringscrape_config_store_up', values: 1x30 0x30}
+  - {series: 'ringscrape_aggregation_lag_seconds', values: 10x30 60+60x30}
   promql_expr_test:
   - {expr: ALERTS, eval_time: 30m, exp_samples: []}
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -56,6 +57,7 @@ tests:
     - {labels: '{alertname="RingscrapeConfigurationsDiffer"}', value: 1}
     - {labels: '{alertname="RingscrapeClockSkew"}', value: 1}
     - {labels: '{alertname="RingscrapeStoreDown"}', value: 1}
+    - {labels: '{alertname="RingscrapeAggregationLate"}', value: 1}
 - interval: 1m
   input_series:
   - {series: 'ringscrape_series_refused{instance="a",scrape_job="shop",metric="m",limit="series_limit"}', values: _x10 30x30}

@@ -2,6 +2,12 @@
 {{- if not (or $config.remote_write $config.scraping_service) }}
 {{- fail "say where samples go: --set 'config.remote_write[0].url=URL'" }}
 {{- end }}
+{{- range $config.remote_write }}
+{{- /* Without it, the agents of a DaemonSet would overwrite each other's results. */}}
+{{- if and (eq $.Values.kind "DaemonSet") .aggregation }}
+{{- $_ := set .aggregation "node_label" (.aggregation.node_label | default "ringscrape_node") }}
+{{- end }}
+{{- end }}
 {{- $hasMonitors := include "ringscrape.hasMonitors" . }}
 {{- $own := $config.scrape_configs | default list }}
 {{- $ownNames := list }}
