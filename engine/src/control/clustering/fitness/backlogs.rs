@@ -9,8 +9,9 @@ use crate::control::endpoints::log_sender::LogFigures;
 use crate::control::shards::{Shards, collect};
 use crate::task;
 use ringscrape_api::cluster::peers::AskError;
+use ringscrape_cluster::Now;
 use ringscrape_cluster::fitness::witness::{Backlog, Fate, Witness};
-use ringscrape_custody::Notice;
+use ringscrape_custody::{Custody, Notice};
 use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
@@ -24,6 +25,8 @@ const CANDIDATES_MAX: usize = 6;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Younger samples are a backlog only if a request has failed. Otherwise they are about to be sent.
 const BEHIND_MS: u64 = 10_000;
+/// A report may arrive this long after its samples were counted, and so after a later notice.
+const UNDER_WAY_MS: u64 = 3_000;
 
 /// Both sides of the reports of backlogs.
 #[derive(Clone)]
@@ -125,8 +128,15 @@ impl Shared {
         let overdue = self.witness().overdue(clock::monotonic_ms());
         for (backlog, age_ms) in overdue {
             let node = &*backlog.node;
+            let is_settled = |custody: &mut Custody, now: Now| {
+                has_settled(
+                    custody.notices(),
+                    node,
+                    now.unix_ms.saturating_sub_unsigned(age_ms),
+                )
+            };
             let fate = match self.ask(node, None).await {
-                _ if has_settled(custodian, node, age_ms) => Fate::Settled,
+                _ if custodian.with(is_settled) => Fate::Settled,
                 Ok(disk) => Fate::Runs(disk),
                 Err(AskError::Unsupported(_)) => Fate::Settled,
                 Err(_) => Fate::Silent,
@@ -152,19 +162,41 @@ impl Shared {
     }
 }
 
-/// Whether the last thing that `node` said, within `age_ms`, is that nothing stays on its disk.
-fn has_settled(custodian: &Custodian, node: &str, age_ms: u64) -> bool {
-    custodian.with(|custody, now| {
-        let since_ms = now.unix_ms.saturating_sub_unsigned(age_ms);
-        let mut recent = custody
-            .notices()
-            .rev()
-            .filter(|(at_ms, _)| *at_ms >= since_ms);
-        let last = recent.find_map(|(_, notice)| match notice {
-            Notice::Moved { from, .. } => (from.node == node).then_some(true),
-            Notice::Left { node: left } => (left == node).then_some(true),
-            Notice::Stays { node: stays } => (stays == node).then_some(false),
-        });
-        last.unwrap_or(false)
-    })
+/// Whether the last thing that `node` has said since the report that arrived at `heard_ms` is that
+/// nothing stays on its disk.
+fn has_settled<'a>(
+    notices: impl DoubleEndedIterator<Item = &'a (i64, Notice)>,
+    node: &str,
+    heard_ms: i64,
+) -> bool {
+    let since_ms = heard_ms.saturating_sub_unsigned(UNDER_WAY_MS);
+    let mut recent = notices.rev().filter(|(at_ms, _)| *at_ms >= since_ms);
+    let last = recent.find_map(|(_, notice)| match notice {
+        Notice::Moved { from, .. } => (from.node == node).then_some(true),
+        Notice::Left { node: left } => (left == node).then_some(true),
+        Notice::Stays { node: stays } => (stays == node).then_some(false),
+    });
+    last.unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_that_a_notice_overtakes_is_settled() {
+        let left = [(60_000, Notice::Left { node: "a".into() })];
+        for (node, heard_ms, expected) in [
+            ("a", 59_000, true),
+            ("a", 60_900, true),
+            ("a", 70_000, false),
+            ("b", 59_000, false),
+        ] {
+            assert_eq!(
+                has_settled(left.iter(), node, heard_ms),
+                expected,
+                "{heard_ms}"
+            );
+        }
+    }
 }
