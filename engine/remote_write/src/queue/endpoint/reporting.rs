@@ -39,17 +39,22 @@ impl EndpointQueue {
             })
         });
         let mut lacking = BTreeSet::from_iter(unsent?);
-        let tenant_of =
-            LazyCell::new(|| {
-                let tenants = self.tenants.iter().filter(|_| self.has_tenants());
-                AHashMap::from_iter(tenants.flat_map(|one| {
-                    (one.streams[0].lanes.targets()).map(|target| (target, &*one.id))
-                }))
-            });
+        // The results of aggregation have the same target keys in all tenants.
+        let tenants_of = LazyCell::new(|| {
+            let mut all = AHashMap::<u64, Vec<&str>>::new();
+            for tenant in self.tenants.iter().filter(|_| self.has_tenants()) {
+                for target in tenant.streams[0].lanes.targets() {
+                    all.entry(target).or_default().push(&tenant.id);
+                }
+            }
+            all
+        });
         for (fence, target) in self.fences.awaited(end, asker) {
-            match (tenant_of.get(&target), &fence.tenants) {
-                (Some(id), Some(closed)) if !closed.contains(*id) => {}
-                (Some(id), _) => _ = lacking.insert(id),
+            match (tenants_of.get(&target), &fence.tenants) {
+                (Some(ids), Some(closed)) => {
+                    lacking.extend(ids.iter().filter(|id| closed.contains(**id)));
+                }
+                (Some(ids), None) => lacking.extend(ids),
                 (None, closed) => lacking.extend(closed.as_ref()?.iter().map(|id| &**id)),
             }
         }
