@@ -1,7 +1,7 @@
 //! Starts the engine: locks the storage directory, starts all threads, and runs the control loop
 //! until shutdown.
 
-use crate::control::{Control, Gossip, Service, Shards, Threads, has_saved_fences};
+use crate::control::{Control, Gossip, LogSender, Service, Shards, Threads, has_saved_fences};
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::options::{Options, RunError, files_for_shards};
 use crate::server::Sites;
@@ -23,6 +23,7 @@ use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
@@ -30,6 +31,16 @@ use tracing::{info, warn};
 /// Sets the memory limit of the process, instead of finding it. Only the first call counts.
 pub fn set_memory_limit(bytes: u64) {
     Shared::of_process().budget.set_limit(bytes);
+}
+
+/// A killed process has logged more than its rules have saved, and the logs of another number of
+/// shards are not read for aggregation later.
+async fn catch_up_rules(path: &Path, shard_count: usize) {
+    if Storage::shard_count(path).is_ok_and(|before| before != shard_count)
+        && let Err(error) = LogSender::catch_up_rules(path, false, Duration::from_mins(1)).await
+    {
+        warn!(%error, "aggregation goes on from its checkpoints, without the scrapes since");
+    }
 }
 
 /// Runs the engine until SIGTERM or SIGINT.
@@ -60,16 +71,17 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     let mut config = options.load_config()?;
     let sites = Sites::load(options.web_config_file.as_deref());
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
-    let storage = Storage::lock(&options.storage_path)?;
-    destinations::resume(storage.path(), &mut config.remote_write);
-    let implied = options.implied_cluster.take();
-    let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
-    let (ring, link) = ring.unzip();
     raise_nofile_limit();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| RunError::start("the control thread", &error))?;
+    task::block_on(&runtime, catch_up_rules(&options.storage_path, shard_count));
+    let storage = Storage::lock(&options.storage_path)?;
+    destinations::resume(storage.path(), &mut config.remote_write);
+    let implied = options.implied_cluster.take();
+    let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
+    let (ring, link) = ring.unzip();
     let network = Background::start("network");
     let network = network.map_err(|error| RunError::start("the network thread", &error))?;
     let result = task::block_on(&runtime, async {

@@ -31,6 +31,7 @@ pub fn send_log(
         .build()
         .map_err(|error| RunError::start("the control thread", &error))?;
     let result = task::block_on(&runtime, async {
+        LogSender::catch_up_rules(storage_path, true, OPEN_TIMEOUT).await?;
         let mut sender = LogSender::open(storage_path, Shared::of_process())?;
         let mut endpoints = endpoints.to_vec();
         destinations::resume(storage_path, &mut endpoints);
@@ -43,8 +44,7 @@ pub fn send_log(
             let Some(figures) = sender.poll().await? else {
                 progress_at = Instant::now();
                 if finished == 0 && progress_at > opened_by {
-                    let reason = "the log cannot be read; `ringscrape wal verify` names the files";
-                    return Err(RunError::start("sending the log", &reason));
+                    return Err(RunError::start("sending the log", &LogSender::UNREADABLE));
                 }
                 continue;
             };

@@ -4,9 +4,10 @@
 
 use crate::Takeovers;
 use crate::checkpoint::Checkpoints;
+use crate::checkpoint::list::{self, LIST_FILE};
 use crate::collector::Process;
 use crate::messages::{Batch, Input, Item, Read, Reply};
-use crate::rules::Settings;
+use crate::rules::{Fate, Rule, Settings};
 use crate::running::Running;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub struct Aggregator {
     shard_of: fn(u64, usize) -> usize,
     /// The checkpoints that are in use.
     files: Option<Vec<u64>>,
+    /// Whether their list could not be written.
+    is_list_old: bool,
     swept_ms: i64,
     has_stopped: bool,
 }
@@ -63,6 +66,7 @@ impl Aggregator {
             shards: vec![Shard::default(); shard_count],
             shard_of,
             files: None,
+            is_list_old: false,
             swept_ms: now_ms,
             has_stopped: false,
         }
@@ -99,18 +103,47 @@ impl Aggregator {
                 }
             }
         }
-        let files = self.rules.iter().filter(|own| own.removed.is_none());
-        let files = Vec::from_iter(files.filter_map(|own| own.file));
-        if self.settings.generation > 0 && self.files.as_ref() != Some(&files) {
-            checkpoints.keep_only(self.files.insert(files));
-        }
+        self.keep_files(checkpoints);
         let replies = replies.into_iter().enumerate();
         replies
             .filter_map(|(shard, reply)| Some((shard, self.complete(shard, reply)?)))
             .collect()
     }
 
+    /// Whether it has settings, and no rule is left.
+    pub fn is_idle(&self) -> bool {
+        self.settings.generation > 0 && self.rules.is_empty()
+    }
+
+    /// Lists the rules that have checkpoints, and deletes all other checkpoints.
+    fn keep_files(&mut self, checkpoints: &mut dyn Checkpoints) {
+        // A reload may bring a removed rule back, which must not count its open interval again.
+        let is_kept = |own: &&Running| own.removed.is_none() || own.rule.fate.is_some();
+        let kept = self.rules.iter().filter(is_kept);
+        let kept = Vec::from_iter(kept.filter_map(|own| Some((&own.rule, own.file?))));
+        let list = kept.first().map(|_| LIST_FILE);
+        let files = Vec::from_iter(kept.iter().map(|(_, file)| *file).chain(list));
+        let settings = &self.settings;
+        let is_catching_up = (settings.earlier.iter()).any(|own| own.fate != Some(Fate::Ends));
+        if settings.generation == 0 || is_catching_up || self.files.as_ref() == Some(&files) {
+            return;
+        }
+        let is_clustered = self.process.takeovers.is_some();
+        self.is_list_old = list.is_some() && !list::save(&kept, is_clustered, checkpoints);
+        checkpoints.keep_only(self.files.insert(files));
+    }
+
     fn configure(&mut self, settings: Arc<Settings>, checkpoints: &mut dyn Checkpoints) {
+        let place = (self.shards.len(), settings.jobs_hash);
+        if settings.generation > 1 {
+            self.process.reloaded_ms = settings.at_ms;
+        } else {
+            let start = |rule: &Rule| Running::new(rule.clone(), &self.process, place, checkpoints);
+            self.rules.extend(settings.earlier.iter().map(start));
+        }
+        // A reload may bring an earlier rule back before it has ended.
+        let is_free = |file| !settings.rules.iter().any(|own| own.files.contains(&file));
+        (self.rules).retain(|own| own.rule.fate.is_none() || own.file.is_none_or(is_free));
         for own in &mut self.rules {
             match settings
                 .rules
@@ -127,16 +160,12 @@ impl Aggregator {
         }
         for rule in &settings.rules {
             if self.rules.iter().all(|own| own.rule.serial != rule.serial) {
-                let place = (self.shards.len(), settings.jobs_hash);
-                (self.rules).push(Running::new(
-                    rule.clone(),
-                    &self.process,
-                    place,
-                    checkpoints,
-                ));
+                let mut new = Running::new(rule.clone(), &self.process, place, checkpoints);
+                self.rules.iter().for_each(|old| new.follow(old));
+                self.rules.push(new);
             }
         }
-        self.settings = settings;
+        (self.settings, self.files) = (settings, None);
     }
 
     /// Passes a batch to all rules. Returns the parcels that it asks for.
@@ -167,11 +196,12 @@ impl Aggregator {
             return Vec::new();
         };
         let rules = self.rules.iter_mut().filter(|own| own.removed.is_none());
-        let mut all = Vec::from_iter(rules.map(|own| (own.rule.parcel_id(), own.export(leaving))));
+        let all = Vec::from_iter(rules.map(|own| (own.rule.parcel_id(), own.export(leaving))));
+        // A target is listed twice if its next owner has just changed.
         let parcels = leaving.iter().map(|(key, _)| {
             let own = all
-                .iter_mut()
-                .filter_map(|(id, parcels)| Some((*id, parcels.remove(key)?)));
+                .iter()
+                .filter_map(|(id, parcels)| Some((*id, parcels.get(key)?)));
             let own = Some(Vec::from_iter(own)).filter(|own| !own.is_empty());
             (*key, own.and_then(|own| postcard::to_stdvec(&own).ok()))
         });
@@ -183,7 +213,7 @@ impl Aggregator {
         self.has_stopped = self.shards.iter().all(|shard| shard.has_stopped);
         let (jobs_hash, mut records) = (self.settings.jobs_hash, Vec::new());
         self.rules.retain_mut(|rule| {
-            let last = rule.end_if_removed();
+            let last = rule.end_if_removed(checkpoints);
             let goes_on = last.is_none();
             records.extend(last.unwrap_or_else(|| match self.has_stopped {
                 true => rule.stop(jobs_hash, checkpoints),
@@ -194,6 +224,7 @@ impl Aggregator {
         if self.process.now_ms.abs_diff(self.swept_ms) >= SWEEP_MS {
             self.swept_ms = self.process.now_ms;
             self.rules.iter_mut().for_each(Running::sweep);
+            self.files.take_if(|_| self.is_list_old);
         }
         records
     }

@@ -66,6 +66,32 @@ pub(crate) struct Span {
     pub(crate) seen: u32,
 }
 
+impl Span {
+    /// Takes a sample with this timestamp, which counts in the interval with this number.
+    #[inline]
+    pub(crate) fn add(&mut self, increase: f64, time_ms: i64, number: u32) {
+        self.seen = number;
+        if time_ms > self.to_ms {
+            if std::mem::replace(&mut self.renewed, number) != number {
+                self.from_ms = if self.to_ms == 0 { time_ms } else { self.to_ms };
+                self.increase = 0.0;
+            }
+            self.increase += increase;
+            self.to_ms = time_ms;
+        }
+    }
+}
+
+/// By how much a counter has risen, or 0 if it had no value `before`.
+#[inline]
+pub(crate) fn increase(before: f64, value: f64) -> f64 {
+    match value >= before {
+        true => value - before,
+        false if before.is_nan() => 0.0,
+        false => value,
+    }
+}
+
 /// All state of one input, for a checkpoint or a handover.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Saved {

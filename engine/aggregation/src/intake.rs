@@ -181,6 +181,9 @@ impl Intake {
             handover.target.key,
             self.notes.as_ref().and_then(|_| record::attached(handover)),
         );
+        if let Some(known) = self.targets.get_mut(&key) {
+            known.thinnings.clear();
+        }
         let Some((note, settings)) = attached else {
             return;
         };
@@ -232,7 +235,6 @@ impl Intake {
             due_ms: i64::MIN,
         };
         if let Some(known) = self.targets.get_mut(&key) {
-            known.thinnings.clear();
             known.gone_ms = Some(until_ms);
             leaving.is_complete = std::mem::take(&mut known.standing) == Standing::Usual;
             leaving.settings = known.settings.unwrap_or(0);

@@ -33,6 +33,9 @@ pub struct Naming {
     pub tenants: Option<Tenants>,
     /// The endpoint alone, or all of its `urls`.
     pub route: Arc<Route>,
+    /// Decides the target keys of the lanes. A rule takes it from one that it replaces, so that a
+    /// series that both have is sent in order.
+    pub(crate) lanes: u64,
 }
 
 impl Naming {

@@ -48,6 +48,7 @@ mod tests;
 
 pub use aggregator::Aggregator;
 pub use checkpoint::Checkpoints;
+pub use checkpoint::list::LIST_FILE;
 pub use collector::{Counts, Damaged};
 pub use coverage::Coverage;
 pub use intake::{Intake, Scraped};
@@ -55,7 +56,7 @@ pub use lane::Naming;
 pub use messages::{Batch, Beginning, End, Input, Read, Reply};
 pub use raw::RawFilter;
 pub use record::{NOTES_ROUTE, is_own};
-pub use rules::{Node, Rule, RuleFigures, Rules, Settings};
+pub use rules::{Earlier, Node, Rule, RuleFigures, Rules, Settings};
 pub use takeovers::Takeovers;
 
 /// How long PromQL takes a series without a staleness marker to be there.

@@ -27,9 +27,9 @@ const PARCELS_VERSION: u8 = 2;
 /// Larger parcels do not travel with a handover, which must fit into one message.
 const HANDED_BYTES_MAX: usize = 32 << 20;
 
-/// The target key of one lane of the results of the rule with this fingerprint.
-pub(crate) fn result_key(rule: u64, lane: u8) -> u64 {
-    xxh3_64_with_seed(&[lane], rule) & !MARK_BITS | MARK
+/// The target key of one lane of results, by `Naming::lanes`.
+pub(crate) fn result_key(lanes: u64, lane: u8) -> u64 {
+    xxh3_64_with_seed(&[lane], lanes) & !MARK_BITS | MARK
 }
 
 /// The target of results. Its queue finds the tenant by its label, as for any target.

@@ -35,8 +35,8 @@ pub(crate) struct Results {
 
 impl Results {
     /// The target keys of a rule's results.
-    pub(crate) fn keys(rule: &AggregationRule) -> impl Iterator<Item = u64> {
-        (0..LANES).map(|lane| result_key(rule.fingerprint, lane))
+    pub(crate) fn keys(naming: &Naming) -> impl Iterator<Item = u64> {
+        (0..LANES).map(|lane| result_key(naming.lanes, lane))
     }
 
     /// The target key of the staleness markers for the results of other nodes.
@@ -90,7 +90,7 @@ impl Results {
     /// The last results. Each record belongs in the shard of its target's key.
     pub(crate) fn records(&mut self, naming: &Naming) -> Vec<Scrape> {
         let records = self.lanes.iter_mut().flat_map(|((tenant, number), lane)| {
-            let key = result_key(naming.rule.fingerprint, *number);
+            let key = result_key(naming.lanes, *number);
             lane.records(naming, (key, tenant), self.last_ms)
         });
         records.collect()

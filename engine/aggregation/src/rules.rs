@@ -1,6 +1,7 @@
 //! Lists the rules of the configured endpoints, and tells which running rule each continues.
 
 use crate::Counts;
+
 use crate::lane::Naming;
 use crate::results::Results;
 use ringscrape_model::division::Division;
@@ -38,7 +39,50 @@ pub struct Rule {
     pub(crate) files: Vec<u64>,
     /// If it replaces a rule whose results may have the same names: the time of their last ones.
     pub(crate) after_ms: Option<i64>,
+    /// Given if only the previous run had it.
+    pub(crate) fate: Option<Fate>,
     pub(crate) figures: Arc<Mutex<RuleFigures>>,
+}
+
+/// What becomes of a rule of the previous run, once it has read that run's records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// It gives its last results, and their staleness markers.
+    Ends,
+    /// It is saved for the next run.
+    IsSaved,
+    /// It gives the results of its open interval, and is saved.
+    IsFlushed,
+}
+
+/// The rules of the previous run.
+#[derive(Debug, Default)]
+pub struct Earlier {
+    pub(crate) rules: Vec<Rule>,
+    /// Whether that was a node of a cluster.
+    pub is_clustered: bool,
+}
+
+impl Earlier {
+    /// Whether there were none.
+    pub fn is_empty(&self) -> bool {
+        self.rules.is_empty()
+    }
+
+    /// The settings of a process that only brings their checkpoints up to the end of the log. It
+    /// `flushes` the open intervals too, except for a node, whose peers have ended its results.
+    pub fn catching_up(mut self, flushes: bool) -> Settings {
+        let fate = match flushes && !self.is_clustered {
+            true => Fate::IsFlushed,
+            false => Fate::IsSaved,
+        };
+        self.rules.iter_mut().for_each(|own| own.fate = Some(fate));
+        Settings {
+            generation: 1,
+            earlier: self.rules,
+            ..Settings::default()
+        }
+    }
 }
 
 /// The counters and gauges of one rule, as of its last interval.
@@ -93,8 +137,17 @@ pub struct Settings {
     pub jobs_hash: u64,
     /// All rules.
     pub rules: Vec<Rule>,
+    /// The rules of the previous run that none has continued at the start.
+    pub earlier: Vec<Rule>,
     /// All endpoints.
     pub endpoints: Arc<[Arc<Endpoint>]>,
+}
+
+impl Settings {
+    /// The earlier rules, and then the configured ones.
+    pub fn all_rules(&self) -> impl Iterator<Item = &Rule> {
+        self.earlier.iter().chain(&self.rules)
+    }
 }
 
 /// The rules of a process.
@@ -106,11 +159,15 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// No rules yet.
-    pub fn new(node: Node) -> Self {
+    /// No rules yet. The first ones continue or replace the `earlier` ones.
+    pub fn new(node: Node, earlier: Earlier) -> Self {
         Self {
             node,
-            ..Self::default()
+            serials: earlier.rules.len() as u64,
+            settings: Arc::new(Settings {
+                earlier: earlier.rules,
+                ..Settings::default()
+            }),
         }
     }
 
@@ -122,10 +179,10 @@ impl Rules {
     /// The target keys under which this node's results are logged, and those of the staleness
     /// markers for the results of other nodes.
     pub fn keys(&self) -> (Vec<u64>, Vec<u64>) {
-        let rules = || self.settings.rules.iter().map(|rule| &*rule.naming.rule);
+        let namings = || self.settings.all_rules().map(|rule| &rule.naming);
         (
-            rules().flat_map(Results::keys).collect(),
-            rules().map(Results::ending_key).collect(),
+            namings().flat_map(Results::keys).collect(),
+            Vec::from_iter(namings().map(|own| Results::ending_key(&own.rule))),
         )
     }
 
@@ -144,19 +201,35 @@ impl Rules {
             }
         }
         let is_in = |list: &[Rule], rule: &Rule| list.iter().any(|own| own.serial == rule.serial);
-        let gone = Vec::from_iter(before.rules.iter().filter(|rule| !is_in(&rules, rule)));
-        for rule in rules.iter_mut().filter(|rule| !is_in(&before.rules, rule)) {
-            let is_replacement = gone.iter().any(|old| may_have_same_names(old, rule));
-            rule.after_ms = is_replacement.then_some(now_ms + 2);
+        let running = self.running();
+        let gone = Vec::from_iter(running.iter().filter(|rule| !is_in(&rules, rule)));
+        for rule in rules.iter_mut().filter(|rule| !is_in(running, rule)) {
+            let alike = gone.iter().filter(|old| may_have_same_names(old, rule));
+            if let Some(old) = alike.max_by_key(|old| likeness(old, rule)) {
+                (rule.after_ms, rule.naming.lanes) = (Some(now_ms + 2), old.naming.lanes);
+            }
         }
+        let earlier = match before.generation {
+            0 => gone.into_iter().cloned().collect(),
+            _ => before.earlier.clone(),
+        };
         self.settings = Arc::new(Settings {
             generation: before.generation + 1,
             at_ms: now_ms,
             jobs_hash,
             rules,
+            earlier,
             endpoints: endpoints.into(),
         });
         true
+    }
+
+    /// The rules that the next settings may continue.
+    fn running(&self) -> &[Rule] {
+        match self.settings.generation {
+            0 => &self.settings.earlier,
+            _ => &self.settings.rules,
+        }
     }
 
     /// The running rule that this one continues, or a new one.
@@ -172,18 +245,26 @@ impl Rules {
                 .any(|own| name_of(own) == *name || own.identity == *name)
         };
         let former = members.iter().flat_map(|one| &one.former_identities);
-        let former = Vec::from_iter(former.map(String::as_str).filter(is_free));
+        // Of several entries that have come from one, the first continues it.
+        let is_first = |name: &&String| {
+            let first = endpoints
+                .iter()
+                .find(|own| own.former_identities.contains(name));
+            first.is_some_and(|own| name_of(own) == name_of(&members[0]))
+        };
+        let former = Vec::from_iter(former.filter(is_first).map(String::as_str).filter(is_free));
         let present = members.iter().map(|one| one.identity.as_str());
         let divisions = members.iter().filter_map(|one| Division::route_entry(one));
         let mut route = Vec::from_iter(present.clone().map(Box::from).chain(divisions));
         route.sort_unstable();
         route.dedup();
         let has_label = self.node.is_clustered || shaping.is_node_label_set;
-        let naming = Naming {
+        let mut naming = Naming {
             rule: rule.clone(),
             node: has_label.then(|| (shaping.node_label.clone(), self.node.name.clone())),
             tenants: members[0].routing().tenants.clone(),
             route: Route::new(route.iter().map(|one| &**one)),
+            lanes: rule.fingerprint,
         };
         let (label, node) = naming.node.clone().unwrap_or_default();
         let rest = format!(
@@ -201,8 +282,9 @@ impl Rules {
             .chain(former.iter().copied())
             .chain(of_urls);
         let files = Vec::from_iter(names.map(|name| xxh3_64(format!("{name}\0{rest}").as_bytes())));
-        let running = (self.settings.rules.iter()).find(|own| files.contains(&own.files[0]));
         self.serials += 1;
+        let running = (self.running().iter()).find(|own| files.contains(&own.files[0]));
+        naming.lanes = running.map_or(naming.lanes, |own| own.naming.lanes);
         Rule {
             serial: running.map_or(self.serials, |own| own.serial),
             entry: entry.to_owned(),
@@ -211,6 +293,7 @@ impl Rules {
             identities: present.chain(former).map(Box::from).collect(),
             files,
             after_ms: running.and_then(|own| own.after_ms),
+            fate: None,
             figures: running.map(|own| own.figures.clone()).unwrap_or_default(),
         }
     }
@@ -239,5 +322,17 @@ fn may_have_same_names(old: &Rule, new: &Rule) -> bool {
         |own: &AggregationRule| own.keep_metric_names || !own.output_relabel_configs.is_empty();
     let has_same_suffix =
         (&a.interval_text, &a.by, &a.without) == (&b.interval_text, &b.by, &b.without);
-    old.entry == new.entry && (has_same_suffix || is_renamed(a) || is_renamed(b))
+    let has_same_entry =
+        old.entry == new.entry || (old.identities.iter()).any(|one| new.identities.contains(one));
+    has_same_entry && (has_same_suffix || is_renamed(a) || is_renamed(b))
+}
+
+/// Tells which of several removed rules a new one is most likely to stand for.
+fn likeness(old: &Rule, new: &Rule) -> [bool; 3] {
+    let (a, b) = (&old.naming.rule, &new.naming.rule);
+    [
+        a.has(&b.outputs),
+        a.selectors == b.selectors,
+        a.name == b.name,
+    ]
 }

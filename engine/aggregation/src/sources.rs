@@ -18,8 +18,8 @@ pub(crate) struct Source {
     pub(crate) is_complete: bool,
     /// Whether another node may have counted it up to values that are not known here.
     pub(crate) lacks_past: bool,
-    /// When it came without a handover from a node that had scraped it. Series that it lacked then
-    /// may be old ones.
+    /// When it came without a handover, if another node may have scraped it. Series that it lacked
+    /// then may be old ones.
     pub(crate) taken_ms: Option<i64>,
     /// The timestamp of the first successful scrape without a past, and its values by input.
     pub(crate) opening: Option<(i64, Vec<(u64, f64)>)>,

@@ -39,6 +39,12 @@ impl Takeovers {
         founded_ms.max(owned_ms).unwrap_or(0)
     }
 
+    /// When the cluster had its first owners ever, if no node has crashed since.
+    pub(crate) fn first_start_ms(&self) -> Option<i64> {
+        let is_first = !self.had_peers && self.left_ms == 0 && self.founded_ms < i64::MAX;
+        is_first.then_some(self.founded_ms)
+    }
+
     /// For how long after `owned_ms` the previous owner's `sum` stands for a target: until its
     /// first scrape, unless that result has left the lookback by then.
     pub(crate) fn wait_ms(&self, scrape_interval_ms: i64, rule_interval_ms: i64) -> i64 {

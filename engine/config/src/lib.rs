@@ -77,6 +77,7 @@ pub use {
     reference::key_paths,
     ring::RingSettings,
     rule_list::read_rules,
+    shaping::read_aggregation_rule,
     variables::{has_references, of_process as environment_variable, parse_with_references},
 };
 

@@ -4,11 +4,12 @@ use super::document::Document;
 use super::error::ConfigError;
 use super::global::Global;
 use super::section::{Fields, Problems, Section, key, one_of, pick, texts};
-use super::yaml::{Node, Value};
+use super::yaml::{At, Entry, Node, Value};
 use super::{Features, relabel, text, variables};
 use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output, Shaping};
 use ringscrape_model::selector::Selector;
+use serde_json::{Value as Json, json};
 use std::path::Path;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
@@ -140,6 +141,7 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
 }
 
 /// Collects the rules of one endpoint.
+#[derive(Default)]
 struct Reader {
     defaults: AggregationRule,
     validation: Validation,
@@ -175,6 +177,7 @@ impl Reader {
             let before = problems.count();
             let mut rule = self.rule(&Fields::new(item, &RULE, problems));
             rule.fingerprint = fingerprint(item, &rule);
+            rule.definition = definition(item, &rule, self.validation);
             let mut others = self.rules.iter();
             if let Some(same) = others.find(|other| other.fingerprint == rule.fingerprint)
                 && problems.count() == before
@@ -354,6 +357,56 @@ fn output(text: &str) -> Result<(Output, Vec<u64>), String> {
     Ok((Output::Quantiles, quantiles))
 }
 
+/// A rule's keys in JSON, with those that it inherits, and whether names must be legacy ones.
+fn definition(node: &Node, rule: &AggregationRule, validation: Validation) -> String {
+    fn json_of(node: &Node) -> Json {
+        match &node.value {
+            Value::Null => Json::Null,
+            Value::Text(text) => text.as_str().into(),
+            Value::List(items) => items.iter().map(json_of).collect(),
+            Value::Map(entries) => (entries.iter())
+                .map(|entry| (entry.key.as_str(), json_of(&entry.node)))
+                .collect(),
+        }
+    }
+    let mut keys = json_of(node);
+    if keys.is_object() {
+        keys["name"] = json!(rule.name);
+        keys["dedup_interval"] = json!(format!("{}ms", rule.dedup_interval_ms));
+        keys["drop_input_labels"] = json!(rule.drop_input_labels);
+        keys["ignore_first_intervals"] = json!(rule.ignore_first_intervals.to_string());
+        keys["ignore_old_samples"] = json!(rule.ignore_old_samples.to_string());
+    }
+    json!([keys, validation == Validation::Legacy]).to_string()
+}
+
+/// Makes a rule of its `AggregationRule::definition`.
+pub fn read_aggregation_rule(definition: &str) -> Option<AggregationRule> {
+    fn node_of(json: Json) -> Node {
+        let at = At::default();
+        let entry = |(key, json)| Entry {
+            key,
+            key_at: at,
+            node: node_of(json),
+        };
+        let value = match json {
+            Json::String(text) => Value::Text(text),
+            Json::Array(items) => Value::List(items.into_iter().map(node_of).collect()),
+            Json::Object(entries) => Value::Map(entries.into_iter().map(entry).collect()),
+            _ => Value::Null,
+        };
+        Node { at, value }
+    }
+    let (keys, is_legacy) = serde_json::from_str(definition).ok()?;
+    let (mut reader, problems) = (Reader::default(), Problems::default());
+    if is_legacy {
+        reader.validation = Validation::Legacy;
+    }
+    reader.add(&[node_of(keys)], &problems);
+    problems.finish().ok()?;
+    reader.rules.pop().map(Arc::unwrap_or_clone)
+}
+
 /// Hashes the keys that decide a rule's inputs and results, in any order. It must never change,
 /// because the rule's state is saved under it.
 fn fingerprint(node: &Node, rule: &AggregationRule) -> u64 {
@@ -489,6 +542,23 @@ mod tests {
             notes.contains("r.yml:1") && notes.contains("JOB"),
             "{notes}"
         );
+    }
+
+    #[test]
+    fn a_rule_is_made_again_of_its_definition() {
+        let defaults = "dedup_interval: 30s, drop_input_labels: [pod], ignore_old_samples: true";
+        let rules = r#"
+- {interval: 1.5m, outputs: [max], by: ~}
+- match: ['{a="\"é"}', b]
+  interval: 1m
+  outputs: [total, 'quantiles(0.5, 1)']
+  input_relabel_configs: [{target_label: "null", replacement: '${1}'}]
+  ignore_first_intervals: 2"#;
+        for rule in load(defaults, rules).unwrap().unwrap().rules {
+            let again = super::read_aggregation_rule(&rule.definition);
+            assert_eq!(again.as_ref(), Some(&*rule));
+        }
+        assert_eq!(super::read_aggregation_rule("[{}, false]"), None);
     }
 
     #[test]

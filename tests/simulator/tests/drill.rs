@@ -6,6 +6,27 @@ use ringscrape_simulator::drill;
 /// reloaded, and one with a reload between two questions.
 const RARE: [u64; 5] = [5761, 6014, 995, 1345, 7024];
 
+const RARE_SHAPED: [u64; 18] = [
+    285,  // A removed target with timestamps of its own is revived on another node.
+    621,  // A node that keeps crashing hands over targets that it has not scraped again.
+    990,  // It reads the first scrape of a target from its log.
+    1655, // An old series shows again in a target that has come without a handover.
+    1894, // The same after a restart of all nodes.
+    645,  // All nodes are killed, and one never returns.
+    1846, // All stop, and one never returns.
+    4176, // All stop, and one cannot save its checkpoint.
+    771,  // A node that joins ends the results of a paused one.
+    1033, // The markers for a dead node wait in several tenants.
+    2813, // A node is killed just after a handover.
+    3143, // It has handed all its targets over.
+    1139, // A sample that waits for `dedup_interval` passes through a third node.
+    2550, // A handover is passed on by the node that then gets the target.
+    4323, // A node hands over a target that it has had long before.
+    7533, // A target's next owner changes during its handover.
+    5380, // A node restarts twice, and has lost its targets the first time.
+    8820, // A node leaves with a handover whose target it has not got.
+];
+
 #[test]
 fn overlapping_faults_break_no_rule() {
     for seed in (1..=48).chain(RARE) {
@@ -17,8 +38,7 @@ fn overlapping_faults_break_no_rule() {
 
 #[test]
 fn results_equal_a_plain_computation_from_the_scraped_samples() {
-    // In the last, a node that keeps crashing hands over targets that it has not scraped again.
-    for seed in (1..=24).chain([621]) {
+    for seed in (1..=24).chain(RARE_SHAPED) {
         let outcome = drill::run_shaped(seed, false);
         assert!(outcome.has_passed(), "{outcome}");
     }

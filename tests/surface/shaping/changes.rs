@@ -170,3 +170,42 @@ fn a_start_without_a_rule_deletes_its_checkpoint() {
         assert!(running.process.terminate(LIMIT).success());
     }
 }
+
+/// The open interval of a day is all that these runs have, and its inputs are not sent raw.
+#[test]
+fn an_open_interval_outlasts_a_kill_with_other_rules_other_shards_or_wal_send() {
+    let Some(engine) = ringscrape() else { return };
+    for next in ["--shards=2", "--shards=3", "wal send"] {
+        let (setup, dir) = (Setup::new(), temp_dir());
+        setup.far.set_unavailable(false);
+        let config = setup
+            .config("b", "count_samples")
+            .replace("interval: 1s", "interval: 24h");
+        let mut running = Running::start(engine, dir.path(), &config, &["--shards=2"]).ready();
+        wait::until_true("there is a checkpoint", LIMIT, || {
+            checkpoints(dir.path()) == 1
+        });
+        let logged = setup.scrape(10).len() as u64;
+        // The last scrapes before a kill may not be in a file.
+        setup.scrape(15);
+        running.process.kill();
+
+        let config = setup.config("", "").replace("name: far", "name: renamed");
+        let _running =
+            (next != "wal send").then(|| Running::start(engine, dir.path(), &config, &[next]));
+        write_file(dir.path().join("send.yml"), &config);
+        for _ in (0..2).filter(|_| next == "wal send") {
+            run(cli(&["wal", "send", "data", "--config.file=send.yml"]).current_dir(dir.path()));
+        }
+        let name = "b:24h_by_job_count_samples";
+        let markers = usize::from(next != "wal send");
+        (setup.far).wait_for("w", markers, |own| own.name() == name && own.is_stale());
+        let counted: u64 = setup.far.values("w", name).iter().sum();
+        let first_raw = setup.far.values("w", "b").first().copied();
+        let scraped = first_raw.unwrap_or(2 * setup.scrape(0).len() as u64 - logged);
+        assert!(
+            (logged..=scraped).contains(&counted),
+            "{next}: {counted}, not {logged} to {scraped}"
+        );
+    }
+}

@@ -12,7 +12,10 @@ use crate::run;
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
 const RUNS: [(&str, &str); 5] = [
     ("10,000 seeds of overlapping faults", "drill --seeds 10000"),
-    ("200 seeds with aggregation", "drill --shaped --seeds 200"),
+    (
+        "2,000 seeds with aggregation",
+        "drill --shaped --seeds 2000",
+    ),
     (
         "50 nodes, 300 faults",
         "--nodes 50 --spares 5 --targets 20000 --rounds 0 --faults 300 --seed 301",

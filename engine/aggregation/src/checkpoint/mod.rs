@@ -3,6 +3,7 @@
 //! It is `MAGIC`, the version, a `Head`, each input, and the XXH3-64 of all that in 8 little-endian
 //! bytes. The head and the inputs are in postcard's format.
 
+pub(crate) mod list;
 mod older;
 
 use crate::collector::{Collector, Damaged, SavedCollector};

@@ -114,8 +114,9 @@ impl Collector {
             self.inputs.flags[slot as usize],
         );
         let source = &self.sources[input.source];
-        let is_removed =
-            |(at_ms, ends_all)| at_ms <= end_ms && (ends_all || !flags.has(Flags::STAMPED));
+        // In a cluster no input outlasts its target, because another node may get the series.
+        let outlasts = || flags.has(Flags::STAMPED) && self.process.takeovers.is_none();
+        let is_removed = |(at_ms, ends_all)| at_ms <= end_ms && (ends_all || !outlasts());
         flags.has(Flags::LIVE)
             && end_ms - input.at_ms < self.life_ms(source)
             && self.is_here(slot, end_ms)
@@ -171,10 +172,15 @@ impl Collector {
 
     /// Takes the samples of the open interval out, and leaves it open for the next run. The cells
     /// also have the latest values of the inputs that stay.
-    pub(crate) fn empty_open(&mut self) -> (i64, Vec<(GroupKey, Cell)>) {
-        let end_ms = self.end_of(self.process.now_ms);
+    pub(crate) fn empty_open(&mut self, now_ms: i64) -> (i64, Vec<(GroupKey, Cell)>) {
+        let end_ms = self.end_of(now_ms);
+        let takeovers = self.process.takeovers.as_ref();
+        let has_owners = takeovers.is_some_and(|own| own.founded_ms < i64::MAX);
         for slot in Vec::from_iter(self.inputs.slots()) {
-            if self.is_live(slot, end_ms) {
+            // After a planned leave, nobody would end the sum of a target that is not scraped here.
+            let source = &self.sources[self.inputs.list[slot as usize].source];
+            let is_elsewhere = has_owners && (source.is_expected || source.dropped_ms.is_some());
+            if self.is_live(slot, end_ms) && !is_elsewhere {
                 self.settle_latest(slot, end_ms);
             } else {
                 self.settle_samples(slot, end_ms);

@@ -16,9 +16,9 @@ pub(crate) use saved::SavedCollector;
 
 use crate::cell::Needs;
 use crate::coverage::{Facts, Standing};
-use crate::inputs::Inputs;
+use crate::inputs::{Flags, Inputs};
 use crate::intervals::Intervals;
-use crate::plan::{GroupKey, Plan, Plans};
+use crate::plan::{Plan, Plans};
 use crate::sources::{Source, Sources};
 use crate::{LOOKBACK_MS, Takeovers, record, round_up};
 use ahash::AHashSet;
@@ -64,6 +64,8 @@ impl std::ops::AddAssign for Counts {
 pub(crate) struct Process {
     pub(crate) now_ms: i64,
     pub(crate) started_ms: i64,
+    /// The time of the reload that has added the rule, or 0.
+    pub(crate) reloaded_ms: i64,
     /// The last time at which an earlier run is known to have been running.
     pub(crate) previous_ms: i64,
     /// Whether the record that is being added was logged by an earlier run.
@@ -94,8 +96,6 @@ pub(crate) struct Collector {
     pub(crate) counts: Counts,
     /// The targets that `f3ba5ddf` has noted as second or later replicas.
     replicas: AHashSet<u64>,
-    /// The groups of targets that came without a handover, each with their scrape interval.
-    pub(crate) taken_over: Vec<(GroupKey, i64)>,
 }
 
 impl Collector {
@@ -118,7 +118,6 @@ impl Collector {
             is_idle: true,
             counts: Counts::default(),
             replicas: AHashSet::new(),
-            taken_over: Vec::new(),
         }
     }
 
@@ -128,6 +127,8 @@ impl Collector {
         if rule.dedup_interval_ms != self.rule.dedup_interval_ms {
             for slot in Vec::from_iter(self.inputs.slots()) {
                 self.release(slot);
+                // What is still held has gone with a handover.
+                self.inputs.flags[slot as usize].set(Flags::HELD, false);
             }
         }
         (self.needs, self.rule) = (Needs::of(&rule), rule);
@@ -152,6 +153,10 @@ impl Collector {
         let end_ms = self.end_of(at_ms);
         if let Some(number) = self.sources.of(scrape.target.key) {
             self.complete_ids(number, &scrape.target);
+            let source = &mut self.sources[number];
+            if scrape.layout.len == 0 && source.last_ms < at_ms {
+                source.removed.get_or_insert((at_ms, false));
+            }
         }
         if !scrape.stale.is_empty() {
             self.add_markers(scrape, end_ms);
@@ -204,6 +209,11 @@ impl Collector {
         if known.is_some_and(|number| self.is_past(at_ms, self.sources[number].last_ms)) {
             return None;
         }
+        if let Some(own) = known.map(|number| &mut self.sources[number]) {
+            // A handover that was passed on in error holds if no slot lies between.
+            let is_next = own.is_expected && at_ms - own.last_ms < own.interval_ms * 3 / 2;
+            own.left_ms.take_if(|_| is_next);
+        }
         let number = known.filter(|number| self.goes_on(&self.sources[*number], at_ms));
         let plan = number.and_then(|number| self.sources[number].plan.as_ref());
         let plan = (plan.is_none_or(|plan| plan.layout != scrape.layout.id))
@@ -228,17 +238,23 @@ impl Collector {
 
     fn new_source(&self, (key, at_ms): (u64, i64), facts: Facts) -> Source {
         // A backfill's records do not state their intervals.
-        let is_recent = facts.interval_ms > 0 && !self.process.is_replaying;
-        let has_moved = is_recent && matches!(facts.standing, Standing::First | Standing::Changed);
+        let has_moved =
+            facts.interval_ms > 0 && matches!(facts.standing, Standing::First | Standing::Changed);
         let takeovers = self.process.takeovers.as_ref().filter(|_| has_moved);
+        // Only at the beginning of a cluster or a rule has no node counted the target.
         let is_taken = |own: &&Arc<Takeovers>| {
-            self.sources.of(key).is_some()
-                || at_ms - facts.interval_ms - own.delay_ms <= own.latest_ms()
+            let first_ms = own
+                .first_start_ms()
+                .filter(|_| self.process.previous_ms == 0);
+            let began_ms = first_ms.unwrap_or(0).max(self.process.reloaded_ms);
+            self.sources.of(key).is_some() || at_ms - facts.interval_ms - own.delay_ms > began_ms
         };
+        let taken_ms = takeovers.filter(is_taken).map(|_| at_ms);
+        let takeovers = takeovers.filter(|_| !self.process.is_replaying);
         Source {
             key,
             lacks_past: takeovers.is_some(),
-            taken_ms: takeovers.filter(is_taken).map(|_| at_ms),
+            taken_ms,
             sum_from_ms: takeovers.map_or(0, |own| {
                 own.latest_ms() + own.wait_ms(facts.interval_ms, self.interval_ms)
             }),
@@ -261,12 +277,6 @@ impl Collector {
             .collect();
         self.inputs.fit(self.needs);
         let source = &mut self.sources[number];
-        let takeovers = self.process.takeovers.as_ref();
-        if source.taken_ms.is_some() && takeovers.is_some_and(|own| !own.absent.is_empty()) {
-            let groups = AHashSet::<u32>::from_iter(plan.groups.iter().copied()).into_iter();
-            let groups = groups.map(|group| (self.plans.groups.key(group), source.interval_ms));
-            self.taken_over.extend(groups);
-        }
         (source.plan, source.slots) = (Some(plan), slots);
     }
 
@@ -321,8 +331,32 @@ impl Collector {
 
     /// Whether no other node can have counted a source's increase up to a scrape at `at_ms`.
     fn goes_on(&self, source: &Source, at_ms: i64) -> bool {
-        let is_in_time = |(taken_ms, _)| at_ms - source.interval_ms - LATE_MS <= taken_ms;
-        source.left_ms.is_none() && self.owned_elsewhere_ms(source).is_none_or(is_in_time)
+        source.left_ms.is_none() && !self.is_scraped_elsewhere(source, at_ms)
+    }
+
+    /// Whether another node has had time before `at_ms` to scrape a target that was given up.
+    fn is_scraped_elsewhere(&self, source: &Source, at_ms: i64) -> bool {
+        let owned = self.owned_elsewhere_ms(source);
+        owned.is_some_and(|(taken_ms, _)| at_ms - source.interval_ms - LATE_MS > taken_ms)
+    }
+
+    /// Fixes when targets were given up and had other owners. A later restart would otherwise make
+    /// them look recent.
+    pub(crate) fn date_dropped(&mut self) {
+        let staying = self.sources.iter().filter(|(_, own)| own.left_ms.is_none());
+        let dropped = staying.filter_map(|(number, own)| {
+            let (taken_ms, _) = self.owned_elsewhere_ms(own)?;
+            Some((
+                number,
+                self.is_scraped_elsewhere(own, self.closed_ms)
+                    .then_some(taken_ms),
+            ))
+        });
+        for (number, left_ms) in Vec::from_iter(dropped) {
+            let source = &mut self.sources[number];
+            source.dropped_ms.get_or_insert(self.process.previous_ms);
+            source.left_ms = left_ms;
+        }
     }
 
     /// How long an input counts after its last sample, unless it gets a staleness marker.

@@ -3,15 +3,16 @@
 //! The previous owner counts a target in the intervals that end by a time that it names, and the
 //! new one in all later ones. Each sample counts where it was scraped.
 
-use super::Collector;
-use crate::inputs::{Flags, NO_GROUP, Saved};
+use super::{Collector, LATE_MS};
+use crate::inputs::{Flags, NO_GROUP, Saved, increase};
 use crate::plan::GroupKey;
 use crate::record::{LastValues, Note};
 use crate::sources::Source;
-use crate::{LOOKBACK_MS, labels};
+use crate::{labels, round_up};
 use ahash::AHashMap;
 use ringscrape_wal::definition::Target;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// A handover is ignored if it is used this long after its target's next slot, because other nodes
 /// may have counted the target since.
@@ -109,7 +110,7 @@ impl Collector {
             }
             (Note::Replica, _) => _ = self.replicas.insert(key),
             (Note::Left { at_ms }, Some(source)) if source.last_ms < *at_ms => {
-                source.left_ms.get_or_insert(at_ms - 1);
+                (source.left_ms, source.dropped_ms) = (Some(at_ms - 1), None);
             }
             (Note::Dropped, Some(source)) if source.is_expected => {
                 source.left_ms.get_or_insert(at_ms);
@@ -132,6 +133,26 @@ impl Collector {
         self.sources.iter().filter_map(|(_, one)| one.left_ms).max()
     }
 
+    /// The groups that a node which has gone may have had too, each with its longest scrape
+    /// interval: those with several targets, and those whose target came without a handover or
+    /// within `lately`. The rest would only make series that never were.
+    pub(crate) fn groups_of_others(&self, lately: RangeInclusive<i64>) -> Vec<(GroupKey, i64)> {
+        let mut groups = vec![(None, false, 0); self.plans.groups.len()];
+        for input in (self.inputs.slots()).map(|slot| &self.inputs.list[slot as usize]) {
+            if let Some((key, is_wanted, interval_ms)) = groups.get_mut(input.group as usize) {
+                let source = &self.sources[input.source];
+                let is_shared = *key.get_or_insert(source.key) != source.key;
+                *is_wanted |=
+                    is_shared || source.taken_ms.is_some() || lately.contains(&source.from_ms);
+                *interval_ms = source.interval_ms.max(*interval_ms);
+            }
+        }
+        let wanted = (0..)
+            .zip(groups)
+            .filter(|(_, (_, is_wanted, _))| *is_wanted);
+        Vec::from_iter(wanted.map(|(group, (.., ms))| (self.plans.groups.key(group), ms)))
+    }
+
     /// The parcels of the targets in `End::leaving`, by key.
     pub(crate) fn export(&mut self, leaving: &[(u64, bool)]) -> AHashMap<u64, Parcel> {
         let mut parcels = self.export_inputs(leaving.iter().map(|(key, _)| *key));
@@ -146,13 +167,14 @@ impl Collector {
     /// The parcel of a target that has no current inputs here. If that `is_complete`, any later one
     /// is new. If not, they may have been lost with an earlier run.
     fn without_inputs(&self, (key, is_complete): (u64, bool)) -> Parcel {
-        let (now_ms, previous_ms) = (self.process.now_ms, self.process.previous_ms);
+        let now_ms = self.process.now_ms;
+        let is_complete = is_complete && self.sources.of(key).is_none();
         let source = Source {
             key,
             from_ms: now_ms,
             is_complete,
             lacks_past: !is_complete,
-            taken_ms: (!is_complete && now_ms - previous_ms < LOOKBACK_MS).then_some(now_ms),
+            taken_ms: (!is_complete).then_some(now_ms),
             ..Source::default()
         };
         Parcel {
@@ -167,7 +189,10 @@ impl Collector {
         let mut is_wanted = vec![false; self.sources.capacity()];
         for number in keys.filter_map(|key| self.sources.of(key)) {
             let own = &self.sources[number];
-            let Some(left_ms) = own.left_ms else {
+            // What is left of an earlier stay has been overtaken by other nodes.
+            let is_recent =
+                |left_ms: &i64| self.process.now_ms - left_ms <= own.interval_ms + LATE_MS;
+            let Some(left_ms) = own.left_ms.filter(is_recent) else {
                 continue;
             };
             let source = Source {
@@ -216,9 +241,11 @@ impl Collector {
             }
             let is_copy = known.last_ms == last_ms && known.is_expected;
             let is_next = |(first_ms, _): &mut (i64, _)| {
-                let is_unfinished =
-                    self.owned_elsewhere_ms(known).is_some() && self.goes_on(known, *first_ms);
-                is_unfinished && known.last_ms < *first_ms
+                let is_handed_over = known.left_ms.is_some() && known.dropped_ms.is_none();
+                let is_unfinished = self.owned_elsewhere_ms(known).is_some() && !is_handed_over;
+                is_unfinished
+                    && known.last_ms < *first_ms
+                    && !self.is_scraped_elsewhere(known, *first_ms)
             };
             for (id, first) in parcel
                 .source
@@ -257,7 +284,12 @@ impl Collector {
             // A node that has passed the target on has closed that interval too.
             if saved.input.at_ms <= self.closed_ms && saved.flags.has(Flags::HELD) {
                 saved.flags.set(Flags::HELD, false);
-                saved.counted = None;
+                let (input, before) = (saved.input, saved.counted.take().unwrap_or(f64::NAN));
+                if let Some(span) = &mut saved.span {
+                    let number = round_up(input.at_ms, self.interval_ms) / self.interval_ms;
+                    let time_ms = saved.time_ms.unwrap_or(input.at_ms);
+                    span.add(increase(before, input.value), time_ms, number as u32);
+                }
             }
             let group = *groups.get(saved.input.group as usize).unwrap_or(&NO_GROUP);
             let slot = self.inputs.slot((saved.input.id, group, number), guess);
@@ -311,7 +343,7 @@ impl Collector {
                 .intervals
                 .at(self.end_of(self.process.now_ms))
                 .cell(group);
-            cell.increase += if first >= last { first - last } else { first };
+            cell.increase += increase(last, first);
         }
     }
 

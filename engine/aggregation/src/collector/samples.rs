@@ -2,7 +2,7 @@
 
 use super::Collector;
 use crate::histogram::Histogram;
-use crate::inputs::{Flags, NO_GROUP, UNKNOWN_MS};
+use crate::inputs::{self, Flags, NO_GROUP, UNKNOWN_MS};
 use crate::plan::Plan;
 use crate::round_up;
 use ringscrape_wal::scrape::{OptionalColumns, Scrape};
@@ -206,26 +206,15 @@ impl Collector {
         }
         let mut increase = 0.0;
         if needs.counters {
-            if input.value >= before {
-                increase = input.value - before;
-            } else if !before.is_nan() {
-                increase = input.value;
-                self.counts.resets += 1;
-            } else if counts_first {
+            increase = inputs::increase(before, input.value);
+            self.counts.resets += u64::from(input.value < before);
+            if before.is_nan() && counts_first {
                 cell.firsts += input.value;
             }
             cell.increase += increase;
         }
         if let Some(span) = self.inputs.spans.get_mut(slot as usize) {
-            span.seen = (end_ms / self.interval_ms) as u32;
-            if time_ms > span.to_ms {
-                if std::mem::replace(&mut span.renewed, span.seen) != span.seen {
-                    span.from_ms = if span.to_ms == 0 { time_ms } else { span.to_ms };
-                    span.increase = 0.0;
-                }
-                span.increase += increase;
-                span.to_ms = time_ms;
-            }
+            span.add(increase, time_ms, (end_ms / self.interval_ms) as u32);
         }
     }
 

@@ -5,6 +5,7 @@ use crate::cell::Kind;
 use crate::checkpoint::Checkpoints;
 use crate::intake::HANDOVER_MS;
 use crate::results::Results;
+use crate::rules::Fate;
 use crate::{LOOKBACK_MS, round_up};
 use ringscrape_wal::scrape::Scrape;
 
@@ -14,18 +15,67 @@ pub(super) const AHEAD_MS: i64 = 10;
 const FUTURE_MS_MAX: i64 = 9 * 60_000;
 
 impl Running {
-    /// If the rule is removed and has all its records: its last results, and their markers. A rule
-    /// that replaces it has no result until 2 ms after the removal.
-    pub(crate) fn end_if_removed(&mut self) -> Option<Vec<Scrape>> {
+    /// Keeps a new rule's results behind those of `old`, if it replaces that. `flush_on_shutdown`
+    /// may have given them a time that is still to come.
+    pub(crate) fn follow(&mut self, old: &Self) {
+        if old.removed.is_some() && old.rule.naming.lanes == self.rule.naming.lanes {
+            let last_ms = &mut self.results.last_ms.1;
+            *last_ms = (*last_ms).max(old.results.last_ms.1 + 2);
+        }
+    }
+
+    /// If the rule is removed and has all its records: its last results.
+    pub(crate) fn end_if_removed(
+        &mut self,
+        checkpoints: &mut dyn Checkpoints,
+    ) -> Option<Vec<Scrape>> {
         let (generation, at_ms) = self.removed?;
         if self.shards.iter().any(|own| own.generation < generation) {
             return None;
         }
+        Some(match self.rule.fate {
+            Some(Fate::Ends) if self.is_undecided() => return None,
+            None | Some(Fate::Ends) => self.end(at_ms),
+            Some(fate) => self.catch_up(fate, checkpoints),
+        })
+    }
+
+    /// The results up to a removal at `at_ms`, and their markers. A rule that replaces this one has
+    /// no result until 2 ms later.
+    fn end(&mut self, at_ms: i64) -> Vec<Scrape> {
         let mut records = self.close_until(at_ms - 1);
-        records.extend(self.close_early(at_ms));
-        let at_ms = self.results.next_ms(at_ms + 1);
+        let (mut markers_ms, stopped_ms) = (at_ms + 1, self.results.stopped_ms);
+        if stopped_ms > markers_ms {
+            // The previous run has written up to the end of this interval, except for its totals.
+            records.extend(self.leave(at_ms - 1));
+            let (naming, totals_ms) = (&self.rule.naming, self.results.next_ms(markers_ms));
+            records.extend(self.results.update(naming, [], &[Kind::Total], totals_ms));
+            markers_ms = (stopped_ms - 1).min(at_ms + LOOKBACK_MS);
+        } else {
+            records.extend(self.close_early(at_ms));
+        }
+        let at_ms = self.results.next_ms(markers_ms);
         records.extend(self.results.update(&self.rule.naming, [], Kind::ALL, at_ms));
-        Some(records)
+        records
+    }
+
+    /// Saves the rule as the previous run would have at its end. No result is later than that,
+    /// because another process may have been writing the same series since.
+    fn catch_up(&mut self, fate: Fate, checkpoints: &mut dyn Checkpoints) -> Vec<Scrape> {
+        let Some(jobs_hash) = self.restored.as_ref().map(|own| own.jobs_hash) else {
+            return Vec::new();
+        };
+        let (ended_ms, mut records) = (self.collector.process.previous_ms, self.unlogged());
+        self.collector.process.now_ms = ended_ms;
+        if fate == Fate::IsFlushed {
+            records.extend(self.close_until(ended_ms));
+            if self.collector.closed_ms() < ended_ms {
+                records.extend(self.close_early(ended_ms));
+            }
+        }
+        self.removed = None;
+        self.save(!records.is_empty(), jobs_hash, checkpoints);
+        records
     }
 
     /// Closes the open interval, with results no later than `latest_ms`.
@@ -42,7 +92,7 @@ impl Running {
         jobs_hash: u64,
         checkpoints: &mut dyn Checkpoints,
     ) -> Vec<Scrape> {
-        if self.shards.iter().any(|own| own.beginning.is_none()) {
+        if self.rule.fate.is_some() || self.shards.iter().any(|own| own.beginning.is_none()) {
             return Vec::new();
         }
         let now_ms = self.collector.process.now_ms;
@@ -54,7 +104,7 @@ impl Running {
                 .unwrap_or(0)
                 .min(now_ms + HANDOVER_MS);
             records.extend(self.close_until(left_ms.max(now_ms + AHEAD_MS)));
-            records.extend(self.leave());
+            records.extend(self.leave(now_ms));
         } else {
             records.extend(self.close_until(now_ms));
             if self.rule.naming.rule.flush_on_shutdown && self.collector.closed_ms() < now_ms {
@@ -62,16 +112,24 @@ impl Running {
             }
         }
         self.save(false, jobs_hash, checkpoints);
+        if self.file.is_none() && self.results.stopped_ms > now_ms {
+            // The next run would not know of the sums that are left standing.
+            let at_ms = (self.results.stopped_ms - 1).min(now_ms + LOOKBACK_MS + 1);
+            records.extend(
+                self.results
+                    .update(&self.rule.naming, [], &[Kind::Latest], at_ms),
+            );
+        }
         self.publish(&records);
         records
     }
 
     /// Gives the results of a node's open interval. The node may or may not be back by its end,
     /// with or without its disk. So it writes nothing at that time under its own name.
-    fn leave(&mut self) -> Vec<Scrape> {
+    fn leave(&mut self, now_ms: i64) -> Vec<Scrape> {
         let (naming, results) = (&self.rule.naming, &mut self.results);
-        let (now_ms, interval_ms) = (self.collector.process.now_ms, self.collector.interval_ms());
-        let (end_ms, cells) = self.collector.empty_open();
+        let interval_ms = self.collector.interval_ms();
+        let (end_ms, cells) = self.collector.empty_open(now_ms);
         let staying = || {
             cells
                 .iter()

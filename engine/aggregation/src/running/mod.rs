@@ -65,9 +65,9 @@ pub(crate) struct Running {
     timeout_ms: i64,
     /// The checkpoint that was last read or written.
     pub(crate) file: Option<u64>,
-    /// Its positions, if it was read.
-    restored: Option<Vec<(u64, u32)>>,
-    /// Until the first close, if the last results may not be in the logs: those that are.
+    /// Where it stood, if it was read.
+    restored: Option<Standpoint>,
+    /// Until the logs are read, if the last results may not be in the logs: those that are.
     logged: Option<Vec<(Arc<Target>, i64)>>,
     saved_ms: i64,
     /// Whether other nodes may have taken this one for dead.
@@ -121,11 +121,12 @@ impl Running {
         if let Some((file, standpoint, results, collector)) = loaded {
             (this.file, this.results, this.collector) = (Some(file), results, collector);
             this.collector.process.previous_ms = standpoint.saved_ms;
-            this.collector.process.had_other_jobs = standpoint.jobs_hash != jobs_hash;
+            this.collector.process.had_other_jobs =
+                standpoint.jobs_hash != jobs_hash && this.rule.fate.is_none();
             // The logs of another number of shards cannot tell. Nearly always all were logged.
             let can_tell = standpoint.positions.len() == shard_count;
             this.logged = (standpoint.are_results_new && can_tell).then(Vec::new);
-            this.restored = Some(standpoint.positions);
+            this.restored = Some(standpoint);
         } else if process.takeovers.is_some() {
             this.results.zeros_from_ms = process.started_ms + HANDOVER_MS + ending::AHEAD_MS;
         }
@@ -144,7 +145,7 @@ impl Running {
 
     pub(crate) fn begin(&mut self, shard: usize, beginning: Beginning) {
         let next = match &self.restored {
-            Some(positions) if positions.len() == self.shards.len() => {
+            Some(Standpoint { positions, .. }) if positions.len() == self.shards.len() => {
                 Position::new(positions[shard].0, positions[shard].1).min(beginning.run_start)
             }
             Some(_) => Position::default(),
@@ -184,19 +185,23 @@ impl Running {
     pub(crate) fn take(&mut self, batch: &Batch, items: &[Item], now_ms: i64) {
         self.collector.process.now_ms = now_ms;
         let mut reading = self.shards[batch.shard].clone();
-        if reading.beginning.is_some() && batch.from > reading.next {
+        let is_early = match reading.beginning {
+            Some(_) => batch.from > reading.next,
+            None => self.rule.fate.is_some(),
+        };
+        if is_early {
             return;
         }
         if let Some(beginning) = reading.beginning {
             for (entry, item) in batch.records.iter().zip(items) {
-                if entry.position >= reading.next {
-                    self.collector.process.is_replaying = entry.position < beginning.run_start;
+                let is_replaying = entry.position < beginning.run_start;
+                if entry.position >= reading.next && (is_replaying || self.rule.fate.is_none()) {
+                    self.collector.process.is_replaying = is_replaying;
                     self.take_record((&entry.scrape, entry.position), item, &mut reading);
                 }
             }
             self.collector.process.is_replaying = false;
             reading.next = reading.next.max(batch.next);
-            self.others.add(&mut self.collector);
         }
         if let Some(end) = &batch.end {
             reading.generation = batch.generation;
@@ -313,16 +318,16 @@ impl Running {
             .min()
             .unwrap_or(0);
         let (now_ms, closed_ms) = (self.collector.process.now_ms, self.collector.closed_ms());
-        // Which targets count here is not known until the cluster has owners.
-        let takeovers = self.collector.process.takeovers.as_ref();
-        let is_undecided =
-            self.was_silent && takeovers.is_some_and(|own| own.founded_ms == i64::MAX);
-        if complete_ms == 0 || is_undecided {
+        if complete_ms == 0 || self.is_undecided() {
             return Vec::new();
         }
         let mut records = Vec::new();
+        if self.logged.is_some() && self.is_replayed() {
+            // The checkpoint stays as it is until these are in the logs.
+            (records, self.saved_ms) = (self.unlogged(), now_ms);
+        }
         if !self.was_silent || complete_ms > now_ms - LOOKBACK_MS {
-            records = self.close_until(complete_ms.min(now_ms));
+            records.extend(self.close_until(complete_ms.min(now_ms)));
         }
         let has_closed = self.collector.closed_ms() != closed_ms;
         if has_closed || now_ms.abs_diff(self.saved_ms) >= SAVE_MS as u64 {
@@ -330,6 +335,17 @@ impl Running {
             self.publish(&records);
         }
         records
+    }
+
+    /// Whether it has taken all records of earlier runs.
+    fn is_replayed(&self) -> bool {
+        (self.shards.iter()).all(|own| own.beginning.is_some_and(|it| own.next >= it.run_start))
+    }
+
+    /// Which targets count here is not known until the cluster has owners.
+    fn is_undecided(&self) -> bool {
+        let takeovers = self.collector.process.takeovers.as_ref();
+        self.was_silent && takeovers.is_some_and(|own| own.founded_ms == i64::MAX)
     }
 
     fn close_until(&mut self, until_ms: i64) -> Vec<Scrape> {
@@ -360,6 +376,7 @@ impl Running {
     /// Closes the next interval, and gives its results the timestamp `at_ms`.
     fn close(&mut self, end_ms: i64, at_ms: i64) -> Vec<Scrape> {
         let mut records = self.unlogged();
+        self.others.add(&self.collector);
         let cells = self.collector.close(end_ms);
         self.figures.inputs = cells.iter().map(|(_, cell)| cell.inputs).sum();
         self.figures.matches_nothing = cells.is_empty()
@@ -404,6 +421,9 @@ impl Running {
         // positions.
         if self.removed.is_some() || self.logged.is_some() {
             return;
+        }
+        if self.is_replayed() {
+            self.collector.date_dropped();
         }
         let standpoint = Standpoint {
             positions: Vec::from_iter(

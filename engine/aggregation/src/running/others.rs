@@ -1,4 +1,4 @@
-//! Ends the results of nodes that have gone without a handover, for the groups of their targets.
+//! Ends the results of nodes that have gone without a handover.
 //!
 //! Several nodes may end one series. They do so with the same timestamp, which receivers accept.
 
@@ -12,6 +12,11 @@ use ahash::AHashMap;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
 
+/// For how long a node that is not behind may keep a result unsent.
+const UNSENT_MS: i64 = 10_000;
+/// The crash of a node without targets is noticed this late, and they may have moved on by then.
+const UNNOTICED_MS: i64 = 30_000;
+
 /// A node's name, the time until which it had targets, and the kind of its results.
 type Silent = (String, i64, Kind);
 
@@ -23,18 +28,10 @@ pub(super) struct Others {
 }
 
 impl Others {
-    /// Takes the groups of the targets that the collector has taken over.
-    pub(super) fn add(&mut self, collector: &mut Collector) {
-        let (taken_over, interval_ms) = (
-            std::mem::take(&mut collector.taken_over),
-            collector.interval_ms(),
-        );
-        let Some(takeovers) = collector
-            .process
-            .takeovers
-            .as_ref()
-            .filter(|_| !taken_over.is_empty())
-        else {
+    /// Takes the groups that the absent nodes may have had.
+    pub(super) fn add(&mut self, collector: &Collector) {
+        let interval_ms = collector.interval_ms();
+        let Some(takeovers) = &collector.process.takeovers else {
             return;
         };
         for (node, left_ms) in &takeovers.absent {
@@ -45,6 +42,9 @@ impl Others {
             {
                 continue;
             }
+            // It may not have ended the results of the targets that it had just handed over.
+            let lately = left_ms - 2 * interval_ms - UNSENT_MS..=owned_ms + UNNOTICED_MS;
+            let taken_over = collector.groups_of_others(lately);
             for kind in Kind::ALL {
                 let groups = self
                     .groups

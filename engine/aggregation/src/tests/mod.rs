@@ -1,13 +1,14 @@
 //! Runs the intakes and the aggregator of one process on logs in memory, with a made-up clock. The
 //! simulator runs them in a cluster.
 
+mod changes;
 mod counters;
 mod outputs;
 mod raw;
 
 use crate::labels::{self, Series};
 use crate::*;
-use ringscrape_config::Config;
+use ringscrape_config::{Config, read_aggregation_rule};
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole};
@@ -248,10 +249,18 @@ impl Process {
         if shards != self.shards.len() {
             self.shards = (0..shards).map(|_| Shard::new()).collect();
         }
-        self.rules = Rules::new(self.node.clone());
-        self.aggregator = Aggregator::new((shards, shard_of), self.node.is_clustered, self.now_ms);
+        self.rules = Rules::new(self.node.clone(), self.earlier());
         self.rules.apply(&self.endpoints, 1, self.now_ms);
-        let settings = self.rules.settings().clone();
+        self.start(self.rules.settings().clone());
+    }
+
+    fn earlier(&mut self) -> Earlier {
+        Earlier::load(&mut self.files, read_aggregation_rule)
+    }
+
+    fn start(&mut self, settings: Arc<Settings>) {
+        let shards = self.shards.len();
+        self.aggregator = Aggregator::new((shards, shard_of), self.node.is_clustered, self.now_ms);
         for shard in &mut self.shards {
             (shard.intake, shard.read) = Default::default();
             shard.intake.configure(&settings);
@@ -260,8 +269,7 @@ impl Process {
         if self.node.is_clustered {
             self.tell(Input::Takeovers(Takeovers::default()));
         }
-        for (shard, rule) in
-            (0..shards).flat_map(|at| settings.rules.iter().map(move |it| (at, it)))
+        for (shard, rule) in (0..shards).flat_map(|at| settings.all_rules().map(move |it| (at, it)))
         {
             let end = self.shards[shard].log.end();
             let beginning = Beginning {
@@ -324,6 +332,14 @@ impl Process {
 
     /// Lets the aggregator read all logs, and close the intervals that end by this second.
     fn run_until(&mut self, second: i64) {
+        self.read_logs(second, false);
+    }
+
+    fn stop(&mut self, second: i64) {
+        self.read_logs(second, true);
+    }
+
+    fn read_logs(&mut self, second: i64, is_last: bool) {
         self.now_ms = ms(second);
         for index in (0..self.shards.len()).cycle().take(2 * self.shards.len()) {
             let shard = &mut self.shards[index];
@@ -336,6 +352,7 @@ impl Process {
                 end: Some(End {
                     scrapes: Some((self.now_ms, self.running.clone())),
                     leaving: shard.intake.leaving().collect(),
+                    is_last,
                     ..End::default()
                 }),
                 ..shard.batch(read.from.unwrap_or(shard.log.end()))
@@ -345,7 +362,11 @@ impl Process {
     }
 
     fn checkpoint(&self) -> &[u8] {
-        self.files.0.values().next().expect("there is a checkpoint")
+        self.files
+            .0
+            .values()
+            .next_back()
+            .expect("there is a checkpoint")
     }
 
     /// The results of the series whose labels end with `end`, as `SECOND:VALUE ...`.

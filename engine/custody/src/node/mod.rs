@@ -49,6 +49,8 @@ pub struct Earlier {
     pub has_crashed: bool,
     /// What `Custody::peers` returned then.
     pub peers: Peers,
+    /// What `Custody::with_results` returned then.
+    pub with_results: BTreeMap<String, i64>,
 }
 
 /// One log on this node.
@@ -111,7 +113,7 @@ impl Custody {
             shard_count,
             now,
             arrivals: Arrivals::new(&earlier.peers, now.unix_ms),
-            results: results::Results::new(&earlier.peers, earlier.was_last, now.unix_ms),
+            results: results::Results::new(&earlier.with_results, earlier.was_last),
             probation: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),

@@ -2,7 +2,8 @@
 //! gone without ending theirs.
 
 use super::Custody;
-use crate::arrivals::Peers;
+use crate::effects::{Effect, Reply};
+use crate::protocol::{Notice, Question, Source};
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{Now, PlacementKey, Timeline};
 use ringscrape_shard::internal::aggregating::Takeovers;
@@ -12,21 +13,28 @@ use std::collections::{BTreeMap, BTreeSet};
 const REMEMBERED_MS: i64 = 10 * 60_000;
 /// How often to ask which of such nodes are running.
 const POLL_MS: u64 = 500;
+/// A node without targets counts as running until it has been silent for this long.
+const SILENT_MS: i64 = 30_000;
 
 /// What a node knows of its results and of the nodes that have had targets.
 #[derive(Debug, Default)]
 pub(super) struct Results {
     /// The target keys of its results, and of the staleness markers for those of other nodes.
     keys: Vec<u64>,
-    pub(super) ending_keys: Vec<u64>,
+    ending_keys: Vec<u64>,
     has_fenced: bool,
     /// The other nodes that have targets.
     owners: BTreeSet<String>,
     /// Those of them that are going to hand all over, and when.
     leaving: BTreeMap<String, i64>,
+    /// Those that have done so, and have not said that they stop. Their results end an interval or
+    /// two later, unless they crash before.
+    idle: BTreeMap<String, i64>,
     /// Those that have lost theirs without a handover, each with the time until which it did, and
     /// whether it is running.
     former: BTreeMap<String, (i64, bool)>,
+    /// When the previous run last saw other nodes with targets, until this one has seen any.
+    earlier_ms: Option<i64>,
     /// Whether the cluster is known to have been without owners.
     was_empty: bool,
     takeovers: Takeovers,
@@ -34,13 +42,13 @@ pub(super) struct Results {
 }
 
 impl Results {
-    pub(super) fn new(peers: &Peers, was_last: bool, now_ms: i64) -> Self {
-        let former = |ago_ms: &u64| (now_ms.saturating_sub_unsigned(*ago_ms), false);
+    pub(super) fn new(peers: &BTreeMap<String, i64>, was_last: bool) -> Self {
+        let former = peers
+            .iter()
+            .map(|(peer, at_ms)| (peer.clone(), (*at_ms, false)));
         Self {
-            former: peers
-                .iter()
-                .map(|(peer, ago_ms)| (peer.clone(), former(ago_ms)))
-                .collect(),
+            former: former.collect(),
+            earlier_ms: peers.values().max().copied(),
             was_empty: was_last,
             takeovers: Takeovers {
                 founded_ms: i64::MAX,
@@ -51,7 +59,29 @@ impl Results {
         }
     }
 
-    fn set_timeline(&mut self, timeline: &Timeline, is_first_owner: bool, now_ms: i64) {
+    /// A node that stops has ended the results of the targets that it has handed over.
+    pub(super) fn hear(&mut self, notice: &Notice) {
+        let (Notice::Left { node }
+        | Notice::Stays { node }
+        | Notice::Moved {
+            from: Source { node, .. },
+            ..
+        }) = notice;
+        self.idle.remove(node);
+    }
+
+    fn has_to_poll(&self) -> bool {
+        !self.keys.is_empty() && self.former.len() + self.idle.len() > 0
+    }
+
+    /// Returns the nodes that have lost their targets without a handover since the last call.
+    fn set_timeline(
+        &mut self,
+        timeline: &Timeline,
+        is_first_owner: bool,
+        now_ms: i64,
+    ) -> Vec<(String, i64)> {
+        let known = self.former.clone();
         let views = timeline.views();
         let begun = views
             .partition_point(|(from_ms, _)| *from_ms <= now_ms)
@@ -72,6 +102,9 @@ impl Results {
             let is_planned = self.leaving.get(name).is_some_and(|at_ms| at_ms <= left_ms);
             // This node cannot tell how those have left that it never saw with targets.
             let is_known = before.contains(name) || self.former.contains_key(name);
+            if is_planned && before.contains(name) {
+                self.idle.insert(name.clone(), *left_ms);
+            }
             is_known && !self.owners.contains(name) && !is_planned
         });
         // A departure stays in the timeline for a while.
@@ -79,7 +112,10 @@ impl Results {
             (now_ms - REMEMBERED_MS..=now_ms).contains(at_ms) && !self.owners.contains(name)
         });
         for (at, (from_ms, view)) in views.iter().enumerate().skip(begun) {
-            let gone = others(at - 1).filter(|name| view.index_of(name).is_none());
+            // The last ones have nobody to hand over to.
+            let is_gone =
+                |name: &String| view.index_of(name).is_none() && !view.members().is_empty();
+            let gone = others(at - 1).filter(is_gone);
             self.leaving.extend(gone.map(|name| (name, *from_ms)));
         }
         for (name, left_ms) in left {
@@ -88,6 +124,7 @@ impl Results {
         }
         for name in (begun - 1..views.len()).flat_map(others) {
             self.former.remove(&name);
+            self.idle.remove(&name);
         }
         let founded_ms = &mut self.takeovers.founded_ms;
         let stages = coming
@@ -96,11 +133,22 @@ impl Results {
         match stages.filter_map(Iterator::min).next() {
             Some(from_ms) if *founded_ms > now_ms => {
                 self.was_empty |= is_first_owner || coming[0].1.members().is_empty();
+                let earlier_ms = self.earlier_ms.take();
+                self.was_empty |= earlier_ms.is_some_and(|at_ms| at_ms < from_ms);
+                // If any node has run all along, that knows better when the others have left.
+                (self.former).retain(|_, own| self.was_empty || Some(own.0) != earlier_ms);
                 *founded_ms = if self.was_empty { from_ms } else { 0 };
             }
             Some(_) => {}
             None => self.was_empty |= std::mem::replace(founded_ms, i64::MAX) != i64::MAX,
         }
+        // A cluster's next first owners wait for all logs anyway.
+        let former = self
+            .former
+            .iter()
+            .filter(|_| !coming[0].1.members().is_empty());
+        let new = former.filter(|(name, own)| known.get(*name) != Some(own));
+        new.map(|(name, own)| (name.clone(), own.0)).collect()
     }
 }
 
@@ -127,6 +175,15 @@ impl Custody {
         }
     }
 
+    /// The other nodes whose results may be left without markers if all stop now, each with the
+    /// time until which it has had targets.
+    pub fn with_results(&self, now: Now) -> BTreeMap<String, i64> {
+        let former = self.results.former.iter().map(|(name, own)| (name, own.0));
+        let all = former.chain(self.results.owners.iter().map(|name| (name, now.unix_ms)));
+        let all = all.filter(|(_, at_ms)| *at_ms > now.unix_ms - REMEMBERED_MS);
+        all.map(|(name, at_ms)| (name.clone(), at_ms)).collect()
+    }
+
     /// Whether another node has owned a target's place recently, and so may have scraped it.
     pub fn had_other_owner(&self, job: JobId, placement: &PlacementKey) -> bool {
         self.arrivals
@@ -138,14 +195,16 @@ impl Custody {
     /// this one wait for all logs.
     pub(super) fn follow_results(&mut self, timeline: &Timeline, is_first_owner: bool, now: Now) {
         self.now = now;
-        self.results
-            .set_timeline(timeline, is_first_owner, now.unix_ms);
+        // The markers for a node's results must not overtake these.
+        for gone in (self.results).set_timeline(timeline, is_first_owner, now.unix_ms) {
+            self.hold_for_node(self.results.ending_keys.clone(), gone);
+        }
         let mut views = timeline.views().iter();
         let has_joined = views.any(|(_, view)| view.index_of(timeline.me()).is_some());
         if has_joined && !std::mem::replace(&mut self.results.has_fenced, true) && !is_first_owner {
             self.hold_for_all_logs(self.results.keys.clone());
         }
-        if !self.results.keys.is_empty() && !self.results.former.is_empty() {
+        if self.results.has_to_poll() {
             self.results.poll_ms.get_or_insert(now.monotonic_ms);
         }
     }
@@ -161,13 +220,35 @@ impl Custody {
             return;
         }
         (results.former).retain(|_, (left_ms, _)| *left_ms > now.unix_ms - REMEMBERED_MS);
-        results.poll_ms = (!results.former.is_empty()).then_some(now.monotonic_ms + POLL_MS);
+        (results.idle).retain(|_, left_ms| *left_ms > now.unix_ms - REMEMBERED_MS);
+        results.poll_ms = results.has_to_poll().then_some(now.monotonic_ms + POLL_MS);
         self.with_members(|this, members| {
-            for member in members.iter().flatten() {
-                let former = this.results.former.get_mut(&member.name);
-                former
-                    .into_iter()
-                    .for_each(|(_, it)| *it = member.is_running);
+            let Some(members) = members else {
+                return;
+            };
+            let runs = |name: &String| members.iter().any(|it| it.is_running && it.name == *name);
+            let heard_ms = this.now.unix_ms - SILENT_MS;
+            for (name, (left_ms, is_running)) in &mut this.results.former {
+                if std::mem::replace(is_running, runs(name)) && !*is_running {
+                    *left_ms = heard_ms.max(*left_ms);
+                }
+            }
+            let silent = Vec::from_iter(this.results.idle.extract_if(.., |name, _| !runs(name)));
+            for (name, left_ms) in silent {
+                this.end_results_unless_running(name, left_ms.max(heard_ms));
+            }
+        });
+    }
+
+    /// In a large cluster, two nodes may not hear of each other for long.
+    fn end_results_unless_running(&mut self, node: String, left_ms: i64) {
+        let asked = node.clone();
+        let effect = |ticket| Effect::AskPeer(ticket, asked, Question::Notices);
+        self.cause(effect, move |this, reply| {
+            if matches!(reply, Reply::Failed) && !this.results.owners.contains(&node) {
+                this.results.former.insert(node.clone(), (left_ms, false));
+                this.results.poll_ms.get_or_insert(this.now.monotonic_ms);
+                this.hold_for_node(this.results.ending_keys.clone(), (node, left_ms));
             }
         });
     }

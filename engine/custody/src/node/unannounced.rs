@@ -136,15 +136,20 @@ impl Custody {
         if (self.probation.as_ref()).is_some_and(|one| one.until_ms <= self.now.monotonic_ms) {
             self.end_probation(true);
         }
-        let mut found = self.arrivals.take_due(self.now.unix_ms);
-        // The markers for an owner's results must not overtake these either.
-        for (_, keys) in found.by_owner.values_mut() {
-            keys.extend(&self.results.ending_keys);
-        }
+        let found = self.arrivals.take_due(self.now.unix_ms);
         match found.moved.is_empty() {
             true => self.close_gate(found, |this, then| then(this, Logs::new())),
             false => self.close_gate(found, Self::with_backlogs),
         }
+    }
+
+    /// Makes these targets wait as if they had come from `node`, which had them until `until_ms`.
+    pub(super) fn hold_for_node(&mut self, keys: Vec<u64>, (node, until_ms): (String, i64)) {
+        let found = Unannounced {
+            by_owner: [(node, (until_ms, keys.clone()))].into(),
+            moved: keys,
+        };
+        self.close_gate(found, Self::with_backlogs);
     }
 
     pub(super) fn hold_for_all_logs(&mut self, moved: Vec<u64>) {

@@ -102,6 +102,8 @@ pub struct AggregationRule {
     pub name: String,
     /// A stable hash of its settings without the name. Its state is saved under this.
     pub fingerprint: u64,
+    /// All its settings, as a text from which a later process can make it again.
+    pub definition: String,
     /// A series must match one of these, if there are any.
     pub selectors: Vec<Selector>,
     /// The time between two results.

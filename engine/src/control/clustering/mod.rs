@@ -186,7 +186,7 @@ impl Clustering {
         let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
         let custodian = self.serving.custodian.clone();
-        (self.runs).record(self.links(), move || custodian.with(Custody::peers));
+        (self.runs).record(self.links(), move || custodian.with(runs::others));
         self.serving.custodian.start(shards.mailboxes()).await;
         self.serving.adopted.resume().await;
         self.serving.adopted.clone()
@@ -505,7 +505,7 @@ impl Clustering {
             stopping::stop_at_once(node, shards, flush).await
         };
         if result.is_ok() {
-            self.runs.end(custodian.with(Custody::peers)).await;
+            self.runs.end(custodian.with(runs::others)).await;
         }
         result
     }

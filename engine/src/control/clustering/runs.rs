@@ -3,9 +3,11 @@
 use super::relay::Links;
 use crate::storage::{read_json, replace_unsynced};
 use crate::task;
-use ringscrape_custody::Peers;
+use ringscrape_cluster::Now;
+use ringscrape_custody::{Custody, Peers};
 use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::iter::repeat;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,6 +47,15 @@ struct Saved {
     peers: Vec<String>,
     /// How long ago each of them last did.
     peers_ago_ms: Vec<u64>,
+    /// See `Custody::with_results`.
+    with_results: BTreeMap<String, i64>,
+}
+
+/// `Custody::peers` and `Custody::with_results`.
+pub(super) type Others = (Peers, BTreeMap<String, i64>);
+
+pub(super) fn others(custody: &mut Custody, now: Now) -> Others {
+    (custody.peers(now), custody.with_results(now))
 }
 
 /// What is known about the previous runs, and the record of this one.
@@ -91,7 +102,7 @@ impl Runs {
     }
 
     /// Writes `runs.json` once a second, until `end` is called.
-    pub(super) fn record(&self, links: Links, peers: impl Fn() -> Peers + Send + 'static) {
+    pub(super) fn record(&self, links: Links, others: impl Fn() -> Others + Send + 'static) {
         let shared = self.0.clone();
         task::spawn(async move {
             loop {
@@ -105,7 +116,7 @@ impl Runs {
                     is_running: true,
                     crashes_ms: shared.before.crashes_ms.clone(),
                     scraping_until_ms: shared.scraping_until_ms.load(Relaxed),
-                    ..shared.at_stop(peers())
+                    ..shared.at_stop(others())
                 };
                 if !shared.write(&saved).await {
                     return;
@@ -116,8 +127,8 @@ impl Runs {
     }
 
     /// Records a clean stop.
-    pub(super) async fn end(&self, peers: Peers) {
-        self.0.write(&self.0.at_stop(peers)).await;
+    pub(super) async fn end(&self, others: Others) {
+        self.0.write(&self.0.at_stop(others)).await;
     }
 
     /// The other nodes that had targets near the end of the previous run.
@@ -125,6 +136,11 @@ impl Runs {
         let before = &self.0.before;
         let ago_ms = before.peers_ago_ms.iter().copied().chain(repeat(0));
         before.peers.iter().cloned().zip(ago_ms).collect()
+    }
+
+    /// Those whose aggregation results had not been ended then.
+    pub(super) fn with_results_before(&self) -> BTreeMap<String, i64> {
+        self.0.before.with_results.clone()
     }
 
     /// Whether requests failed near the end of the previous run.
@@ -178,13 +194,14 @@ impl Runs {
 
 impl Shared {
     /// What a clean stop leaves in the file.
-    fn at_stop(&self, peers: Peers) -> Saved {
+    fn at_stop(&self, (peers, with_results): Others) -> Saved {
         Saved {
             is_last: self.is_last.load(Relaxed),
             disk: self.before.disk,
             has_failures: self.has_failures.load(Relaxed),
             peers_ago_ms: peers.values().copied().collect(),
             peers: peers.into_keys().collect(),
+            with_results,
             ..Saved::default()
         }
     }
@@ -220,7 +237,7 @@ mod tests {
             saved.is_running = true;
             runs.0.write(&saved).await;
         }
-        Runs::open(dir.path()).end(Peers::new()).await;
+        Runs::open(dir.path()).end(Others::default()).await;
         assert_eq!(Runs::open(dir.path()).recent_crashes(), 0);
         std::fs::write(dir.path().join(FILE), "{\"is_run").unwrap();
         assert_eq!(Runs::open(dir.path()).crashed_ms(), None);

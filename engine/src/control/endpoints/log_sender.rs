@@ -10,7 +10,7 @@ use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::routing::Figures;
-use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle, Shared};
+use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle, Shared, aggregating};
 use ringscrape_shard::log::SyncPolicy;
 use ringscrape_shard::{OldShardLog, ShardOptions};
 use std::collections::BTreeSet;
@@ -66,6 +66,10 @@ pub(crate) struct LogSender {
 }
 
 impl LogSender {
+    /// Why opening a log takes too long.
+    pub(crate) const UNREADABLE: &str =
+        "the log cannot be read; `ringscrape wal verify` names the files";
+
     /// Locks the directory and opens its log.
     ///
     /// # Errors
@@ -99,6 +103,40 @@ impl LogSender {
             endpoints: Endpoints::new(path),
             _lock: storage,
         })
+    }
+
+    /// Lets the aggregation rules of the directory's last process read the rest of its log, which
+    /// is about to be sent or set aside. If it `flushes`, their open intervals get results too.
+    ///
+    /// # Errors
+    /// As `open`, or the log has not been read within `timeout`.
+    pub(crate) async fn catch_up_rules(
+        path: &Path,
+        flushes: bool,
+        timeout: Duration,
+    ) -> Result<(), RunError> {
+        let earlier = aggregating::earlier_rules(path);
+        if earlier.is_empty() {
+            return Ok(());
+        }
+        let mut this = Self::open(path, &Shared::default())?;
+        let shards = this.shards.for_aggregation();
+        let serving = async {
+            while let Some(event) = this.shards.next().await {
+                this.shards.handle(event).await?;
+            }
+            Ok(())
+        };
+        let failure = |reason: &str| Err(RunError::start("aggregation", &reason));
+        let result = tokio::select! {
+            is_done = aggregating::catch_up(path, earlier, flushes, &shards) => match is_done {
+                true => Ok(()),
+                false => failure("its thread has failed"),
+            },
+            result = serving => result,
+            () = tokio::time::sleep(timeout) => failure(Self::UNREADABLE),
+        };
+        result.and(this.stop().await.map(drop))
     }
 
     /// Keeps samples in the log that a receiver refuses as out of order or too old.

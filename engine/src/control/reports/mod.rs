@@ -29,6 +29,7 @@ use ringscrape_runtime::clock;
 use ringscrape_service::status::{NodeConfig, NodeConfigs};
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::Aggregation;
+use ringscrape_shard::internal::aggregating::host_name;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
@@ -62,21 +63,12 @@ pub(super) struct Readings {
 impl Readings {
     pub(super) fn new(started_ms: i64) -> Self {
         Self {
-            host: host_name(),
+            host: host_name().into(),
             started_ms,
             samples: Arc::new(Mutex::new(Rate::new(started_ms))),
             speeds: Arc::default(),
             losses: Losses::default(),
         }
-    }
-}
-
-/// The host name, or `localhost` if it cannot be read.
-fn host_name() -> Arc<str> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    match name.trim() {
-        "" => "localhost".into(),
-        name => name.into(),
     }
 }
 

@@ -6,6 +6,7 @@ use super::receiver::{Sample, SeriesId};
 use super::targets::{SERIES_NAMES, Series, Target};
 use crate::network::NodeId;
 use ringscrape_wal::scrape::{STALE_NAN_BITS, Scrape};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// An index into [`Books::records`].
@@ -72,10 +73,12 @@ pub(super) struct Books {
     pub(super) counters: [Counters; 2],
     /// The handovers that have parcels for aggregation.
     pub(super) handovers: Vec<Arc<Scrape>>,
-    /// Each process's node, and when it started.
-    pub(super) starts: Vec<(NodeId, Ms)>,
+    /// When each process learned that its cluster has owners, by its node and the time of its start.
+    pub(super) starts: BTreeMap<(NodeId, Ms), Ms>,
     /// The times of the records that have gone unsent with a disk, or with a process on a full one.
     pub(super) results_lost: Vec<(Ms, Ms)>,
+    /// The nodes whose own staleness markers may be among those, and when they were lost.
+    pub(super) markers_lost: Vec<(NodeId, Ms)>,
     /// Whether a full disk has kept a node from giving up a log that a peer had adopted.
     pub(super) is_kept_on_full_disk: bool,
     /// Whether a process has ended with a `runs.json` that a full disk has left out of date.

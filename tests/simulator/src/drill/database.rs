@@ -1,9 +1,10 @@
 //! Stores the series of a run with aggregation or downsampling, whatever their labels.
 
-use super::Ms;
 use super::receiver::{decompress, field, varint};
+use super::{Ms, seconds};
 use ringscrape_remote_write::internal::Outgoing;
 use std::collections::BTreeMap;
+use std::fmt;
 
 pub(super) const NODE_LABEL: &str = "ringscrape_node";
 
@@ -71,6 +72,26 @@ impl Database {
                 }
                 return Err(text);
             }
+        }
+        Ok(())
+    }
+}
+
+/// A line for each series of results, and for each refusal.
+impl fmt::Display for Database {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for ((tenant, labels), of_nodes) in &self.series {
+            for (node, samples) in of_nodes.iter().filter(|(node, _)| !node.is_empty()) {
+                write!(to, "stored {tenant}/{labels} {node}")?;
+                for (at_ms, bits) in samples {
+                    write!(to, " {}:{}", seconds(*at_ms), f64::from_bits(*bits))?;
+                }
+                writeln!(to)?;
+            }
+        }
+        for ((tenant, labels), node, at_ms, bits) in &self.refused {
+            let (at, value) = (seconds(*at_ms), f64::from_bits(*bits));
+            writeln!(to, "{at:7.2} {node} has {tenant}/{labels} {value} refused")?;
         }
         Ok(())
     }

@@ -53,6 +53,10 @@ pub enum Limit {
     ResultsLost,
     /// A target comes to a node without a handover.
     ResultsWithoutHandover,
+    /// A series appears in such a target, and no node can tell that it is new.
+    FirstValueUnknown,
+    /// A target is removed during its handover, and counts until the later of two nodes ends it.
+    EndedTwice,
     /// A dead node's result stays, because no target that was taken over shows its group again.
     ResultsLinger,
 }

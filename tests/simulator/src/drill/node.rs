@@ -53,6 +53,7 @@ pub(super) struct Runs {
     pub(super) scraping_until_ms: Option<Ms>,
     pub(super) has_failures: bool,
     pub(super) peers: Peers,
+    pub(super) with_results: BTreeMap<String, Ms>,
 }
 
 /// The last scrapes of targets on their way to a new owner.

@@ -7,8 +7,8 @@ use super::scrapes::Scrapes;
 use super::setup::address_of;
 use super::shaping::{Aggregation, Instant};
 use super::targets::INTERVAL_MS;
-use super::{Ms, SECOND, START_MS};
-use ringscrape_aggregation::{Input, Intake, Scraped, Takeovers, is_own};
+use super::{Ms, SECOND, START_MS, STEP_MS};
+use ringscrape_aggregation::{Input, Intake, Scraped, Settings, Takeovers, is_own};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Endpoint;
 use ringscrape_custody::{Reply, ShardQuestion, ShardState};
@@ -285,6 +285,21 @@ impl OpenLog {
         };
         own.rules.apply(endpoints, 1, now_ms);
         let settings = own.rules.settings().clone();
+        self.apply_rules(settings, now_ms);
+    }
+
+    /// Brings the previous run's checkpoints up to the end of the log, and closes that.
+    pub(super) fn catch_up_rules(mut self, mut own: Aggregation, now_ms: Ms) {
+        let settings = own.files.earlier().catching_up(false);
+        self.aggregation = Some(own);
+        self.apply_rules(settings.into(), now_ms);
+        // A shard with nothing to read pauses before its next batch.
+        (0..8).for_each(|step| self.turn(now_ms + step * STEP_MS));
+        assert!(self.aggregation.iter().all(|own| own.aggregator.is_idle()));
+        self.stop(now_ms);
+    }
+
+    fn apply_rules(&mut self, settings: Arc<Settings>, now_ms: Ms) {
         for part in &mut self.parts {
             (part.feed).configure(
                 settings.clone(),
@@ -312,8 +327,10 @@ impl OpenLog {
         self.turn(now_ms);
     }
 
+    /// A real shard also polls its queues once it has the last results.
     pub(super) fn awaits_results(&self) -> bool {
-        self.parts.iter().any(|part| part.feed.awaits_results())
+        let is_due = |part: &Part| self.aggregation.is_some() && part.due_ms.get() == 0;
+        (self.parts.iter()).any(|part| part.feed.awaits_results() || is_due(part))
     }
 
     fn aggregate(&mut self, input: Input, now_ms: Ms) {

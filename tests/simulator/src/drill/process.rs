@@ -13,11 +13,13 @@ use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_config::Destination;
 use ringscrape_custody::{Custody, Earlier, Leaving, OwnLog, is_waiting_futile};
-use ringscrape_shard::internal::Delivery;
+use ringscrape_shard::internal::{Commons, Delivery};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The default of `--remote.flush-deadline`.
 const FLUSH_MS: u64 = 10_000;
+/// The default of `batch_send_deadline`. The lag need not show a record that is younger.
+const BATCH_MS: Ms = 5 * SECOND;
 /// How long a failed request counts as recent.
 const RECENT_MS: Ms = 120 * SECOND;
 
@@ -31,6 +33,13 @@ impl Drill {
         let mut node = Node::new(id, restart, self.random.next(), now_ms);
         node.start_after(&mut self.nodes[id]);
         let (shard_count, files) = (self.setup.shard_count(restart), Files::on(&node.volume));
+        if let Some(folder) = node.volume.folders.get(&None)
+            && folder.shard_count != shard_count
+            && self.database.is_some()
+        {
+            let aggregation = Aggregation::new(name(id), &node.volume, folder.shard_count, now_ms);
+            OpenLog::open(folder, &Commons::default(), now_ms).catch_up_rules(aggregation, now_ms);
+        }
         let folder = node.volume.folders.entry(None).or_insert(Folder {
             files,
             root: "/own".into(),
@@ -48,13 +57,13 @@ impl Drill {
             had_failures: node.before.has_failures,
             has_crashed: node.before.is_running,
             peers: node.before.peers.clone(),
+            with_results: node.before.with_results.clone(),
         };
         node.custody = Custody::new(&name(id), folder.shard_count, earlier, now(now_ms));
         let shard_count = folder.shard_count;
         let aggregation = |_| Aggregation::new(name(id), &node.volume, shard_count, now_ms);
         log.aggregation = self.database.as_ref().map(aggregation);
         node.logs.insert(None, log);
-        self.books.starts.push((id, now_ms));
         self.nodes[id] = node;
         self.note(id, format_args!("starts"));
         self.configure(id);
@@ -102,7 +111,11 @@ impl Drill {
             .filter(|log| log.aggregation.is_some())
         {
             (log.aggregation.iter_mut()).for_each(|own| own.is_paused = node.shard.is_paused);
-            log.set_takeovers(node.custody.takeovers(DETECTION_MS as u64), self.now_ms);
+            let takeovers = node.custody.takeovers(DETECTION_MS as u64);
+            if takeovers.founded_ms < Ms::MAX {
+                (self.books.starts.entry((id, node.started_ms))).or_insert(self.now_ms);
+            }
+            log.set_takeovers(takeovers, self.now_ms);
         }
     }
 
@@ -135,6 +148,7 @@ impl Drill {
         let mut runs = Runs {
             has_failures: failures.any(|at_ms| now_ms - at_ms < RECENT_MS),
             peers: node.custody.peers(now(now_ms)),
+            with_results: node.custody.with_results(now(now_ms)),
             is_running,
             is_last: !is_running && node.applied.view_at(i64::MAX).members().is_empty(),
             ..Runs::default()
@@ -160,7 +174,7 @@ impl Drill {
             let ended_ms = node.paused_ms.take().unwrap_or(self.now_ms);
             let figures = node.logs.values().flat_map(|log| log.figures(ended_ms));
             node.volume.unsent_ms = figures
-                .map(|one| ended_ms - one.lag_ms as Ms)
+                .map(|one| ended_ms - BATCH_MS.max(one.lag_ms as Ms))
                 .min()
                 .map(|it| (it, ended_ms));
             if node.volume.is_full.load(Relaxed) || node.logs.values().any(OpenLog::is_suspended) {
@@ -171,6 +185,7 @@ impl Drill {
                     .filter(|one| one.kind == Kind::FullDisk && one.from_ms <= ended_ms);
                 let since_ms = full.map(|one| one.from_ms).min().unwrap_or(ended_ms);
                 self.books.results_lost.push((since_ms - SECOND, ended_ms));
+                self.books.markers_lost.push((id, ended_ms));
             }
             for log in std::mem::take(&mut node.logs).into_values() {
                 log.end(&mut self.books, ended_ms);
@@ -195,6 +210,14 @@ impl Drill {
                 .push(node.volume.unsent_ms.unwrap_or((START_MS, self.now_ms)));
         }
         for (log, folder) in std::mem::replace(&mut node.volume, empty).folders {
+            // The results in a killed node's own log are ended by its peers.
+            if was_killed && log.is_some() || node.not_adopted.contains(&log) {
+                let writer = folder
+                    .records
+                    .first()
+                    .map_or(id, |it| self.books.records[*it].node);
+                self.books.markers_lost.push((writer, self.now_ms));
+            }
             if was_killed {
                 self.books.destroy(folder.records, End::DiskLost);
             } else if node.not_adopted.contains(&log) {

@@ -3,8 +3,11 @@
 use super::Ms;
 use super::disk::Volume;
 use crate::random::Random;
-use ringscrape_aggregation::{Aggregator, Checkpoints, Damaged, Intake, Node, Rules, Takeovers};
+use ringscrape_aggregation::{
+    Aggregator, Checkpoints, Damaged, Earlier, Intake, Node, Rules, Takeovers,
+};
 use ringscrape_assignment::shard_of;
+use ringscrape_config::read_aggregation_rule;
 use ringscrape_model::relabel::shaping::Output;
 use ringscrape_shard::internal::aggregating::Scraping;
 use std::cell::RefCell;
@@ -33,6 +36,10 @@ pub(super) fn draw(random: &mut Random) -> Vec<String> {
         // The outputs that remember their inputs have the most to get wrong.
         let mut drawn = vec![["sum", "total", "rate_sum"][pick(3)]];
         drawn.extend((0..pick(4)).map(|_| outputs[pick(outputs.len())]));
+        // With many groups or results, the buckets would be more than the rate limit lets through.
+        if seconds > 4 && grouping == groupings[0] && drawn.len() < 3 {
+            drawn.push("histogram_bucket");
+        }
         drawn.sort_unstable();
         drawn.dedup();
         let outputs = drawn.join(", ").replace("quantiles", "'quantiles(0.5)'");
@@ -55,6 +62,12 @@ pub(super) fn draw(random: &mut Random) -> Vec<String> {
 pub(super) struct CheckpointFiles {
     files: Rc<RefCell<BTreeMap<u64, Vec<u8>>>>,
     is_full: Arc<AtomicBool>,
+}
+
+impl CheckpointFiles {
+    pub(super) fn earlier(&mut self) -> Earlier {
+        Earlier::load(self, read_aggregation_rule)
+    }
 }
 
 impl Checkpoints for CheckpointFiles {
@@ -96,13 +109,14 @@ pub(super) struct Aggregation {
 impl Aggregation {
     pub(super) fn new(name: String, volume: &Volume, shard_count: usize, now_ms: Ms) -> Self {
         let is_clustered = true;
+        let mut files = CheckpointFiles {
+            files: volume.checkpoints.files.clone(),
+            is_full: volume.is_full.clone(),
+        };
         Self {
-            rules: Rules::new(Node { name, is_clustered }),
+            rules: Rules::new(Node { name, is_clustered }, files.earlier()),
             aggregator: Aggregator::new((shard_count, shard_of), is_clustered, now_ms),
-            files: CheckpointFiles {
-                files: volume.checkpoints.files.clone(),
-                is_full: volume.is_full.clone(),
-            },
+            files,
             takeovers: None,
             is_paused: false,
         }

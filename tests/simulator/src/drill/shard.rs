@@ -226,7 +226,8 @@ impl Shard {
             due_ms: 0,
             last: None,
             succeeded_ms: None,
-            continues: handover.is_some_and(|last| last.parcels.is_some()),
+            // A handover that has gone on to a node that then crashed is outdated.
+            continues: handover.is_some_and(|last| last.parcels.is_some()) && !own.after_crash,
             is_new: is_new && handover.is_none(),
         };
         if let Some(index) = self.find(target.key) {

@@ -80,13 +80,9 @@ impl Feed {
     /// Applies settings to the records that are logged from now on.
     pub fn configure(&mut self, settings: Arc<Settings>, intake: &mut Intake, log: &mut ShardLog) {
         intake.configure(&settings);
-        let has = |rules: &[Rule], serial| rules.iter().any(|rule| rule.serial == serial);
-        (self.waiting).retain(|(serial, _)| has(&settings.rules, *serial));
-        for rule in settings
-            .rules
-            .iter()
-            .filter(|it| !has(&self.settings.rules, it.serial))
-        {
+        let has = |all: &Settings, serial| all.all_rules().any(|rule| rule.serial == serial);
+        (self.waiting).retain(|(serial, _)| has(&settings, *serial));
+        for rule in (settings.all_rules()).filter(|it| !has(&self.settings, it.serial)) {
             self.waiting.push((rule.serial, log.end()));
             // Until the aggregator has read the rule's checkpoint, it may need any record.
             log.keep_from(Some(Position::default()));
@@ -133,7 +129,7 @@ impl Feed {
         now_ms: i64,
     ) -> i64 {
         self.waiting.retain(|(serial, added)| {
-            let rule = self.settings.rules.iter().find(|it| it.serial == *serial);
+            let rule = self.settings.all_rules().find(|it| it.serial == *serial);
             let beginning = rule.and_then(|rule| beginning(rule, *added, delivery, log));
             self.is_urgent |= beginning.is_some();
             let began = |own| send(Input::Began(delivery.site.shard, *serial, own));
@@ -240,5 +236,5 @@ fn beginning(
         beginning.cursor = beginning.cursor.min(cursor);
         beginning.backfill_until = beginning.backfill_until.max(backfill_until);
     }
-    Some(beginning)
+    log.adopted().then_some(beginning)
 }

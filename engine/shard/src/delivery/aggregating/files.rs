@@ -1,6 +1,6 @@
 //! Keeps the rules' checkpoints in the folder `aggregation`.
 
-use ringscrape_aggregation::{Checkpoints, Damaged};
+use ringscrape_aggregation::{Checkpoints, Damaged, LIST_FILE};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -22,7 +22,10 @@ impl Files {
     }
 
     fn path_of(&self, file: u64) -> PathBuf {
-        self.folder.join(format!("{file:016x}"))
+        match file {
+            LIST_FILE => self.folder.join("rules.json"),
+            _ => self.folder.join(format!("{file:016x}")),
+        }
     }
 
     fn replace(
@@ -48,11 +51,17 @@ impl Checkpoints for Files {
     fn load(&mut self, rule: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
         let path = self.path_of(file);
         match fs::read(&path).and_then(|bytes| read(&bytes).map_err(io::Error::other)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => warn!(
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) if file == LIST_FILE => warn!(
+                path = %path.display(), %error,
+                "cannot use the list of the previous run's aggregation rules; any that is no longer \
+                 configured loses its open interval"
+            ),
+            Err(error) => warn!(
                 rule, path = %path.display(), %error,
                 "cannot use the checkpoint of an aggregation rule; its totals start again at 0"
             ),
-            _ => {}
+            Ok(()) => {}
         }
     }
 

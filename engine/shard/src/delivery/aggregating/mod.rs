@@ -7,7 +7,7 @@ mod thread;
 
 pub use feed::{Feed, Scraping};
 pub use ringscrape_aggregation::{Node, Rule, RuleFigures, Takeovers};
-pub use thread::Aggregation;
+pub use thread::{Aggregation, catch_up, earlier_rules};
 
 use crate::clock;
 use crate::delivery::Delivery;
@@ -25,10 +25,16 @@ pub fn name_without_cluster() -> String {
     let named = std::env::var("NODE_NAME")
         .ok()
         .filter(|name| !name.is_empty());
-    named.unwrap_or_else(|| {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
-        host.map_or_else(|_| "localhost".to_owned(), |name| name.trim().to_owned())
-    })
+    named.unwrap_or_else(host_name)
+}
+
+/// The host name, or `localhost` if it cannot be read.
+pub fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    match name.trim() {
+        "" => "localhost".into(),
+        name => name.into(),
+    }
 }
 
 /// A message for a shard about aggregation.

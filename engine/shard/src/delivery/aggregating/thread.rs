@@ -3,11 +3,14 @@
 use super::files::Files;
 use super::{Content, Message, Recipient};
 use crate::clock;
-use ringscrape_aggregation::{Aggregator, Checkpoints, Input, Node, Rule, Rules, Takeovers};
+use ringscrape_aggregation::{
+    Aggregator, Checkpoints, Earlier, Input, Node, Rule, Rules, Takeovers,
+};
 use ringscrape_assignment::shard_of;
-use ringscrape_config::{Endpoint, ScrapeConfig, settings_hash};
+use ringscrape_config::{Endpoint, ScrapeConfig, read_aggregation_rule, settings_hash};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
+use tokio::sync::oneshot;
 use tracing::error;
 
 /// The aggregation rules of a process.
@@ -23,14 +26,14 @@ pub struct Aggregation {
 }
 
 impl Aggregation {
-    /// No rules yet.
+    /// No rules yet. Blocks on the disk.
     pub fn new(storage_path: &Path, node: Node, shards: Vec<Arc<dyn Recipient>>) -> Self {
         Self {
             storage_path: storage_path.to_owned(),
             is_clustered: node.is_clustered,
             started_ms: clock::now_ms(),
             shards,
-            rules: Rules::new(node),
+            rules: Rules::new(node, earlier_rules(storage_path)),
             takeovers: None,
             aggregator: None,
         }
@@ -52,8 +55,9 @@ impl Aggregation {
             return;
         }
         let settings = self.rules.settings().clone();
-        if has_rules && self.aggregator.is_none() {
-            self.aggregator = Some(self.start());
+        if settings.all_rules().next().is_some() && self.aggregator.is_none() {
+            let process = (self.is_clustered, self.started_ms);
+            self.aggregator = Some(start(&self.storage_path, process, &self.shards).0);
             self.takeovers = None;
         } else if settings.generation == 1 {
             Files::new(&self.storage_path).keep_only(&[]);
@@ -91,26 +95,60 @@ impl Aggregation {
             let _ = aggregator.send(input);
         }
     }
+}
 
-    /// Starts the thread, which ends when all senders are dropped.
-    fn start(&self) -> mpsc::Sender<Input> {
-        let (sender, inputs) = mpsc::channel();
-        let (shards, mut files) = (self.shards.clone(), Files::new(&self.storage_path));
-        let mut aggregator =
-            Aggregator::new((shards.len(), shard_of), self.is_clustered, self.started_ms);
-        let run = move || {
-            for input in inputs {
-                for (shard, reply) in aggregator.take(input, &mut files, clock::now_ms()) {
-                    shards[shard].blocking_send(Message(Content::Reply(reply)));
-                }
-            }
-        };
-        if let Err(error) = std::thread::Builder::new()
-            .name("aggregation".to_owned())
-            .spawn(run)
-        {
-            error!(%error, "cannot start a thread for aggregation; its inputs wait in the log");
-        }
-        sender
+/// The rules of the last process that has used a storage directory. Blocks on the disk.
+pub fn earlier_rules(storage_path: &Path) -> Earlier {
+    Earlier::load(&mut Files::new(storage_path), read_aggregation_rule)
+}
+
+/// Runs `Earlier::catching_up` on shards without targets, until they have all results. Returns false
+/// if the thread has failed.
+pub async fn catch_up(
+    storage_path: &Path,
+    earlier: Earlier,
+    flushes: bool,
+    shards: &[Arc<dyn Recipient>],
+) -> bool {
+    let (aggregator, idle) = start(
+        storage_path,
+        (earlier.is_clustered, clock::now_ms()),
+        shards,
+    );
+    let settings = Arc::new(earlier.catching_up(flushes));
+    // Ignore the error: a thread that could not be started has been reported.
+    let _ = aggregator.send(Input::Settings(settings.clone()));
+    for shard in shards {
+        let content = Content::Settings(settings.clone(), Some(aggregator.clone()));
+        shard.send(Message(content)).await;
     }
+    idle.await.is_ok()
+}
+
+/// Starts the thread, which ends when all senders are dropped. The second channel tells when no
+/// rule is left.
+fn start(
+    storage_path: &Path,
+    (is_clustered, started_ms): (bool, i64),
+    shards: &[Arc<dyn Recipient>],
+) -> (mpsc::Sender<Input>, oneshot::Receiver<()>) {
+    let ((sender, inputs), (busy, idle)) = (mpsc::channel(), oneshot::channel());
+    let (shards, mut files) = (shards.to_vec(), Files::new(storage_path));
+    let mut aggregator = Aggregator::new((shards.len(), shard_of), is_clustered, started_ms);
+    let run = move || {
+        let mut busy = Some(busy);
+        for input in inputs {
+            for (shard, reply) in aggregator.take(input, &mut files, clock::now_ms()) {
+                shards[shard].blocking_send(Message(Content::Reply(reply)));
+            }
+            if let Some(busy) = busy.take_if(|_| aggregator.is_idle()) {
+                let _nobody_waits = busy.send(());
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("aggregation".to_owned());
+    if let Err(error) = thread.spawn(run) {
+        error!(%error, "cannot start a thread for aggregation; its inputs wait in the log");
+    }
+    (sender, idle)
 }

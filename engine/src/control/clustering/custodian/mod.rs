@@ -81,6 +81,7 @@ impl Custodian {
             had_failures: runs.had_failures(),
             has_crashed: runs.has_crashed(),
             peers: runs.peers_before(),
+            with_results: runs.with_results_before(),
             ..Earlier::default()
         };
         let node = (peers.me.to_string(), Some(peers));

@@ -148,10 +148,11 @@ impl Drill {
             let spots = watch.breaches.values().flatten();
             let shown = BTreeSet::from_iter(spots.map(|spot| spot.0));
             for (id, one) in self.books.records.iter().enumerate() {
-                if shown.contains(&one.target.instance) {
+                if self.database.is_some() || shown.contains(&one.target.instance) {
                     *story += &self.tell_of(id, one);
                 }
             }
+            story.extend(self.database.as_ref().map(ToString::to_string));
             *story += &format!("{:?}\n{}\n", self.setup, watch.counts.join("\n"));
         }
         Outcome {
@@ -177,6 +178,7 @@ impl Drill {
                 Err(_) => format!("missing {:?}", record.end),
             })
         });
+        let fates = fates.chain((!record.continues).then(|| "without a handover".to_owned()));
         let (at, target) = (seconds(record.timestamp_ms), record.target);
         format!(
             "{at:7.2} node-{} t{} {:x}: samples {:03b} markers {:03b} {}\n",

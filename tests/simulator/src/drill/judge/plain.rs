@@ -3,6 +3,7 @@
 use crate::drill::{Ms, SECOND};
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 /// How long PromQL takes a series without a staleness marker to be there.
 pub(super) const LOOKBACK_MS: Ms = 300 * SECOND;
@@ -25,7 +26,9 @@ pub(super) struct Input {
     pub(super) scraped_by: Vec<(Ms, usize)>,
     /// Whether the series came into being while its target was watched.
     pub(super) is_new: bool,
-    /// When its target went, if that gave it no marker. Its node may forget it from then on.
+    /// Whether a node cannot know that, because the target had come without a handover.
+    pub(super) may_be_old: bool,
+    /// From when its node may forget it without a marker, because its target has gone.
     pub(super) orphaned_ms: Option<Ms>,
 }
 
@@ -37,6 +40,22 @@ impl Input {
             .iter()
             .any(|at_ms| (last.at_ms + 1..=end_ms).contains(at_ms));
         (!has_ended && end_ms - last.at_ms < LOOKBACK_MS).then_some(last.value)
+    }
+
+    /// The increase between those of its samples whose times are `wanted`.
+    pub(super) fn increase_where(&self, wanted: impl Fn(Ms, Ms) -> bool) -> f64 {
+        let pairs = self
+            .points
+            .windows(2)
+            .filter(|it| wanted(it[0].at_ms, it[1].at_ms));
+        let rise = |before, value| {
+            if value >= before {
+                value - before
+            } else {
+                value
+            }
+        };
+        pairs.map(|it| rise(it[0].value, it[1].value)).sum()
     }
 
     /// The samples that `dedup_interval` leaves, each with its increase. That of the first is 0.
@@ -56,6 +75,33 @@ impl Input {
     }
 }
 
+/// The `vmrange` of a whole number below 1e7. There are 18 buckets for each power of ten, and each
+/// includes its upper bound.
+fn bucket_of(value: f64) -> &'static str {
+    static BUCKETS: LazyLock<Vec<(f64, String)>> = LazyLock::new(|| {
+        let bound = |number: i32| 10_f64.powf(f64::from(number) / 18.0);
+        let text = |number: i32| {
+            format!(
+                "{:.3}e{:+03}",
+                bound(number.rem_euclid(18)),
+                number.div_euclid(18)
+            )
+        };
+        let bucket = |number| {
+            (
+                bound(number),
+                format!("{}...{}", text(number - 1), text(number)),
+            )
+        };
+        let lowest = (1e-9, "0...1.000e-09".to_owned());
+        [lowest]
+            .into_iter()
+            .chain((0..=7 * 18).map(bucket))
+            .collect()
+    });
+    &BUCKETS[BUCKETS.partition_point(|(bound, _)| *bound < value)].1
+}
+
 /// The inputs of one group, for one rule.
 pub(super) struct Group<'a> {
     inputs: Vec<(&'a Input, Vec<(Point, f64)>)>,
@@ -70,10 +116,6 @@ impl<'a> Group<'a> {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.inputs.len()
-    }
-
     /// The samples of the interval that ends at `end_ms`.
     fn within<'b>(&self, all: &'b [(Point, f64)], end_ms: Ms) -> &'b [(Point, f64)] {
         let count_until = |at_ms| all.partition_point(|(one, _)| one.at_ms <= at_ms);
@@ -85,6 +127,31 @@ impl<'a> Group<'a> {
         let inputs = self.inputs.iter().map(|(input, _)| input);
         let orphans = inputs.filter(|one| one.orphaned_ms.is_some_and(|at_ms| at_ms <= end_ms));
         orphans.filter_map(|one| one.latest(end_ms)).sum()
+    }
+
+    /// The first values in an interval that a node cannot tell from those of old series.
+    pub(super) fn doubtful_firsts(&self, end_ms: Ms) -> f64 {
+        let inputs = self
+            .inputs
+            .iter()
+            .filter(|(one, _)| one.is_new && one.may_be_old);
+        let firsts = inputs.flat_map(|(_, all)| self.within(&all[..all.len().min(1)], end_ms));
+        firsts.map(|(one, _)| one.value).sum()
+    }
+
+    /// The number of an interval's samples in the bucket with this `vmrange`.
+    pub(super) fn count_in(&self, range: &str, end_ms: Ms) -> f64 {
+        let all = self
+            .inputs
+            .iter()
+            .flat_map(|(_, all)| self.within(all, end_ms));
+        all.filter(|(one, _)| bucket_of(one.value) == range).count() as f64
+    }
+
+    /// The `vmrange` of each bucket that has a sample at any time.
+    pub(super) fn buckets(&self) -> BTreeSet<&'static str> {
+        let all = self.inputs.iter().flat_map(|(_, all)| all);
+        all.map(|(one, _)| bucket_of(one.value)).collect()
     }
 
     /// An output's value at the end of an interval. For a running total, that is its increase.
@@ -148,7 +215,7 @@ impl<'a> Group<'a> {
                 BTreeSet::from_iter(values.iter().map(|one| one.to_bits())).len() as f64
             }
             Last => counted().max_by_key(|(point, _)| point.time_ms)?.0.value,
-            HistogramBucket => unreachable!("no rule has this output"),
+            HistogramBucket => unreachable!("it has a value for each bucket"),
         })
     }
 
@@ -165,7 +232,7 @@ impl<'a> Group<'a> {
 
     /// An input's rate in the last interval up to `end_ms` in which its timestamp rose.
     fn rate(&self, all: &[(Point, f64)], end_ms: Ms) -> Option<f64> {
-        let mut renewals = Vec::from_iter(all.iter().filter(|(one, _)| one.at_ms <= end_ms));
+        let mut renewals = Vec::from_iter(&all[..all.partition_point(|it| it.0.at_ms <= end_ms)]);
         renewals.dedup_by_key(|(one, _)| one.time_ms);
         let (number, (last, _)) = (
             |one: &Point| (one.at_ms - 1) / self.interval_ms,

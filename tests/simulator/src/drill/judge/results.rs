@@ -8,9 +8,10 @@ use crate::drill::database::{Database, Name, Samples};
 use crate::drill::limits::Limit;
 use crate::drill::node::DETECTION_MS;
 use crate::drill::pages::{self, EXPOSED, RATE_MAX};
-use crate::drill::plan::{Kind, WARM_MS};
+use crate::drill::plan::{Fault, Kind, WARM_MS};
 use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, PASSING, STEADY, Target, tenant_of};
 use crate::drill::{Drill, Ms, SECOND, START_MS, seconds};
+use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_model::labels::{LabelsBuilder, Value};
 use ringscrape_model::relabel::shaping::{AggregationRule, Output, Shaping};
@@ -21,11 +22,27 @@ use std::ops::RangeInclusive;
 /// How long it takes until a silent node's targets have been scraped elsewhere.
 const TAKEOVER_MS: Ms = DETECTION_MS * 3 / 2 + 2 * SECOND + INTERVAL_MS;
 
+/// For how long a handed-over target counts if no node scrapes it.
+const UNASSIGNED_MS: Ms = 15 * SECOND;
 /// No increase of an interval comes near this, unless a first value counts.
 const JUMP_MIN: f64 = 100_000.0;
 
 /// A time in which results may differ, and why. It concerns one instance, or all.
 type Window = (RangeInclusive<Ms>, Option<usize>, Limit);
+
+/// One series of results, but for the node's label.
+struct Series<'a> {
+    name: Name,
+    output: Output,
+    /// Its `vmrange`, if it is a bucket.
+    range: &'a str,
+    interval_ms: Ms,
+    group: &'a Group<'a>,
+    inputs: &'a [Input],
+    /// The instance of each input.
+    instances: Vec<usize>,
+    of_nodes: BTreeMap<String, Samples>,
+}
 
 fn labels_of(target: &Target, metric: &str) -> LabelsBuilder {
     let mut labels = LabelsBuilder::new();
@@ -90,7 +107,9 @@ impl Drill {
             }
         }
         for ((_, labels), node, at_ms, bits) in &database.refused {
-            let limit = excuse(&windows, None, (*at_ms, longest_ms));
+            // The 0 before a total's first result is written with that.
+            let ahead_ms = if *bits == 0 { longest_ms } else { 0 };
+            let limit = excuse(&windows, None, (at_ms + ahead_ms, longest_ms + ahead_ms));
             if limit.is_none() {
                 let value = f64::from_bits(*bits);
                 watch.counts.push(format!(
@@ -122,17 +141,12 @@ impl Drill {
         };
         for (id, at_ms) in &self.kills {
             crash(*at_ms, *at_ms);
-            // Its next run gives the results of the open interval, at the last end before its
-            // start.
-            let mut starts = self
-                .books
-                .starts
-                .iter()
-                .filter(|one| one.0 == *id && one.1 >= *at_ms);
-            starts
-                .next()
-                .into_iter()
-                .for_each(|(_, at_ms)| crash(*at_ms - longest_ms, *at_ms));
+            // Its next run gives the results of the open interval, at the last end before it has
+            // found the cluster.
+            let mut starts = self.books.starts.range((*id, *at_ms)..(*id, Ms::MAX));
+            if let Some((_, at_ms)) = starts.next() {
+                crash(*at_ms - longest_ms, *at_ms);
+            }
         }
         for pause in self.faults.iter().filter(|one| one.kind == Kind::Pause) {
             crash(pause.from_ms, pause.to_ms);
@@ -141,6 +155,14 @@ impl Drill {
             windows.push((*from_ms..=*until_ms + TAKEOVER_MS, None, Limit::ResultsLost));
         }
         for records in by_target.values() {
+            let ends = Vec::from_iter(records.iter().filter(|one| one.samples == 0));
+            for pair in ends
+                .windows(2)
+                .filter(|it| it[1].timestamp_ms - it[0].timestamp_ms < UNASSIGNED_MS)
+            {
+                let times = pair[0].timestamp_ms..=pair[1].timestamp_ms;
+                windows.push((times, Some(pair[0].target.instance), Limit::EndedTwice));
+            }
             let scrapes = Vec::from_iter(records.iter().filter(|one| one.samples != 0));
             for index in (1..scrapes.len()).filter(|index| !scrapes[*index].continues) {
                 // Each series has to be scraped again, and once more with a timestamp of its own.
@@ -148,6 +170,9 @@ impl Drill {
                     .iter()
                     .find(|one| one.samples & PASSING != 0);
                 let until_ms = whole.map_or(self.now_ms, |one| one.timestamp_ms + TAKEOVER_MS);
+                // Its handover may have gone to another node.
+                let until_ms =
+                    until_ms.max(scrapes[index - 1].timestamp_ms + UNASSIGNED_MS + SECOND);
                 let (times, instance) = (
                     scrapes[index - 1].timestamp_ms..=until_ms,
                     records[0].target.instance,
@@ -180,92 +205,118 @@ impl Drill {
                 inputs.push(input_of(records, name));
             }
         }
-        let (none, interval_ms) = (BTreeMap::new(), rule.interval_ms as Ms);
-        let first_ms = (START_MS + WARM_MS) / interval_ms * interval_ms;
-        let ends = (first_ms..self.now_ms - DRAIN_MS).step_by(interval_ms as usize);
         for (labels, targets, inputs) in groups.values() {
             let group = Group::new(&Vec::from_iter(inputs), rule);
-            let instances = Vec::from_iter(targets.iter().map(|one| one.instance));
-            for output in &rule.outputs {
-                let mut labels = labels.clone();
-                labels.set_text(
-                    "quantile",
-                    if *output == Output::Quantiles {
-                        "0.5"
-                    } else {
-                        ""
-                    },
-                );
-                rule.result(*output, &mut labels);
-                let name = self.name_of(&targets[0], &labels);
-                let mut of_nodes = database.series.get(&name).unwrap_or(&none).clone();
-                self.end_lingering(&mut of_nodes, inputs, interval_ms, watch);
-                let of_nodes = &of_nodes;
-                // How far a running total is ahead of the truth, and how far it may be behind.
-                let (mut excess, mut excused) = (0.0, 0.0);
-                for end_ms in ends
-                    .clone()
-                    .filter(|end_ms| end_ms - interval_ms >= START_MS + WARM_MS - 4 * SECOND)
-                {
-                    let Some((found, expected)) =
-                        compare(&group, *output, of_nodes, (end_ms, interval_ms))
-                    else {
-                        continue;
+            for &output in &rule.outputs {
+                let (label, values) = match output {
+                    Output::Quantiles => ("quantile", ["0.5"].into()),
+                    Output::HistogramBucket => ("vmrange", group.buckets()),
+                    _ => ("quantile", [""].into()),
+                };
+                for range in values {
+                    let mut labels = labels.clone();
+                    labels.set_text(label, range);
+                    rule.result(output, &mut labels);
+                    let name = self.name_of(&targets[0], &labels);
+                    let mut series = Series {
+                        of_nodes: database.series.get(&name).cloned().unwrap_or_default(),
+                        name,
+                        output,
+                        range,
+                        interval_ms: rule.interval_ms as Ms,
+                        group: &group,
+                        inputs,
+                        instances: targets.iter().map(|one| one.instance).collect(),
                     };
-                    // A node that returns adds the increase that its crash has left out.
-                    let is_made_up = excess < 0.0 && found > expected && is_increase(*output);
-                    let limit = excuse(windows, Some(&instances), (end_ms, interval_ms));
-                    let limit = limit.or(is_made_up.then_some(Limit::ResultsAfterCrash));
-                    let is_jump =
-                        found > expected.map(|own| own + JUMP_MIN) && is_increase(*output);
-                    if limit.is_none() || is_jump {
-                        let shown = of_nodes
-                            .iter()
-                            .filter_map(|(node, all)| Some((node, visible(all, end_ms)?)));
-                        let (at, shown) = (seconds(end_ms), Vec::from_iter(shown));
-                        watch.counts.push(format!(
-                            "{at} {name:?} is {found:?}, not {expected:?}: {shown:?}"
-                        ));
-                    }
-                    watch.add(Rule::WrongResult, (instances[0], end_ms), limit);
-                    excess += found.unwrap_or(0.0) - expected.unwrap_or(0.0);
-                    excused += RATE_MAX * group.len() as f64 * (TAKEOVER_MS / SECOND) as f64;
-                }
-                let is_of_counters = !name.1.contains("gauge")
-                    && matches!(output, Output::Total | Output::TotalPrometheus);
-                if is_of_counters && excess > f64::min(excused, JUMP_MIN) {
-                    watch.counts.push(format!("{name:?} is {excess} too high"));
-                    watch.add(Rule::TotalJumps, (instances[0], self.now_ms), None);
+                    self.end_lingering(&mut series, watch);
+                    self.check_intervals(&series, windows, watch);
                 }
             }
         }
     }
 
-    /// Ends the results that a killed process has left, unless another node should have: one that
-    /// has had a sample of an input whose target it took over from there.
-    fn end_lingering(
-        &self,
-        of_nodes: &mut BTreeMap<String, Samples>,
-        inputs: &[Input],
-        interval_ms: Ms,
-        watch: &mut Watch,
-    ) {
-        for (id, killed_ms) in &self.kills {
-            let Some(samples) = of_nodes.get_mut(&name(*id)) else {
+    fn check_intervals(&self, series: &Series, windows: &[Window], watch: &mut Watch) {
+        let (name, output, interval_ms) = (&series.name, series.output, series.interval_ms);
+        let first_ms = (START_MS + WARM_MS) / interval_ms * interval_ms;
+        let ends = (first_ms..self.now_ms - DRAIN_MS).step_by(interval_ms as usize);
+        // How far a running total is ahead of the truth, and how far it may be.
+        let (mut excess, mut excused, mut made_up) = (0.0, 0.0, 0.0);
+        for end_ms in ends.filter(|it| it - interval_ms >= START_MS + WARM_MS - 4 * SECOND) {
+            let Some((found, expected)) = series.compare(end_ms) else {
                 continue;
             };
-            let taken = inputs.iter().filter(|one| {
-                let before = one.scraped_by.iter().rfind(|(at_ms, _)| at_ms <= killed_ms);
-                before.is_some_and(|(at_ms, node)| node == id && killed_ms - at_ms <= INTERVAL_MS)
-            });
-            let is_ended_by_others = taken
-                .flat_map(|one| &one.points)
-                .any(|one| one.at_ms > *killed_ms);
-            let at_ms = killed_ms + TAKEOVER_MS + interval_ms;
-            let is_left = samples.range(killed_ms + 1..=at_ms).next().is_none();
-            if !is_ended_by_others && is_left && visible(samples, at_ms).is_some() {
-                samples.insert(killed_ms + 1, STALE_NAN_BITS);
-                watch.add(Rule::WrongResult, (*id, at_ms), Some(Limit::ResultsLinger));
+            let more = found.unwrap_or(0.0) - expected.unwrap_or(0.0);
+            let mut limit = excuse(windows, Some(&series.instances), (end_ms, interval_ms));
+            if limit.is_none() && more >= 0.0 {
+                // A node that returns adds what its crash has left out.
+                let missing = match is_increase(output) {
+                    true => series.increase_in(windows, end_ms) - made_up,
+                    false if is_total(output) => -excess,
+                    false => 0.0,
+                };
+                limit = (missing > 0.0 && more <= missing).then_some(Limit::ResultsAfterCrash);
+                made_up += more;
+            } else if limit.is_none() && matches!(output, Output::Total | Output::Increase) {
+                let is_doubtful = -more <= series.group.doubtful_firsts(end_ms);
+                limit = is_doubtful.then_some(Limit::FirstValueUnknown);
+            }
+            if limit.is_none() || more > JUMP_MIN && is_increase(output) {
+                let shown = series.of_nodes.iter();
+                let shown = shown.filter_map(|(node, all)| Some((node, visible(all, end_ms)?)));
+                let (at, shown) = (seconds(end_ms), Vec::from_iter(shown));
+                (watch.counts).push(format!(
+                    "{at} {name:?} is {found:?}, not {expected:?}: {shown:?}"
+                ));
+            }
+            watch.add(Rule::WrongResult, (series.instances[0], end_ms), limit);
+            excess += more;
+            excused += RATE_MAX * series.inputs.len() as f64 * (TAKEOVER_MS / SECOND) as f64;
+        }
+        let is_of_counters = !name.1.contains("gauge") && is_total(output) && is_increase(output);
+        if is_of_counters && excess > f64::min(excused, JUMP_MIN) {
+            watch.counts.push(format!("{name:?} is {excess} too high"));
+            watch.add(Rule::TotalJumps, (series.instances[0], self.now_ms), None);
+        }
+    }
+
+    /// Ends the results whose markers are lost with a disk. Also ends those that a killed process
+    /// has left, unless another node has had a sample of an input that it took over from there.
+    fn end_lingering(&self, series: &mut Series, watch: &mut Watch) {
+        // A node that starts with an empty disk does not know who has died before.
+        let is_forgotten = self.faults.iter().any(Fault::discards_disks);
+        let known_ms = if is_forgotten {
+            TAKEOVER_MS
+        } else {
+            LOOKBACK_MS
+        };
+        let is_taken = |id: NodeId, killed_ms: Ms, input: &Input| {
+            let before = input.scraped_by.iter().rfind(|it| it.0 <= killed_ms);
+            before.is_some_and(|(at_ms, node)| *node == id && killed_ms - at_ms <= INTERVAL_MS)
+                && input
+                    .points
+                    .iter()
+                    .any(|one| (1..=known_ms).contains(&(one.at_ms - killed_ms)))
+        };
+        let killed = (self.kills.iter().copied())
+            .filter(|(id, at_ms)| !series.inputs.iter().any(|one| is_taken(*id, *at_ms, one)));
+        let killed = killed.map(|own| (own, Limit::ResultsLinger));
+        let lost = self
+            .books
+            .markers_lost
+            .iter()
+            .map(|own| (*own, Limit::ResultsLost));
+        for ((id, ended_ms), limit) in killed.chain(lost).filter(|_| !is_total(series.output)) {
+            let at_ms = ended_ms + TAKEOVER_MS + series.interval_ms;
+            let own = series
+                .of_nodes
+                .iter_mut()
+                .filter(|(node, _)| node.starts_with(&name(id)));
+            for (_, samples) in own {
+                let is_left = samples.range(ended_ms + 1..=at_ms).next().is_none();
+                if is_left && visible(samples, at_ms).is_some() {
+                    samples.insert(ended_ms + 1, STALE_NAN_BITS);
+                    watch.add(Rule::WrongResult, (id, at_ms), Some(limit));
+                }
             }
         }
     }
@@ -304,7 +355,9 @@ impl Drill {
                 let new = all
                     .iter()
                     .filter(|one| one.samples & bit != 0 && !pages::is_repeat(one, name));
-                let new = Vec::from_iter(new.map(|one| point_of(one, name)));
+                let mut new = Vec::from_iter(new.map(|one| point_of(one, name)));
+                // Two nodes may scrape one slot around a takeover.
+                new.dedup_by_key(|one| one.time_ms);
                 let is_kept = |one: &&Point| {
                     stored.is_some_and(|it| it.get(&one.time_ms) == Some(&one.value.to_bits()))
                 };
@@ -335,6 +388,14 @@ fn is_increase(output: Output) -> bool {
     )
 }
 
+fn is_total(output: Output) -> bool {
+    use Output::*;
+    matches!(
+        output,
+        Total | TotalPrometheus | SumSamplesTotal | HistogramBucket
+    )
+}
+
 /// The limit that explains a wrong result of an interval, for a group of these instances.
 fn excuse(
     windows: &[Window],
@@ -350,53 +411,66 @@ fn excuse(
     windows.iter().find(is_touched).map(|(.., limit)| *limit)
 }
 
-/// What a query over all nodes finds and what it should, if those differ.
-fn compare(
-    group: &Group,
-    output: Output,
-    of_nodes: &BTreeMap<String, Samples>,
-    (end_ms, interval_ms): (Ms, Ms),
-) -> Option<(Option<f64>, Option<f64>)> {
-    use Output::*;
-    let values = Vec::from_iter(of_nodes.values().filter_map(|all| visible(all, end_ms)));
-    let (all, mut expected) = (values.iter().copied(), group.value(output, end_ms));
-    let found = match output {
-        Total | TotalPrometheus | SumSamplesTotal => {
-            expected.get_or_insert(0.0);
-            Some(
-                of_nodes
-                    .values()
-                    .map(|all| increase(all, end_ms - interval_ms, end_ms))
-                    .sum(),
-            )
-        }
-        SumSamples => {
-            expected.get_or_insert(0.0);
-            Some(all.sum())
-        }
-        Sum | Increase | IncreasePrometheus | RateSum | CountSamples | CountSeries => {
-            all.reduce(|a, b| a + b)
-        }
-        Min => all.reduce(f64::min),
-        Max => all.reduce(f64::max),
-        // The others do not add up.
-        _ if values.len() > 1 || output == Last && group.has_tie(end_ms) => return None,
-        _ => values.first().copied(),
-    };
-    let orphaned = if output == Sum {
-        group.orphaned(end_ms)
-    } else {
-        0.0
-    };
-    let is_right = match (found, expected) {
-        (Some(found), Some(expected)) => {
-            let error = 1e-6 * expected.abs().clamp(1.0, 1e5);
-            (expected - orphaned - error..=expected + error).contains(&found)
-        }
-        (None, Some(expected)) => orphaned > 0.0 && expected == orphaned,
-        (found, None) => found.is_none(),
-    };
-    (!is_right).then_some((found, expected))
+impl Series<'_> {
+    /// The inputs' increase within the `windows`, up to `end_ms`.
+    fn increase_in(&self, windows: &[Window], end_ms: Ms) -> f64 {
+        let of_input = |(input, instance): (&Input, &usize)| {
+            input.increase_where(|from_ms, to_ms| {
+                to_ms <= end_ms
+                    && excuse(windows, Some(&[*instance]), (to_ms, to_ms - from_ms)).is_some()
+            })
+        };
+        self.inputs.iter().zip(&self.instances).map(of_input).sum()
+    }
+
+    /// What a query over all nodes finds and what it should, if those differ.
+    fn compare(&self, end_ms: Ms) -> Option<(Option<f64>, Option<f64>)> {
+        use Output::*;
+        let (group, output, of_nodes) = (self.group, self.output, &self.of_nodes);
+        let values = Vec::from_iter(of_nodes.values().filter_map(|all| visible(all, end_ms)));
+        let all = values.iter().copied();
+        let mut expected = match output {
+            HistogramBucket => Some(group.count_in(self.range, end_ms)),
+            _ => group.value(output, end_ms),
+        };
+        let found = match output {
+            _ if is_total(output) => {
+                expected.get_or_insert(0.0);
+                Some(
+                    of_nodes
+                        .values()
+                        .map(|all| increase(all, end_ms - self.interval_ms, end_ms))
+                        .sum(),
+                )
+            }
+            SumSamples => {
+                expected.get_or_insert(0.0);
+                Some(all.sum())
+            }
+            Sum | Increase | IncreasePrometheus | RateSum | CountSamples | CountSeries => {
+                all.reduce(|a, b| a + b)
+            }
+            Min => all.reduce(f64::min),
+            Max => all.reduce(f64::max),
+            // The others do not add up.
+            _ if values.len() > 1 || output == Last && group.has_tie(end_ms) => return None,
+            _ => values.first().copied(),
+        };
+        let orphaned = if output == Sum {
+            group.orphaned(end_ms)
+        } else {
+            0.0
+        };
+        let is_right = match (found, expected) {
+            (Some(found), Some(expected)) => {
+                let error = 1e-6 * expected.abs().clamp(1.0, 1e5);
+                (expected - orphaned - error..=expected + error).contains(&found)
+            }
+            (None, Some(expected)) => orphaned > 0.0 && expected == orphaned,
+            (found, None) => found.is_none(),
+        };
+        (!is_right).then_some((found, expected))
+    }
 }
 
 fn point_of(record: &Record, name: usize) -> Point {
@@ -414,27 +488,28 @@ fn input_of(records: &[&Record], name: usize) -> Input {
     let is_stamped = pages::is_stamped(records[0].target.instance, name);
     let mut has_succeeded = false;
     for record in records {
+        if input.points.is_empty() && record.samples & STEADY != 0 {
+            let is_first = record.is_new || record.timestamp_ms < START_MS + WARM_MS;
+            input.may_be_old |= !has_succeeded && !is_first;
+        }
+        input.may_be_old |= input.points.is_empty() && has_succeeded && !record.continues;
         if record.samples & bit != 0 {
             input.is_new |= input.points.is_empty() && (has_succeeded || record.is_new);
             input.points.push(point_of(record, name));
-            input.orphaned_ms = None;
-        } else if record.markers & bit != 0 && !is_stamped {
+        } else if record.markers & if is_stamped { AUTOMATIC } else { bit } != 0 {
             input.markers.push(record.timestamp_ms);
-        }
-        if is_stamped && record.markers & AUTOMATIC != 0 {
-            input.orphaned_ms = Some(record.timestamp_ms);
         }
         has_succeeded |= record.samples & STEADY != 0;
         (input.scraped_by)
             .extend((record.samples != 0).then_some((record.timestamp_ms, record.node)));
     }
-    // A target that goes around a crash may get no markers.
-    let last_ms = input
-        .scraped_by
-        .last()
-        .map(|(at_ms, _)| at_ms + INTERVAL_MS);
-    input.orphaned_ms = input
-        .orphaned_ms
-        .or(last_ms.filter(|_| records[records.len() - 1].samples != 0));
+    // A target that goes around a crash or a handover may get its markers late, or never.
+    let has_markers = records[records.len() - 1].samples == 0;
+    let kept_ms = if has_markers {
+        UNASSIGNED_MS
+    } else {
+        INTERVAL_MS
+    };
+    input.orphaned_ms = input.scraped_by.last().map(|(at_ms, _)| at_ms + kept_ms);
     input
 }
