@@ -211,7 +211,8 @@ fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunE
         SocketAddr::V6(_) => TcpSocket::new_v6(),
     };
     let listener = socket.and_then(|socket| {
-        socket.set_reuseaddr(true)?;
+        // This option only lets a restart have the port sooner.
+        let _ = socket.set_reuseaddr(true);
         socket.bind(address)?;
         socket.listen(BACKLOG)
     });

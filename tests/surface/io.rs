@@ -84,6 +84,20 @@ fn samples_pass_wherever_io_uring_is_refused() {
 }
 
 #[test]
+fn samples_pass_where_no_socket_option_can_be_set() {
+    let Some(engine) = ringscrape() else { return };
+    let exporter = Exporter::counting();
+    for io in ["auto", "epoll"] {
+        let recorder = Recorder::start();
+        let config = one_job(&recorder.url("w"), exporter.address());
+        let mut command = command_on(Host::Without(libc::SYS_setsockopt));
+        command.args(["run", "--io", io]);
+        let _running = Running::start_command(engine, command, &config);
+        recorder.wait_for("w", 1, |sample| sample.name() == "x" && !sample.is_stale());
+    }
+}
+
+#[test]
 fn io_uring_that_is_asked_for_and_refused_ends_the_start_with_the_reason() {
     let Some(engine) = ringscrape() else { return };
     let mut command = command_on(Host::Filtered);

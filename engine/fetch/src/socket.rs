@@ -21,11 +21,12 @@ struct Control([u8; 64]);
 pub(super) fn open(address: &SockAddr, flags: libc::c_int) -> io::Result<Socket> {
     let kind = Type::from(libc::SOCK_STREAM | flags);
     let socket = Socket::new(address.domain(), kind, None)?;
+    // A scrape works without these options, and emulators and sandboxes lack some of them.
     if !address.is_unix() {
-        socket.set_tcp_nodelay(true)?;
-        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
+        let _ = socket.set_tcp_nodelay(true);
+        let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
     }
-    setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
+    let _ = setsockopt(&socket, sockopt::ReceiveTimestampns, &true);
     Ok(socket)
 }
 

@@ -167,7 +167,8 @@ async fn run_outgoing(
     let connecting = TcpStream::connect(address);
     let connected = timeout(CONNECT_TIMEOUT, connecting).await;
     let mut socket = connected.map_err(|_| StreamError::Timeout("connecting"))??;
-    socket.set_nodelay(true)?;
+    // Without this option the exchange is only slower.
+    let _ = socket.set_nodelay(true);
     let (mut stream, first) = shared.core.borrow_mut().node.ask(purpose, now());
     write_frame(&mut socket, &first).await?;
     loop {
@@ -220,7 +221,7 @@ async fn run_incoming(
     mut socket: TcpStream,
     incoming: &Incoming,
 ) -> Result<(), StreamError> {
-    socket.set_nodelay(true)?;
+    let _ = socket.set_nodelay(true);
     let mut frames_left = frames_until_drop(shared);
     let mut stream = Stream::answering();
     loop {
