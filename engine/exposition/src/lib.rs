@@ -111,7 +111,7 @@ pub struct ParseError {
     pub offset: usize,
     /// What was expected and what was found.
     pub reason: String,
-    /// Up to 40 bytes of the offending line.
+    /// Up to 40 bytes of the offending line, with nothing after the fault.
     pub near: String,
 }
 

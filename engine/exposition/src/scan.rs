@@ -238,13 +238,13 @@ fn plain_value_end(bytes: &[u8], from: usize) -> usize {
         .unwrap_or(bytes.len())
 }
 
-/// Context for an error message: up to 40 bytes of the line around `at`, at most 24 before it.
-fn near(bytes: &[u8], at: usize) -> String {
+/// Context for an error message: up to 40 bytes of the line, ending with the one at `at`. What
+/// follows may be a secret on a page that holds no metrics, and errors are shown to everybody.
+pub(super) fn near(bytes: &[u8], at: usize) -> String {
     let at = at.min(bytes.len());
     let line = memchr::memrchr(b'\n', &bytes[..at]).map_or(0, |newline| newline + 1);
-    let from = line.max(at.saturating_sub(24));
-    let to = bytes.len().min(from + 40);
-    let end = memchr::memchr(b'\n', &bytes[at..to]).map_or(to, |length| at + length);
+    let end = at + usize::from(bytes.get(at).is_some_and(|byte| *byte != b'\n'));
+    let from = line.max(end.saturating_sub(40));
     String::from_utf8_lossy(&bytes[from..end]).into_owned()
 }
 

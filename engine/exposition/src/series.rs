@@ -54,7 +54,8 @@ pub(super) fn sorted<'a>(
     let fail = |at: usize, reason: String| ParseError {
         offset: at,
         reason,
-        near: String::from_utf8_lossy(&series[..series.len().min(40)]).into_owned(),
+        // Prometheus quotes no label value for these faults.
+        near: super::scan::near(series, memchr::memchr(b'{', series).unwrap_or(at)),
     };
     for pair in exposed.windows(2) {
         if pair[0].name == pair[1].name {

@@ -362,10 +362,25 @@ fn empty_labels_are_named() {
 }
 
 #[test]
-fn errors_show_the_line() {
+fn errors_show_the_line_up_to_the_fault() {
     let body = b"fine 1\nthe_line_that_is_broken{a=\"b\" and goes on much longer than that} 1\n";
     let error = pieces(Dialect::Text, body).unwrap_err();
     let expected = "expected `=` after a label name, found `g` at byte 41 near \
-        \"hat_is_broken{a=\\\"b\\\" and goes on much lon\"";
+        \"the_line_that_is_broken{a=\\\"b\\\" and g\"";
     assert_eq!(error.to_string(), expected);
+}
+
+#[test]
+fn errors_quote_no_value_of_a_page_with_settings() {
+    for body in [
+        r#"{"token":"hush"}"#,
+        r#"["a", "hush"]"#,
+        "<key>hush</key>",
+        "user ann hush",
+    ] {
+        for dialect in [Dialect::Text, Dialect::OpenMetrics] {
+            let error = pieces(dialect, format!("{body}\n").as_bytes()).unwrap_err();
+            assert!(!error.to_string().contains("hush"), "{error}");
+        }
+    }
 }
