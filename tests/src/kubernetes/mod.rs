@@ -37,6 +37,8 @@ pub enum Fault {
     NextPage(u16),
     /// Requests and open watches hang, and stay hung after the fault is cleared.
     Hang,
+    /// New watches break off after their header.
+    CutWatch,
 }
 
 /// The server state, which a test may read and change while the server runs.
@@ -332,6 +334,9 @@ impl Shared {
         };
         let end = Instant::now()
             + Duration::from_secs(query.get("timeoutSeconds").parse().unwrap_or(600));
+        if self.lock().fault == Some(Fault::CutWatch) {
+            return stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
+        }
         answer(stream, 200, "")?;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             let is_idle = |state: &mut State| {

@@ -77,6 +77,23 @@ fn a_server_that_restarts_without_its_history_is_listed_again() {
 }
 
 #[test]
+fn a_watch_that_is_too_old_or_breaks_off_counts_as_no_failure() {
+    let (api, agent) = start();
+    let mut state = api.state();
+    state.delete("pods/shop/lost");
+    state.fault = Some(Fault::CutWatch);
+    state.compact();
+    drop(state);
+    agent.expect("j", "pod_name", "report-1-x web-1 web-2");
+    let before = api.state().requests.len();
+    wait::until_true("a cut watch is resumed", LIMIT, || {
+        api.state().requests.len() >= before + 2
+    });
+    let failures = "prometheus_sd_kubernetes_failures_total";
+    assert_eq!(agent.running.metric(failures, &[]), 0.0);
+}
+
+#[test]
 fn a_part_of_a_list_changes_no_target() {
     for (fault, error) in [
         (Fault::HalfList, "the list is incomplete"),

@@ -71,6 +71,8 @@ pub(super) struct Reflector<'a> {
     stored_bytes: Option<usize>,
     has_warned_of_truncation: bool,
     failures: Arc<AtomicU64>,
+    /// Whether the last watch was open, and then broke off.
+    was_cut: bool,
     added: Arc<AtomicU64>,
     updated: Arc<AtomicU64>,
     deleted: Arc<AtomicU64>,
@@ -97,6 +99,7 @@ impl<'a> Reflector<'a> {
             stored_bytes: source.is_stored().then_some(0),
             has_warned_of_truncation: false,
             failures: source.counter(&FAILURES, &[]),
+            was_cut: false,
             added: events("add"),
             updated: events("update"),
             deleted: events("delete"),
@@ -145,7 +148,11 @@ impl<'a> Reflector<'a> {
                 tokio::time::sleep(POLL_PAUSE).await;
                 continue;
             }
-            self.failures.fetch_add(1, Relaxed);
+            // Servers and proxies end watches in both ways as a matter of routine. If the server
+            // has really failed, the next request shows that.
+            let is_routine =
+                std::mem::take(&mut self.was_cut) || (!is_list && error.status == Some(410));
+            self.failures.fetch_add(u64::from(!is_routine), Relaxed);
             self.fail(verb, &error);
             self.backoff.wait(&error).await;
         }
@@ -377,6 +384,7 @@ impl<'a> Reflector<'a> {
             if chunk.is_err() && self.is_multiplexed && began.elapsed() >= STABLE {
                 break;
             }
+            self.was_cut = chunk.is_err();
             let Some(chunk) = chunk? else { break };
             heard = Instant::now();
             // List again after a bad event, because resuming the watch would fail at the same
