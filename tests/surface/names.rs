@@ -1,6 +1,7 @@
 //! Tests how host names are resolved and kept, against a real DNS server.
 
 mod network;
+mod scripted;
 
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::load::{Fleet, Size};

@@ -19,7 +19,7 @@ use std::pin::pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 /// How long a lookup may take if the caller has no limit of its own.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -49,8 +49,7 @@ pub fn look_up(
     };
     task::spawn(async move {
         let late = |_| LookupError::Failed(format!("no answer from DNS within {limit:?}"));
-        let deadline = Instant::now() + limit;
-        let found = timeout_at(deadline, find(&host, known_as.as_deref(), deadline)).await;
+        let found = timeout(limit, find(&host, known_as.as_deref())).await;
         done(found.map_err(late).flatten());
     });
 }
@@ -88,7 +87,7 @@ fn thread() -> std::io::Result<&'static Background> {
     Ok(thread)
 }
 
-async fn find(host: &str, known_as: Option<&str>, deadline: Instant) -> Result<Found, LookupError> {
+async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> {
     // Only the C library reads addresses such as `fe80::1%eth0` and `127.1`.
     if host.contains('%') || host.bytes().all(|one| one.is_ascii_digit() || one == b'.') {
         return ask_c_library(host).await.or(Err(LookupError::NoSuchHost));
@@ -107,7 +106,6 @@ async fn find(host: &str, known_as: Option<&str>, deadline: Instant) -> Result<F
     }
     let search = Search {
         lanes: &LANES,
-        deadline,
         servers: &settings.servers,
         candidates: &candidates(&settings.config, host),
         known_as,

@@ -21,7 +21,7 @@ pub use hickory_resolver::proto::rr::{RData, RecordType};
 use candidates::{candidates, service_candidates};
 use futures_util::future::select_ok;
 use hickory_resolver::proto::rr::Record;
-use query::{DATAGRAM_BYTES, Options, UNFRAGMENTED_BYTES};
+use query::{DATAGRAM_BYTES, Options};
 use std::net::SocketAddr;
 
 /// The name servers and search domains of the system.
@@ -74,13 +74,29 @@ impl Resolver {
         servers.map(|ip| SocketAddr::new(ip.into(), 53)).collect()
     }
 
+    /// Gives each server 2 s as Prometheus does, so that a silent one delays the next only briefly.
+    /// If none answers, they get `timeout` and `attempts`, because the next search domain may have
+    /// a namesake.
     async fn ask_in_order(&self, name: &str, kind: RecordType) -> query::Answer {
+        let brief = Options::brief(Some(DATAGRAM_BYTES));
         let mut causes = Vec::new();
         for server in self.servers() {
-            match query::ask(server, name, kind, Options::brief(Some(DATAGRAM_BYTES))).await {
+            match query::ask(server, name, kind, brief).await {
                 Ok(records) => return Ok(records),
                 Err(cause) => causes.push(cause),
             }
+        }
+        let Options {
+            timeout, attempts, ..
+        } = Options::of(&self.0);
+        let patient = Options {
+            timeout,
+            attempts,
+            ..brief
+        };
+        let ask = |server| query::ask(server, name, kind, patient);
+        if let Ok((records, _)) = select_ok(self.servers().into_iter().map(ask)).await {
+            return Ok(records);
         }
         Err(causes.join("; "))
     }
@@ -91,7 +107,7 @@ impl Resolver {
         server: SocketAddr,
         names: &[String],
     ) -> Result<Vec<(String, u16)>, String> {
-        let options = Options::brief(self.0.edns0.then_some(UNFRAGMENTED_BYTES));
+        let options = Options::of(&self.0);
         let mut error = format!("{server}: no SRV records");
         for name in names {
             let mut services = Vec::new();
@@ -119,8 +135,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn services_are_asked_with_edns_only_if_configured() {
-        for (text, expected) in [("", None), ("options edns0", Some(1232))] {
+    async fn services_are_asked_with_edns() {
+        for text in ["", "options edns0"] {
             let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let address = server.local_addr().unwrap();
             let resolver = Resolver(resolv_conf::Config::parse(text).unwrap());
@@ -130,7 +146,7 @@ mod tests {
                 _ = server.recv_buf_from(&mut bytes) => {}
             }
             let query = hickory_resolver::proto::op::Message::from_vec(&bytes).unwrap();
-            assert_eq!(query.edns.map(|edns| edns.max_payload()), expected);
+            assert_eq!(query.edns.map(|edns| edns.max_payload()), Some(1232));
         }
     }
 

@@ -1,17 +1,19 @@
 //! Sends one DNS query to one name server, over UDP with a fallback to TCP.
 //!
-//! hickory's own client is not used: it cuts UDP responses at the advertised size, ignores those
+//! hickory's own client is not used: it cuts UDP responses at the advertised size, ignores errors
 //! without a question, and hides the flags of empty ones.
 
 use crate::sockets;
 use futures_util::future::BoxFuture;
-use hickory_resolver::proto::op::{Edns, Message, Query, ResponseCode};
+use hickory_resolver::proto::op::{Edns, Message, MessageType, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 /// When a query is first sent again. Each further wait is twice as long.
@@ -19,7 +21,7 @@ const RESEND_AFTER: Duration = Duration::from_millis(333);
 /// The largest response that is read over UDP. Some servers send more than was advertised.
 pub(crate) const DATAGRAM_BYTES: u16 = 4096;
 /// The largest UDP payload that fits IPv6's minimum MTU without fragmentation.
-pub(crate) const UNFRAGMENTED_BYTES: u16 = 1232;
+const UNFRAGMENTED_BYTES: u16 = 1232;
 
 /// The records, `None` if the name does not exist, or an error message if the query failed.
 pub(crate) type Answer = Result<Option<Vec<Record>>, String>;
@@ -31,6 +33,7 @@ pub(crate) struct Options {
     pub(crate) edns_bytes: Option<u16>,
     /// How long each attempt waits for a response.
     pub(crate) timeout: Duration,
+    /// How often the server is asked while it is silent or fails.
     pub(crate) attempts: u32,
     pub(crate) is_tcp_only: bool,
     /// Whether an empty response is a failure if the server neither has authority nor recurses, as
@@ -39,6 +42,17 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// The options of `resolv.conf`, within the bounds of glibc. As in Go, EDNS needs no option.
+    pub(crate) fn of(config: &resolv_conf::Config) -> Self {
+        Self {
+            edns_bytes: Some(UNFRAGMENTED_BYTES),
+            timeout: Duration::from_secs(config.timeout.clamp(1, 30).into()),
+            attempts: config.attempts.clamp(1, 5),
+            is_tcp_only: config.use_vc,
+            refuses_referrals: true,
+        }
+    }
+
     /// One attempt of 2 s.
     pub(crate) fn brief(edns_bytes: Option<u16>) -> Self {
         Self {
@@ -58,21 +72,36 @@ pub(crate) fn ask(
     server: SocketAddr,
     name: &str,
     kind: RecordType,
-    options: Options,
+    mut options: Options,
 ) -> BoxFuture<'_, Answer> {
     Box::pin(async move {
         let question = Query::query(parse_name(name)?, kind);
-        for _ in 0..options.attempts {
-            let attempt = timeout(options.timeout, exchange(server, &question, options));
-            if let Ok(response) = attempt.await {
-                let response = response.map_err(|cause| cause.to_string());
-                let answer = response.and_then(|response| answer_in(response, options));
-                return answer.map_err(|cause| format!("{server}: {cause}"));
+        let mut failure = None;
+        for left in (0..options.attempts).rev() {
+            match timeout(options.timeout, attempt(server, &question, options)).await {
+                Ok(Ok(records)) => return Ok(records),
+                Ok(Err(cause)) => failure = Some(cause),
+                // Some firewalls drop queries with EDNS.
+                Err(_) if left == 1 => options.edns_bytes = None,
+                Err(_) => {}
             }
         }
-        let waited = options.timeout * options.attempts;
-        Err(format!("{server}: no answer within {waited:?}"))
+        let silence = || format!("no answer within {:?}", options.timeout * options.attempts);
+        Err(format!("{server}: {}", failure.unwrap_or_else(silence)))
     })
+}
+
+/// Asks once, and again without EDNS if the server does not know that (RFC 6891, section 7).
+async fn attempt(server: SocketAddr, question: &Query, mut options: Options) -> Answer {
+    loop {
+        let response = exchange(server, question, options).await;
+        let response = response.map_err(|cause| cause.to_string())?;
+        let code = response.metadata.response_code;
+        let is_not_understood = matches!(code, ResponseCode::FormErr | ResponseCode::NotImp);
+        if !is_not_understood || options.edns_bytes.take().is_none() {
+            return answer_in(response, options);
+        }
+    }
 }
 
 /// Parses a name. Labels that the rules for host names forbid, such as `-a`, are taken as they are.
@@ -98,7 +127,7 @@ fn answer_in(response: Message, options: Options) -> Answer {
     }
 }
 
-/// Asks over UDP, and over TCP if that response is truncated or unusable.
+/// Asks over UDP, and over TCP if that response is truncated or damaged.
 async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io::Result<Message> {
     let mut query = Message::query();
     query.metadata.recursion_desired = true;
@@ -109,46 +138,74 @@ async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io:
         query.set_edns(edns);
     }
     let sent = query.to_vec().map_err(io::Error::other)?;
-    // A response that only reports an error may lack the question.
-    let fits = |response: &Message| {
-        response.metadata.id == query.metadata.id
-            && response.queries.iter().all(|one| one == question)
-    };
-    if !options.is_tcp_only
-        && let Ok(response) = Message::from_vec(&over_udp(server, &sent).await?)
-        && !response.metadata.truncation
-        && fits(&response)
-    {
-        return Ok(response);
+    let mut by_tcp = pin!(async {
+        let response =
+            Message::from_vec(&over_tcp(server, &sent).await?).map_err(io::Error::other)?;
+        match is_response_to(&query, &response) {
+            true => Ok(response),
+            false => Err(io::Error::other("the response is for another query")),
+        }
+    });
+    if options.is_tcp_only {
+        return by_tcp.await;
     }
-    let response = Message::from_vec(&over_tcp(server, &sent).await?).map_err(io::Error::other)?;
-    match fits(&response) {
-        true => Ok(response),
-        false => Err(io::Error::other("the response is for another query")),
+    let (socket, damaged) = (sockets::connect(server).await?, Notify::new());
+    // A damaged datagram may be a response that was cut without a mark, or a stray one. So TCP is
+    // tried, and the wait for a proper datagram goes on.
+    let mut tcp_error = None;
+    let after_damage = async {
+        damaged.notified().await;
+        (&mut by_tcp).await.map_err(|error| tcp_error = Some(error))
+    };
+    let response = tokio::select! {
+        biased;
+        response = receive(&socket, &query, &damaged) => response?,
+        Ok(response) = after_damage => return Ok(response),
+        error = keep_sending(&socket, &sent) => return Err(error),
+    };
+    match (response.metadata.truncation, tcp_error) {
+        (false, _) => Ok(response),
+        (true, None) => by_tcp.await,
+        (true, Some(error)) => Err(error),
     }
 }
 
-/// Sends `query` until a response arrives.
-async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let socket = sockets::connect(server).await?;
+/// Only a response that says nothing about the name may lack the question.
+fn is_response_to(query: &Message, response: &Message) -> bool {
+    let header = response.metadata;
+    let is_error = !matches!(
+        header.response_code,
+        ResponseCode::NoError | ResponseCode::NXDomain
+    );
+    let says_nothing = is_error || (header.truncation && response.answers.is_empty());
+    header.id == query.metadata.id
+        && header.message_type == MessageType::Response
+        && (response.queries == query.queries || (response.queries.is_empty() && says_nothing))
+}
+
+async fn keep_sending(socket: &UdpSocket, query: &[u8]) -> io::Error {
     let mut wait = RESEND_AFTER;
     loop {
-        socket.send(query).await?;
-        if let Ok(response) = timeout(wait, receive(&socket, query)).await {
-            return response;
+        if let Err(error) = socket.send(query).await {
+            return error;
         }
+        tokio::time::sleep(wait).await;
         wait = wait.saturating_mul(2);
     }
 }
 
-/// Waits for the response to `query`, recognised by the transaction ID in its first two bytes.
-async fn receive(socket: &UdpSocket, query: &[u8]) -> io::Result<Vec<u8>> {
+/// Waits for the response to `query`, and notifies `damaged` of unreadable datagrams with its ID.
+async fn receive(socket: &UdpSocket, query: &Message, damaged: &Notify) -> io::Result<Message> {
     let mut bytes = Vec::with_capacity(DATAGRAM_BYTES.into());
-    while bytes.get(..2) != query.get(..2) {
+    loop {
         bytes.clear();
         socket.recv_buf(&mut bytes).await?;
+        match Message::from_vec(&bytes) {
+            Ok(response) if is_response_to(query, &response) => return Ok(response),
+            Err(_) if bytes.starts_with(&query.metadata.id.to_be_bytes()) => damaged.notify_one(),
+            _ => {}
+        }
     }
-    Ok(bytes)
 }
 
 async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -188,7 +245,8 @@ mod tests {
                 (!query.metadata.id, ResponseCode::Refused),
                 (query.metadata.id, ResponseCode::NXDomain),
             ] {
-                let answer = Message::error_msg(id, query.metadata.op_code, code);
+                let mut answer = Message::error_msg(id, query.metadata.op_code, code);
+                answer.add_query(query.queries[0].clone());
                 let answer = answer.to_vec().unwrap();
                 server.send_to(&answer, client).await.unwrap();
             }
@@ -296,6 +354,85 @@ mod tests {
             response.to_vec().unwrap()
         };
         assert_eq!(count(truncated).await, Ok(99));
+    }
+
+    /// Asks a server without TCP, which sends the datagrams of `respond` for each query. Returns
+    /// the number of records.
+    async fn count_by_udp(
+        options: Options,
+        mut respond: impl FnMut(Message) -> Vec<Vec<u8>>,
+    ) -> Result<Option<usize>, String> {
+        let (udp, _closed) = loop {
+            let udp = UdpSocket::bind("127.0.0.1:0")
+                .await
+                .expect("a port is free");
+            let tcp = tokio::net::TcpSocket::new_v4().expect("there are sockets");
+            if tcp.bind(udp.local_addr().expect("it is bound")).is_ok() {
+                break (udp, tcp);
+            }
+        };
+        let serve = async {
+            loop {
+                let mut query = Vec::with_capacity(512);
+                let (_, client) = udp.recv_buf_from(&mut query).await.expect("it is open");
+                for datagram in respond(Message::from_vec(&query).expect("it is valid")) {
+                    udp.send_to(&datagram, client).await.expect("it is open");
+                }
+            }
+        };
+        let server = udp.local_addr().expect("it is bound");
+        tokio::select! {
+            answer = ask(server, "a.test.", RecordType::A, options) => Ok(answer?.map(|all| all.len())),
+            never = serve => never,
+        }
+    }
+
+    /// The response of [`large`] after `change`.
+    fn changed(query: &Message, change: impl FnOnce(&mut Message)) -> Vec<u8> {
+        let response = large(&query.to_vec().expect("it is valid"));
+        let mut response = Message::from_vec(&response).expect("it is valid");
+        change(&mut response);
+        response.to_vec().expect("it is valid")
+    }
+
+    #[tokio::test]
+    async fn only_a_real_response_is_taken() {
+        let mut is_first = true;
+        let respond = |query: Message| match std::mem::take(&mut is_first) {
+            true => vec![
+                changed(&query, |one| one.queries.clear()),
+                changed(&query, |one| one.metadata.message_type = MessageType::Query),
+                changed(&query, |one| {
+                    one.queries[0] = Query::query(Name::root(), RecordType::A)
+                }),
+                changed(&query, |one| {
+                    one.queries.clear();
+                    one.metadata.response_code = ResponseCode::NXDomain;
+                }),
+                changed(&query, |_| {})[..30].to_vec(),
+            ],
+            false => vec![changed(&query, |one| one.answers.truncate(1))],
+        };
+        assert_eq!(count_by_udp(PATIENT, respond).await, Ok(Some(1)));
+    }
+
+    #[tokio::test]
+    async fn edns_is_offered_and_left_out_for_a_server_that_cannot_take_it() {
+        let options = Options::of(&resolv_conf::Config::parse("options timeout:3").unwrap());
+        for (code, expected) in [
+            (Some(ResponseCode::NoError), 100),
+            (Some(ResponseCode::FormErr), 1),
+            (None, 1),
+        ] {
+            let respond = |query: Message| match (&query.edns, code) {
+                (Some(_), Some(code)) => {
+                    vec![changed(&query, |one| one.metadata.response_code = code)]
+                }
+                (Some(_), None) => Vec::new(),
+                (None, _) => vec![changed(&query, |one| one.answers.truncate(1))],
+            };
+            assert_eq!(count_by_udp(options, respond).await, Ok(Some(expected)));
+        }
     }
 
     #[tokio::test]

@@ -7,30 +7,24 @@ use crate::servers::{Negative, Servers};
 use hickory_resolver::proto::rr::RecordType;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::timeout;
 
 /// How long the AAAA query may take after the A query has settled whether the name exists. Some
 /// name servers and firewalls drop AAAA queries.
 const GRACE: Duration = Duration::from_millis(200);
-/// How long one family's query may take after the other's in the remaining cases. The host may be
-/// reachable only with the missing addresses.
+/// How long the A query may take after the AAAA query has found addresses. The host may be
+/// reachable only by IPv4.
 const LONG_GRACE: Duration = Duration::from_secs(2);
 /// The longest TTL of a result that lacks the answer for one family.
 const PARTIAL_TTL_MAX: Duration = Duration::from_secs(5);
 /// How long the other candidates may take after the name under which the host was known is gone.
 /// Until the search ends, its old addresses can still be used.
 const AFTER_DELETION: Duration = Duration::from_secs(2);
-/// How long a query may take if further candidates wait. It leaves the second name server, which
-/// may be asked only after 2 s, time to answer.
-const CANDIDATE_LIMIT: Duration = Duration::from_millis(2_250);
 
 /// One search for a host's addresses.
 pub(crate) struct Search<'a> {
     pub(crate) servers: &'a Servers,
     pub(crate) lanes: &'a Lanes,
-    /// When the caller stops waiting.
-    pub(crate) deadline: Instant,
     /// The fully qualified names to try.
     pub(crate) candidates: &'a [String],
     /// The candidate that had the addresses the last time.
@@ -41,7 +35,7 @@ pub(crate) struct Search<'a> {
 impl Search<'_> {
     /// Returns the addresses of the first candidate that has any.
     ///
-    /// A candidate whose lookup fails is passed over, as in glibc and Go. The exception is
+    /// A candidate is passed over when all attempts have failed, as in Go. The exception is
     /// `known_as`, which alone decides whether DNS fails or the host is gone: if it fails, a later
     /// search domain must not supply another host of the same short name.
     pub(crate) async fn run(&self) -> Result<Found, LookupError> {
@@ -86,24 +80,8 @@ impl Search<'_> {
 
     /// Runs one query in the lanes.
     async fn query(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
-        let started = Notify::new();
-        let answer = self.lanes.run(self.servers.count(), || {
-            started.notify_one();
-            self.servers.ask(name, kind, negative)
-        });
-        let is_last = self.candidates.last().is_some_and(|last| last == name);
-        // The wait for room in the lanes does not count, because it says nothing about the domain.
-        let limit = async {
-            started.notified().await;
-            sleep(CANDIDATE_LIMIT).await;
-        };
-        tokio::select! {
-            biased;
-            answer = answer => answer,
-            () = limit, if !is_last && self.known_as != Some(name) => {
-                Err(format!("no answer for {name} within {CANDIDATE_LIMIT:?}"))
-            }
-        }
+        let start = || self.servers.ask(name, kind, negative);
+        self.lanes.run(self.servers.count(), start).await
     }
 
     /// Sends the A and the AAAA query at the same time.
@@ -118,15 +96,17 @@ impl Search<'_> {
             biased;
             v4 = &mut v4 => {
                 let is_settled = matches!(v4, Ok(None)) || addresses(&v4).next().is_some();
-                let v6 = timeout(if is_settled { GRACE } else { LONG_GRACE }, v6).await;
-                (v4, v6.unwrap_or_else(|_| late("AAAA")))
+                match is_settled {
+                    true => (v4, timeout(GRACE, v6).await.unwrap_or_else(|_| late("AAAA"))),
+                    false => (v4, v6.await),
+                }
             }
             v6 = &mut v6 => {
-                let until = match addresses(&v6).next() {
-                    Some(_) => Instant::now() + LONG_GRACE,
-                    None => self.deadline,
-                };
-                (timeout_at(until, v4).await.unwrap_or_else(|_| late("A")), v6)
+                let is_found = addresses(&v6).next().is_some();
+                match is_found {
+                    true => (timeout(LONG_GRACE, v4).await.unwrap_or_else(|_| late("A")), v6),
+                    false => (v4.await, v6),
+                }
             }
         }
     }
@@ -191,13 +171,12 @@ mod tests {
     ) -> String {
         let search = Search {
             lanes,
-            deadline: Instant::now() + Duration::from_secs(600),
             servers: &servers(&[name_server(script)]),
             candidates: &["a.x.", "a.y.", "a."].map(str::to_owned),
             known_as,
             asks_for_ipv6: true,
         };
-        match timeout_at(search.deadline, search.run())
+        match timeout(Duration::from_secs(600), search.run())
             .await
             .expect("the search ends")
         {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A server that answers no query at all for this long counts as silent, and the next is asked too.
 /// A lost query is sent again within this time.
@@ -20,8 +20,8 @@ const SILENCE: Duration = Duration::from_millis(500);
 const HEAD_START_OF_LIVE: Duration = Duration::from_millis(1_500);
 /// The head start of a server that counts as silent.
 const HEAD_START_OF_SILENT: Duration = Duration::from_millis(50);
-/// How long a negative answer waits for an earlier server, which may know more names.
-const NEGATIVE_HOLD: Duration = Duration::from_millis(500);
+/// How long a negative answer waits for an earlier server that counts as dead.
+const HOLD_FOR_DEAD: Duration = Duration::from_millis(500);
 /// How long a probe may take. A live server may never answer the name that a probe happens to have.
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -43,6 +43,8 @@ struct Server {
     /// Counts the queries that it has answered.
     answers: AtomicU64,
     is_silent: AtomicBool,
+    /// Whether it has stayed silent while a negative answer waited for a whole timeout.
+    is_dead: AtomicBool,
     is_being_probed: AtomicBool,
 }
 
@@ -53,6 +55,7 @@ impl Servers {
             options,
             answers: AtomicU64::new(0),
             is_silent: AtomicBool::new(false),
+            is_dead: AtomicBool::new(false),
             is_being_probed: AtomicBool::new(false),
         };
         Self(addresses.into_iter().map(server).map(Arc::new).collect())
@@ -65,6 +68,7 @@ impl Servers {
 
     /// Returns the first answer. The next server is asked when one fails or its head start is over.
     pub(crate) async fn ask(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
+        let began = Instant::now();
         let mut asked = FuturesUnordered::new();
         let mut causes = Vec::new();
         let mut has_failed = vec![false; self.0.len()];
@@ -92,6 +96,13 @@ impl Servers {
                 () = head_start => {}
             }
         };
+        // An earlier server may know more names, and the next search domain may have a namesake.
+        let earlier = self.0[..from]
+            .iter()
+            .zip(&has_failed)
+            .filter(|(_, failed)| !**failed);
+        let earlier = Vec::from_iter(earlier.map(|(server, _)| server));
+        let hold = earlier.iter().map(|server| server.hold()).max();
         let earlier_answers = async {
             while negative == Negative::Hold
                 && !records
@@ -108,7 +119,12 @@ impl Servers {
                 }
             }
         };
-        let _ = timeout(NEGATIVE_HOLD, earlier_answers).await;
+        let _ = timeout(hold.unwrap_or_default(), earlier_answers).await;
+        for server in earlier {
+            if began.elapsed() >= server.options.timeout && server.is_silent.load(Relaxed) {
+                server.is_dead.store(true, Relaxed);
+            }
+        }
         Ok(records)
     }
 }
@@ -119,8 +135,17 @@ impl Server {
         if answer.is_ok() {
             self.answers.fetch_add(1, Relaxed);
             self.is_silent.store(false, Relaxed);
+            self.is_dead.store(false, Relaxed);
         }
         answer
+    }
+
+    /// How long the negative answer of a later server waits for this one.
+    fn hold(&self) -> Duration {
+        match self.is_dead.load(Relaxed) {
+            true => HOLD_FOR_DEAD,
+            false => self.options.timeout,
+        }
     }
 
     /// Waits until the next server should be asked too.
@@ -169,6 +194,7 @@ mod tests {
         let ask = || servers.ask("a.test.", RecordType::A, Hold);
         assert_eq!(ask().await, Ok(Some(Vec::new())));
         assert!(servers.0[0].is_silent.load(Relaxed));
+        assert_eq!(servers.0[0].hold(), HOLD_FOR_DEAD);
         is_back.store(true, Relaxed);
         while ask().await != Ok(None) {}
         assert!(!servers.0[0].is_silent.load(Relaxed));
@@ -195,7 +221,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_negative_answer_waits_for_a_slower_earlier_server() {
-        let delay = HEAD_START_OF_SILENT * 2;
+        let delay = HOLD_FOR_DEAD * 2;
         // On a busy machine the slower server can take longer than the answer is held.
         for _ in 0..20 {
             let first = slow_name_server(delay, |_, _| Reply::Address("192.0.2.1", 1));

@@ -1,7 +1,7 @@
 //! Reads how this machine resolves host names from `/etc/hosts`, `/etc/resolv.conf` and
 //! `/etc/nsswitch.conf`, and again when one of them changes.
 
-use crate::query::{Options, UNFRAGMENTED_BYTES, parse_name};
+use crate::query::{Options, parse_name};
 use crate::servers::Servers;
 use hickory_resolver::Hosts;
 use hickory_resolver::proto::op::Query;
@@ -88,14 +88,6 @@ impl Settings {
         {
             config.set_domain(own);
         }
-        // The bounds are those of glibc.
-        let options = Options {
-            edns_bytes: config.edns0.then_some(UNFRAGMENTED_BYTES),
-            timeout: Duration::from_secs(config.timeout.clamp(1, 30).into()),
-            attempts: config.attempts.clamp(1, 5),
-            is_tcp_only: config.use_vc,
-            refuses_referrals: true,
-        };
         // A name server whose address has a zone, such as `fe80::1%br-lan`, is left to the C
         // library. The parser drops the line unless the zone has only letters and digits.
         let has_zone = resolv.lines().any(|line| {
@@ -111,7 +103,7 @@ impl Settings {
         let addresses = usable.into_iter().map(|ip| SocketAddr::new(ip.into(), 53));
         Self {
             hosts,
-            servers: Servers::new(addresses, options),
+            servers: Servers::new(addresses, Options::of(&config)),
             has_other_sources: has_zone || names_other_sources(nsswitch),
             config,
         }

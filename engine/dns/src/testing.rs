@@ -66,10 +66,10 @@ pub(crate) fn slow_name_server(
     address
 }
 
-/// These servers, with a timeout that no test reaches.
+/// These servers, with one attempt of the usual length.
 pub(crate) fn servers(addresses: &[SocketAddr]) -> Servers {
     let options = Options {
-        timeout: Duration::from_secs(600),
+        timeout: Duration::from_secs(5),
         refuses_referrals: true,
         ..Options::brief(None)
     };

@@ -9,6 +9,9 @@ use std::sync::Arc;
 /// How often a name in use is looked up in the background, whatever its TTL. This finds an open
 /// connection to an address that the name has lost, and costs far less than a lookup per scrape.
 const REFRESH_MS: u64 = 30_000;
+/// The longest TTL that counts. Docker's DNS gives 600 s, although a container that is made anew
+/// gets another address and may leave its own to another.
+const TTL_MS_MAX: u64 = 5_000;
 /// For how long after their TTL addresses serve for new connections while DNS fails.
 const OLD_MS_MAX: u64 = 60 * 60_000;
 /// How long an unused name stays cached.
@@ -62,6 +65,11 @@ impl CachedHost {
         now_ms >= self.expires_at_ms
     }
 
+    /// Ends the TTL, because a failed fetch may mean that the host has moved.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        self.expires_at_ms = self.expires_at_ms.min(now_ms);
+    }
+
     /// Whether a lookup is due although no scrape waits for one.
     pub(super) fn needs_refresh(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.looked_up_at_ms) >= REFRESH_MS
@@ -104,7 +112,7 @@ impl CachedHost {
                 let old = old.filter(|address| Some(Family::of(address)) == kept);
                 self.addresses = in_turns(found.with_port(port), old).into_iter().collect();
                 self.full_name = found.full_name.clone();
-                self.expires_at_ms = now_ms + found.ttl.as_millis() as u64;
+                self.expires_at_ms = now_ms + (found.ttl.as_millis() as u64).min(TTL_MS_MAX);
                 for family in [Family::V4, Family::V6] {
                     if Some(family) != kept {
                         self.family_expires_at_ms[family as usize] = self.expires_at_ms;
@@ -163,6 +171,14 @@ mod tests {
         for host in [known(0), known(3_600)] {
             assert!(!host.needs_refresh(REFRESH_MS) && host.needs_refresh(REFRESH_MS + 1_000));
         }
+    }
+
+    #[test]
+    fn a_long_ttl_is_capped_and_ends_with_a_failed_fetch() {
+        let mut host = known(600);
+        assert!(!host.is_expired(2_000) && host.is_expired(1_000 + TTL_MS_MAX));
+        host.expire(2_000);
+        assert!(host.is_expired(2_000) && host.old_addresses(2_000).is_some());
     }
 
     #[test]

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tracing::warn;
 
 /// A lookup goes on for this long even if the scrape's timeout is shorter, so that the next scrape
-/// gets a late answer.
-const LOOKUP_MS_MIN: u64 = 10_000;
+/// gets a late answer. Each silent search domain takes 10 s by default.
+const LOOKUP_MS_MIN: u64 = 60_000;
 /// The minimum interval between two warnings that DNS fails.
 const QUIET_MS: u64 = 10 * 60_000;
 

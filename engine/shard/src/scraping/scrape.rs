@@ -324,6 +324,11 @@ impl Scrapes {
             // A target that has gone is expected to fail, and is not reported as down.
             return;
         }
+        // A scrape that ends while it waits for a lookup has tried no address.
+        if let (Err(_), Some(name), None) = (&result, &running.name.own, &running.name.awaited) {
+            let now_ms = self.now.monotonic_ns / 1_000_000;
+            self.names.cache.get(name, now_ms).expire(now_ms);
+        }
         let now_ms = clock::now_ms();
         let duration_us = match &result {
             Ok(stats) => stats.duration_ns / 1_000,
