@@ -31,7 +31,7 @@ jobs:
           rustup component add llvm-tools
           apt-get update
           apt-get install --yes --no-install-recommends \
-            prometheus prometheus-node-exporter etcd-server victoria-metrics
+            libssl-dev pkg-config prometheus prometheus-node-exporter etcd-server victoria-metrics
       - name: Build
         run: |
           RINGSCRAPE_COMMIT=$(printf %.8s "$GITHUB_SHA")

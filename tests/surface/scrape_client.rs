@@ -2,10 +2,13 @@
 //! health and error.
 
 mod certificates;
+mod chains;
 mod changes;
 mod http2;
+mod issuing;
 mod secrets;
 mod site;
+mod trust;
 
 use ringscrape_tests::net::free_address;
 use site::{BASIC, CLIENT, PASSWORD_HASH, Site, TLS, UP, https};

@@ -3,6 +3,9 @@
 
 use crate::explain::{self, causes};
 use crate::proxy::{Proxies, Proxy, ProxyKind};
+use crate::rustls::ClientConfig;
+use crate::rustls::pki_types::ServerName;
+use crate::sessions::Sessions;
 use crate::tls::{self, Tls};
 use crate::{Pending, reach};
 use http::Uri;
@@ -22,6 +25,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
 /// The default connect timeout. It also ends a connection attempt that the pool continues in the
@@ -47,6 +51,7 @@ pub(crate) struct Connector {
     pub(crate) proxies: Arc<Proxies>,
     /// The TLS settings; `None` in a pool of connections without TLS.
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) sessions: Arc<Sessions>,
     pub(crate) offers_http2: bool,
     pub(crate) timeout: Duration,
     /// If set, all connections go to this Unix socket.
@@ -77,16 +82,10 @@ impl Connector {
             }
         };
         if is_https {
-            let tls = self.tls()?;
-            let mut config = tls.config.clone();
-            if self.offers_http2 {
-                Arc::make_mut(&mut config).alpn_protocols =
-                    vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            }
-            let secured = TlsConnector::from(config)
-                .connect(tls.name_for(host)?, io)
-                .await;
-            let secured = secured.map_err(|error| causes(&error))?;
+            let name = self.tls()?.name_for(host)?;
+            let secured = self
+                .secure(io, (host, port), name, self.offers_http2)
+                .await?;
             is_http2 = secured.get_ref().1.alpn_protocol() == Some(b"h2");
             io = Box::new(secured);
         }
@@ -95,6 +94,25 @@ impl Connector {
             is_proxied,
             is_http2,
         })
+    }
+
+    /// Makes the TLS handshake with the server at `host` and `port`.
+    async fn secure(
+        &self,
+        io: Box<dyn Io>,
+        (host, port): (&str, u16),
+        name: ServerName<'static>,
+        offers_http2: bool,
+    ) -> Result<TlsStream<Box<dyn Io>>, String> {
+        let mut config = ClientConfig::clone(&self.tls()?.config);
+        if offers_http2 {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        let session = self.sessions.resume(host, port, &mut config);
+        let secured = TlsConnector::from(Arc::new(config)).connect(name, io).await;
+        let secured = secured.map_err(|error| causes(&error))?;
+        session.established(secured.get_ref().1);
+        Ok(secured)
     }
 
     fn tls(&self) -> Result<&Tls, &'static str> {
@@ -165,10 +183,10 @@ impl Connector {
         let mut io = self.direct(&proxy.host, proxy.port).await?;
         if proxy.kind == ProxyKind::Https {
             let name = tls::server_name(proxy.host.trim_matches(['[', ']']))?;
-            let secured = TlsConnector::from(self.tls()?.config.clone())
-                .connect(name, io)
-                .await;
-            io = Box::new(secured.map_err(|error| causes(&error))?);
+            io = Box::new(
+                self.secure(io, (&proxy.host, proxy.port), name, false)
+                    .await?,
+            );
         }
         if is_https {
             let request = proxy.connect_request(&format!("{host}:{port}"));

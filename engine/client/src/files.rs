@@ -105,7 +105,8 @@ impl Files {
     }
 }
 
-fn read(path: &Path) -> io::Result<SecretBytes> {
+/// Returns the trimmed contents of a file. Blocks.
+pub(crate) fn read(path: &Path) -> io::Result<SecretBytes> {
     // Opening a FIFO would block until it has a writer.
     if std::os::unix::fs::FileTypeExt::is_fifo(&path.metadata()?.file_type()) {
         return Err(io::Error::other("it is a pipe, which cannot be read again"));

@@ -1,7 +1,7 @@
 //! Implements HTTP client settings: credentials, TLS and proxies for scrapes, and a complete HTTP
 //! client for everything else.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod aws;
 mod basic_auth;
@@ -20,6 +20,7 @@ pub mod reach;
 mod redact;
 mod sessions;
 pub mod signatures;
+mod system;
 pub mod tls;
 mod tokens;
 mod transport;
@@ -34,6 +35,7 @@ pub use transport::{Failure, Request, Response};
 #[doc(hidden)]
 pub use {
     aws::{aws_host, aws_uses_fips},
+    sessions::Session,
     x509::fuzz,
 };
 

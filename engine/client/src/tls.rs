@@ -3,25 +3,23 @@
 use crate::cache::Cache;
 use crate::crypto::{client_provider, private_key};
 use crate::files::{Files, name_of};
-use crate::pem;
 use crate::rustls::client::Resumption;
 use crate::rustls::client::danger::ServerCertVerifier;
 use crate::rustls::pki_types::ServerName;
 use crate::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use crate::rustls::version::{TLS12, TLS13};
 use crate::rustls::{ClientConfig, Error, InconsistentKeys};
-use crate::sessions::Sessions;
 pub use crate::verify::provider;
 use crate::verify::{AnyCertificate, Authorities};
+use crate::{pem, system};
 use ringscrape_model::http_client::{Secret, Source, TlsConfig, TlsVersions};
 use std::sync::Arc;
-use tokio::sync::OnceCell;
 
 /// The settings for opening a TLS connection.
 #[derive(Debug)]
 pub struct Tls {
-    /// The rustls configuration, with session resumption. It has ALPN protocols only for a job
-    /// whose scrapes may use HTTP/2.
+    /// The rustls configuration. It has ALPN protocols only for a job whose scrapes may use
+    /// HTTP/2.
     pub config: Arc<ClientConfig>,
     /// The configured `server_name`, which is used instead of the URL's host for SNI and for
     /// verifying the certificate.
@@ -118,7 +116,7 @@ impl TlsSource {
             _ if self.config.insecure_skip_verify => Arc::new(AnyCertificate),
             Some(ca) => Authorities::new(texts.ca.expose().as_bytes())
                 .map_err(|cause| format!("{}: {cause}", name_of(ca, "ca")))?,
-            None => system_authorities().await?,
+            None => system::authorities().await?,
         };
         let versions: &[_] = match self.config.versions {
             TlsVersions::Both => &[&TLS13, &TLS12],
@@ -134,7 +132,8 @@ impl TlsSource {
             Some((cert, key)) => builder.with_client_cert_resolver(identity(cert, key, texts)?),
             None => builder.with_no_client_auth(),
         };
-        config.resumption = Resumption::store(Arc::new(Sessions::default()));
+        // Each connection is given the `Session` of its server.
+        config.resumption = Resumption::disabled();
         if self.allows_http2 {
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         }
@@ -148,18 +147,6 @@ impl TlsSource {
                 .transpose()?,
         })
     }
-}
-
-/// Returns the system's CA certificates, which are loaded once per process.
-async fn system_authorities() -> Result<Arc<Authorities>, String> {
-    static SYSTEM: OnceCell<Arc<Authorities>> = OnceCell::const_new();
-    let load = async || {
-        let path = pem::system_authorities()?;
-        let text = Files::default().read("SSL_CERT_FILE", &path).await?;
-        Authorities::new(text.expose().as_bytes())
-            .map_err(|cause| format!("{}: {cause}", path.display()))
-    };
-    SYSTEM.get_or_try_init(load).await.cloned()
 }
 
 fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCertAndKey>, String> {

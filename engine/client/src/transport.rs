@@ -207,6 +207,7 @@ impl Transport {
                 },
                 proxies: Arc::new(proxies),
                 tls: None,
+                sessions: Arc::default(),
                 offers_http2: config.enable_http2,
                 unix_socket: None,
                 timeout: CONNECT_TIMEOUT,

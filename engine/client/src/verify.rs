@@ -10,10 +10,23 @@ use crate::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use crate::rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, PeerMisbehaved, SignatureScheme,
 };
-use crate::x509::certificate::key_of;
-use crate::x509::chain::Roots;
+use crate::x509::certificate::{Certificate, key_of};
 use crate::x509::refusal::{Fault, Refusal};
-use std::sync::Arc;
+use crate::x509::roots::Roots;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The most invalid issuers that the log names.
+const WARNINGS_MAX: usize = 1000;
+
+static ALLOWS_INVALID_ISSUERS: AtomicBool = AtomicBool::new(false);
+
+/// Puts `--tls.allow-invalid-issuers` into effect for the whole process.
+#[doc(hidden)]
+pub fn allow_invalid_issuers() {
+    ALLOWS_INVALID_ISSUERS.store(true, Relaxed);
+}
 
 /// Returns the crypto provider with the algorithms of ring.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -36,6 +49,26 @@ impl Authorities {
 
 fn refused(refusal: Refusal) -> Error {
     CertificateError::Other(OtherError(Arc::new(refusal))).into()
+}
+
+/// Passes over `refusal` if `--tls.allow-invalid-issuers` covers it, and warns once of each cause.
+fn waive(mut refusal: Refusal, server: &ServerName<'_>) -> Result<(), Refusal> {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if !refusal.is_waivable || !ALLOWS_INVALID_ISSUERS.load(Relaxed) {
+        return Err(refusal);
+    }
+    // The warning must not advise the flag.
+    refusal.is_waivable = false;
+    let cause = refusal.to_string();
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.len() < WARNINGS_MAX && warned.insert(cause.clone()) {
+        tracing::warn!(
+            server = &*server.to_str(),
+            cause,
+            "a server is trusted only because of --tls.allow-invalid-issuers"
+        );
+    }
+    Ok(())
 }
 
 /// Checks that the handshake is signed with the key of the server's certificate.
@@ -65,7 +98,11 @@ impl ServerCertVerifier for Authorities {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.0.verify(certificate, intermediates, now.as_secs());
-        let names = verified.map_err(refused)?.names;
+        verified
+            .or_else(|refusal| waive(refusal, server))
+            .map_err(refused)?;
+        let own = Certificate::read(certificate);
+        let names = own.map_err(|fault| refused(fault.at(0)))?.names;
         if names.iter().any(|name| name.matches(server)) {
             return Ok(ServerCertVerified::assertion());
         }

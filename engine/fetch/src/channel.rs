@@ -6,7 +6,7 @@ use crate::http2::Http2;
 use crate::http2_offer::Http2Offer;
 use crate::pool::BodyPool;
 use crate::route::{Route, TlsPeer};
-use crate::tls::{Input, Session, Tls};
+use crate::tls::{Input, LastSession, Tls};
 use crate::tunnel::Tunnel;
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ pub(crate) struct Channel {
     layer: Layer,
     /// Bytes waiting to be sent. Holds no memory when empty.
     pub(crate) output: Vec<u8>,
-    proxy_session: Session,
-    session: Session,
+    proxy_session: LastSession,
+    session: LastSession,
 }
 
 /// The layer of a connection that is being set up: the socket, TLS to the proxy, the tunnel, or TLS
@@ -113,16 +113,13 @@ impl Channel {
         let Some(route) = self.route.clone() else {
             return Ok(());
         };
-        let mut connect =
-            |peer: &TlsPeer, session: &mut Session, offers_http2: bool, output: &mut Vec<u8>| {
-                pool.budget = pool.budget.saturating_sub(HANDSHAKE_STEP_BYTES / 2);
-                let mut config = session.config(peer, now_ns);
-                // Most servers would choose HTTP/2 if they could.
-                if !offers_http2 && peer.allows_http2() {
-                    Arc::make_mut(&mut config).alpn_protocols.clear();
-                }
-                Tls::connect(config, peer.name.clone(), output)
-            };
+        let mut connect = |peer: &TlsPeer,
+                           session: &mut LastSession,
+                           offers_http2: bool,
+                           output: &mut Vec<u8>| {
+            pool.budget = pool.budget.saturating_sub(HANDSHAKE_STEP_BYTES / 2);
+            session.connect(peer, offers_http2, now_ns, output)
+        };
         let mut output = Vec::new();
         if self.layer == Layer::Socket {
             self.layer = Layer::ProxyTls;

@@ -8,7 +8,7 @@ mod handshake;
 mod session;
 mod traffic;
 
-pub(crate) use session::Session;
+pub(crate) use session::LastSession;
 pub(crate) use traffic::encrypter;
 
 use crate::pool::BodyPool;

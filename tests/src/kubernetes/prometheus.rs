@@ -33,6 +33,10 @@ impl Prometheus {
                 .map(|folder| folder.join("prometheus"))
                 .find(knows_kubernetes)?,
         };
+        Self::at(program)
+    }
+
+    fn at(program: PathBuf) -> Option<Self> {
         let output = Command::new(&program).arg("--help").output().ok()?;
         // Detect the version from the help text: some builds report no version number.
         let help = [output.stdout, output.stderr].concat();
@@ -41,6 +45,15 @@ impl Prometheus {
             program,
             is_version_2,
         })
+    }
+
+    /// Like [`Self::find`], but makes do with a `prometheus` that lacks Kubernetes discovery.
+    ///
+    /// # Panics
+    /// If there is none at all.
+    pub fn find_or_debians() -> Self {
+        let found = Self::find().or_else(|| Self::at("prometheus".into()));
+        found.expect("Prometheus is installed")
     }
 
     /// Starts Prometheus in agent mode with the configuration `text`.

@@ -118,7 +118,7 @@ impl Cases {
         self.serve(&[old], "", &keys, expected);
     }
 
-    fn check(mut self) {
+    fn check(&mut self) {
         self.site.nginx(&self.servers);
         self.site.engine("auto").expect(&self.site.expected);
     }
@@ -196,36 +196,89 @@ fn certificates_that_go_accepts_are_accepted() {
     let named = format!("{CA} subjectKeyIdentifier=hash");
     let server = format!("{HERE} authorityKeyIdentifier=keyid:always");
     let chain = cases.issue(&[(&named, ""), (&server, "")]);
-    let crowd = cases.pem(&past[0]).repeat(150) + &cases.pem(&chain[0]);
+    let crowd = super::issuing::namesakes("level0", 150) + &cases.pem(&chain[0]);
     cases.site.write("crowd.pem", &crowd);
     cases.serve(&chain, "", "ca_file: crowd.pem", UP);
     cases.check();
 }
 
 #[test]
-fn certificates_that_only_releases_with_webpki_accepted_keep_working() {
+fn an_invalid_issuer_is_named_and_only_a_flag_accepts_it() {
     let Some(mut cases) = Cases::new() else {
         return;
     };
     let (ca, here) = ((CA, ""), (HERE, ""));
-    for root in [
-        (CA, PAST),
-        (CA, FUTURE),
-        ("basicConstraints=CA:FALSE", ""),
-        ("keyUsage=digitalSignature", ""),
-        ("extendedKeyUsage=clientAuth", ""),
-        ("1.2.3=critical,DER:0500", ""),
-        ("basicConstraints=CA:TRUE,pathlen:0", ""),
-        ("subjectAltName=DNS:ü.test,email:ü@a.test", ""),
-        ("certificatePolicies=DER:0500", ""),
-        ("nameConstraints=critical,permitted;RID:1.2.3", ""),
+    let with = |extension| format!("{CA} {extension}");
+    for (root, expected) in [
+        (
+            (CA, PAST),
+            "trusted `CN=level0`, expired at*`ca_file`*--tls.allow-invalid-issuers",
+        ),
+        ((CA, FUTURE), "CN=level0*not valid before"),
+        (
+            ("basicConstraints=CA:FALSE", ""),
+            "CN=level0*not an authority",
+        ),
+        (("keyUsage=keyCertSign", ""), "not an authority"),
+        (
+            ("subjectAltName=DNS:ü.test,email:ü@a.test", ""),
+            "not an authority",
+        ),
+        (("certificatePolicies=DER:0500", ""), "not an authority"),
+        (
+            ("nameConstraints=critical,permitted;RID:1.2.3", ""),
+            "not an authority",
+        ),
+        (
+            (&with("keyUsage=digitalSignature"), ""),
+            "CN=level0*lacks keyCertSign",
+        ),
+        (
+            (&with("extendedKeyUsage=clientAuth"), ""),
+            "lacks serverAuth",
+        ),
+        ((&with("1.2.3=critical,DER:0500"), ""), "extension (1.2.3)"),
+        (("basicConstraints=CA:TRUE,pathlen:0", ""), "at most 0"),
     ] {
-        cases.chain(&[root, ca, here], UP);
+        cases.chain(&[root, ca, here], expected);
     }
-    cases.below("keyUsage=digitalSignature", "", UP);
+    cases.below("keyUsage=digitalSignature", "", "lacks keyCertSign");
+    cases.renewed(HERE, "not an authority");
+    let waived = cases.site.expected.len();
+
+    // The flag hides no other fault of such a chain.
+    let device = ("basicConstraints=CA:FALSE", "");
+    cases.chain(&[device, (HERE, PAST)], "expired at");
+    cases.chain(&[device, (CA, PAST), here], "the issuer of*expired at");
+    cases.chain(
+        &[device, ("keyUsage=digitalSignature", ""), here],
+        "the issuer of*not an authority",
+    );
+    let limited = ("nameConstraints=permitted;IP:10.0.0.0/255.0.0.0", "");
+    cases.chain(&[limited, here], "not allow an IP");
+    let chain = cases.issue(&[device, here]);
+    let keys = format!("ca_file: {}.pem", cases.issue(&[device])[0]);
+    cases.serve(&chain, "", &keys, "BadSignature");
+    cases.check();
+
+    cases.site.flags.push("--tls.allow-invalid-issuers");
+    cases.site.expected[..waived].fill(UP);
+    let engine = cases.site.engine("epoll");
+    engine.expect(&cases.site.expected);
+    engine.process.wait_for_log("can pose as any server");
+    engine
+        .process
+        .wait_for_line(&["trusted only because", "CN=level0", "expired"]);
+}
+
+#[test]
+fn harmless_certificates_that_go_refuses_keep_working() {
+    let Some(mut cases) = Cases::new() else {
+        return;
+    };
+    let ca = (CA, "");
     let client = format!("{HERE} {CA} extendedKeyUsage=clientAuth");
     cases.chain(&[(&client, "")], UP);
-    cases.renewed(HERE, UP);
     let addresses = "nameConstraints=critical,permitted;IP:127.0.0.0/255.0.0.0";
     for name in [",DNS:ü.test", ",email:ü@a.test", ",URI:urn:a"] {
         cases.below(addresses, name, UP);
@@ -302,8 +355,16 @@ fn certificates_that_go_refuses_are_refused_with_their_true_cause() {
             ",IP:::ffff:10.0.0.1",
             "an IP",
         ),
-        ("critical,permitted;RID:1.2.3", ",RID:1.2.4", "(2.5.29.30)"),
-        ("permitted;URI:a.test", ",URI:x://b.test", "not allow a URI"),
+        (
+            "critical,permitted;RID:1.2.3",
+            ",RID:1.2.4",
+            "another name that breaks",
+        ),
+        (
+            "permitted;URI:a.test",
+            ",URI:x://b.test",
+            "a URI*name constraints",
+        ),
         ("permitted;email:a.test", ",email:a@b.test", "an email"),
         ("critical,permitted;dirName:dn", "", "extension (2.5.29.30)"),
     ] {

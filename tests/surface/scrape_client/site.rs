@@ -33,6 +33,7 @@ pub(super) struct Site {
     pub(super) authority: Authority,
     /// The engine's entire environment; nothing is inherited.
     pub(super) environment: Vec<(&'static str, String)>,
+    pub(super) flags: Vec<&'static str>,
     pub(super) targets_per_job: usize,
     /// The expected health or error of each job, in order.
     pub(super) expected: Vec<&'static str>,
@@ -62,6 +63,7 @@ impl Site {
             servers: Vec::new(),
             authority,
             environment: vec![("SSL_CERT_FILE", "other.pem".to_owned())],
+            flags: Vec::new(),
             targets_per_job: 1,
             expected: Vec::new(),
             jobs: String::new(),
@@ -130,7 +132,9 @@ impl Site {
         self.write("config.yml", &config);
         let address = net::free_address();
         let mut command = cli(&["run", "--config.file=config.yml", "--log.level=debug"]);
-        command.args(["--io", io, "--storage.path", io]);
+        command
+            .args(["--io", io, "--storage.path", io])
+            .args(&self.flags);
         command.arg(format!("--web.listen-address={address}"));
         command
             .current_dir(&self.dir)
@@ -151,7 +155,7 @@ impl Site {
 }
 
 pub(super) struct Engine {
-    process: Process,
+    pub(super) process: Process,
     address: SocketAddr,
     targets_per_job: usize,
 }

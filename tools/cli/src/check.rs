@@ -51,6 +51,7 @@ pub(crate) fn check(what: &CheckCommand) -> ExitCode {
             job,
             reading,
             timeout_ms,
+            ..
         } => {
             let timeout = Duration::from_millis(*timeout_ms);
             return targets::check(file, *reading, job.as_deref(), timeout);

@@ -3,6 +3,7 @@
 //! The client follows no redirects, because a token or password must only go to the address that
 //! the user gave.
 
+use crate::trust::TrustFlags;
 use clap::Args;
 use http::Method;
 use ringscrape_client::{Client, Request, check, explain};
@@ -75,6 +76,8 @@ pub(crate) struct AccessArguments {
     /// File containing the password for --username.
     #[arg(long, global = true, value_name = "FILE", requires = "username")]
     password_file: Option<PathBuf>,
+    #[command(flatten)]
+    _trust: TrustFlags,
 }
 
 /// A client of one node's web server.

@@ -31,6 +31,7 @@ mod panics;
 mod released;
 mod text;
 mod top;
+mod trust;
 mod wal;
 
 use clap::error::{ContextKind, ErrorKind};
@@ -49,10 +50,14 @@ pub fn main() -> ExitCode {
         .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));
     let matches = parse(&filtered.arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let warning = trust::apply(&matches);
+    if let Some(warning) = warning.filter(|_| !matches!(cli.command, Command::Run(_))) {
+        say!("ringscrape: {warning}");
+    }
     match cli.command {
         Command::Run(arguments) => {
             logging::start(arguments.log_level, arguments.log_format);
-            for note in &filtered.notes {
+            for note in filtered.notes.iter().map(String::as_str).chain(warning) {
                 tracing::warn!("{note}");
             }
             if let Some(bytes) = arguments.memory_limit_bytes {

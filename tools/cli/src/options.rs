@@ -9,6 +9,7 @@ use crate::flag_parsers::{
     duration_ms, listen_address, memory_bytes, seconds_or_duration_ms, size_bytes,
 };
 use crate::http::AccessArguments;
+use crate::trust::TrustFlags;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ringscrape_config::Features;
@@ -122,6 +123,8 @@ pub(crate) enum CheckCommand {
         /// Maximum time to wait for discovery results.
         #[arg(long = "timeout", value_name = "DURATION", default_value = "30s", value_parser = duration_ms)]
         timeout_ms: u64,
+        #[command(flatten)]
+        _trust: TrustFlags,
     },
     /// Check that a running process is healthy. Exits with 1 if it is not.
     Healthy {
@@ -276,6 +279,8 @@ pub(crate) struct RunArguments {
     /// Prometheus refuses. Without this flag, they are accepted with a warning.
     #[arg(long = "config.strict")]
     strict: bool,
+    #[command(flatten)]
+    _trust: TrustFlags,
     /// Directory for the write-ahead log. Only one process can use it at a time.
     #[arg(
         long = "storage.path",

@@ -33,7 +33,16 @@ const AUTHORITIES: [&str; 3] = [
     "/etc/ssl/ca-bundle.pem",
 ];
 /// The Debian packages whose files the image contains, for their copyright notices.
-const PACKAGES: [&str; 3] = ["libc6", "libgcc-s1", "ca-certificates"];
+/// Since Debian 13, `libssl3` is named `libssl3t64` and needs zlib and zstd.
+const PACKAGES: [&str; 7] = [
+    "libc6",
+    "libgcc-s1",
+    "libssl3",
+    "libssl3t64",
+    "zlib1g",
+    "libzstd1",
+    "ca-certificates",
+];
 
 /// Builds the program with the release profile, and packs it as an image.
 pub(crate) fn run(root: &Path, report: &mut Report) {

@@ -6,8 +6,11 @@ use std::process::Command;
 use crate::report::Report;
 use crate::run;
 
-/// The programs that the tests need, each with the Debian package that provides it.
+/// The programs or files that the build and the tests need, each with its Debian package.
 const NEEDED: &[(&str, &str)] = &[
+    // The program is linked with OpenSSL, which its build finds with `pkg-config`.
+    ("/usr/include/openssl/x509.h", "libssl-dev"),
+    ("pkg-config", "pkg-config"),
     ("prometheus", "prometheus"),
     ("prometheus-node-exporter", "prometheus-node-exporter"),
     ("etcd", "etcd-server"),

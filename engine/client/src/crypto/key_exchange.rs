@@ -1,9 +1,14 @@
 //! Lets rustls exchange keys on the curve P-521.
 
+use super::key_at;
 use crate::rustls::crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup};
 use crate::rustls::{Error, NamedGroup, PeerMisbehaved};
-use p521::ecdh::EphemeralSecret;
-use p521::elliptic_curve::Generate;
+use openssl::bn::BigNumContext;
+use openssl::derive::Deriver;
+use openssl::ec::{EcGroup, EcKey, PointConversionForm};
+use openssl::error::ErrorStack;
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Private};
 
 /// The first byte of an uncompressed point, which is the only form that TLS allows.
 const UNCOMPRESSED: u8 = 4;
@@ -13,9 +18,8 @@ pub(super) struct P521;
 
 impl SupportedKxGroup for P521 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        let secret = EphemeralSecret::try_generate().map_err(|_| Error::FailedToGetRandomBytes)?;
-        let public = secret.public_key().to_sec1_bytes();
-        Ok(Box::new(Exchange { secret, public }))
+        let exchange = Exchange::new().map_err(|_| Error::FailedToGetRandomBytes)?;
+        Ok(Box::new(exchange))
     }
 
     fn name(&self) -> NamedGroup {
@@ -24,17 +28,34 @@ impl SupportedKxGroup for P521 {
 }
 
 struct Exchange {
-    secret: EphemeralSecret,
-    public: Box<[u8]>,
+    secret: PKey<Private>,
+    public: Vec<u8>,
+}
+
+impl Exchange {
+    fn new() -> Result<Self, ErrorStack> {
+        let group = EcGroup::from_curve_name(Nid::SECP521R1)?;
+        let (key, mut scratch) = (EcKey::generate(&group)?, BigNumContext::new()?);
+        let form = PointConversionForm::UNCOMPRESSED;
+        Ok(Self {
+            public: key.public_key().to_bytes(&group, form, &mut scratch)?,
+            secret: key.try_into()?,
+        })
+    }
+
+    fn derive(&self, peer: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+        let peer = key_at(Nid::SECP521R1, peer)?;
+        let mut deriver = Deriver::new(&self.secret)?;
+        deriver.set_peer(&peer)?;
+        deriver.derive_to_vec()
+    }
 }
 
 impl ActiveKeyExchange for Exchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
-        let point = p521::PublicKey::from_sec1_bytes(peer).ok();
-        let point = point.filter(|_| peer.first() == Some(&UNCOMPRESSED));
-        let point = point.ok_or(PeerMisbehaved::InvalidKeyShare)?;
-        let shared = self.secret.diffie_hellman(&point);
-        Ok(SharedSecret::from(&shared.raw_secret_bytes()[..]))
+        let shared = self.derive(peer).ok();
+        let shared = shared.filter(|_| peer.first() == Some(&UNCOMPRESSED));
+        Ok(shared.ok_or(PeerMisbehaved::InvalidKeyShare)?.into())
     }
 
     fn pub_key(&self) -> &[u8] {

@@ -1,13 +1,18 @@
 //! Completes ring with the algorithms that Go's TLS client has too.
 //!
-//! ring does all that it can, because it is faster. The RustCrypto crates do P-521, ECDSA with
-//! SHA-512, and the verification of signatures by small RSA keys.
+//! ring does all that it can, because it is faster. OpenSSL does P-521, ECDSA with SHA-512, and
+//! the verification of signatures by small RSA keys.
 
 mod key_exchange;
 pub(crate) mod private_key;
 pub(crate) mod signature;
 
 use crate::rustls::crypto::{CryptoProvider, ring};
+use openssl::bn::BigNumContext;
+use openssl::ec::{EcGroup, EcKey, EcPoint};
+use openssl::error::ErrorStack;
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Public};
 use std::sync::Arc;
 
 /// The cipher suites and key exchange groups that a client offers.
@@ -16,4 +21,13 @@ pub(crate) fn client_provider() -> Arc<CryptoProvider> {
     // It is the slowest group, so it comes last.
     provider.kx_groups.push(&key_exchange::P521);
     Arc::new(provider)
+}
+
+/// Reads a public key, which fails unless `point` is on `curve`.
+fn key_at(curve: Nid, point: &[u8]) -> Result<PKey<Public>, ErrorStack> {
+    let (group, mut scratch) = (EcGroup::from_curve_name(curve)?, BigNumContext::new()?);
+    let point = EcPoint::from_bytes(&group, point, &mut scratch)?;
+    let key = EcKey::from_public_key(&group, &point)?;
+    key.check_key()?;
+    key.try_into()
 }

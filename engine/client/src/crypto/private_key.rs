@@ -1,16 +1,14 @@
 //! Loads the key of a client certificate, and signs handshakes with keys that ring does not take.
-//!
-//! RSA keys are left to ring: the timing of the `rsa` crate can leak them (RUSTSEC-2023-0071).
 
 use super::signature::RING_RSA_BITS_MIN;
 use crate::rustls::crypto::ring::sign::any_supported_type;
 use crate::rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use crate::rustls::sign::{Signer, SigningKey};
 use crate::rustls::{Error, SignatureAlgorithm, SignatureScheme};
-use der::Decode;
-use der::asn1::{AnyRef, UintRef};
-use p521::ecdsa::signature::Signer as _;
-use p521::pkcs8::{DecodePrivateKey, EncodePrivateKey, EncodePublicKey};
+use openssl::ec::EcKey;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::{Id, PKey, Private};
 use std::fmt;
 use std::sync::Arc;
 
@@ -30,48 +28,32 @@ pub(crate) enum KeyError {
 }
 
 pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, KeyError> {
-    let loaded = any_supported_type(key).ok().or_else(|| load_ecdsa(key));
-    loaded.ok_or_else(|| match rsa_bits(key) {
-        Some(bits) if bits < RING_RSA_BITS_MIN => KeyError::SmallRsa(bits),
-        _ => KeyError::Unsupported,
-    })
+    if let Ok(loaded) = any_supported_type(key) {
+        return Ok(loaded);
+    }
+    let key = PKey::private_key_from_der(key.secret_der()).map_err(|_| KeyError::Unsupported)?;
+    match (key.id(), key.bits() as usize) {
+        (Id::RSA, bits @ ..RING_RSA_BITS_MIN) => Err(KeyError::SmallRsa(bits)),
+        _ => load_ecdsa(&key).ok_or(KeyError::Unsupported),
+    }
 }
 
-/// The size of an RSA key in PKCS #1 (RFC 8017, appendix A.1.2), which PKCS #8 may wrap.
-fn rsa_bits(key: &PrivateKeyDer<'_>) -> Option<usize> {
-    let mut fields = Vec::<AnyRef<'_>>::from_der(key.secret_der()).ok()?;
-    if let PrivateKeyDer::Pkcs8(_) = key {
-        fields = Vec::from_der(fields.get(2)?.value()).ok()?;
+fn load_ecdsa(key: &PKey<Private>) -> Option<Arc<dyn SigningKey>> {
+    let key = key.ec_key().ok()?;
+    // ring needs the public point, which Java's `keytool` leaves out. A key made of parts has it.
+    let whole = EcKey::from_private_components(key.group(), key.private_key(), key.public_key());
+    let secret = PKey::from_ec_key(whole.ok()?).ok()?;
+    if key.group().curve_name()? != Nid::SECP521R1 {
+        let encoded = secret.private_key_to_pkcs8().ok()?;
+        return any_supported_type(&PrivateKeyDer::Pkcs8(encoded.into())).ok();
     }
-    let modulus = fields.get(1)?.decode_as::<UintRef<'_>>().ok()?.as_bytes();
-    Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
-}
-
-fn load_ecdsa(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
-    let bytes = key.secret_der();
-    macro_rules! on {
-        ($curve:ident) => {
-            match key {
-                PrivateKeyDer::Sec1(_) => $curve::SecretKey::from_sec1_der(bytes).ok(),
-                _ => $curve::SecretKey::from_pkcs8_der(bytes).ok(),
-            }
-        };
-    }
-    // ring needs the public point, which Java's `keytool` leaves out. Encoding a key adds it.
-    let with_point = on!(p256).map(|key| key.to_pkcs8_der());
-    if let Some(complete) = with_point.or_else(|| on!(p384).map(|key| key.to_pkcs8_der())) {
-        return any_supported_type(&PrivateKeyDer::Pkcs8(complete.ok()?.as_bytes().into())).ok();
-    }
-    let key = on!(p521)?;
-    Some(Arc::new(P521Key {
-        public: key.public_key().to_public_key_der().ok()?.into_vec(),
-        secret: Arc::new(key.into()),
-    }))
+    let public = secret.public_key_to_der().ok()?;
+    Some(Arc::new(P521Key { secret, public }))
 }
 
 #[derive(Clone)]
 struct P521Key {
-    secret: Arc<p521::ecdsa::SigningKey>,
+    secret: PKey<Private>,
     public: Vec<u8>,
 }
 
@@ -100,9 +82,9 @@ impl SigningKey for P521Key {
 
 impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature: Option<p521::ecdsa::Signature> = self.secret.try_sign(message).ok();
-        let signature = signature.map(|signature| signature.to_der().as_bytes().to_vec());
-        signature.ok_or_else(|| Error::General("cannot sign with the client's key".to_owned()))
+        openssl::sign::Signer::new(MessageDigest::sha512(), &self.secret)
+            .and_then(|mut signer| signer.sign_oneshot_to_vec(message))
+            .map_err(|_| Error::General("cannot sign with the client's key".to_owned()))
     }
 
     fn scheme(&self) -> SignatureScheme {

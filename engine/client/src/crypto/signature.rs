@@ -1,10 +1,13 @@
-//! Verifies the signatures of certificates and of TLS handshakes.
+//! Verifies the signatures of TLS handshakes.
 
+use super::key_at;
 use crate::rustls::SignatureScheme;
-use p521::ecdsa::signature::hazmat::PrehashVerifier;
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::rsa::{Padding, Rsa};
+use openssl::sign::{RsaPssSaltlen, Verifier};
 use ring::signature::{self as by_ring, UnparsedPublicKey, VerificationAlgorithm};
-use rsa::pkcs1::DecodeRsaPublicKey;
-use rsa::sha2::{Sha256, Sha384, Sha512};
 
 /// The smallest RSA key that ring takes with every padding and hash.
 pub(super) const RING_RSA_BITS_MIN: usize = 2048;
@@ -89,66 +92,44 @@ impl PublicKey<'_> {
         }
     }
 
-    /// Whether this is ECDSA that ring cannot verify, which takes many times as long.
-    pub(crate) fn is_slow(self, algorithm: Algorithm) -> bool {
-        matches!(
-            (self.kind, algorithm),
-            (KeyKind::P521, Algorithm::Ecdsa(_))
-                | (
-                    KeyKind::P256 | KeyKind::P384,
-                    Algorithm::Ecdsa(Hash::Sha512)
-                )
-        )
-    }
-
     /// Whether `signature` is this key's signature of `message`.
     pub(crate) fn signed(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         if let Some(known) = in_ring(self.kind, algorithm) {
             let key = UnparsedPublicKey::new(known, self.bytes);
             return key.verify(message, signature).is_ok();
         }
-        match (self.kind, algorithm) {
-            (KeyKind::Rsa { .. }, _) => self.verify_rsa(algorithm, message, signature),
-            (_, Algorithm::Ecdsa(hash)) => self.verify_ecdsa(hash, message, signature),
-            _ => None,
-        }
-        .is_some()
+        self.verify_with_openssl(algorithm, message, signature)
+            .unwrap_or(false)
     }
 
-    fn verify_rsa(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> Option<()> {
-        let key = rsa::PublicKey::from_pkcs1_der(self.bytes).ok()?;
-        match algorithm {
-            Algorithm::RsaPkcs1(Hash::Sha256) => key.pkcs1v15_verify::<Sha256>(message, signature),
-            Algorithm::RsaPkcs1(Hash::Sha384) => key.pkcs1v15_verify::<Sha384>(message, signature),
-            Algorithm::RsaPkcs1(Hash::Sha512) => key.pkcs1v15_verify::<Sha512>(message, signature),
-            Algorithm::RsaPss(Hash::Sha256) => key.pss_verify::<Sha256>(message, signature),
-            Algorithm::RsaPss(Hash::Sha384) => key.pss_verify::<Sha384>(message, signature),
-            Algorithm::RsaPss(Hash::Sha512) => key.pss_verify::<Sha512>(message, signature),
-            Algorithm::Ecdsa(_) | Algorithm::Ed25519 => return None,
-        }
-        .ok()
-    }
-
-    fn verify_ecdsa(self, hash: Hash, message: &[u8], signature: &[u8]) -> Option<()> {
-        let hash = match hash {
-            Hash::Sha256 => &ring::digest::SHA256,
-            Hash::Sha384 => &ring::digest::SHA384,
-            Hash::Sha512 => &ring::digest::SHA512,
+    fn verify_with_openssl(
+        self,
+        algorithm: Algorithm,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<bool, ErrorStack> {
+        use Algorithm::{Ecdsa, RsaPkcs1, RsaPss};
+        let (key, hash) = match (self.kind, algorithm) {
+            (KeyKind::Rsa { .. }, RsaPkcs1(hash) | RsaPss(hash)) => (
+                Rsa::public_key_from_der_pkcs1(self.bytes)?.try_into()?,
+                hash,
+            ),
+            (KeyKind::P256, Ecdsa(hash)) => (key_at(Nid::X9_62_PRIME256V1, self.bytes)?, hash),
+            (KeyKind::P384, Ecdsa(hash)) => (key_at(Nid::SECP384R1, self.bytes)?, hash),
+            (KeyKind::P521, Ecdsa(hash)) => (key_at(Nid::SECP521R1, self.bytes)?, hash),
+            _ => return Ok(false),
         };
-        let digest = ring::digest::digest(hash, message);
-        macro_rules! on {
-            ($curve:ident) => {{
-                let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes(self.bytes).ok()?;
-                let signature = $curve::ecdsa::Signature::from_der(signature).ok()?;
-                key.verify_prehash(digest.as_ref(), &signature).ok()
-            }};
+        let digest = match hash {
+            Hash::Sha256 => MessageDigest::sha256(),
+            Hash::Sha384 => MessageDigest::sha384(),
+            Hash::Sha512 => MessageDigest::sha512(),
+        };
+        let mut verifier = Verifier::new(digest, &key)?;
+        if let RsaPss(_) = algorithm {
+            verifier.set_rsa_padding(Padding::PKCS1_PSS)?;
+            verifier.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
         }
-        match self.kind {
-            KeyKind::P256 => on!(p256),
-            KeyKind::P384 => on!(p384),
-            KeyKind::P521 => on!(p521),
-            KeyKind::Rsa { .. } | KeyKind::Ed25519 => None,
-        }
+        verifier.verify_oneshot(signature, message)
     }
 }
 

@@ -45,6 +45,18 @@ fn a_certificate_with_any_bit_changed_or_cut_off_is_refused() {
     }
 }
 
+#[test]
+fn a_remembered_verdict_ends_with_the_dates_of_the_chain() {
+    let authorities = Authorities::new(AUTHORITY.as_bytes()).unwrap();
+    let own = &pem::certificates(SERVER.as_bytes()).unwrap()[0];
+    let valid = crate::x509::certificate::validity_of(own).unwrap();
+    let (start, end) = (valid.start, valid.end);
+    for now_s in [start - 1, start, end - 1, end, end - 1, start - 1] {
+        let is_accepted = authorities.0.verify(own, &[], now_s).is_ok();
+        assert_eq!(is_accepted, valid.contains(&now_s), "{now_s}");
+    }
+}
+
 #[tokio::test]
 async fn a_server_needs_the_key_of_its_certificate() {
     for (version, seed) in [(&TLS12, 7), (&TLS13, 7), (&TLS12, 8), (&TLS13, 8)] {

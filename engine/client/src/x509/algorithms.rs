@@ -1,8 +1,8 @@
-//! Recognises the kinds of keys and signatures in a certificate by their object identifiers.
+//! Admits the kinds of keys and signatures that Go does, which are fewer than OpenSSL knows.
 
 use super::refusal::Fault;
 use super::schema::{AlgorithmIdentifier, PssParameters, PublicKeyInfo, RsaPublicKey};
-use crate::crypto::signature::{Algorithm, Hash, KeyKind, PublicKey};
+use crate::crypto::signature::{KeyKind, PublicKey};
 use der::Decode;
 use der::asn1::{AnyRef, ObjectIdentifier};
 
@@ -13,7 +13,6 @@ const fn id(text: &str) -> ObjectIdentifier {
 const RSA: ObjectIdentifier = id("1.2.840.113549.1.1.1");
 const RSA_MD5: ObjectIdentifier = id("1.2.840.113549.1.1.4");
 const RSA_SHA1: ObjectIdentifier = id("1.2.840.113549.1.1.5");
-const MGF1: ObjectIdentifier = id("1.2.840.113549.1.1.8");
 const RSA_PSS: ObjectIdentifier = id("1.2.840.113549.1.1.10");
 const RSA_SHA256: ObjectIdentifier = id("1.2.840.113549.1.1.11");
 const RSA_SHA384: ObjectIdentifier = id("1.2.840.113549.1.1.12");
@@ -56,32 +55,21 @@ pub(super) fn public_key<'a>(info: &PublicKeyInfo<'a>) -> Result<PublicKey<'a>, 
     Ok(PublicKey { kind, bytes })
 }
 
-pub(super) fn signature(algorithm: AlgorithmIdentifier<'_>) -> Result<Algorithm, Fault> {
-    Ok(match decoded(algorithm.id) {
-        Some(RSA_SHA256) => Algorithm::RsaPkcs1(Hash::Sha256),
-        Some(RSA_SHA384) => Algorithm::RsaPkcs1(Hash::Sha384),
-        Some(RSA_SHA512) => Algorithm::RsaPkcs1(Hash::Sha512),
-        Some(ECDSA_SHA256) => Algorithm::Ecdsa(Hash::Sha256),
-        Some(ECDSA_SHA384) => Algorithm::Ecdsa(Hash::Sha384),
-        Some(ECDSA_SHA512) => Algorithm::Ecdsa(Hash::Sha512),
-        Some(ED25519) if algorithm.parameters.is_none() => Algorithm::Ed25519,
-        Some(RSA_PSS) => Algorithm::RsaPss(pss_hash(algorithm).ok_or(Fault::SignatureKind)?),
-        Some(RSA_SHA1 | ECDSA_SHA1) => return Err(Fault::BrokenHash("SHA-1")),
-        Some(RSA_MD5) => return Err(Fault::BrokenHash("MD5")),
-        _ => return Err(Fault::SignatureKind),
-    })
+pub(super) fn check_signature(algorithm: AlgorithmIdentifier<'_>) -> Result<(), Fault> {
+    match decoded(algorithm.id) {
+        Some(RSA_SHA256 | RSA_SHA384 | RSA_SHA512) => Ok(()),
+        Some(ECDSA_SHA256 | ECDSA_SHA384 | ECDSA_SHA512 | ED25519) => Ok(()),
+        Some(RSA_PSS) if is_usual_pss(algorithm) == Some(true) => Ok(()),
+        Some(RSA_SHA1 | ECDSA_SHA1) => Err(Fault::BrokenHash("SHA-1")),
+        Some(RSA_MD5) => Err(Fault::BrokenHash("MD5")),
+        _ => Err(Fault::SignatureKind),
+    }
 }
 
-/// The hash of an RSA-PSS signature, if its mask uses the same one and its salt is as long.
-fn pss_hash(algorithm: AlgorithmIdentifier<'_>) -> Option<Hash> {
+/// Whether the mask of an RSA-PSS signature uses its hash, and its salt is as long.
+fn is_usual_pss(algorithm: AlgorithmIdentifier<'_>) -> Option<bool> {
     let pss: PssParameters<'_> = algorithm.parameters?.decode_as().ok()?;
     let mask_hash: AlgorithmIdentifier<'_> = pss.mask.parameters?.decode_as().ok()?;
-    let hash = match (decoded(pss.hash.id)?, pss.salt_bytes) {
-        (SHA256, 32) => Hash::Sha256,
-        (SHA384, 48) => Hash::Sha384,
-        (SHA512, 64) => Hash::Sha512,
-        _ => return None,
-    };
-    let has_usual_mask = decoded(pss.mask.id)? == MGF1 && mask_hash.id == pss.hash.id;
-    (has_usual_mask && pss.trailer.unwrap_or(1) == 1).then_some(hash)
+    let hash = (decoded(pss.hash.id)?, pss.salt_bytes);
+    Some(mask_hash.id == pss.hash.id && matches!(hash, (SHA256, 32) | (SHA384, 48) | (SHA512, 64)))
 }

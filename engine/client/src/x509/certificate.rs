@@ -1,43 +1,41 @@
-//! Reads a certificate, and makes the checks that need no other certificate.
+//! Reads the parts of a certificate that are needed without OpenSSL, whose parser is slow, or that
+//! Go reads in another way.
 
-use super::algorithms;
 use super::constraints::Constraints;
-use super::names::{Kinds, Name};
-use super::policies::Policies;
+use super::names::Name;
 use super::refusal::Fault;
-use super::schema::{self, AlgorithmIdentifier, Content, Extension, Pair, Signed};
-use crate::crypto::signature::{Algorithm, PublicKey};
-use der::asn1::{AnyRef, BitStringRef, GeneralizedTime, ObjectIdentifier, UtcTime};
-use der::{Decode, Encode, Tag, Tagged};
+use super::schema::{self, Content, Extension, Signed};
+use super::{algorithms, libcrypto};
+use crate::crypto::signature::PublicKey;
+use der::asn1::{AnyRef, ObjectIdentifier};
+use der::{DateTime, Decode, Tag, Tagged};
+use openssl::x509::X509;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// The encoded identifiers of the purposes `serverAuth` and `anyExtendedKeyUsage`.
 const SERVER_PURPOSES: [&[u8]; 2] = [&[0x2b, 6, 1, 5, 5, 7, 3, 1], &[0x55, 0x1d, 0x25, 0]];
-/// The position of `keyCertSign` in the key usage.
-const KEY_CERT_SIGN: usize = 5;
 /// The encoded identifier of the extension with name constraints.
 const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 /// How version 3, the first with extensions, is encoded.
 const VERSION_3: u8 = 2;
 
 pub(crate) struct Certificate<'a> {
-    signed: Signed<'a>,
+    pub(super) der: &'a [u8],
+    parsed: OnceCell<Option<X509>>,
     content: Content<'a>,
     /// The subject alternative names.
     pub(crate) names: Vec<Name<'a>>,
-    /// The kinds of its names that are not in `names`. The subject is one of them.
-    pub(super) other_names: Kinds,
     /// The identifiers of its own key and of its issuer's. They are only hints.
     pub(super) key_id: Option<&'a [u8]>,
     pub(super) issuer_key_id: Option<&'a [u8]>,
     pub(super) is_ca: bool,
-    pub(super) path_length: Option<u64>,
-    pub(super) may_sign_certificates: bool,
     pub(super) is_for_servers: bool,
     pub(super) constraints: Constraints<'a>,
-    pub(super) policies: Policies<'a>,
-    /// The identifier of a critical extension that is not understood.
+    /// The identifier of a critical extension that Go does not know. OpenSSL knows a few more.
     unknown_critical: Option<AnyRef<'a>>,
+    has_malformed_extension: bool,
 }
 
 /// Reads only the key of a certificate.
@@ -46,12 +44,18 @@ pub(crate) fn key_of(der: &[u8]) -> Result<PublicKey<'_>, Fault> {
     algorithms::public_key(&content.key)
 }
 
+/// Reads only the Unix times at which a certificate is valid.
+pub(crate) fn validity_of(der: &[u8]) -> Result<Range<u64>, Fault> {
+    validity_s(&Signed::from_der(der)?.content.decode_as()?)
+}
+
 impl<'a> Certificate<'a> {
     pub(crate) fn read(der: &'a [u8]) -> Result<Self, Fault> {
         Self::read_with(der, |_| true)
     }
 
-    /// Reads a trusted issuer, of whose extensions only the name constraints must be valid.
+    /// Reads a trusted issuer. Of its extensions only the name constraints must be valid here, so
+    /// that another fault is reported for the chains that lead to it.
     pub(super) fn read_trusted(der: &'a [u8]) -> Result<Self, Fault> {
         Self::read_with(der, |id| id == NAME_CONSTRAINTS)
     }
@@ -70,20 +74,15 @@ impl<'a> Certificate<'a> {
         }
         let mut certificate = Self {
             names: Vec::new(),
-            other_names: Kinds::DIRECTORY,
             key_id: None,
             issuer_key_id: None,
             is_ca: false,
-            path_length: None,
-            may_sign_certificates: true,
             is_for_servers: true,
             constraints: Constraints::default(),
-            policies: Policies {
-                is_self_issued: content.issuer == content.subject,
-                ..Policies::default()
-            },
             unknown_critical: None,
-            signed,
+            has_malformed_extension: false,
+            der,
+            parsed: OnceCell::new(),
             content,
         };
         let mut seen = BTreeSet::new();
@@ -93,8 +92,13 @@ impl<'a> Certificate<'a> {
                 true => certificate.read_extension(&extension),
                 false => Err(Fault::Malformed),
             };
-            if must_be_valid(id) && !is_understood? && extension.is_critical == Some(true) {
-                certificate.unknown_critical = Some(extension.id);
+            match is_understood {
+                Ok(false) if extension.is_critical == Some(true) => {
+                    certificate.unknown_critical = Some(extension.id);
+                }
+                Ok(_) => {}
+                Err(fault) if must_be_valid(id) => return Err(fault),
+                Err(_) => certificate.has_malformed_extension = true,
             }
         }
         Ok(certificate)
@@ -119,44 +123,20 @@ impl<'a> Certificate<'a> {
                 self.issuer_key_id = id.map(|id| id.value());
                 return Ok(false);
             }
-            15 => {
-                let usage = BitStringRef::from_der(value)?;
-                self.may_sign_certificates =
-                    usage.get(KEY_CERT_SIGN) == Some(true) || !usage.bits().any(|bit| bit);
-            }
             17 => {
-                for name in Vec::<AnyRef<'a>>::from_der(value)? {
-                    match Name::read(name) {
-                        Some(name) => self.names.push(name),
-                        None => self.other_names.add(name),
-                    }
-                }
+                let names = Vec::<AnyRef<'a>>::from_der(value)?;
+                self.names.extend(names.into_iter().filter_map(Name::read));
                 return Ok(!self.names.is_empty());
             }
-            19 => {
-                let basic = schema::BasicConstraints::from_der(value)?;
-                (self.is_ca, self.path_length) = (basic.is_ca == Some(true), basic.path_length);
-            }
+            19 => self.is_ca = schema::BasicConstraints::from_der(value)?.is_ca == Some(true),
             30 => {
                 let is_critical = extension.is_critical == Some(true);
                 self.constraints = Constraints::read(value, is_critical)?;
             }
             // Where revocation lists are. As in Go, they are not fetched.
             31 => {}
-            32 => {
-                for policy in Vec::<AlgorithmIdentifier<'a>>::from_der(value)? {
-                    if !self.policies.own.insert(identifier(policy.id)?) {
-                        return Err(Fault::Malformed);
-                    }
-                }
-            }
-            33 => {
-                for Pair { from, to } in Vec::<Pair<'a>>::from_der(value)? {
-                    let mapped = self.policies.mappings.entry(identifier(from)?);
-                    mapped.or_default().push(identifier(to)?);
-                }
-            }
-            36 => self.policies.constraints = Decode::from_der(value)?,
+            // The key usage and the policies are left to OpenSSL.
+            15 | 32 | 33 | 36 | 54 => {}
             37 => {
                 let purposes = Vec::<AnyRef<'a>>::from_der(value)?;
                 self.is_for_servers = purposes.is_empty();
@@ -164,7 +144,6 @@ impl<'a> Certificate<'a> {
                     self.is_for_servers |= SERVER_PURPOSES.contains(&identifier(purpose)?);
                 }
             }
-            54 => self.policies.inhibit_any = Some(u64::from_der(value)?),
             _ => return Ok(false),
         }
         Ok(true)
@@ -185,16 +164,25 @@ impl<'a> Certificate<'a> {
             && self.names == other.names
     }
 
-    /// Checks the validity period and the critical extensions.
+    /// Whether its version is too old to say if it is an authority.
+    pub(super) fn predates_extensions(&self) -> bool {
+        self.content.version != Some(VERSION_3)
+    }
+
+    pub(super) fn validity_s(&self) -> Result<Range<u64>, Fault> {
+        validity_s(&self.content)
+    }
+
+    /// Checks the validity period and the extensions.
     pub(super) fn check_alone(&self, now_s: u64) -> Result<(), Fault> {
-        let Pair { from, to } = self.content.validity;
-        let (from_s, to_s) = (unix_s(from)?, unix_s(to)?);
+        let Range { start, end } = self.validity_s()?;
         match self.unknown_critical {
             Some(id) => Err(Fault::CriticalExtension(
                 id.decode_as::<ObjectIdentifier>().ok(),
             )),
-            None if now_s < from_s => Err(Fault::NotValidYet(from_s)),
-            None if now_s > to_s => Err(Fault::Expired(to_s)),
+            None if self.has_malformed_extension => Err(Fault::Malformed),
+            None if now_s < start => Err(Fault::NotValidYet(start)),
+            None if now_s >= end => Err(Fault::Expired(end - 1)),
             None => Ok(()),
         }
     }
@@ -203,17 +191,17 @@ impl<'a> Certificate<'a> {
         algorithms::public_key(&self.content.key)
     }
 
-    pub(super) fn algorithm(&self) -> Result<Algorithm, Fault> {
-        algorithms::signature(self.signed.algorithm)
+    pub(super) fn check_algorithm(&self) -> Result<(), Fault> {
+        algorithms::check_signature(self.content.algorithm)
     }
 
-    pub(super) fn check_signature(&self, issuer: PublicKey<'_>) -> Result<(), Fault> {
-        let algorithm = self.algorithm()?;
-        let signature = self.signed.signature.as_bytes().ok_or(Fault::Malformed)?;
-        match issuer.signed(algorithm, &self.signed.content.to_der()?, signature) {
-            true => Ok(()),
-            false => Err(Fault::BadSignature),
-        }
+    /// The certificate as OpenSSL reads it.
+    pub(super) fn parsed(&self, is_issuer: bool) -> Result<&X509, Fault> {
+        let parsed = self.parsed.get_or_init(|| match is_issuer {
+            true => libcrypto::parse_issuer(self.der).ok(),
+            false => X509::from_der(self.der).ok(),
+        });
+        parsed.as_ref().ok_or(Fault::Malformed)
     }
 }
 
@@ -225,13 +213,72 @@ fn identifier(id: AnyRef<'_>) -> Result<&[u8], Fault> {
     }
 }
 
-/// Reads a time. One before 1970, which devices without a clock write and `der` refuses, becomes 0.
-fn unix_s(time: AnyRef<'_>) -> Result<u64, Fault> {
-    let since = match (time.tag(), time.value()) {
-        (Tag::UtcTime, [b'5' | b'6', ..]) => return Ok(0),
-        (Tag::UtcTime, _) => time.decode_as::<UtcTime>()?.to_unix_duration(),
-        (Tag::GeneralizedTime, text) if text < &b"1970"[..] => return Ok(0),
-        _ => time.decode_as::<GeneralizedTime>()?.to_unix_duration(),
+fn validity_s(content: &Content<'_>) -> Result<Range<u64>, Fault> {
+    let read = |time| unix_s(time).ok_or(Fault::Malformed);
+    Ok(read(content.validity.from)?..read(content.validity.to)? + 1)
+}
+
+/// Reads a time. Unlike OpenSSL and `der`, Go takes one with a zone offset or without seconds. One
+/// before 1970, which devices without a clock write, becomes 0.
+fn unix_s(time: AnyRef<'_>) -> Option<u64> {
+    let pairs = |text: &[u8]| -> Option<Vec<u8>> {
+        let pair = |pair: &[u8]| match *pair {
+            [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
+            _ => None,
+        };
+        text.chunks(2).map(pair).collect()
     };
-    Ok(since.as_secs())
+    let text = time.value();
+    let (digits, zone) = text.split_at(text.iter().position(|byte| !byte.is_ascii_digit())?);
+    let mut fields = pairs(digits)?;
+    match (time.tag(), fields.len()) {
+        (Tag::UtcTime, 5 | 6) => fields.insert(0, if fields[0] < 50 { 20 } else { 19 }),
+        (Tag::GeneralizedTime, 7) => {}
+        _ => return None,
+    }
+    fields.resize(7, 0);
+    let [century, year, month, day, hour, minute, second] = fields.try_into().ok()?;
+    let year = u16::from(century) * 100 + u16::from(year);
+    if year < 1970 {
+        return Some(0);
+    }
+    let local = DateTime::new(year, month, day, hour, minute, second).ok()?;
+    let local_s = local.unix_duration().as_secs();
+    let offset_s = |hours, minutes| u64::from(hours) * 3600 + u64::from(minutes) * 60;
+    match (zone[0], &*pairs(&zone[1..])?) {
+        (b'Z', []) => Some(local_s),
+        (b'+', &[hours @ ..24, minutes @ ..60]) => {
+            Some(local_s.saturating_sub(offset_s(hours, minutes)))
+        }
+        (b'-', &[hours @ ..24, minutes @ ..60]) => Some(local_s + offset_s(hours, minutes)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_may_have_a_zone_and_lack_seconds() {
+        for (tag, text, expected) in [
+            (Tag::UtcTime, "231114221320Z", Some(1_700_000_000)),
+            (Tag::UtcTime, "2311142213Z", Some(1_699_999_980)),
+            (Tag::UtcTime, "231114234320+0130", Some(1_700_000_000)),
+            (Tag::UtcTime, "690101000000Z", Some(0)),
+            (Tag::UtcTime, "231114221320", None),
+            (Tag::UtcTime, "231314221320Z", None),
+            (Tag::UtcTime, "Z", None),
+            (
+                Tag::GeneralizedTime,
+                "20231114201320-0200",
+                Some(1_700_000_000),
+            ),
+            (Tag::GeneralizedTime, "202311142213Z", None),
+            (Tag::GeneralizedTime, "20231114221320.5Z", None),
+        ] {
+            let time = AnyRef::new(tag, text.as_bytes()).unwrap();
+            assert_eq!(unix_s(time), expected, "{text}");
+        }
+    }
 }

@@ -1,71 +1,87 @@
-//! Checks the name constraints of an authority (RFC 5280, section 4.2.1.10) as Go reads them.
+//! Checks the names that can identify a server against an authority's name constraints.
+//!
+//! OpenSSL checks all kinds of names, but lets a wildcard, a trailing dot or an IPv4-mapped address
+//! get around an exclusion.
 
-use super::names::{Kinds, Name, address};
+use super::names::{Name, address};
 use super::refusal::Fault;
 use super::schema::{NameConstraints, Subtree};
-use der::Decode;
 use der::asn1::ObjectIdentifier;
+use der::{Decode, Tagged};
 use std::mem::discriminant;
 use std::net::IpAddr;
 
 const EXTENSION: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.30");
+/// The tag number of a directory name.
+const DIRECTORY: u32 = 4;
+/// The most comparisons of names with the constraints of one authority, as in Go.
+const COMPARISONS_MAX: usize = 250_000;
 
 #[derive(Default)]
 pub(super) struct Constraints<'a> {
     permitted: Vec<Name<'a>>,
     excluded: Vec<Name<'a>>,
-    /// The kinds of the constraints that cannot be checked, such as those on directory names.
-    unknown: Kinds,
+    /// The tag numbers of the constraints that Go does not know.
+    other_kinds: Vec<u32>,
     is_critical: bool,
 }
 
 impl<'a> Constraints<'a> {
     pub(super) fn read(extension: &'a [u8], is_critical: bool) -> Result<Self, Fault> {
         let given = NameConstraints::from_der(extension)?;
-        let mut unknown = Kinds::default();
+        let mut other_kinds = Vec::new();
         let mut read = |subtrees: Option<Vec<Subtree<'a>>>| {
             let mut names = Vec::new();
             for subtree in subtrees.unwrap_or_default() {
                 match Name::read(subtree.base) {
                     Some(name) if is_constraint(name) => names.push(name),
                     Some(_) => return Err(Fault::Malformed),
-                    None => unknown.add(subtree.base),
+                    None => other_kinds.push(subtree.base.tag().number().value()),
                 }
             }
             Ok(names)
         };
-        let constraints = Self {
-            permitted: read(given.permitted)?,
-            excluded: read(given.excluded)?,
-            unknown,
+        let (permitted, excluded) = (read(given.permitted)?, read(given.excluded)?);
+        if permitted.is_empty() && excluded.is_empty() && other_kinds.is_empty() {
+            return Err(Fault::Malformed);
+        }
+        Ok(Self {
+            permitted,
+            excluded,
+            other_kinds,
             is_critical,
-        };
-        match constraints.count() > 0 || unknown != Kinds::default() {
-            true => Ok(constraints),
-            false => Err(Fault::Malformed),
+        })
+    }
+
+    /// Whether there are constraints that Go ignores and OpenSSL enforces.
+    pub(super) fn has_optional_kinds(&self) -> bool {
+        !self.is_critical && !self.other_kinds.is_empty()
+    }
+
+    /// Checks the names of the certificates below the authority.
+    pub(super) fn check<'n>(
+        &self,
+        below: impl Iterator<Item = &'n [Name<'n>]>,
+    ) -> Result<(), Fault> {
+        if self.is_critical && self.other_kinds.contains(&DIRECTORY) {
+            return Err(Fault::CriticalExtension(Some(EXTENSION)));
         }
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.permitted.len() + self.excluded.len()
-    }
-
-    /// Refuses names of these kinds if a critical constraint on them cannot be checked.
-    pub(super) fn check_other_kinds(&self, kinds: Kinds) -> Result<(), Fault> {
-        match self.is_critical && self.unknown.overlaps(kinds) {
-            true => Err(Fault::CriticalExtension(Some(EXTENSION))),
-            false => Ok(()),
+        for (before, name) in below.flatten().enumerate() {
+            if before * (self.permitted.len() + self.excluded.len()) > COMPARISONS_MAX {
+                return Err(Fault::TooComplex);
+            }
+            self.check_name(*name)?;
         }
+        Ok(())
     }
 
-    /// Checks one name of a certificate below the authority.
-    pub(super) fn check(&self, name: Name<'_>) -> Result<(), Fault> {
+    fn check_name(&self, name: Name<'_>) -> Result<(), Fault> {
         // An IPv4-mapped address also matches the server with that IPv4 address.
         if let Name::Ip(bytes) = name
             && let Some(IpAddr::V6(ip)) = address(bytes)
             && let Some(ip) = ip.to_ipv4_mapped()
         {
-            self.check(Name::Ip(&ip.octets()))?;
+            self.check_name(Name::Ip(&ip.octets()))?;
         }
         let is_of_kind = |base: &&Name<'_>| discriminant(*base) == discriminant(&name);
         let mut permitted = self.permitted.iter().filter(is_of_kind).peekable();
@@ -73,52 +89,42 @@ impl<'a> Constraints<'a> {
         if permitted.peek().is_none() && excluded.peek().is_none() {
             return Ok(());
         }
-        let (what, host) = match name {
-            Name::Ip(bytes) => ("an IP address", address(bytes).map(|_| "")),
-            Name::Dns(host) => ("a DNS name", Some(host)),
-            Name::Email(address) => ("an email address", mailbox(address).map(|(_, host)| host)),
-            Name::Uri(uri) => ("a URI", host_of(uri)),
+        let is_inside = (permitted.peek().is_none() || permitted.any(|base| covers(*base, name)))
+            && !excluded.any(|base| covers(*base, name) || overlaps(*base, name));
+        let (what, is_allowed) = match name {
+            Name::Ip(bytes) => ("an IP address", is_inside && address(bytes).is_some()),
+            Name::Dns(host) => ("a DNS name", is_inside && is_domain(host)),
+            Name::Email(text) => ("an email address", text.is_ascii()),
+            Name::Uri(text) => ("a URI", text.is_ascii()),
         };
-        let refusal = Fault::NameConstraint(what);
-        let Some(host) = host.filter(|host| is_domain(host)) else {
-            return Err(refusal);
-        };
-        let is_permitted =
-            permitted.peek().is_none() || permitted.any(|base| covers(*base, name, host));
-        let is_excluded = excluded.any(|base| covers(*base, name, host) || overlaps(*base, host));
-        match is_permitted && !is_excluded {
-            true => Ok(()),
-            false => Err(refusal),
-        }
+        is_allowed.then_some(()).ok_or(Fault::NameConstraint(what))
     }
 }
 
-/// Whether the constraint `base` includes `name`, whose domain is `host`.
-fn covers(base: Name<'_>, name: Name<'_>, host: &str) -> bool {
+/// Whether the constraint `base` includes `name`.
+fn covers(base: Name<'_>, name: Name<'_>) -> bool {
     match (base, name) {
         (Name::Ip(network), Name::Ip(address)) => {
             let (first, mask) = network.split_at(network.len() / 2);
             first.len() == address.len()
                 && (0..mask.len()).all(|at| (first[at] ^ address[at]) & mask[at] == 0)
         }
-        (Name::Email(base), Name::Email(address)) if base.contains('@') => mailbox(base)
-            .zip(mailbox(address))
-            .is_some_and(|(base, own)| base.0 == own.0 && base.1.eq_ignore_ascii_case(own.1)),
-        (Name::Dns(base) | Name::Email(base) | Name::Uri(base), _) => {
-            let Some(at) = host.len().checked_sub(base.len()) else {
+        (Name::Dns(base), Name::Dns(host)) => {
+            let at = host.len().checked_sub(base.len());
+            let Some((front, end)) = at.and_then(|at| host.split_at_checked(at)) else {
                 return false;
             };
-            let (front, end) = host.split_at(at);
-            let is_between_labels = at == 0 || front.ends_with('.') || base.starts_with('.');
+            let is_between_labels =
+                front.is_empty() || front.ends_with('.') || base.starts_with('.');
             base.is_empty() || (end.eq_ignore_ascii_case(base) && is_between_labels)
         }
-        (Name::Ip(_), _) => false,
+        _ => false,
     }
 }
 
-/// Whether `host` is a wildcard that can stand for the domain `base`.
-fn overlaps(base: Name<'_>, host: &str) -> bool {
-    let (Name::Dns(base) | Name::Email(base) | Name::Uri(base)) = base else {
+/// Whether `name` is a wildcard that can stand for the domain `base`.
+fn overlaps(base: Name<'_>, name: Name<'_>) -> bool {
+    let (Name::Dns(base), Name::Dns(host)) = (base, name) else {
         return false;
     };
     let parents = base.split_once('.').zip(host.split_once('.'));
@@ -134,7 +140,6 @@ fn is_constraint(name: Name<'_>) -> bool {
             let is_set = |bit: u32| mask[bit as usize / 8] & (0x80 >> (bit % 8)) != 0;
             matches!(network.len(), 8 | 32) && (0..ones).all(is_set)
         }
-        Name::Email(text) if text.contains('@') => mailbox(text).is_some(),
         Name::Uri(text) if text.parse::<IpAddr>().is_ok() => false,
         Name::Dns(text) | Name::Email(text) | Name::Uri(text) => is_base(text),
     }
@@ -146,33 +151,10 @@ fn is_domain(text: &str) -> bool {
     text.is_empty() || text.split('.').all(is_label)
 }
 
-/// Splits an email address. One with quotes or escapes is refused, as it has several spellings.
-fn mailbox(address: &str) -> Option<(&str, &str)> {
-    let (user, host) = address.split_once('@')?;
-    let is_plain = |part: &str| !part.is_empty() && !part.contains(['"', '\\', '@']);
-    [user, host]
-        .iter()
-        .all(|part| is_plain(part) && is_domain(part))
-        .then_some((user, host))
-}
-
-/// The host of a URI, if it is a domain and written without escapes.
-fn host_of(uri: &str) -> Option<&str> {
-    let url = url::Url::parse(uri).ok()?;
-    let domain = url.domain().filter(|domain| !domain.is_empty())?;
-    if domain.contains('%') || domain.parse::<IpAddr>().is_ok() {
-        return None;
-    }
-    let at = uri
-        .to_ascii_lowercase()
-        .find(&domain.to_ascii_lowercase())?;
-    uri.get(at..at + domain.len())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Name::{Dns, Email, Ip, Uri};
+    use Name::{Dns, Ip, Uri};
 
     #[test]
     fn a_constraint_covers_whole_labels_of_its_own_kind() {
@@ -198,14 +180,6 @@ mod tests {
             (Ip(&[0; 32]), Ip(&mapped), false, true),
             (network, Ip(&[10; 5]), false, true),
             (Dns("a.test"), Uri("urn:a"), true, false),
-            (Uri("a.test"), Uri("spiffe://A.test:1/b"), true, true),
-            (Uri("a.test"), Uri("https://a.test@b.test/"), false, false),
-            (Uri("a.test"), Uri("spiffe://10.0.0.1/"), false, true),
-            (Uri("a.test"), Uri("urn:a.test"), false, true),
-            (Email("a.test"), Email("me@a.test"), true, true),
-            (Email("me@a.test"), Email("me@A.test"), true, true),
-            (Email("me@a.test"), Email("you@a.test"), false, false),
-            (Email("me@a.test"), Email("\"me\"@a.test"), false, true),
         ] {
             assert!(is_constraint(base), "{base:?}");
             let allows = |permitted, excluded| {
@@ -214,7 +188,7 @@ mod tests {
                     excluded,
                     ..Constraints::default()
                 };
-                constraints.check(name).is_ok()
+                constraints.check_name(name).is_ok()
             };
             assert_eq!(
                 (allows(vec![base], vec![]), !allows(vec![], vec![base])),

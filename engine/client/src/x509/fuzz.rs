@@ -1,9 +1,8 @@
 //! Feeds arbitrary bytes to the reader of certificates and to the search for a chain.
 
-use super::certificate::{Certificate, key_of};
-use super::chain::Roots;
-use super::policies;
+use super::certificate::{Certificate, key_of, validity_of};
 use super::refusal::Fault;
+use super::roots::Roots;
 use crate::rustls::pki_types::CertificateDer;
 use der::asn1::AnyRef;
 use der::{Decode, Reader, SliceReader};
@@ -15,23 +14,22 @@ const NOW_S: u64 = 1_700_000_000;
 /// server sends. Asserts that their order does not matter, and that sending one earns no trust.
 pub fn certificates(data: &[u8]) {
     let all = split(data);
-    // A fuzzer cannot sign, so these checks are also run on certificates that form no chain.
+    // A fuzzer cannot sign, so this check is also run on certificates that form no chain.
     let read = all.iter().filter_map(|der| Certificate::read(der).ok());
     let read: Vec<_> = read.take(8).collect();
-    policies::are_valid(read.iter().rev().map(|certificate| &certificate.policies));
-    for name in read.iter().flat_map(|certificate| &certificate.names) {
-        for certificate in &read {
-            let _ = certificate.constraints.check(*name);
-        }
+    for certificate in &read {
+        let _ = certificate
+            .constraints
+            .check(read.iter().map(|below| &*below.names));
     }
     let [trusted, own, sent @ ..] = &all[..] else {
         return;
     };
-    let _ = key_of(own);
+    let _ = (key_of(own), validity_of(own));
     assert!(Roots::default().verify(own, &all, NOW_S).is_err());
     let roots = Roots::new(vec![Some(trusted.clone())]);
     let accepts = |sent: &[CertificateDer<'_>]| match roots.verify(own, sent, NOW_S) {
-        Ok(_) => Some(true),
+        Ok(()) => Some(true),
         Err(refusal) => {
             assert!(refusal.to_string().contains("the server's certificate"));
             (refusal.fault != Fault::TooComplex).then_some(false)

@@ -1,15 +1,18 @@
-//! Decides whether a server's certificate is trusted, by the rules of Go's crypto/x509 (pure).
+//! Decides whether a server's certificate is trusted.
 //!
-//! Targets are set up to work with Prometheus, and so with Go. The verifier of rustls follows the
-//! rules of the public web instead, which refuse many private certificates and cannot be changed.
-//! Where that verifier is more lenient than Go, its rule holds, because releases have used it.
+//! OpenSSL validates a chain (`libcrypto`). Targets are set up to work with Prometheus, and so with
+//! Go, so the other modules cover where Go differs: it tries every issuer with the right name
+//! (`chain`), and it accepts other algorithms, usages and dates (`rules`).
 
 mod algorithms;
 pub(crate) mod certificate;
-pub(crate) mod chain;
+mod chain;
 mod constraints;
 pub mod fuzz;
+#[allow(unsafe_code)]
+mod libcrypto;
 pub(crate) mod names;
-mod policies;
 pub(crate) mod refusal;
+pub(crate) mod roots;
+mod rules;
 mod schema;

@@ -8,22 +8,6 @@ use std::net::IpAddr;
 /// Stands for a name that is not ASCII. It matches no server, and satisfies no constraint.
 const NOT_ASCII: &str = "\u{fffd}";
 
-/// A set of kinds of `GeneralName`, with one bit for each tag number.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Kinds(u16);
-
-impl Kinds {
-    pub(super) const DIRECTORY: Self = Self(1 << 4);
-
-    pub(super) fn add(&mut self, name: AnyRef<'_>) {
-        self.0 |= 1 << name.tag().number().value().min(15);
-    }
-
-    pub(super) fn overlaps(self, other: Self) -> bool {
-        self.0 & other.0 != 0
-    }
-}
-
 /// A `GeneralName` of a kind that is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Name<'a> {

@@ -1,11 +1,16 @@
 //! Says why a server's certificate is refused, and what to do.
 //!
-//! No message quotes a name from a certificate, because stored configurations may not see those.
+//! No message quotes a name that the server has sent, because stored configurations may not see
+//! those.
 
 use der::DateTime;
 use der::asn1::ObjectIdentifier;
+use openssl::x509::X509;
 use std::fmt;
 use std::time::Duration;
+
+/// How much of a subject a message shows.
+const SUBJECT_CHARS_MAX: usize = 60;
 
 /// What is wrong with one certificate. The text continues a sentence that names the certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,11 +57,15 @@ pub(crate) enum Fault {
     #[error("may not sign certificates: its key usage lacks keyCertSign")]
     KeyUsage,
     #[error("allows at most {0} intermediate authorities below it (path length constraint)")]
-    PathLength(u64),
+    PathLength(u32),
     #[error("is not for servers: its extended key usage lacks serverAuth")]
     ExtendedKeyUsage,
     #[error("has name constraints that do not allow {0} of a certificate below it")]
     NameConstraint(&'static str),
+    #[error("has an email address, a URI or another name that breaks an issuer's name constraints")]
+    OtherName,
+    #[error("is refused by OpenSSL ({0}): issue it again")]
+    Other(&'static str),
     #[error("lacks a certificate policy that its authorities require")]
     Policy,
     #[error("has a chain with too many candidates or name constraints to check")]
@@ -74,7 +83,12 @@ impl From<der::Error> for Fault {
 impl Fault {
     /// Lays the fault on the certificate `depth` steps above the server's own.
     pub(crate) fn at(self, depth: usize) -> Refusal {
-        Refusal { depth, fault: self }
+        Refusal {
+            depth,
+            fault: self,
+            trusted_subject: None,
+            is_waivable: false,
+        }
     }
 }
 
@@ -83,6 +97,31 @@ pub(crate) struct Refusal {
     /// 0 for the server's own certificate, 1 for its issuer, and so on.
     pub(super) depth: usize,
     pub(super) fault: Fault,
+    trusted_subject: Option<String>,
+    /// Whether `--tls.allow-invalid-issuers` accepts the chain.
+    pub(crate) is_waivable: bool,
+}
+
+impl Refusal {
+    pub(super) fn waivable_if(self, is_waivable: bool) -> Self {
+        Self {
+            is_waivable,
+            ..self
+        }
+    }
+
+    /// Names the trusted certificate that has the fault, with the most specific part first.
+    pub(super) fn of_trusted(mut self, certificate: &X509) -> Self {
+        let parts = certificate.subject_name().entries().map(|entry| {
+            let key = entry.object().nid().short_name().unwrap_or("?");
+            format!("{key}={}", entry.data().to_string().unwrap_or_default())
+        });
+        let mut parts = Vec::from_iter(parts);
+        parts.reverse();
+        let subject = parts.join(",");
+        self.trusted_subject = Some(subject.escape_debug().take(SUBJECT_CHARS_MAX).collect());
+        self
+    }
 }
 
 impl fmt::Display for Refusal {
@@ -92,7 +131,18 @@ impl fmt::Display for Refusal {
             1 => f.write_str("the issuer of ")?,
             depth => write!(f, "the issuer {depth} steps above ")?,
         }
-        write!(f, "the server's certificate {}", self.fault)
+        f.write_str("the server's certificate")?;
+        if let Some(subject) = &self.trusted_subject {
+            write!(f, ", the trusted `{subject}`,")?;
+        }
+        write!(f, " {}", self.fault)?;
+        if self.is_waivable {
+            f.write_str(
+                "; use a valid authority, name the server's own certificate in `ca_file`, or pass \
+                 --tls.allow-invalid-issuers",
+            )?;
+        }
+        Ok(())
     }
 }
 

@@ -11,7 +11,7 @@ use der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
 pub(super) struct Signed<'a> {
     pub(super) content: AnyRef<'a>,
     pub(super) algorithm: AlgorithmIdentifier<'a>,
-    pub(super) signature: BitStringRef<'a>,
+    signature: BitStringRef<'a>,
 }
 
 /// `TBSCertificate`.
@@ -23,7 +23,7 @@ pub(super) struct Content<'a> {
     serial_number: AnyRef<'a>,
     pub(super) algorithm: AlgorithmIdentifier<'a>,
     pub(super) issuer: AnyRef<'a>,
-    pub(super) validity: Pair<'a>,
+    pub(super) validity: Validity<'a>,
     pub(super) subject: AnyRef<'a>,
     pub(super) key: PublicKeyInfo<'a>,
     #[asn1(context_specific = "1", tag_mode = "IMPLICIT", optional = "true")]
@@ -34,14 +34,13 @@ pub(super) struct Content<'a> {
     pub(super) extensions: Option<Vec<Extension<'a>>>,
 }
 
-/// A validity period, or a mapping of the issuer's policy to the subject's.
 #[derive(Sequence)]
-pub(super) struct Pair<'a> {
+pub(super) struct Validity<'a> {
     pub(super) from: AnyRef<'a>,
     pub(super) to: AnyRef<'a>,
 }
 
-/// An algorithm with its parameters, or a policy with its qualifiers.
+/// An algorithm with its parameters.
 #[derive(Sequence, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AlgorithmIdentifier<'a> {
     pub(super) id: AnyRef<'a>,
@@ -70,7 +69,7 @@ pub(super) struct PssParameters<'a> {
     #[asn1(context_specific = "2")]
     pub(super) salt_bytes: u8,
     #[asn1(context_specific = "3", optional = "true")]
-    pub(super) trailer: Option<u8>,
+    trailer: Option<u8>,
 }
 
 #[derive(Sequence)]
@@ -83,7 +82,7 @@ pub(super) struct Extension<'a> {
 #[derive(Sequence)]
 pub(super) struct BasicConstraints {
     pub(super) is_ca: Option<bool>,
-    pub(super) path_length: Option<u64>,
+    path_length: Option<u64>,
 }
 
 #[derive(Sequence)]
@@ -101,13 +100,4 @@ pub(super) struct Subtree<'a> {
     minimum: Option<u64>,
     #[asn1(context_specific = "1", tag_mode = "IMPLICIT", optional = "true")]
     maximum: Option<u64>,
-}
-
-/// Each number says after how many further certificates the rule begins to hold.
-#[derive(Sequence, Default)]
-pub(super) struct PolicyConstraints {
-    #[asn1(context_specific = "0", tag_mode = "IMPLICIT", optional = "true")]
-    pub(super) require_explicit: Option<u64>,
-    #[asn1(context_specific = "1", tag_mode = "IMPLICIT", optional = "true")]
-    pub(super) inhibit_mapping: Option<u64>,
 }

@@ -2,6 +2,7 @@
 //! its keys.
 
 use super::traffic::Traffic;
+use ringscrape_client::Session;
 use ringscrape_client::explain::in_handshake;
 use ringscrape_client::rustls::client::UnbufferedClientConnection;
 use ringscrape_client::rustls::pki_types::ServerName;
@@ -19,6 +20,7 @@ pub(super) struct Handshake {
     /// The records of an incomplete handshake message, which rustls still needs.
     records: Vec<u8>,
     received_bytes: usize,
+    pub(super) session: Option<Arc<Session>>,
 }
 
 impl Handshake {
@@ -31,6 +33,7 @@ impl Handshake {
             connection: UnbufferedClientConnection::new(config, name)?,
             records: Vec::new(),
             received_bytes: 0,
+            session: None,
         };
         handshake.read(&[], output)?;
         Ok(handshake)
@@ -93,6 +96,9 @@ impl Handshake {
     }
 
     pub(super) fn into_traffic(self) -> Result<Traffic, Error> {
+        if let Some(session) = &self.session {
+            session.established(&self.connection);
+        }
         let (secrets, connection) = self.connection.dangerous_into_kernel_connection()?;
         Traffic::new(secrets, connection)
     }

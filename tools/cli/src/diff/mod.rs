@@ -13,6 +13,7 @@ mod render;
 use crate::config_flags::ConfigFlags;
 use crate::terminal::print;
 use crate::text::Text;
+use crate::trust::TrustFlags;
 use clap::Args;
 use findings::Findings;
 use outlet::Outlet;
@@ -77,6 +78,8 @@ pub(crate) struct DiffArguments {
     output: String,
     #[command(flatten)]
     reading: ConfigFlags,
+    #[command(flatten)]
+    _trust: TrustFlags,
     #[command(flatten)]
     query: QueryArguments,
 }

@@ -4,6 +4,7 @@ use super::import::duration_ms;
 use super::{EXIT_DAMAGE, Failure, OutputFormat, print};
 use crate::config_flags::ConfigFlags;
 use crate::text::Text;
+use crate::trust::TrustFlags;
 use clap::Args;
 use ringscrape_wal::storage::FsStorage;
 use ringscrape_wal::tools::cursors;
@@ -22,6 +23,8 @@ pub(super) struct SendArguments {
     config_file: PathBuf,
     #[command(flatten)]
     reading: ConfigFlags,
+    #[command(flatten)]
+    _trust: TrustFlags,
     /// Give up if no receiver answers for this long.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration_ms)]
     timeout: u64,

@@ -7,8 +7,9 @@ const COLUMNS_MAX: usize = 100;
 /// Forbidden to-do markers. They are split in two so that this file passes its own check.
 const REMINDERS: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 /// The crates that need `unsafe`. All others must forbid it.
-const MAY_BE_UNSAFE: [&str; 8] = [
+const MAY_BE_UNSAFE: [&str; 9] = [
     "engine/base",         // prefetching
+    "engine/client",       // a callback of OpenSSL
     "engine/exposition",   // SSE2
     "engine/fetch",        // io_uring buffers and libdeflate
     "engine/model",        // text that is known to be UTF-8

@@ -22,38 +22,39 @@ fn forged(der: &[u8]) -> CertificateDer<'static> {
     der.into()
 }
 
-/// Returns the fault, if any, and the number of signatures checked.
+/// Returns the refusal, if any, and the number of signatures in the proposed chains.
 fn search(
     trusted: Option<&CertificateDer<'static>>,
     own: &[u8],
     sent: &[CertificateDer<'_>],
-) -> (Option<Fault>, usize) {
-    let roots = Roots::new(trusted.into_iter().cloned().map(Some).collect());
+) -> (Option<Refusal>, usize) {
+    let roots = Trusted::new(trusted.into_iter().cloned().map(Some).collect());
     let mut search = Search::new(&roots, NOW_S);
-    let refusal = search.verify(own, sent).err();
-    (refusal.map(|refusal| refusal.fault), search.signatures)
+    let own = Certificate::read(own).expect("it is well-formed");
+    (search.verify(&own, sent).err(), search.signatures)
 }
 
 #[test]
 fn no_key_is_used_that_only_the_server_vouches_for() {
     let [root, own, middle] = chain().unwrap();
-    let unknown = Some(Fault::UnknownIssuer { damaged: 0 });
+    let unknown = Some(Fault::UnknownIssuer { damaged: 0 }.at(0));
     let sent = [middle, root];
     assert_eq!(search(None, &own, &sent), (unknown, 0));
     let [middle, root] = sent;
-    let bad = Some(Fault::BadSignature);
-    assert_eq!(search(Some(&root), &own, &[forged(&middle)]), (bad, 1));
+    // The refusal names the last signature that was checked.
+    let both_forged = search(Some(&root), &forged(&own), &[forged(&middle)]);
+    assert_eq!(both_forged.0, Some(Fault::BadSignature.at(1)));
     assert_eq!(
         search(Some(&root), &own, &[forged(&middle), middle]),
-        (None, 3)
+        (None, 4)
     );
 }
 
 #[test]
-fn slow_checks_for_chains_that_are_refused_are_few() {
+fn checks_for_chains_that_are_refused_are_bounded() {
     let [root, own, middle] = chain().unwrap();
     for (own, middle) in [(own.clone(), forged(&middle)), (forged(&own), middle)] {
         let result = search(Some(&root), &own, &vec![middle; 90]);
-        assert_eq!(result, (Some(Fault::TooComplex), WASTED_SLOW_CHECKS_MAX));
+        assert_eq!(result, (Some(Fault::TooComplex.at(0)), SIGNATURES_MAX));
     }
 }
