@@ -72,17 +72,15 @@ pub(crate) fn ask(
     server: SocketAddr,
     name: &str,
     kind: RecordType,
-    mut options: Options,
+    options: Options,
 ) -> BoxFuture<'_, Answer> {
     Box::pin(async move {
         let question = Query::query(parse_name(name)?, kind);
         let mut failure = None;
-        for left in (0..options.attempts).rev() {
+        for _ in 0..options.attempts {
             match timeout(options.timeout, attempt(server, &question, options)).await {
                 Ok(Ok(records)) => return Ok(records),
                 Ok(Err(cause)) => failure = Some(cause),
-                // Some firewalls drop queries with EDNS.
-                Err(_) if left == 1 => options.edns_bytes = None,
                 Err(_) => {}
             }
         }
@@ -132,6 +130,7 @@ async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io:
     let mut query = Message::query();
     query.metadata.recursion_desired = true;
     query.add_query(question.clone());
+    let plain = query.to_vec().map_err(io::Error::other)?;
     if let Some(bytes) = options.edns_bytes {
         let mut edns = Edns::new();
         edns.set_max_payload(bytes);
@@ -161,7 +160,7 @@ async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io:
         biased;
         response = receive(&socket, &query, &damaged) => response?,
         Ok(response) = after_damage => return Ok(response),
-        error = keep_sending(&socket, &sent) => return Err(error),
+        error = keep_sending(&socket, [&sent, &plain]) => return Err(error),
     };
     match (response.metadata.truncation, tcp_error) {
         (false, _) => Ok(response),
@@ -183,13 +182,15 @@ fn is_response_to(query: &Message, response: &Message) -> bool {
         && (response.queries == query.queries || (response.queries.is_empty() && says_nothing))
 }
 
-async fn keep_sending(socket: &UdpSocket, query: &[u8]) -> io::Error {
+/// Sends the query with and without EDNS in turns, because some firewalls drop the first form.
+async fn keep_sending(socket: &UdpSocket, mut forms: [&[u8]; 2]) -> io::Error {
     let mut wait = RESEND_AFTER;
     loop {
-        if let Err(error) = socket.send(query).await {
+        if let Err(error) = socket.send(forms[0]).await {
             return error;
         }
         tokio::time::sleep(wait).await;
+        forms.reverse();
         wait = wait.saturating_mul(2);
     }
 }
@@ -447,5 +448,34 @@ mod tests {
             let error = count(header).await.unwrap_err();
             assert!(error.ends_with(&code.to_string()), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_first_attempt_passes_a_firewall_that_drops_edns() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let options = Options {
+            timeout: Duration::from_secs(60),
+            ..Options::brief(Some(UNFRAGMENTED_BYTES))
+        };
+        let asked = tokio::spawn(ask(
+            server.local_addr().unwrap(),
+            "a.",
+            RecordType::A,
+            options,
+        ));
+        for has_edns in [true, false] {
+            let mut bytes = Vec::with_capacity(512);
+            let (_, client) = server.recv_buf_from(&mut bytes).await.unwrap();
+            let mut message = Message::from_vec(&bytes).unwrap();
+            assert_eq!(message.edns.is_some(), has_edns);
+            if !has_edns {
+                message.metadata.message_type = MessageType::Response;
+                server
+                    .send_to(&message.to_vec().unwrap(), client)
+                    .await
+                    .unwrap();
+            }
+        }
+        assert_eq!(asked.await.unwrap(), Ok(Some(Vec::new())));
     }
 }
