@@ -31,10 +31,12 @@ pub mod fuzz {
 
 /// Builds a TLS client configuration from files. New code should use [`ringscrape_client`].
 pub mod tls {
-    use ringscrape_client::pem::{certificates, private_key, roots, system_authorities};
+    use ringscrape_client::pem::{certificates, private_key, system_authorities};
     use ringscrape_client::rustls::ClientConfig;
+    use ringscrape_client::rustls::client::Resumption;
     use ringscrape_client::tls::provider;
     pub use ringscrape_client::tls::server_name;
+    use ringscrape_client::verify::server_verifier;
     use std::path::{Path, PathBuf};
 
     /// The PEM files of a TLS client.
@@ -60,7 +62,8 @@ pub mod tls {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
-            .with_root_certificates(read(&authorities, roots)?);
+            .dangerous()
+            .with_custom_certificate_verifier(read(&authorities, server_verifier)?);
         let mut config = match (&files.certificate, &files.key) {
             (Some(certificate), Some(key)) => {
                 let chain = read(certificate, certificates)?;
@@ -71,6 +74,8 @@ pub mod tls {
             _ => return Err("set both the client certificate and its key".to_owned()),
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        // The cache of rustls would keep a session beyond the expiry of its certificate.
+        config.resumption = Resumption::disabled();
         Ok(config)
     }
 

@@ -4,6 +4,7 @@
 mod certificates;
 mod chains;
 mod changes;
+mod clients;
 mod http2;
 mod issuing;
 mod secrets;

@@ -1,4 +1,9 @@
-//! Verifies server certificates.
+//! Verifies the certificates of servers and clients.
+
+mod clients;
+
+#[doc(hidden)]
+pub use clients::client_verifier;
 
 use crate::crypto::signature::{Algorithm, SCHEMES};
 use crate::pem;
@@ -35,15 +40,35 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 /// A verifier that trusts the given certificates, and those that they have signed.
 #[derive(Debug)]
-pub(crate) struct Authorities(Roots);
+pub(crate) struct Authorities {
+    roots: Roots,
+    /// Whether refusals become the errors of rustls, for callers that match on those.
+    has_standard_errors: bool,
+}
 
 impl Authorities {
     pub(crate) fn new(text: &[u8]) -> Result<Arc<Self>, String> {
-        let roots = Roots::new(pem::certificate_blocks(text));
-        match roots.is_empty() {
-            true => Err(pem::why_unusable(text)),
-            false => Ok(Arc::new(Self(roots))),
-        }
+        Ok(Arc::new(Self {
+            roots: read_roots(text)?,
+            has_standard_errors: false,
+        }))
+    }
+}
+
+/// Returns a verifier of servers that trusts the certificates in the PEM `text`.
+#[doc(hidden)]
+pub fn server_verifier(text: &[u8]) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    Ok(Arc::new(Authorities {
+        roots: read_roots(text)?,
+        has_standard_errors: true,
+    }))
+}
+
+fn read_roots(text: &[u8]) -> Result<Roots, String> {
+    let roots = Roots::new(pem::certificate_blocks(text));
+    match roots.is_empty() {
+        true => Err(pem::why_unusable(text)),
+        false => Ok(roots),
     }
 }
 
@@ -52,7 +77,7 @@ fn refused(refusal: Refusal) -> Error {
 }
 
 /// Passes over `refusal` if `--tls.allow-invalid-issuers` covers it, and warns once of each cause.
-fn waive(mut refusal: Refusal, server: &ServerName<'_>) -> Result<(), Refusal> {
+fn waive(mut refusal: Refusal, server: Option<&ServerName<'_>>) -> Result<(), Refusal> {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if !refusal.is_waivable || !ALLOWS_INVALID_ISSUERS.load(Relaxed) {
         return Err(refusal);
@@ -62,10 +87,11 @@ fn waive(mut refusal: Refusal, server: &ServerName<'_>) -> Result<(), Refusal> {
     let cause = refusal.to_string();
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
     if warned.len() < WARNINGS_MAX && warned.insert(cause.clone()) {
+        let peer = server.map_or("client", |_| "server");
         tracing::warn!(
-            server = &*server.to_str(),
+            server = server.map(ServerName::to_str).as_deref(),
             cause,
-            "a server is trusted only because of --tls.allow-invalid-issuers"
+            "a {peer} is trusted only because of --tls.allow-invalid-issuers"
         );
     }
     Ok(())
@@ -97,10 +123,13 @@ impl ServerCertVerifier for Authorities {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.0.verify(certificate, intermediates, now.as_secs());
+        let verified = self.roots.verify(certificate, intermediates, now.as_secs());
         verified
-            .or_else(|refusal| waive(refusal, server))
-            .map_err(refused)?;
+            .or_else(|refusal| waive(refusal, Some(server)))
+            .map_err(|refusal| match self.has_standard_errors {
+                true => refusal.into_standard(now).into(),
+                false => refused(refusal),
+            })?;
         let own = Certificate::read(certificate);
         let names = own.map_err(|fault| refused(fault.at(0)))?.names;
         if names.iter().any(|name| name.matches(server)) {

@@ -3,13 +3,13 @@
 //! Session resumption is disabled, so every connection is checked against the current settings.
 
 use super::identity::Identity;
-use ringscrape_client::{pem, tls};
+use ringscrape_client::{pem, tls, verify};
 use ringscrape_config::web_settings::{ClientAuth, TlsSettings, TlsVersion};
 use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{
     CertificateError, CipherSuite, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
@@ -55,19 +55,12 @@ pub(super) fn server_config(
     if settings.version_min == TlsVersion::Tls12 && has_tls12 {
         versions.push(&TLS12);
     }
-    let provider = Arc::new(provider);
-    let builder = ServerConfig::builder_with_provider(provider.clone())
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&versions)
         .map_err(|error| format!("incompatible TLS versions and cipher suites: {error}"))?;
     let builder = match &pem_files.client_authorities {
         Some(pem) if settings.client_auth != ClientAuth::None => {
-            let roots = pem::roots(pem).map_err(|reason| format!("client_ca: {reason}"))?;
-            let checks = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-            let checks = match settings.client_auth {
-                ClientAuth::Required => checks,
-                _ => checks.allow_unauthenticated(),
-            };
-            let inner = checks.build();
+            let inner = verify::client_verifier(pem, settings.client_auth == ClientAuth::Required);
             builder.with_client_cert_verifier(Arc::new(AllowedNames {
                 inner: inner.map_err(|error| format!("client_ca: {error}"))?,
                 allowed_sans: settings.allowed_sans.clone(),

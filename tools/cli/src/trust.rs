@@ -7,10 +7,10 @@ const ID: &str = "allow_invalid_issuers";
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TrustFlags {
-    /// Let a trusted certificate vouch for servers even if it is not a valid authority.
+    /// Let a trusted certificate vouch for others even if it is not a valid authority.
     ///
-    /// This is insecure: the key of any certificate in a CA file can then pose as any server. Use
-    /// it only until the certificates are replaced.
+    /// This is insecure: the key of any certificate in a CA file can then pose as any server or
+    /// client. Use it only until the certificates are replaced.
     #[arg(id = ID, long = "tls.allow-invalid-issuers", global = true)]
     _allow_invalid_issuers: bool,
 }
@@ -23,6 +23,6 @@ pub(crate) fn apply(matches: &ArgMatches) -> Option<&'static str> {
     ringscrape_client::verify::allow_invalid_issuers();
     Some(
         "with --tls.allow-invalid-issuers, the key of any trusted certificate can pose as any \
-         server: replace the invalid certificates, and remove the flag",
+         server or client: replace the invalid certificates, and remove the flag",
     )
 }

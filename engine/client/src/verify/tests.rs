@@ -32,7 +32,7 @@ F9em30u1uXviSIHrXLNNUuUCchI1G0MCkIcybQ2h+1cAVJyIdet58j9fCg==
 fn a_certificate_with_any_bit_changed_or_cut_off_is_refused() {
     let authorities = Authorities::new(AUTHORITY.as_bytes()).unwrap();
     let good = pem::certificates(SERVER.as_bytes()).unwrap()[0].to_vec();
-    let accepts = |der: &[u8]| authorities.0.verify(der, &[], 1_700_000_000).is_ok();
+    let accepts = |der: &[u8]| authorities.roots.verify(der, &[], 1_700_000_000).is_ok();
     assert!(accepts(&good));
     assert!(!accepts(&[&good[..], &[0]].concat()));
     for at in 0..good.len() {
@@ -52,7 +52,7 @@ fn a_remembered_verdict_ends_with_the_dates_of_the_chain() {
     let valid = crate::x509::certificate::validity_of(own).unwrap();
     let (start, end) = (valid.start, valid.end);
     for now_s in [start - 1, start, end - 1, end, end - 1, start - 1] {
-        let is_accepted = authorities.0.verify(own, &[], now_s).is_ok();
+        let is_accepted = authorities.roots.verify(own, &[], now_s).is_ok();
         assert_eq!(is_accepted, valid.contains(&now_s), "{now_s}");
     }
 }
@@ -88,4 +88,26 @@ async fn a_server_needs_the_key_of_its_certificate() {
             (seed != 7).then_some(refusal)
         );
     }
+}
+
+#[test]
+fn the_verifier_for_other_programs_returns_the_errors_of_rustls() {
+    let own = &pem::certificates(SERVER.as_bytes()).unwrap()[0];
+    let other = &pem::certificates(AUTHORITY.as_bytes()).unwrap()[0];
+    let name = ServerName::try_from("a.test").unwrap();
+    let verify = |trusted: &str, own, now_s| {
+        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now_s));
+        let verifier = server_verifier(trusted.as_bytes()).unwrap();
+        verifier.verify_server_cert(own, &[], &name, &[], now).err()
+    };
+    assert_eq!(verify(AUTHORITY, own, 1_700_000_000), None);
+    let unknown = CertificateError::UnknownIssuer.into();
+    assert_eq!(verify(SERVER, other, 1_700_000_000), Some(unknown));
+    let expired = verify(AUTHORITY, own, 1 << 40);
+    assert!(matches!(
+        expired,
+        Some(Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. }
+        ))
+    ));
 }

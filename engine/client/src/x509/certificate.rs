@@ -5,7 +5,7 @@ use super::constraints::Constraints;
 use super::names::Name;
 use super::refusal::Fault;
 use super::schema::{self, Content, Extension, Signed};
-use super::{algorithms, libcrypto};
+use super::{Peer, algorithms, libcrypto};
 use crate::crypto::signature::PublicKey;
 use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{DateTime, Decode, Tag, Tagged};
@@ -14,8 +14,10 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// The encoded identifiers of the purposes `serverAuth` and `anyExtendedKeyUsage`.
-const SERVER_PURPOSES: [&[u8]; 2] = [&[0x2b, 6, 1, 5, 5, 7, 3, 1], &[0x55, 0x1d, 0x25, 0]];
+/// The encoded identifiers of the purposes `serverAuth`, `clientAuth` and `anyExtendedKeyUsage`.
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
+const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 0x25, 0];
 /// The encoded identifier of the extension with name constraints.
 const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 /// How version 3, the first with extensions, is encoded.
@@ -31,7 +33,8 @@ pub(crate) struct Certificate<'a> {
     pub(super) key_id: Option<&'a [u8]>,
     pub(super) issuer_key_id: Option<&'a [u8]>,
     pub(super) is_ca: bool,
-    pub(super) is_for_servers: bool,
+    is_for_servers: bool,
+    is_for_clients: bool,
     pub(super) constraints: Constraints<'a>,
     /// The identifier of a critical extension that Go does not know. OpenSSL knows a few more.
     unknown_critical: Option<AnyRef<'a>>,
@@ -78,6 +81,7 @@ impl<'a> Certificate<'a> {
             issuer_key_id: None,
             is_ca: false,
             is_for_servers: true,
+            is_for_clients: true,
             constraints: Constraints::default(),
             unknown_critical: None,
             has_malformed_extension: false,
@@ -140,8 +144,11 @@ impl<'a> Certificate<'a> {
             37 => {
                 let purposes = Vec::<AnyRef<'a>>::from_der(value)?;
                 self.is_for_servers = purposes.is_empty();
+                self.is_for_clients = purposes.is_empty();
                 for purpose in purposes {
-                    self.is_for_servers |= SERVER_PURPOSES.contains(&identifier(purpose)?);
+                    let purpose = identifier(purpose)?;
+                    self.is_for_servers |= matches!(purpose, SERVER_AUTH | ANY_PURPOSE);
+                    self.is_for_clients |= matches!(purpose, CLIENT_AUTH | ANY_PURPOSE);
                 }
             }
             _ => return Ok(false),
@@ -184,6 +191,15 @@ impl<'a> Certificate<'a> {
             None if now_s < start => Err(Fault::NotValidYet(start)),
             None if now_s >= end => Err(Fault::Expired(end - 1)),
             None => Ok(()),
+        }
+    }
+
+    /// OpenSSL's own purposes refuse `anyExtendedKeyUsage` and some key usages that Go accepts.
+    pub(super) fn check_purpose(&self, peer: Peer) -> Result<(), Fault> {
+        match peer {
+            Peer::Server if !self.is_for_servers => Err(Fault::NotForServers),
+            Peer::Client if !self.is_for_clients => Err(Fault::NotForClients),
+            _ => Ok(()),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::certificate::Certificate;
 use super::refusal::{Fault, Refusal};
-use super::rules;
+use super::{Peer, rules};
 use crate::crypto::signature::PublicKey;
 use crate::rustls::pki_types::CertificateDer;
 use std::collections::HashMap;
@@ -19,6 +19,8 @@ pub(super) struct Trusted {
     by_subject: HashMap<Box<[u8]>, Vec<CertificateDer<'static>>>,
     /// How many certificates of the file could not be read.
     damaged: usize,
+    /// Whom they vouch for.
+    pub(super) peer: Peer,
 }
 
 impl Trusted {
@@ -45,6 +47,10 @@ impl Trusted {
 
     pub(super) fn is_empty(&self) -> bool {
         self.by_subject.is_empty()
+    }
+
+    pub(super) fn subjects(&self) -> impl Iterator<Item = &[u8]> {
+        self.by_subject.keys().map(|subject| &**subject)
     }
 
     fn named(&self, subject: &[u8]) -> &[CertificateDer<'static>] {
@@ -83,8 +89,9 @@ impl<'a> Search<'a> {
         let is_trusted = namesakes.any(|root| **root == *own.der);
         // Go refuses this, but set-ups that worked with webpki must keep working.
         let has_any_purpose = is_trusted && own.is_ca && own.key().is_ok_and(PublicKey::is_in_ring);
-        if !own.is_for_servers && !has_any_purpose {
-            return Err(Fault::ExtendedKeyUsage.at(0));
+        if self.roots.peer == Peer::Client || !has_any_purpose {
+            own.check_purpose(self.roots.peer)
+                .map_err(|fault| fault.at(0))?;
         }
         if !is_trusted {
             let sent = sent.iter().filter_map(|der| Certificate::read(der).ok());
@@ -155,7 +162,7 @@ impl<'a> Search<'a> {
             return Err(Fault::TooComplex.at(0));
         }
         self.signatures = signatures;
-        rules::check(chain, self.now_s)
+        rules::check(chain, self.roots.peer, self.now_s)
     }
 
     fn note_dates(&mut self, certificate: &Certificate<'_>) {

@@ -1,8 +1,11 @@
-//! Says why a server's certificate is refused, and what to do.
+//! Says why a certificate is refused, and what to do.
 //!
 //! No message quotes a name that the server has sent, because stored configurations may not see
 //! those.
 
+use super::Peer;
+use crate::rustls::pki_types::UnixTime;
+use crate::rustls::{CertificateError, OtherError};
 use der::DateTime;
 use der::asn1::ObjectIdentifier;
 use openssl::x509::X509;
@@ -31,10 +34,7 @@ pub(crate) enum Fault {
          or P-521, or Ed25519"
     )]
     KeyKind,
-    #[error(
-        "is signed with {0}, which is insecure: issue it again with SHA-256, or name this very \
-         certificate in `ca_file` of `tls_config`"
-    )]
+    #[error("is signed with {0}, which is insecure: issue it again with SHA-256")]
     BrokenHash(&'static str),
     #[error(
         "is signed with an algorithm that is not supported: it must be RSA or ECDSA with SHA-256, \
@@ -59,7 +59,9 @@ pub(crate) enum Fault {
     #[error("allows at most {0} intermediate authorities below it (path length constraint)")]
     PathLength(u32),
     #[error("is not for servers: its extended key usage lacks serverAuth")]
-    ExtendedKeyUsage,
+    NotForServers,
+    #[error("is not for clients: its extended key usage lacks clientAuth")]
+    NotForClients,
     #[error("has name constraints that do not allow {0} of a certificate below it")]
     NameConstraint(&'static str),
     #[error("has an email address, a URI or another name that breaks an issuer's name constraints")]
@@ -86,6 +88,7 @@ impl Fault {
         Refusal {
             depth,
             fault: self,
+            peer: Peer::Server,
             trusted_subject: None,
             is_waivable: false,
         }
@@ -97,12 +100,42 @@ pub(crate) struct Refusal {
     /// 0 for the server's own certificate, 1 for its issuer, and so on.
     pub(super) depth: usize,
     pub(super) fault: Fault,
+    peer: Peer,
     trusted_subject: Option<String>,
     /// Whether `--tls.allow-invalid-issuers` accepts the chain.
     pub(crate) is_waivable: bool,
 }
 
 impl Refusal {
+    pub(crate) fn of_client(self) -> Self {
+        Self {
+            peer: Peer::Client,
+            ..self
+        }
+    }
+
+    /// Uses the errors of rustls for the usual faults, which also chooses the alert for the peer.
+    pub(crate) fn into_standard(self, time: UnixTime) -> CertificateError {
+        let at = |unix_s| UnixTime::since_unix_epoch(Duration::from_secs(unix_s));
+        match (&self.fault, self.depth) {
+            (Fault::UnknownIssuer { .. }, _) => CertificateError::UnknownIssuer,
+            (Fault::BadSignature, _) => CertificateError::BadSignature,
+            (&Fault::Expired(end), 0) => CertificateError::ExpiredContext {
+                time,
+                not_after: at(end),
+            },
+            (&Fault::NotValidYet(start), 0) => CertificateError::NotValidYetContext {
+                time,
+                not_before: at(start),
+            },
+            _ => {
+                // rustls shows such an error with `Debug`, so it gets the finished sentence.
+                let text: Box<dyn std::error::Error + Send + Sync> = self.to_string().into();
+                CertificateError::Other(OtherError(text.into()))
+            }
+        }
+    }
+
     pub(super) fn waivable_if(self, is_waivable: bool) -> Self {
         Self {
             is_waivable,
@@ -131,14 +164,22 @@ impl fmt::Display for Refusal {
             1 => f.write_str("the issuer of ")?,
             depth => write!(f, "the issuer {depth} steps above ")?,
         }
-        f.write_str("the server's certificate")?;
+        let (peer, key) = match self.peer {
+            Peer::Server => ("server", "ca_file"),
+            Peer::Client => ("client", "client_ca_file"),
+        };
+        write!(f, "the {peer}'s certificate")?;
         if let Some(subject) = &self.trusted_subject {
             write!(f, ", the trusted `{subject}`,")?;
         }
         write!(f, " {}", self.fault)?;
+        if let (Fault::BrokenHash(_), Peer::Server) = (&self.fault, self.peer) {
+            f.write_str(", or name this very certificate in `ca_file` of `tls_config`")?;
+        }
         if self.is_waivable {
-            f.write_str(
-                "; use a valid authority, name the server's own certificate in `ca_file`, or pass \
+            write!(
+                f,
+                "; use a valid authority, name the {peer}'s own certificate in `{key}`, or pass \
                  --tls.allow-invalid-issuers",
             )?;
         }

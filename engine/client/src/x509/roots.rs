@@ -2,8 +2,8 @@
 
 use super::certificate::Certificate;
 use super::chain::{Search, Trusted};
-use super::libcrypto;
 use super::refusal::Refusal;
+use super::{Peer, libcrypto};
 use crate::rustls::pki_types::CertificateDer;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use std::collections::HashMap;
@@ -41,6 +41,16 @@ impl Roots {
         }
     }
 
+    /// Makes new roots vouch for clients instead of servers.
+    pub(crate) fn for_clients(mut self) -> Self {
+        self.trusted.peer = Peer::Client;
+        self
+    }
+
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = &[u8]> {
+        self.trusted.subjects()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.trusted.is_empty()
     }
@@ -62,6 +72,10 @@ impl Roots {
         let own = Certificate::read(own).map_err(|fault| fault.at(0))?;
         let mut search = Search::new(&self.trusted, now_s);
         let result = search.verify(&own, sent);
+        // Anybody can be a client, and must not be able to fill the memory with refusals.
+        if self.trusted.peer == Peer::Client && result.is_err() {
+            return result;
+        }
         let verdict = Verdict {
             refusal: result.clone().err().map(Box::new),
             holds_s: search.holds_s,

@@ -1,5 +1,6 @@
 //! Judges one chain by OpenSSL's complaints, and by the rules in which Go differs from OpenSSL.
 
+use super::Peer;
 use super::certificate::Certificate;
 use super::libcrypto::{self, Complaint};
 use super::refusal::{Fault, Refusal};
@@ -8,7 +9,7 @@ use openssl_sys as ffi;
 
 /// Checks a chain that leads from the server's certificate to a trusted issuer. A refusal is
 /// waivable only if all faults of the chain are.
-pub(super) fn check(chain: &[&Certificate<'_>], now_s: u64) -> Result<(), Refusal> {
+pub(super) fn check(chain: &[&Certificate<'_>], peer: Peer, now_s: u64) -> Result<(), Refusal> {
     let top = chain.len() - 1;
     for depth in (0..top).rev() {
         let above = depth + 1;
@@ -24,7 +25,7 @@ pub(super) fn check(chain: &[&Certificate<'_>], now_s: u64) -> Result<(), Refusa
     };
     let parsed = (0..=top).map(parse).collect::<Result<Vec<_>, _>>()?;
     let report = libcrypto::validate(&parsed).map_err(|_| Fault::Malformed.at(0))?;
-    let judge = |complaint: &Complaint| judge(*complaint, chain, &parsed);
+    let judge = |complaint: &Complaint| judge(*complaint, chain, &parsed, peer);
     if !report.is_complete {
         let cause = report.complaints.last().and_then(judge);
         let cause = cause.filter(|cause| !cause.is_waivable);
@@ -32,7 +33,8 @@ pub(super) fn check(chain: &[&Certificate<'_>], now_s: u64) -> Result<(), Refusa
     }
     let mut refusals = Vec::new();
     for depth in 1..=top {
-        if let Err(fault) = check_issuer(chain[depth], parsed[depth], depth, depth == top, now_s) {
+        let checked = check_issuer(chain[depth], parsed[depth], depth, depth == top, now_s);
+        if let Err(fault) = checked.and_then(|()| chain[depth].check_purpose(peer)) {
             refusals.push(fault.at(depth).waivable_if(depth == top));
         }
         let names = chain[..depth].iter().map(|below| &*below.names);
@@ -61,14 +63,17 @@ fn check_issuer(
         _ if !is_authority => Err(Fault::NotAuthority),
         // OpenSSL does not count an intermediate that has the name of its issuer.
         Some(most) if depth - 1 > most as usize => Err(Fault::PathLength(most)),
-        // OpenSSL's purpose for servers refuses `anyExtendedKeyUsage` and some key usages.
-        _ if !issuer.is_for_servers => Err(Fault::ExtendedKeyUsage),
         _ => issuer.check_alone(now_s),
     }
 }
 
 /// Returns `None` for a complaint about something that Go accepts.
-fn judge(complaint: Complaint, chain: &[&Certificate<'_>], parsed: &[&X509]) -> Option<Refusal> {
+fn judge(
+    complaint: Complaint,
+    chain: &[&Certificate<'_>],
+    parsed: &[&X509],
+    peer: Peer,
+) -> Option<Refusal> {
     let top = chain.len() - 1;
     let depth = complaint.depth.min(top);
     let other = Fault::Other(complaint.error.error_string()).at(depth);
@@ -90,6 +95,10 @@ fn judge(complaint: Complaint, chain: &[&Certificate<'_>], parsed: &[&X509]) -> 
         | ffi::X509_V_ERR_SUBTREE_MINMAX
         | ffi::X509_V_ERR_UNSUPPORTED_CONSTRAINT_TYPE
         | ffi::X509_V_ERR_UNSUPPORTED_NAME_SYNTAX => {
+            // A client is also known by its subject, email addresses and URIs.
+            if peer == Peer::Client {
+                return Some(Fault::OtherName.at(depth));
+            }
             let mut above = chain[depth + 1..].iter();
             if above.any(|issuer| issuer.constraints.has_optional_kinds()) {
                 return None;
