@@ -8,6 +8,7 @@ mod commands;
 mod configuration;
 mod conformance;
 mod convert;
+mod costly;
 mod deploy;
 mod diff;
 mod discovery;

@@ -1,7 +1,9 @@
 //! Wraps a handler's data or error in the JSON envelope of Prometheus' API.
 
+use crate::work::{ANSWERS, SEARCHES, Unfinished};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use ringscrape_model::interrupt::Interrupted;
 use serde::Serialize;
 
 pub(crate) fn success(data: &impl Serialize) -> Response {
@@ -28,11 +30,27 @@ pub(crate) fn bad_data(text: &str) -> Response {
     failure(StatusCode::BAD_REQUEST, "bad_data", text)
 }
 
-/// Runs `work` on a thread for blocking work, so that it delays no other request.
+impl From<Unfinished> for Response {
+    fn from(cause: Unfinished) -> Self {
+        let text = cause.to_string();
+        match cause {
+            Unfinished::Interrupted(Interrupted::TooCostly(_)) => bad_data(&text),
+            Unfinished::Failed => failure(StatusCode::INTERNAL_SERVER_ERROR, "internal", &text),
+            _ => failure(StatusCode::SERVICE_UNAVAILABLE, "timeout", &text),
+        }
+    }
+}
+
+/// Puts an answer together on another thread, so that it delays no other request.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
-    let internal = |text: String| failure(StatusCode::INTERNAL_SERVER_ERROR, "internal", &text);
-    let result = ringscrape_runtime::task::blocking(work).await;
-    result.map_err(|error| internal(error.to_string()))
+    Ok(ANSWERS.run(work).await?)
+}
+
+/// Like [`run_blocking`], for work that compiles or applies a caller's selector, rules or search.
+pub(crate) async fn run_search<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Response> {
+    Ok(SEARCHES.run(work).await?)
 }

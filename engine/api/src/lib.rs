@@ -1,7 +1,8 @@
 //! The HTTP API and web UI of a node.
 //!
-//! Runs on the network thread. Its answers come from the control loop, over bounded channels,
-//! except those about series, which `inspect` gets from the shards.
+//! Probes are answered on the network thread, and all else where `work` runs it. The answers come
+//! from the control loop, over bounded channels, except those about series, which `inspect` gets
+//! from the shards.
 
 #![forbid(unsafe_code)]
 
@@ -22,6 +23,7 @@ mod status;
 mod target_list;
 mod turns;
 mod web;
+mod work;
 
 pub(crate) use json::StateFilter;
 pub use ringscrape_shard::status::{Health, TargetMetadata, TargetStatus};

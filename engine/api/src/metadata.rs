@@ -2,9 +2,10 @@
 //! UNIT lines of this node's targets.
 
 use crate::cluster::Selector;
-use crate::envelope::{bad_data, run_blocking, success};
+use crate::envelope::{bad_data, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
+use crate::work::{ANSWERS, Lane, SEARCHES};
 use crate::{Context, Query, TargetMetadata, ask};
 use axum::extract::State;
 use axum::response::Response;
@@ -19,26 +20,27 @@ pub(crate) async fn by_metric(
     context: State<Context>,
     parameters: Parameters,
 ) -> Result<Response, Response> {
-    respond(&context, parameters, list_by_metric).await
+    respond(&context, parameters, &ANSWERS, list_by_metric).await
 }
 
 pub(crate) async fn by_target(
     context: State<Context>,
     parameters: Parameters,
 ) -> Result<Response, Response> {
-    respond(&context, parameters, list_by_target).await
+    respond(&context, parameters, &SEARCHES, list_by_target).await
 }
 
 async fn respond(
     context: &Context,
     parameters: Parameters,
+    lane: &'static Lane,
     list: fn(&[TargetMetadata], &Parameters) -> Result<Value, String>,
 ) -> Result<Response, Response> {
     let targets = ask(context, Query::Metadata).await?;
-    run_blocking(move || {
+    let listed = lane.run(move || {
         list(&targets, &parameters).map_or_else(|text| bad_data(&text), |data| success(&data))
-    })
-    .await
+    });
+    Ok(listed.await?)
 }
 
 fn list_by_metric(targets: &[TargetMetadata], parameters: &Parameters) -> Result<Value, String> {

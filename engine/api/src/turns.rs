@@ -4,7 +4,11 @@
 //! Each kind has its own number of turns. A request takes a turn once it has arrived in full, and
 //! gives it back when its answer is ready, so a slow client holds none. Only a request that has a
 //! turn is safe from eviction, and there are fewer turns than connections.
+//!
+//! A request that has a turn keeps it and runs to its end even if its client hangs up, because what
+//! it has asked of the control loop or the store goes on. Its long steps then fail at once.
 
+use crate::work;
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{Extensions, Method, StatusCode};
@@ -13,6 +17,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use ringscrape_runtime::task;
 use ringscrape_server::{CONNECTIONS_MAX, Connection, Kept};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -69,6 +74,11 @@ impl Held {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).1 = Some(turn);
     }
 
+    fn has_turn(&self) -> bool {
+        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        held.1.is_some()
+    }
+
     async fn take_bytes(&self, free: &Arc<Semaphore>, bytes: usize) {
         let memory = take(free, bytes).await;
         self.0.lock().unwrap_or_else(PoisonError::into_inner).0 = memory;
@@ -88,30 +98,34 @@ pub(super) async fn take_turn(
     next: Next,
 ) -> Response {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    match request.uri().path() {
-        "/-/healthy" => next.run(request).await,
-        "/-/ready" => run_to_end(&turns.ready, None, request, next).await,
-        "/metrics" => run_to_end(&turns.metrics, None, request, next).await,
-        path if reads && visits_all_targets(path) => {
-            run_to_end(&turns.targets, Some(turns.answer_bytes), request, next).await
-        }
-        _ => {
-            let held = Held::default();
-            let connection = request.extensions().get::<Connection>().cloned();
-            let request = if reads || request.body().is_end_stream() {
-                held.take_turn(&turns.other, connection.as_ref()).await;
-                request.map(|_| Body::empty())
-            } else {
-                let (turns, held) = (turns.clone(), held.clone());
-                request.extensions_mut().insert(Upload { turns, held });
-                request
-            };
-            let response = next.run(request).await;
-            let response = charge(response, &turns.answer_bytes).await;
-            drop(held);
-            response
-        }
+    let kind = match request.uri().path() {
+        // `/-/quit` relies on this thread to write its answer before it raises the signal.
+        "/-/healthy" | "/-/quit" => return next.run(request).await,
+        "/-/ready" => return run_here(&turns.ready, request, next).await,
+        "/metrics" => return run_here(&turns.metrics, request, next).await,
+        path if reads && visits_all_targets(path) => &turns.targets,
+        _ => &turns.other,
+    };
+    let held = Held::default();
+    if reads || request.method() == Method::DELETE || request.body().is_end_stream() {
+        let connection = request.extensions().get::<Connection>().cloned();
+        held.take_turn(kind, connection.as_ref()).await;
+        *request.body_mut() = Body::empty();
+    } else {
+        let (turns, held) = (turns.clone(), held.clone());
+        request.extensions_mut().insert(Upload { turns, held });
     }
+    // The connection stays safe from eviction until the answer is back on this thread.
+    let _held = held.clone();
+    let handled = work::for_caller(async move {
+        let mut handler = pin!(next.run(request));
+        let response = work::while_wanted(&mut handler).await;
+        if response.is_err() && held.has_turn() {
+            handler.await;
+        }
+        work::while_wanted(charge(response?, &turns.answer_bytes)).await
+    });
+    handled.await.flatten().unwrap_or_else(Response::from)
 }
 
 fn visits_all_targets(path: &str) -> bool {
@@ -140,22 +154,13 @@ fn visits_all_targets(path: &str) -> bool {
     names.contains(&path)
 }
 
-/// Runs a request in a task of its own. The work that it starts on other threads goes on if the
-/// client hangs up, so its turn must last too.
-async fn run_to_end(
-    turns: &Arc<Semaphore>,
-    answer_bytes: Option<Arc<Semaphore>>,
-    request: Request,
-    next: Next,
-) -> Response {
+/// Runs a request to its end on this thread, which does no work for other requests.
+async fn run_here(turns: &Arc<Semaphore>, request: Request, next: Next) -> Response {
     let turn = take(turns, 1).await;
     let _kept = request.extensions().get().map(Connection::keep);
     let (answer, answered) = oneshot::channel();
     task::spawn(async move {
-        let mut response = next.run(request).await;
-        if let Some(free) = answer_bytes.filter(|_| !answer.is_closed()) {
-            response = charge(response, &free).await;
-        }
+        let response = next.run(request).await;
         drop((answer.send(response), turn));
     });
     let failed = |_| StatusCode::INTERNAL_SERVER_ERROR.into_response();

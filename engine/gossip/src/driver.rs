@@ -17,6 +17,7 @@ use ringscrape_cluster::state::Event;
 use ringscrape_cluster::timeline::Timeline;
 use ringscrape_runtime::{clock, task};
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,20 +246,23 @@ impl GossipLoop {
                 let shared = self.shared.clone();
                 task::spawn_local(async move {
                     let purpose = Purpose::Handover(to.clone(), bytes);
-                    let result = streams::ask_node(&shared, &to, address, purpose).await;
+                    let never = pin!(std::future::pending());
+                    let result = streams::ask_node(&shared, &to, address, purpose, never).await;
                     let _ = done.send(result.map(|_| ()));
                 });
             }
             ToGossip::Ask {
                 to,
                 question,
-                answer,
+                mut answer,
             } => {
                 let address = core.node.address_of(&to);
                 let shared = self.shared.clone();
                 task::spawn_local(async move {
                     let purpose = Purpose::Question(to.clone(), question);
-                    let result = streams::ask_node(&shared, &to, address, purpose).await;
+                    let result =
+                        streams::ask_node(&shared, &to, address, purpose, pin!(answer.closed()))
+                            .await;
                     let _ = answer.send(result.map(Option::unwrap_or_default));
                 });
             }

@@ -12,7 +12,9 @@ use ringscrape_cluster::exchange::{Failure, LENGTH_BYTES, Purpose, Stream, Taken
 use ringscrape_cluster::store;
 use ringscrape_runtime::task;
 use std::cell::{Cell, RefCell};
+use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +134,7 @@ impl Permit {
 pub(super) fn exchange(shared: &Shared, name: Arc<str>, address: SocketAddr) {
     let shared = shared.clone();
     task::spawn_local(async move {
-        let result = ask(&shared, address, Purpose::Exchange).await;
+        let result = ask(&shared, address, Purpose::Exchange, pin!(pending())).await;
         if let Err(error) = &result {
             debug!(%name, %address, %error, "a state exchange with a peer failed");
         }
@@ -144,15 +146,20 @@ pub(super) fn exchange(shared: &Shared, name: Arc<str>, address: SocketAddr) {
     });
 }
 
+/// Completes when nobody waits for the reply to a request any more. The request is delivered all
+/// the same, and then its stream is closed, so that the other node may stop working on it.
+type Withdrawn<'a> = Pin<&'a mut dyn Future<Output = ()>>;
+
 /// Opens a TCP connection to another node and runs the protocol on it to the end. Returns the
 /// peer's reply if the connection carries a request (`Question`).
 pub(super) async fn ask(
     shared: &Shared,
     address: SocketAddr,
     purpose: Purpose,
+    withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, StreamError> {
     let result = match Permit::find(shared, None) {
-        Some(_permit) => run_outgoing(shared, address, purpose).await,
+        Some(_permit) => run_outgoing(shared, address, purpose, withdrawn).await,
         None => Err(StreamError::TooMany),
     };
     count(shared, &result);
@@ -163,6 +170,7 @@ async fn run_outgoing(
     shared: &Shared,
     address: SocketAddr,
     purpose: Purpose,
+    mut withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, StreamError> {
     let connecting = TcpStream::connect(address);
     let connected = timeout(CONNECT_TIMEOUT, connecting).await;
@@ -172,7 +180,10 @@ async fn run_outgoing(
     let (mut stream, first) = shared.core.borrow_mut().node.ask(purpose, now());
     write_frame(&mut socket, &first).await?;
     loop {
-        let frame = read_frame(&mut socket, &stream).await?;
+        let frame = tokio::select! {
+            frame = read_frame(&mut socket, &stream) => frame?,
+            () = &mut withdrawn, if stream.awaits_program() => return Ok(None),
+        };
         let Taken { send, then } = step(shared, &mut stream, &frame);
         if let Some(frame) = send {
             write_frame(&mut socket, &frame).await?;
@@ -254,7 +265,12 @@ async fn run_incoming(
                     bytes,
                     answer,
                 };
-                ask_control(shared, message, reply).await.map(Some)
+                tokio::select! {
+                    // Control gets the request even if the stream is closed already.
+                    biased;
+                    reply = ask_control(shared, message, reply) => reply.map(Some),
+                    Err(_) = socket.read_u8() => return Ok(()),
+                }
             }
         };
         let last = shared
@@ -363,9 +379,10 @@ pub(super) async fn ask_node(
     to: &Arc<str>,
     address: Option<SocketAddr>,
     purpose: Purpose,
+    withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, String> {
     let address = address.ok_or_else(|| format!("the node {to} is not known"))?;
-    let answer = ask(shared, address, purpose).await;
+    let answer = ask(shared, address, purpose, withdrawn).await;
     answer.map_err(|error| format!("{to} ({address}): {error}"))
 }
 

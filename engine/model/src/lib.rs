@@ -7,6 +7,8 @@ pub mod division;
 mod expression;
 pub mod http_client;
 #[doc(hidden)]
+pub mod interrupt;
+#[doc(hidden)]
 pub mod job_options;
 pub mod labels;
 pub mod names;

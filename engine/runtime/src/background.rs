@@ -17,7 +17,11 @@ impl Background {
     /// # Errors
     /// The operating system could not provide a thread or file descriptors.
     pub fn start(name: &str) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        Self::start_from(name, &mut Builder::new_current_thread())
+    }
+
+    fn start_from(name: &str, builder: &mut Builder) -> io::Result<Self> {
+        let runtime = builder.enable_all().build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned());
@@ -35,5 +39,16 @@ impl Background {
     /// belong to this runtime. The guard must not be held across an `await`.
     pub fn enter(&self) -> EnterGuard<'_> {
         self.handle.enter()
+    }
+}
+
+#[doc(hidden)]
+impl Background {
+    /// Like [`Background::start`], but its threads for blocking work give way to the process's
+    /// other threads.
+    pub fn with_low_priority_helpers(name: &str) -> io::Result<Self> {
+        let mut builder = Builder::new_current_thread();
+        builder.thread_name(format!("{name}-helper"));
+        Self::start_from(name, builder.on_thread_start(crate::task::lower_priority))
     }
 }

@@ -52,8 +52,7 @@ pub fn blocking<T: Send + 'static>(
 pub fn with_low_priority<T: Send>(name: &str, work: impl Fn() -> T + Sync) -> T {
     // A thread cannot raise its priority again, so this takes a new one.
     let lowered = || {
-        // If that is refused, the work is done all the same.
-        let _ = rustix::process::nice(NICENESS);
+        lower_priority();
         work()
     };
     std::thread::scope(|scope| {
@@ -63,6 +62,11 @@ pub fn with_low_priority<T: Send>(name: &str, work: impl Fn() -> T + Sync) -> T 
             Err(_) => work(),
         }
     })
+}
+
+pub(crate) fn lower_priority() {
+    // If that is refused, the work is done all the same.
+    let _ = rustix::process::nice(NICENESS);
 }
 
 /// Like `Runtime::block_on`, but compiled only once for all types of future.

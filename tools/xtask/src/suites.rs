@@ -15,7 +15,8 @@ use crate::report::Report;
 use crate::run::{self, say};
 
 /// The tests of `surface` that load all cores. `--deep` runs them when all others have ended.
-pub(crate) const HEAVY: [&str; 4] = [
+pub(crate) const HEAVY: [&str; 5] = [
+    "costly::twenty_clients",
     "memory::a_thousand_targets",
     "memory::a_million_targets",
     "deploy::image::",

@@ -1,7 +1,9 @@
 //! Parses user-supplied target queries and label selectors, and matches targets against them.
 
 use ringscrape_model::labels::{Labels, LabelsBuilder};
-use ringscrape_model::relabel::{Action, RuleConfig, Rules, Verdict, with_regex_bytes_max};
+use ringscrape_model::relabel::{
+    Action, RuleConfig, Rules, Verdict, with_regex_bytes_max, with_regex_total_max,
+};
 use ringscrape_target::CompactTarget;
 
 /// Identifies targets by URL, `instance` label, hexadecimal key or a set of labels.
@@ -45,12 +47,13 @@ impl TargetQuery {
                 .ok_or_else(|| "the labels have no closing brace".to_owned())?,
             None => text,
         };
-        let labels = matchers(inner)?
-            .into_iter()
-            .map(|(name, operator, value)| match operator {
-                "=" => Ok((name, value)),
-                _ => Err(format!("{operator} is not supported; expected {FORM}")),
-            });
+        let labels =
+            matchers(inner, TARGET_LABELS_MAX)?
+                .into_iter()
+                .map(|(name, operator, value)| match operator {
+                    "=" => Ok((name, value)),
+                    _ => Err(format!("{operator} is not supported; expected {FORM}")),
+                });
         labels.collect::<Result<_, _>>().map(Self::Labels)
     }
 
@@ -107,9 +110,13 @@ pub(crate) fn target_contains(target: &CompactTarget, text: &str) -> bool {
     contains(&target.scrape_url(), text) || labels_contain(&target.labels, text)
 }
 
-/// Limits on the number of matchers and the compiled regex size of one request.
+/// Limits on a selector: its text, its matchers, and the compiled size of each and of all.
+const SELECTOR_BYTES_MAX: usize = 64 << 10;
 const MATCHERS_MAX: usize = 32;
 const REGEX_BYTES_MAX: usize = 1 << 20;
+const REGEX_TOTAL_BYTES_MAX: usize = 16 << 20;
+/// The most labels by which a target is named.
+const TARGET_LABELS_MAX: usize = 256;
 
 /// A PromQL label selector such as `{job=~"a.*", env!="test"}`, stored as `keep` and `drop`
 /// relabelling rules.
@@ -117,15 +124,21 @@ const REGEX_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Selector(Rules);
 
 impl Selector {
+    /// Call this and [`Selector::matches`] only in the lane of searches.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        if text.len() > SELECTOR_BYTES_MAX {
+            return Err(format!(
+                "the selector is longer than {SELECTOR_BYTES_MAX} bytes"
+            ));
+        }
         let inner = text
             .trim()
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'));
-        let matchers = matchers(inner.ok_or("expected a selector like {job=\"node\"}")?)?;
-        if matchers.len() > MATCHERS_MAX {
-            return Err(format!("more than {MATCHERS_MAX} labels"));
-        }
+        let matchers = matchers(
+            inner.ok_or("expected a selector like {job=\"node\"}")?,
+            MATCHERS_MAX,
+        )?;
         let rules = matchers
             .into_iter()
             .map(|(name, operator, value)| RuleConfig {
@@ -144,7 +157,8 @@ impl Selector {
                 }),
                 ..RuleConfig::default()
             });
-        let rules = with_regex_bytes_max(REGEX_BYTES_MAX, || Rules::new(rules.collect()));
+        let compile = || with_regex_bytes_max(REGEX_BYTES_MAX, || Rules::new(rules.collect()));
+        let rules = with_regex_total_max(REGEX_TOTAL_BYTES_MAX, compile);
         rules.map(Self).map_err(|error| error.cause)
     }
 
@@ -166,10 +180,13 @@ const FORM: &str = "a scrape URL, the value of an instance label, a key of 16 he
                     or labels such as job=node,instance=10.0.0.1:9100";
 
 /// Parses comma-separated matchers into label name, operator and value.
-fn matchers(text: &str) -> Result<Vec<(String, &'static str, String)>, String> {
+fn matchers(text: &str, count_max: usize) -> Result<Vec<(String, &'static str, String)>, String> {
     let mut found = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
+        if found.len() == count_max {
+            return Err(format!("more than {count_max} labels: name fewer"));
+        }
         let (name, after) = rest.split_at(rest.find(['=', '!']).unwrap_or(rest.len()));
         let (operator, after) = ["=~", "!~", "!=", "="]
             .into_iter()

@@ -2,7 +2,7 @@
 
 use super::view::HealthView;
 use crate::json::health_word;
-use crate::{Health, Query, TargetStatus, query};
+use crate::{Health, Query, TargetStatus, query, work};
 use ringscrape_service::status::{ConfigStatus, NodeConfigs, across};
 use ringscrape_shard::internal::questions::{LastScrape, Shards};
 use serde::{Deserialize, Serialize};
@@ -114,13 +114,20 @@ pub async fn answer(queries: &mpsc::Sender<Query>, question: &[u8]) -> Vec<u8> {
 /// Like [`answer`], but asks the shards directly about the health of all targets.
 #[doc(hidden)]
 pub async fn answer_with(node: (&mpsc::Sender<Query>, &Shards), question: &[u8]) -> Vec<u8> {
-    let stopping = || Answer::Refused("it is stopping".to_owned());
-    let answer = match serde_json::from_slice::<Question>(question) {
-        Ok(question) => find(node, question).await.unwrap_or_else(stopping),
-        Err(_) => Answer::Refused(UNKNOWN_QUESTION.to_owned()),
-    };
     // Serialising maps of numbers and strings cannot fail.
-    serde_json::to_vec(&answer).unwrap_or_default()
+    let encode = |answer: Answer| serde_json::to_vec(&answer).unwrap_or_default();
+    let Ok(question) = serde_json::from_slice::<Question>(question) else {
+        return encode(Answer::Refused(UNKNOWN_QUESTION.to_owned()));
+    };
+    // Samples wait for these answers, so they do not queue behind those for pages.
+    let is_urgent = matches!(question, Question::Marks(_) | Question::Lacking(_));
+    let (queries, shards) = (node.0.clone(), node.1.clone());
+    let answering = async move { find((&queries, &shards), question).await.map(encode) };
+    let answer = match is_urgent {
+        true => answering.await,
+        false => work::for_caller(answering).await.ok().flatten(),
+    };
+    answer.unwrap_or_else(|| encode(Answer::Refused("it is stopping".to_owned())))
 }
 
 /// Computes the answer to a question. Returns `None` if the control loop does not respond.

@@ -174,6 +174,7 @@ pub(super) fn check(
 
 /// Validates a configuration and returns its job names, or the reason it cannot be stored.
 fn jobs(service: &Service, name: &Arc<str>, text: &Arc<str>) -> Result<Vec<String>, String> {
+    ringscrape_model::interrupt::check();
     if text.len() as u64 > service.config_bytes_max {
         return Err(format!(
             "the config has {} bytes, at most {} are allowed",

@@ -2,7 +2,7 @@
 
 use super::reads::may_read;
 use crate::cluster::peers;
-use crate::envelope::{failure, success};
+use crate::envelope::{failure, run_blocking, success};
 use crate::{Context, STOPPING};
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
@@ -22,5 +22,5 @@ pub(super) async fn status(
     let stopping = || failure(StatusCode::SERVICE_UNAVAILABLE, "unavailable", STOPPING);
     let found = peers::config_status(&context.queries, names).await;
     let configs = found.ok_or_else(stopping)?;
-    Ok(success(&serde_json::json!({ "configs": configs })))
+    run_blocking(move || success(&serde_json::json!({ "configs": configs }))).await
 }

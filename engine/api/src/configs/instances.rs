@@ -5,6 +5,7 @@
 
 use super::answers::{self, Refusal};
 use super::reads::{self, ask};
+use crate::work::ANSWERS;
 use crate::{Context, Query, TargetStatus, json};
 use axum::extract::State;
 use axum::http::request::Parts;
@@ -36,14 +37,17 @@ pub(super) async fn targets(context: State<Context>, parts: Parts) -> Result<Res
         instances.extend(jobs.into_iter().map(|job| (job, name.clone())));
     }
     let view = ask(&context, Query::Targets).await?;
-    let of = |status: &TargetStatus| instances.get(status.job()).map_or("", String::as_str);
-    let mut list = view.statuses;
-    list.sort_by(|a, b| (of(a), a.job()).cmp(&(of(b), b.job())));
-    let list: Vec<Value> = list
-        .iter()
-        .map(|status| target(status, of(status)))
-        .collect();
-    Ok(answers::data(&list))
+    let listed = ANSWERS.run(move || {
+        let of = |status: &TargetStatus| instances.get(status.job()).map_or("", String::as_str);
+        let mut list = view.statuses;
+        list.sort_by(|a, b| (of(a), a.job()).cmp(&(of(b), b.job())));
+        let list: Vec<Value> = list
+            .iter()
+            .map(|status| target(status, of(status)))
+            .collect();
+        answers::data(&list)
+    });
+    (listed.await).map_err(|error| answers::internal(error.to_string()))
 }
 
 /// Responds with an empty list, as Grafana Agent's API for logs does when its configuration has no

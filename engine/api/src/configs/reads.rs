@@ -168,11 +168,11 @@ pub(super) async fn status(context: State<Context>, parts: Parts) -> Result<Resp
     }
 }
 
-/// Runs `work` on a blocking thread.
+/// Runs `work` on another thread, for as long as the caller waits.
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let result = ringscrape_runtime::task::blocking(work).await;
+    let result = crate::work::CONFIGS.run(work).await;
     result.map_err(|error| answers::internal(error.to_string()))
 }
 

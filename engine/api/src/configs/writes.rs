@@ -9,13 +9,13 @@ use super::lists::flag;
 use super::reads::{authorize, name_of, parameters, run_blocking, tagged, tags};
 use super::view::{BatchRequest, BatchView, OutcomeView};
 use super::{Service, answers, audit, body};
-use crate::Context;
+use crate::{Context, work};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use ringscrape_runtime::clock;
+use ringscrape_runtime::{clock, task};
 use ringscrape_store::{Applied, Change, Condition, Configs, Outcome, StoreError, StoreHandle};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -170,88 +170,85 @@ impl Kind {
     }
 }
 
-/// Checks the changes, and applies them unless it is a dry run. Runs in a task, so that it finishes
-/// even if the client disconnects.
+/// Checks the changes, and applies them unless it is a dry run. If the client hangs up, the check
+/// ends, but a change that has gone to the store is finished.
 async fn change(
     context: &Context,
     asked: WriteRequest,
     wanted: Vec<RequestedChange>,
     kind: Kind,
 ) -> Result<BatchView, Refusal> {
-    let shared = context.configs.clone();
-    let task = tokio::spawn(async move {
-        let mut index = shared.jobs.clone().lock_owned().await;
-        let store_error =
-            |error: &StoreError| answers::store_error(&asked.service, kind.doing(), error);
-        let known = asked.service.store.state.borrow().configs.clone();
-        let mut is_fresh = asked.is_dry_run || changes::is_behind(&wanted, &known);
-        let mut pauses = RETRY_PAUSES_MS.into_iter();
-        let mut wanted = wanted;
-        let (configs, applied) = loop {
-            let configs: Arc<Configs> = match is_fresh {
-                true => (asked.service.store.read().await).map_err(|error| store_error(&error))?,
-                false => known.clone(),
-            };
-            let (service, stored, is_dry_run) =
-                (asked.service.clone(), configs.clone(), asked.is_dry_run);
-            let (checked, checked_wanted, checked_index) = run_blocking(move || {
-                let checked = match changes::check(&wanted, &stored, &mut index, &service) {
-                    faults if !faults.is_empty() => Err(faults),
-                    _ if is_dry_run => changes::preview(&wanted, &stored),
-                    _ => Ok(Vec::new()),
-                };
-                (checked, wanted, index)
-            })
-            .await?;
-            (wanted, index) = (checked_wanted, checked_index);
-            let foreseen =
-                checked.map_err(|faults| answers::faults(&faults, kind == Kind::Batch))?;
-            if asked.is_dry_run {
-                return Ok(BatchView {
-                    revision: configs.revision,
-                    dry_run: true,
-                    changes: foreseen,
-                });
-            }
-            let changed_by = &asked.caller.name;
-            let changes = changes::for_store(&wanted, &configs, changed_by, clock::now_ms());
-            let error = match apply(&asked.service.store, changes).await {
-                Ok(applied) => break (configs, applied),
-                Err(error) => error,
-            };
-            // If another change came first, retry, so that the `managed_by` which that change
-            // stored is kept.
-            let is_overtaken = matches!(&error, StoreError::Conflict { name, revision }
-                if changes::may_try_again(&wanted, name, *revision));
-            let Some(pause_ms) = pauses.next().filter(|_| is_overtaken) else {
-                audit::failed(&asked.caller, &wanted, &error);
-                return Err(store_error(&error));
-            };
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            is_fresh = true;
+    let shared = &context.configs;
+    let index = work::while_wanted(shared.jobs.clone().lock_owned()).await;
+    let mut index = index.map_err(|error| answers::internal(error.to_string()))?;
+    let store_error =
+        |error: &StoreError| answers::store_error(&asked.service, kind.doing(), error);
+    let known = asked.service.store.state.borrow().configs.clone();
+    let mut is_fresh = asked.is_dry_run || changes::is_behind(&wanted, &known);
+    let mut pauses = RETRY_PAUSES_MS.into_iter();
+    let mut wanted = wanted;
+    let (configs, applied) = loop {
+        let configs: Arc<Configs> = match is_fresh {
+            true => (asked.service.store.read().await).map_err(|error| store_error(&error))?,
+            false => known.clone(),
         };
-        count(&shared.counters, &applied.outcomes);
-        let (caller, revision) = (asked.caller.clone(), applied.revision);
-        // Write the audit log on a blocking thread: thousands of lines would stall the network
-        // thread.
-        let changes = run_blocking(move || {
-            let changes = changes::done(&wanted, &configs, &applied.outcomes);
-            audit::made(&caller, &changes, revision);
-            changes
+        let (service, stored, is_dry_run) =
+            (asked.service.clone(), configs.clone(), asked.is_dry_run);
+        let (checked, checked_wanted, checked_index) = run_blocking(move || {
+            let checked = match changes::check(&wanted, &stored, &mut index, &service) {
+                faults if !faults.is_empty() => Err(faults),
+                _ if is_dry_run => changes::preview(&wanted, &stored),
+                _ => Ok(Vec::new()),
+            };
+            (checked, wanted, index)
         })
         .await?;
-        wait_until_visible(&asked.service.store, revision).await;
-        // Release the lock on the job names only now, so that the next request checks its job names
-        // against a cache that includes this change.
-        drop(index);
-        Ok(BatchView {
-            revision,
-            dry_run: false,
-            changes,
-        })
-    });
-    task.await
-        .map_err(|error| answers::internal(error.to_string()))?
+        (wanted, index) = (checked_wanted, checked_index);
+        let foreseen = checked.map_err(|faults| answers::faults(&faults, kind == Kind::Batch))?;
+        if asked.is_dry_run {
+            return Ok(BatchView {
+                revision: configs.revision,
+                dry_run: true,
+                changes: foreseen,
+            });
+        }
+        let changed_by = &asked.caller.name;
+        let changes = changes::for_store(&wanted, &configs, changed_by, clock::now_ms());
+        let error = match apply(&asked.service.store, changes).await {
+            Ok(applied) => break (configs, applied),
+            Err(error) => error,
+        };
+        // If another change came first, retry, so that the `managed_by` which that change
+        // stored is kept.
+        let is_overtaken = matches!(&error, StoreError::Conflict { name, revision }
+                if changes::may_try_again(&wanted, name, *revision));
+        let Some(pause_ms) = pauses.next().filter(|_| is_overtaken) else {
+            audit::failed(&asked.caller, &wanted, &error);
+            return Err(store_error(&error));
+        };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        is_fresh = true;
+    };
+    count(&shared.counters, &applied.outcomes);
+    let (caller, revision) = (asked.caller.clone(), applied.revision);
+    // Thousands of lines would stall other requests, and they are written even if the client has
+    // gone.
+    let changes = task::blocking(move || {
+        let changes = changes::done(&wanted, &configs, &applied.outcomes);
+        audit::made(&caller, &changes, revision);
+        changes
+    })
+    .await
+    .map_err(|error| answers::internal(error.to_string()))?;
+    wait_until_visible(&asked.service.store, revision).await;
+    // Release the lock on the job names only now, so that the next request checks its job names
+    // against a cache that includes this change.
+    drop(index);
+    Ok(BatchView {
+        revision,
+        dry_run: false,
+        changes,
+    })
 }
 
 async fn apply(store: &StoreHandle, changes: Vec<Change>) -> Result<Applied, StoreError> {

@@ -6,8 +6,9 @@ mod search;
 pub(crate) use explanation::step;
 
 use crate::cluster::{TargetQuery, owners};
-use crate::envelope::{bad_data, failure, run_blocking, success};
+use crate::envelope::{bad_data, failure, run_search, success};
 use crate::parameters::{Parameters, parameter};
+use crate::work::has_time;
 use crate::{Context, Query, ask, ask_fleet, configs};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,7 +16,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use search::Search;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Time limit for relabelling targets in one request.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
@@ -54,8 +55,8 @@ pub(crate) async fn targets(
     let shows_stored = configs::may_read_texts(&context, &parts).await;
     let jobs = ask(&context, Query::Jobs).await?;
     let (fleet, targets) = ask_fleet(&context).await?;
-    run_blocking(move || {
-        let Some(found) = search.run(&jobs, &targets, &has_time()) else {
+    run_search(move || {
+        let Some(found) = search.run(&jobs, &targets, &has_time(SEARCH_TIME_MAX)) else {
             return timed_out();
         };
         let page = found.iter().take(search.limit);
@@ -79,7 +80,7 @@ pub(crate) async fn owner(
     let query = TargetQuery::parse(&text).map_err(|text| bad_data(&text))?;
     let jobs = ask(&context, Query::Jobs).await?;
     let (fleet, targets) = ask_fleet(&context).await?;
-    run_blocking(move || {
+    run_search(move || {
         match owners(
             (&fleet, &targets),
             &query,
@@ -90,7 +91,7 @@ pub(crate) async fn owner(
             Err(text) => return bad_data(&text),
         }
         let search = Search::of(query, REASONS_MAX);
-        let Some(found) = search.run(&jobs, &targets, &has_time()) else {
+        let Some(found) = search.run(&jobs, &targets, &has_time(SEARCH_TIME_MAX)) else {
             return timed_out();
         };
         let reasons = found.iter().take(REASONS_MAX).map(|one| {
@@ -113,11 +114,6 @@ pub(crate) async fn owner(
         failure(StatusCode::NOT_FOUND, "not_found", &text)
     })
     .await
-}
-
-fn has_time() -> impl Fn() -> bool {
-    let started = Instant::now();
-    move || started.elapsed() < SEARCH_TIME_MAX
 }
 
 fn timed_out() -> Response {

@@ -12,12 +12,16 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+pub(crate) const RULES_BYTES_MAX: u64 = 64 << 10;
 /// The most changed targets that are explained, and about the most bytes of JSON for them.
 const SHOWN_MAX: usize = 20;
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
 /// Reads the YAML list of rules that is to be tried in `job`.
 pub(crate) fn parse_rules(text: &str, job: &ScrapeConfig) -> Result<Rules, String> {
+    if text.len() as u64 > RULES_BYTES_MAX {
+        return Err(format!("the rules have more than {RULES_BYTES_MAX} bytes"));
+    }
     ringscrape_config::read_rules(text, job.rules.validation).map_err(|problems| {
         let shown = problems.iter().take(SHOWN_MAX).map(ToString::to_string);
         Vec::from_iter(shown).join("\n")

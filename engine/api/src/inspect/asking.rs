@@ -1,28 +1,33 @@
 //! Sends a question to a target's owner or to all nodes, and names those that give no answer.
 
 use super::history::{self, Point};
-use super::inspector::{Ask, Refusal, Reply};
+use super::inspector::{Ask, Refusal, Reply, STREAMS_MAX};
 use crate::cluster::{Fleet, TargetQuery};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all};
+use crate::work::{ANSWERS, while_wanted};
 use crate::{Context, Query, ask, ask_fleet};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt;
-use ringscrape_runtime::{clock, task};
+use ringscrape_runtime::clock;
 use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// How long a node may take for an answer that it has at hand, and for one that is work.
 pub(super) const SHORT: Duration = Duration::from_secs(2);
 pub(super) const LONG: Duration = Duration::from_secs(9);
-/// A node may open only 64 streams, and its own work needs some.
+/// How many nodes one request asks at once.
 const NODES_AT_ONCE: usize = 16;
+
+/// The questions of all requests that other nodes have not answered yet.
+static ASKED: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// A node whose part is not in an answer.
 #[derive(Debug, Serialize)]
@@ -38,17 +43,23 @@ pub(super) async fn ask_node<T: DeserializeOwned + Send + 'static>(
     (node, ask): (String, Ask),
     timeout: Duration,
 ) -> Result<(String, T), Missing> {
-    let answer = async {
-        let bytes = match &fleet.peers {
-            Some(peers) if *node != *fleet.me => peers.ask(&node, ask.encode()).await?,
-            _ => context.inspector.clone().answer(ask.encode()).await,
-        };
-        Ok::<_, String>(bytes)
-    };
-    let reason = match tokio::time::timeout(timeout, answer).await {
-        Err(_) => format!("no answer within {timeout:?}"),
-        Ok(Err(reason)) => reason,
-        Ok(Ok(bytes)) => match task::blocking(move || serde_json::from_slice(&bytes)).await {
+    let answer = while_wanted(async {
+        match &fleet.peers {
+            Some(peers) if *node != *fleet.me => {
+                let _stream = ASKED.acquire().await;
+                tokio::time::timeout(timeout, peers.ask(&node, ask.encode())).await
+            }
+            _ => {
+                let answering = context.inspector.clone().answer(ask.encode());
+                tokio::time::timeout(timeout, answering).await.map(Ok)
+            }
+        }
+    });
+    let reason = match answer.await {
+        Err(unfinished) => unfinished.to_string(),
+        Ok(Err(_)) => format!("no answer within {timeout:?}"),
+        Ok(Ok(Err(reason))) => reason,
+        Ok(Ok(Ok(bytes))) => match ANSWERS.run(move || serde_json::from_slice(&bytes)).await {
             Ok(Ok(Reply::Inspected(answer))) => return Ok((node, answer)),
             Ok(Ok(Reply::Refused(reason))) => reason,
             _ => "cannot parse its answer: releases differ".to_owned(),

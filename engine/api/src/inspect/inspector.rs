@@ -6,7 +6,8 @@ use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use crate::liveness::Liveness;
-use ringscrape_runtime::{clock, task};
+use crate::work::{self, ANSWERS, SEARCHES, Unfinished};
+use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Budget;
 use ringscrape_shard::internal::cardinality::{By, Question, Stage, Tally};
 use ringscrape_shard::internal::questions::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 /// How each question begins. A release that does not know it refuses it.
 const PREFIX: &[u8] = b"{\"Inspect\":";
@@ -26,6 +27,9 @@ const SIZES_MAX: usize = 100_000;
 pub(super) const SERIES_MAX: usize = 10_000;
 /// How many counts, and how many fetches, a node works on at once. Further ones wait.
 const AT_ONCE: usize = 2;
+/// How many streams between nodes these questions may take in each direction. A node accepts 32
+/// from one address, and handovers need some.
+pub(super) const STREAMS_MAX: usize = 24;
 /// After this time nobody waits for the answer any more.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -155,6 +159,14 @@ pub(super) enum Refusal {
     Explain(String),
     #[error(transparent)]
     Shard(#[from] InspectError),
+    #[error(transparent)]
+    Unfinished(#[from] Unfinished),
+}
+
+impl Refusal {
+    fn encode(self) -> Vec<u8> {
+        serde_json::to_vec(&Reply::<()>::Refused(self.to_string())).unwrap_or_default()
+    }
 }
 
 /// Answers questions about this node's targets and series.
@@ -166,6 +178,7 @@ pub struct Inspector {
     history: Arc<Mutex<History>>,
     counts: Arc<Semaphore>,
     fetches: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
 }
 
 /// The inspector of a node without shards.
@@ -185,6 +198,7 @@ impl Inspector {
             history: Arc::default(),
             counts: Arc::new(Semaphore::new(AT_ONCE)),
             fetches: Arc::new(Semaphore::new(AT_ONCE)),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
         }
     }
 
@@ -193,13 +207,31 @@ impl Inspector {
         &self.shards
     }
 
-    /// Whether another node's question is one for [`Inspector::answer`].
+    /// Whether another node's question is one for [`Inspector::answer_peer`].
     pub fn is_asked(question: &[u8]) -> bool {
         question.starts_with(PREFIX)
     }
 
+    /// Works on another node's question on the thread of requests, for as long as `reply` is open.
+    pub fn answer_peer(
+        self,
+        question: Vec<u8>,
+        mut reply: oneshot::Sender<Result<Vec<u8>, String>>,
+    ) {
+        let Ok(stream) = self.streams.clone().try_acquire_owned() else {
+            return drop(reply.send(Ok(Refusal::Busy.encode())));
+        };
+        work::spawn(async move {
+            tokio::select! {
+                answer = self.answer(question) => drop(reply.send(Ok(answer))),
+                () = reply.closed() => {}
+            }
+            drop(stream);
+        });
+    }
+
     /// The encoded answer to an encoded question.
-    pub async fn answer(self, question: Vec<u8>) -> Vec<u8> {
+    pub(super) async fn answer(self, question: Vec<u8>) -> Vec<u8> {
         let answer = match serde_json::from_slice(&question) {
             Ok(Envelope::Inspect(ask)) => {
                 let found = tokio::time::timeout(ANSWER_TIME_MAX, self.find(ask)).await;
@@ -207,9 +239,7 @@ impl Inspector {
             }
             Err(_) => Err(Refusal::Unknown),
         };
-        answer.unwrap_or_else(|refusal| {
-            serde_json::to_vec(&Reply::<()>::Refused(refusal.to_string())).unwrap_or_default()
-        })
+        answer.unwrap_or_else(Refusal::encode)
     }
 
     /// Adds a point to the graphs at each multiple of their step, for ever. That also tells the
@@ -278,8 +308,11 @@ impl Inspector {
                 encode(|| body).await
             }
             Ask::Fetch { key } => {
-                let _turn = self.fetches.acquire().await;
-                let fetched = self.shards.fetch(key).await?;
+                // A fetch cannot be cut short, so its turn has to outlast the caller.
+                let turn = self.fetches.clone().acquire_owned().await;
+                let shards = self.shards.clone();
+                let fetch = async move { (shards.fetch(key).await, drop(turn)).0 };
+                let fetched = work::for_caller(fetch).await??;
                 encode(|| fetched).await
             }
             Ask::Series {
@@ -287,7 +320,7 @@ impl Inspector {
                 stage,
                 selector,
                 limit,
-            } => self.series((key, stage, limit), &selector).await,
+            } => self.series((key, stage, limit), selector).await,
             Ask::Sizes { keys } => {
                 let sizes = self.shards.sizes(Some(keys), None).await?;
                 let is_cut = false;
@@ -314,8 +347,8 @@ impl Inspector {
             }
             Ask::Explain(question) => {
                 let _turn = self.counts.acquire().await;
-                let found = series_owner::explain(&self.shards, question, self.shows_bodies).await;
-                let found = found.map_err(Refusal::Explain)?;
+                let found =
+                    series_owner::explain(&self.shards, question, self.shows_bodies).await?;
                 encode(|| found).await
             }
             Ask::Aggregated => {
@@ -337,13 +370,14 @@ impl Inspector {
     async fn series(
         &self,
         (key, stage, limit): (u64, Stage, usize),
-        selector: &str,
+        selector: String,
     ) -> Result<Vec<u8>, Refusal> {
-        let selector = Selector::parse(selector).map_err(Refusal::Selector)?;
         let limit = limit.min(SERIES_MAX);
         let _turn = self.counts.acquire().await;
-        let found = (self.shards).series((key, stage, limit + 1), move |one| selector.matches(one));
-        let found = found.await?;
+        let selector = SEARCHES.run(move || Selector::parse(&selector)).await?;
+        let selector = selector.map_err(Refusal::Selector)?;
+        let all = self.shards.series(key, stage).await?;
+        let found = series_owner::select(all, limit + 1, move |one| selector.matches(one)).await?;
         encode(move || {
             let mut bytes = 0;
             let fitting = found.iter().take(limit).take_while(|(labels, _)| {
@@ -372,9 +406,8 @@ impl Inspector {
 async fn encode<T: Serialize>(
     answer: impl FnOnce() -> T + Send + 'static,
 ) -> Result<Vec<u8>, Refusal> {
-    let encoded = task::blocking(|| serde_json::to_vec(&Reply::Inspected(answer())).ok());
-    let stopping = Refusal::Shard(InspectError::Stopping);
-    encoded.await.ok().flatten().ok_or(stopping)
+    let encoded = ANSWERS.run(|| serde_json::to_vec(&Reply::Inspected(answer())));
+    Ok(encoded.await?.or(Err(Unfinished::Failed))?)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Answers, on a target's owner, what becomes of its series and which ones its limits leave out.
 
-use crate::explain::{Explained, SeriesSelector, Tracer, has_time, parse_rules};
-use ringscrape_runtime::task;
+use super::inspector::Refusal;
+use crate::explain::{Explained, SeriesSelector, Tracer, WORK_TIME_MAX, parse_rules};
+use crate::work::{SEARCHES, has_time};
+use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::cardinality::Stage;
-use ringscrape_shard::internal::questions::{InspectError, Shards};
+use ringscrape_shard::internal::questions::{Fate, InspectError, SeriesBatches, Shards};
 use ringscrape_shard::internal::series_limits::Usage;
 use serde::{Deserialize, Serialize};
-use std::cell::Cell;
 use std::collections::BTreeMap;
 
 /// The most series of one target, and bytes of their labels, that are put through the rules.
@@ -29,40 +30,58 @@ pub(super) struct Explain {
     pub(super) shows_bodies: bool,
 }
 
-/// `shows_bodies` is that of this node. The error says why there is no answer.
+/// The first `limit` series that `is_wanted`, or fewer once they have `SERIES_BYTES_MAX`.
+pub(super) async fn select(
+    mut all: SeriesBatches<'_>,
+    limit: usize,
+    is_wanted: impl Fn(&Labels) -> bool + Clone + Send + 'static,
+) -> Result<Vec<(Labels, Fate)>, Refusal> {
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while found.len() < limit && bytes < SERIES_BYTES_MAX {
+        let batch = all.next().await?;
+        if batch.is_empty() {
+            break;
+        }
+        let (is_wanted, room) = (is_wanted.clone(), limit - found.len());
+        let wanted = batch.into_iter().filter(move |one| is_wanted(&one.0));
+        let wanted = SEARCHES
+            .run(move || Vec::from_iter(wanted.take(room)))
+            .await?;
+        bytes += wanted.iter().map(|one| one.0.byte_len()).sum::<usize>();
+        found.extend(wanted);
+    }
+    Ok(found)
+}
+
+/// `shows_bodies` is that of this node.
 pub(super) async fn explain(
     shards: &Shards,
     question: Explain,
     shows_bodies: bool,
-) -> Result<Explained, String> {
-    let (key, failed) = (question.key, |error: InspectError| error.to_string());
-    let receivers = shards.receivers(key).await.map_err(failed)?;
-    let report = shards.target(key).await.map_err(failed)?;
+) -> Result<Explained, Refusal> {
+    let key = question.key;
+    let receivers = shards.receivers(key).await?;
+    let report = shards.target(key).await?;
     let target = report.target.clone();
-    let tracer = task::blocking(move || {
+    let tracer = SEARCHES.run(move || {
         let tried = question
             .rules
             .map(|text| parse_rules(&text, &target.scrape_config));
-        Ok::<_, String>(Tracer {
+        let tracer = Tracer {
             receivers,
             selector: SeriesSelector::parse(&question.selector)?,
             tried: tried.transpose()?,
             shows_input: shows_bodies && question.shows_bodies,
             shown_max: question.limit.min(SHOWN_MAX),
             target,
-        })
+        };
+        Ok((tracer.prefilter(), tracer))
     });
-    let tracer = tracer.await.map_err(|error| error.to_string())??;
-    // The shard does only the cheap part, and the rules run on another thread.
-    let (prefilter, bytes) = (tracer.prefilter(), Cell::new(0));
-    let series = shards.series((key, Stage::Before, SERIES_MAX), move |labels| {
-        let is_wanted = bytes.get() < SERIES_BYTES_MAX && prefilter.matches(labels);
-        bytes.set(bytes.get() + usize::from(is_wanted) * labels.byte_len());
-        is_wanted
-    });
-    let series = series.await.map_err(failed)?;
-    let found = task::blocking(move || {
-        let mut found = tracer.run(&series, &has_time());
+    let (prefilter, tracer) = tracer.await?.map_err(Refusal::Explain)?;
+    let all = shards.series(key, Stage::Before).await?;
+    let series = select(all, SERIES_MAX, move |one| prefilter.matches(one)).await?;
+    let found = SEARCHES.run(move || {
+        let mut found = tracer.run(&series, &has_time(WORK_TIME_MAX));
         let bytes: usize = series.iter().map(|(labels, _)| labels.byte_len()).sum();
         if series.len() == SERIES_MAX || bytes >= SERIES_BYTES_MAX {
             let count = series.len();
@@ -72,7 +91,7 @@ pub(super) async fn explain(
         }
         found
     });
-    let mut found = found.await.map_err(|error| error.to_string())?;
+    let mut found = found.await?;
     match report.results.first() {
         None => found.notes.push("It has not been scraped yet.".to_owned()),
         Some(false) => {

@@ -5,7 +5,7 @@ use super::cardinality::choice;
 use super::inspector::{Ask, LastScrapes, SERIES_MAX, SeriesList};
 use crate::Context;
 use crate::cluster::{Fleet, Selector};
-use crate::envelope::{bad_data, failure, success};
+use crate::envelope::{bad_data, failure, run_blocking, run_search, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
 use axum::extract::State;
@@ -78,7 +78,8 @@ pub(super) async fn series(
     let stage = choice(&parameters, "stage", "before, after").map_err(|text| bad_data(&text))?;
     let limit = number(&parameters, "limit", 100).map_err(|text| bad_data(&text))?;
     let selector = parameter(&parameters, "match").unwrap_or("{}").to_owned();
-    Selector::parse(&selector).map_err(|reason| bad_data(&format!("match: {reason}")))?;
+    let checked = run_search(move || Selector::parse(&selector).map(|_| selector)).await?;
+    let selector = checked.map_err(|reason| bad_data(&format!("match: {reason}")))?;
     let (fleet, target) = quotable(&context, &parameters).await?;
     let ask = Ask::Series {
         key: target.key.0,
@@ -87,7 +88,7 @@ pub(super) async fn series(
         limit: limit.min(SERIES_MAX),
     };
     let list: SeriesList = ask_owner(&context, (&fleet, &target), ask).await?;
-    Ok(uncached(&list))
+    run_blocking(move || uncached(&list)).await
 }
 
 pub(super) async fn error_body(

@@ -5,10 +5,13 @@ use super::asking::{LONG, Missing, SHORT, ask_node, ask_nodes, find_target, guar
 use super::inspector::Ask;
 use super::series_owner::{Explain, RefusedRow, SHOWN_MAX, merged};
 use crate::cluster::Fleet;
-use crate::envelope::{bad_data, failure, run_blocking, success};
-use crate::explain::{Explained, SeriesSelector, as_yaml, has_time, parse_rules, try_on_targets};
+use crate::envelope::{bad_data, failure, run_search, success};
+use crate::explain::{
+    Explained, RULES_BYTES_MAX, SeriesSelector, WORK_TIME_MAX, as_yaml, parse_rules, try_on_targets,
+};
 use crate::parameters::{Parameters, number, parameter};
 use crate::turns::{BodyError, read_body};
+use crate::work::has_time;
 use crate::{Context, DiscoveredJob, Query, ask, configs, targets_of};
 use axum::body::Body;
 use axum::extract::State;
@@ -21,9 +24,7 @@ use ringscrape_target::CompactTarget;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
 
-const RULES_BYTES_MAX: u64 = 64 << 10;
 /// The most targets that one request asks about, how many at once, and when it asks no further.
 const TARGETS_MAX: usize = 100;
 const TARGETS_AT_ONCE: usize = 4;
@@ -32,9 +33,6 @@ const ASKING_TIME_MAX: Duration = Duration::from_secs(4);
 const TRIED_TARGETS_MAX: usize = 12;
 /// The most targets that are listed only for their notes.
 const NOTED_MAX: usize = 5;
-
-/// Bounds the threads that compile and apply rules and selectors from requests.
-static TRIALS: Semaphore = Semaphore::const_new(2);
 
 async fn find_job(context: &Context, parameters: &Parameters) -> Result<DiscoveredJob, Response> {
     let name = parameter(parameters, "job").ok_or_else(|| bad_data("name a job"))?;
@@ -54,14 +52,6 @@ async fn rules_text(parts: &Parts, body: Body) -> Result<String, Response> {
         BodyError::TooSlow | BodyError::Broken(_) => bad_data("the rules did not arrive whole"),
     })?;
     String::from_utf8(bytes).map_err(|_| bad_data("the rules are not UTF-8"))
-}
-
-/// Runs `work` when few other trials do. The turn lasts even if the client hangs up.
-async fn in_turn<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Response> {
-    let turn = TRIALS.acquire().await;
-    run_blocking(move || (work(), drop(turn)).0).await
 }
 
 /// A job's rules as YAML.
@@ -88,8 +78,8 @@ pub(super) async fn try_targets(
 ) -> Result<Response, Response> {
     let text = rules_text(&parts, body).await?;
     let job = find_job(&context, &parameters).await?;
-    in_turn(move || match parse_rules(&text, &job.config) {
-        Ok(rules) => success(&try_on_targets(&job, rules, &has_time())),
+    run_search(move || match parse_rules(&text, &job.config) {
+        Ok(rules) => success(&try_on_targets(&job, rules, &has_time(WORK_TIME_MAX))),
         Err(problems) => bad_data(&problems),
     })
     .await
@@ -104,7 +94,7 @@ pub(super) async fn try_series(
 ) -> Result<Response, Response> {
     let text = rules_text(&parts, body).await?;
     let job = find_job(&context, &parameters).await?;
-    let checked = in_turn(move || parse_rules(&text, &job.config).map(|_| text)).await?;
+    let checked = run_search(move || parse_rules(&text, &job.config).map(|_| text)).await?;
     let text = checked.map_err(|problems| bad_data(&problems))?;
     explain(&context, &parameters, Some(text)).await
 }
@@ -142,7 +132,7 @@ async fn candidates(context: &Context, parameters: &Parameters) -> Result<Candid
         .unwrap_or_default()
         .to_owned();
     let targets = targets_of(context, &fleet).await?;
-    let found = in_turn(move || {
+    let found = run_search(move || {
         let selector = SeriesSelector::parse(&text)?;
         let mut ranked = selector.rank(targets.iter().filter(|one| {
             only.is_none_or(|key| key == one.key)

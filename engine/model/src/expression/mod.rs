@@ -3,9 +3,11 @@
 
 mod re2;
 
+use crate::interrupt::{self, Interrupted};
 use crate::shown::shortened;
 use regex_automata::meta::{BuildError, Regex};
 use regex_automata::nfa::thompson::WhichCaptures;
+use regex_automata::util::captures::Captures;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,6 +22,10 @@ pub const FILE_REGEX_BYTES_MAX: usize = 512 << 20;
 pub const STORED_REGEX_BYTES_MAX: usize = 64 << 20;
 /// What a class such as `\pL` counts before it is compiled. A few bytes name thousands of ranges.
 const WIDE_CLASS_BYTES: usize = 32 << 10;
+/// Limits on an expression of a request, which keep compiling it and each match to about a second:
+/// its classes such as `\pL`, and its size times the length of the text.
+const REQUEST_WIDE_CLASSES_MAX: usize = 64;
+const REQUEST_MATCH_COST_MAX: u64 = 1 << 32;
 /// How much of an expression a message quotes.
 const SHOWN_BYTES_MAX: usize = 400;
 
@@ -31,10 +37,17 @@ thread_local! {
 /// Runs `work` with the compiled size of regular expressions limited to `bytes_max` instead of the
 /// default.
 pub fn with_regex_bytes_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
-    let before = REGEX_LIMIT.replace(bytes_max);
-    let result = work();
-    REGEX_LIMIT.set(before);
-    result
+    /// Restores the limit even if `work` is interrupted.
+    struct Restore(usize);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            REGEX_LIMIT.set(self.0);
+        }
+    }
+
+    let _restore = Restore(REGEX_LIMIT.replace(bytes_max));
+    work()
 }
 
 /// Runs `work`, in which equal expressions are compiled once and all together may take `bytes_max`.
@@ -59,9 +72,38 @@ pub fn with_regex_total_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T 
 
 /// A compiled expression.
 pub(crate) struct Expression {
-    pub(crate) regex: Regex,
+    regex: Regex,
+    text_bytes_max: u64,
     /// The names of the capture groups; `[0]` is the whole match.
     pub(crate) group_names: Vec<Option<String>>,
+}
+
+impl Expression {
+    pub(crate) fn is_match(&self, text: &str) -> bool {
+        self.admit(text);
+        self.regex.is_match(text)
+    }
+
+    /// The groups of the first match, if there is one.
+    pub(crate) fn captures(&self, text: &str) -> Option<Captures> {
+        self.admit(text);
+        let mut captures = self.regex.create_captures();
+        self.regex.captures(text, &mut captures);
+        captures.is_match().then_some(captures)
+    }
+
+    /// The groups of each match.
+    pub(crate) fn all_captures(&self, text: &str) -> impl Iterator<Item = Captures> {
+        self.admit(text);
+        (self.regex.captures_iter(text)).inspect(|_| interrupt::check())
+    }
+
+    fn admit(&self, text: &str) {
+        interrupt::check();
+        if text.len() as u64 > self.text_bytes_max {
+            interrupt::end(Interrupted::TooCostly(text.len()));
+        }
+    }
 }
 
 /// Leaves out the automaton and its caches, which are large and change with use.
@@ -105,6 +147,7 @@ pub(crate) fn compile_unanchored(source: &str) -> Compiled {
 }
 
 fn compile_as(source: &str, form: Form) -> Compiled {
+    interrupt::check();
     let compiled = DOCUMENT.with_borrow_mut(|document| match document {
         Some(document) => document.get(source, form),
         None => Document::new(FILE_REGEX_BYTES_MAX).compile(source, form),
@@ -156,6 +199,12 @@ impl Document {
             true => re2::translate(&format!("^(?s:{source})$"))?,
             false => re2::translate(source)?,
         };
+        let is_limited = interrupt::limits_expressions();
+        if is_limited && translated.wide_classes > REQUEST_WIDE_CLASSES_MAX {
+            return Err(format!(
+                "it has more than {REQUEST_WIDE_CLASSES_MAX} Unicode classes: use fewer"
+            ));
+        }
         self.count(translated.wide_classes * WIDE_CLASS_BYTES)?;
         let (captures, groups) = match form.has_groups {
             true => (WhichCaptures::All, translated.group_names.len() - 1),
@@ -173,9 +222,14 @@ impl Document {
             describe(&error)
         })?;
         // A search keeps the positions of all groups for each state of the automaton.
-        self.count(regex.memory_usage().saturating_mul(2 + groups) / 2)?;
+        let bytes = regex.memory_usage().saturating_mul(2 + groups) / 2;
+        self.count(bytes)?;
         Ok(Arc::new(Expression {
             regex,
+            text_bytes_max: match is_limited {
+                true => REQUEST_MATCH_COST_MAX / bytes.max(1) as u64,
+                false => u64::MAX,
+            },
             group_names: translated.group_names,
         }))
     }

@@ -335,7 +335,7 @@ impl Rule {
     fn matches(&self, text: &str) -> bool {
         match &self.matcher {
             Matcher::Everything => true,
-            Matcher::Regex(expression) => expression.regex.is_match(text),
+            Matcher::Regex(expression) => expression.is_match(text),
         }
     }
 
@@ -348,14 +348,10 @@ impl Rule {
     ) -> Result<(), Excess> {
         let captures = match &self.matcher {
             Matcher::Everything => None,
-            Matcher::Regex(expression) => {
-                let mut captures = expression.regex.create_captures();
-                expression.regex.captures(source, &mut captures);
-                if !captures.is_match() {
-                    return Ok(());
-                }
-                Some(captures)
-            }
+            Matcher::Regex(expression) => match expression.captures(source) {
+                None => return Ok(()),
+                found => found,
+            },
         };
         let group = |index| match &captures {
             Some(captures) => group_of(captures, index, source),
@@ -378,7 +374,7 @@ impl Rule {
             return self.replacement.expand(|_| name, room);
         };
         let (mut replaced, mut at) = (String::new(), 0);
-        for captures in expression.regex.captures_iter(name) {
+        for captures in expression.all_captures(name) {
             let Some(found) = captures.get_match() else {
                 continue;
             };

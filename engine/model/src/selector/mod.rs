@@ -102,7 +102,7 @@ impl Filter {
     fn passes(&self, value: &str) -> bool {
         let is_found = match &self.test {
             Test::Equals(wanted) => value == wanted,
-            Test::Matches(expression) => expression.regex.is_match(value),
+            Test::Matches(expression) => expression.is_match(value),
         };
         is_found != self.is_negated
     }

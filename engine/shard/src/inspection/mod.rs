@@ -3,6 +3,7 @@
 mod blocking_fetch;
 pub mod questions;
 mod raw_body;
+mod series;
 pub mod trial_scrape;
 
 use crate::clock;
@@ -27,8 +28,15 @@ pub(crate) struct View<'a> {
     pub(crate) delivery: &'a Delivery,
 }
 
-/// Does one short step, and returns whether the work has ended.
-type Work = Box<dyn FnMut(&View) -> bool>;
+/// Does one short step.
+type Work = Box<dyn FnMut(&View) -> Progress>;
+
+enum Progress {
+    Made,
+    /// There is nothing to do until the one who has asked wakes the shard.
+    Waits,
+    Ended,
+}
 
 /// Work on its way to a shard. Its state is made there, so it need not be `Send`.
 pub struct Task(Box<dyn FnOnce() -> Work + Send>);
@@ -45,6 +53,13 @@ impl Task {
         begin: impl FnOnce() -> Step + Send + 'static,
     ) -> (Self, oneshot::Receiver<T>) {
         let (answer, answered) = oneshot::channel();
+        (Self::answering(answer, begin), answered)
+    }
+
+    fn answering<T: Send + 'static, Step: FnMut(&View) -> Option<T> + 'static>(
+        answer: oneshot::Sender<T>,
+        begin: impl FnOnce() -> Step + Send + 'static,
+    ) -> Self {
         let work = move || -> Work {
             let (mut step, mut answer) = (begin(), Some(answer));
             Box::new(move |shard| {
@@ -54,10 +69,10 @@ impl Task {
                         None => answer = Some(open),
                     }
                 }
-                answer.is_none()
+                answer.as_ref().map_or(Progress::Ended, |_| Progress::Made)
             })
         };
-        (Self(Box::new(work)), answered)
+        Self(Box::new(work))
     }
 }
 
@@ -70,7 +85,7 @@ impl Inspection {
         self.0.push_back((task.0)());
     }
 
-    /// Works for one slice, and returns whether work is left.
+    /// Works for one slice, and returns whether more can be done at once.
     pub(crate) fn work<'a>(&mut self, turn_began_ms: u64, view: impl Fn() -> View<'a>) -> bool {
         if self.0.is_empty() {
             return false;
@@ -78,14 +93,26 @@ impl Inspection {
         let now_us = clock::monotonic_us();
         let other_us = (now_us / 1_000).saturating_sub(turn_began_ms) * 1_000;
         let until_us = now_us + other_us.clamp(SLICE_US_MIN, SLICE_US_MAX);
-        while let Some(mut work) = self.0.pop_front() {
-            if !work(&view()) {
-                self.0.push_back(work);
+        // This many tasks at the back of the queue are known to wait.
+        let mut waiting = 0;
+        while waiting < self.0.len()
+            && let Some(mut work) = self.0.pop_front()
+        {
+            match work(&view()) {
+                Progress::Made => {
+                    waiting = 0;
+                    self.0.push_back(work);
+                }
+                Progress::Waits => {
+                    waiting += 1;
+                    self.0.push_back(work);
+                }
+                Progress::Ended => {}
             }
             if clock::monotonic_us() >= until_us {
                 break;
             }
         }
-        !self.0.is_empty()
+        waiting < self.0.len()
     }
 }

@@ -3,6 +3,7 @@
 //! Each question is a [`Task`] that a shard works on in slices. Dropping its future cancels it.
 
 pub use super::raw_body::Fetched;
+pub use super::series::SeriesBatches;
 pub use crate::delivery::receivers::Receiver;
 pub use crate::targets::recent::ScrapeFigures;
 pub use ringscrape_scrape::listing::Fate;
@@ -21,11 +22,10 @@ use futures_util::future::{BoxFuture, join_all};
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
 use ringscrape_config::ScrapeConfig;
-use ringscrape_model::labels::Labels;
-use ringscrape_scrape::listing::SeriesReader;
 use ringscrape_target::{CompactTarget, Target};
 use std::num::NonZeroI64;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// How many places of the table of targets one step visits.
 const STEP_TARGETS: usize = 256;
@@ -156,41 +156,11 @@ impl Shards {
         self.ask(self.shard_of(key), move || step).await?
     }
 
-    /// The first `limit` series of the target's last scrape that `is_wanted`.
-    pub async fn series(
-        &self,
-        (key, stage, limit): (u64, Stage, usize),
-        is_wanted: impl Fn(&Labels) -> bool + Send + 'static,
-    ) -> Result<Vec<(Labels, Fate)>, InspectError> {
-        let begin = move || {
-            let (mut left, mut found, mut reader) = (None, Vec::new(), SeriesReader::default());
-            move |shard: &View| {
-                let Some((own, runs)) = &mut left else {
-                    let entry = find(shard.scrapes.targets, key);
-                    match entry.and_then(|one| {
-                        quotable(&one.target.scrape_config).map(|()| scraped(shard, one))
-                    }) {
-                        Err(error) => return Some(Err(error)),
-                        Ok(Some(one)) if one.knows(stage) => {
-                            left = Some((one.logged_target(), one.runs(stage).into_iter()));
-                        }
-                        Ok(_) => return Some(Ok(Vec::new())),
-                    }
-                    return None;
-                };
-                let Some(run) = runs.next().filter(|_| found.len() < limit) else {
-                    return Some(Ok(std::mem::take(&mut found)));
-                };
-                reader.read(&run, &mut |series, fate| {
-                    let labels = series.labels(own);
-                    if found.len() < limit && is_wanted(&labels) {
-                        found.push((labels, fate));
-                    }
-                });
-                None
-            }
-        };
-        self.ask(self.shard_of(key), begin).await?
+    /// The series of the target's last scrape.
+    pub async fn series(&self, key: u64, stage: Stage) -> Result<SeriesBatches<'_>, InspectError> {
+        let shard = self.0.get(self.shard_of(key));
+        let shard = shard.ok_or(InspectError::NoSuchTarget)?;
+        Ok(SeriesBatches::ask(&**shard, key, stage).await)
     }
 
     /// Fetches the target `key` now. The body may hold secrets.
@@ -298,17 +268,9 @@ impl Shards {
 
     async fn of_each<T: Send + 'static>(
         &self,
-        mut describe: impl FnMut(&TargetEntry) -> Option<T> + Clone + Send + 'static,
+        describe: impl FnMut(&TargetEntry) -> Option<T> + Clone + Send + 'static,
     ) -> Result<Vec<Vec<T>>, InspectError> {
-        let begin = move || {
-            let (mut walk, mut found) = (Walk::default(), Vec::new());
-            move |shard: &View| {
-                let targets = shard.scrapes.targets;
-                found.extend(walk.step(targets).filter_map(&mut describe));
-                walk.has_ended(targets).then(|| std::mem::take(&mut found))
-            }
-        };
-        self.ask_all(begin).await
+        self.ask_all(move || describing(describe)).await
     }
 
     /// The endpoints to which the samples of the target `key` go.
@@ -367,6 +329,38 @@ impl Shards {
     }
 }
 
+impl Task {
+    /// Answers with what `describe` says of each target.
+    pub(crate) fn of_each<T: Send + 'static>(
+        describe: fn(&TargetEntry) -> Option<T>,
+        answer: oneshot::Sender<Vec<T>>,
+    ) -> Self {
+        Self::answering(answer, move || describing(describe))
+    }
+
+    /// Answers with the statuses of the targets with these keys. Unknown keys are ignored.
+    pub(crate) fn statuses_of(keys: Vec<u64>, answer: oneshot::Sender<Vec<TargetStatus>>) -> Self {
+        let (mut keys, mut found) = (keys.into_iter(), Vec::new());
+        let step = move |shard: &View| {
+            let status = |key| find(shard.scrapes.targets, key).ok()?.status();
+            found.extend(keys.by_ref().take(STEP_TARGETS).filter_map(status));
+            (keys.len() == 0).then(|| std::mem::take(&mut found))
+        };
+        Self::answering(answer, move || step)
+    }
+}
+
+fn describing<T>(
+    mut describe: impl FnMut(&TargetEntry) -> Option<T>,
+) -> impl FnMut(&View) -> Option<Vec<T>> {
+    let (mut walk, mut found) = (Walk::default(), Vec::new());
+    move |shard: &View| {
+        let targets = shard.scrapes.targets;
+        found.extend(walk.step(targets).filter_map(&mut describe));
+        walk.has_ended(targets).then(|| std::mem::take(&mut found))
+    }
+}
+
 /// The step that answers `question` on one shard.
 fn counting(question: Question) -> impl FnMut(&View) -> Option<Tally> {
     let (mut census, mut walk) = (Census::new(question.clone()), Walk::default());
@@ -419,14 +413,14 @@ impl Walk {
     }
 }
 
-fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
+pub(super) fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
     let entry = targets.find(key).map(|index| &targets[index]);
     let entry = entry.filter(|entry| !entry.lifecycle.is_removed());
     entry.ok_or(InspectError::NoSuchTarget)
 }
 
 /// A target's last scrape. After a move that is the previous owner's, until the first one here.
-fn scraped<'a>(shard: &'a View, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
+pub(super) fn scraped<'a>(shard: &'a View, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
     let (target, recent) = (&entry.target, &entry.recent);
     if let Some((logged, state)) = recent.layout.as_ref().zip(entry.known_state()) {
         return Some(Scraped {
@@ -445,7 +439,7 @@ fn scraped<'a>(shard: &'a View, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
     })
 }
 
-fn quotable(config: &ScrapeConfig) -> Result<(), InspectError> {
+pub(super) fn quotable(config: &ScrapeConfig) -> Result<(), InspectError> {
     match config.rules.is_stored() {
         true => Err(InspectError::Stored),
         false => Ok(()),

@@ -4,7 +4,7 @@ use super::clients::Client;
 use super::parts::{Link, OnDemand, Trouble};
 use super::recent::{BodyStart, Recent};
 use super::schedule::{SlotProgress, Timer};
-use crate::interface::status::{Health, TargetStatus};
+use crate::interface::status::{Health, TargetMetadata, TargetStatus};
 use crate::interface::{CompactAssignment, HostPort, Until};
 use crate::memory::budget::Claim;
 use ringscrape_cluster::slot::Slots;
@@ -304,6 +304,14 @@ impl TargetEntry {
         if self.state.is_some() {
             self.state().forget_times();
         }
+    }
+
+    /// The target's metric metadata, unless its configuration was stored through the API, which
+    /// never reveals anything from such a target's responses.
+    pub(crate) fn metadata(&self) -> Option<TargetMetadata> {
+        let blocks = self.known_state()?.blocks();
+        let target = self.status()?.target;
+        (!target.scrape_config.rules.is_stored()).then_some(TargetMetadata { target, blocks })
     }
 
     /// The target's status for the API, or `None` if it has been removed.

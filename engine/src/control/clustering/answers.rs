@@ -51,6 +51,9 @@ impl Clustering {
         (shards, jobs): (&Shards, &Jobs),
         queries: &mpsc::Sender<Query>,
     ) {
+        if ringscrape_api::Inspector::is_asked(&bytes) {
+            return shards.inspector().answer_peer(bytes, answer);
+        }
         let reply = move |reply| drop(answer.send(reply));
         if bytes == ringscrape_api::cluster::fitness::QUESTION {
             let node = (self.timeline.me().to_string(), self.problems(jobs));
@@ -59,11 +62,6 @@ impl Clustering {
                 let text = node.await.and_then(|node| serde_json::to_vec(&node).ok());
                 reply(text.ok_or_else(|| "a shard does not answer".to_owned()));
             });
-            return;
-        }
-        if ringscrape_api::Inspector::is_asked(&bytes) {
-            let answering = shards.inspector().answer(bytes);
-            task::spawn(async move { reply(Ok(answering.await)) });
             return;
         }
         if bytes == series_budgets::QUESTION {
