@@ -34,10 +34,16 @@ pub struct Options {
     pub sync: SyncPolicy,
     /// Where the API listens; never empty. Other nodes are told the first address.
     pub listen_addresses: Vec<SocketAddr>,
+    /// Where the probes and `/metrics` are also served, without TLS and passwords.
+    pub monitoring_address: Option<SocketAddr>,
     /// The web configuration file (TLS, users); `None` means plain HTTP without authentication.
     pub web_config_file: Option<PathBuf>,
     /// Whether `/-/reload` is served.
     pub lifecycle: bool,
+    /// Whether the API shows targets' responses.
+    pub shows_bodies: bool,
+    /// Whether the API declares silent nodes dead on request.
+    pub forgets_nodes: bool,
     /// Whether the content of stored configurations can be read through the API.
     pub reads_configs: bool,
     /// The tokens file that controls access to the configuration API.

@@ -1,7 +1,9 @@
 //! Starts the engine: locks the storage directory, starts all threads, and runs the control loop
 //! until shutdown.
 
-use crate::control::{Control, Gossip, LogSender, Service, Shards, Threads, has_saved_fences};
+use crate::control::{
+    Control, Gossip, Listeners, LogSender, Service, Shards, Threads, has_saved_fences,
+};
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::options::{Options, RunError, files_for_shards};
 use crate::server::Sites;
@@ -85,10 +87,10 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     let network = Background::start("network");
     let network = network.map_err(|error| RunError::start("the network thread", &error))?;
     let result = task::block_on(&runtime, async {
-        let addresses = &options.listen_addresses;
-        let listeners = addresses.iter().map(|address| listen(*address, &network));
-        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
-        let address = listeners[0].local_addr().unwrap_or(addresses[0]);
+        let listeners = listen_all(&options, &network)?;
+        let address = listeners.api[0]
+            .local_addr()
+            .unwrap_or(options.listen_addresses[0]);
         let gossip = match options.cluster.clone() {
             Some(cluster) => Some(join(cluster, storage.path(), address, link)?),
             None => None,
@@ -164,7 +166,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
         }
         let threads = Threads {
             network,
-            shards: Shards::new(shards, reported, shared.clone()).inspected(options.lifecycle),
+            shards: Shards::new(shards, reported, shared.clone()).inspected(options.shows_bodies),
             gossip,
             folder: folder.clone(),
         };
@@ -203,6 +205,21 @@ async fn watch(storage: Storage, shards: &[ShardHandle]) -> Result<Arc<WatchedFo
 
 /// The listen backlog: how many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
+
+fn listen_all(options: &Options, network: &Background) -> Result<Listeners, RunError> {
+    let api = options
+        .listen_addresses
+        .iter()
+        .map(|address| listen(*address, network));
+    let without_users = |address| {
+        let sites = Sites::load(None).map_err(|reason| RunError::WebConfig { reason })?;
+        listen(address, network).map(|listener| (listener, sites))
+    };
+    Ok(Listeners {
+        api: api.collect::<Result<_, _>>()?,
+        monitoring: options.monitoring_address.map(without_users).transpose()?,
+    })
+}
 
 fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunError> {
     let _on_network = network.enter();

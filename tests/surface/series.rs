@@ -110,7 +110,7 @@ fn the_body_of_an_error_is_kept_and_a_target_is_fetched_with_its_credentials() {
 }
 
 #[test]
-fn bodies_are_shown_only_with_the_lifecycle_flag() {
+fn bodies_are_shown_only_with_a_flag() {
     let Some(engine) = ringscrape() else { return };
     let exporter = secretive();
     let running = Running::start_command(engine, engine.command(), &job(&exporter)).ready();
@@ -124,6 +124,29 @@ fn bodies_are_shown_only_with_the_lifecycle_flag() {
         assert!(!target.to_string().contains("hush"));
         target["last"]["hasErrorBody"] == true && target["last"]["showsBodies"] == false
     });
+}
+
+#[test]
+fn seeing_bodies_and_forgetting_nodes_are_each_allowed_alone() {
+    let Some(engine) = ringscrape() else { return };
+    let exporter = secretive();
+    // Without a cluster there is no node to forget, which gives 409.
+    for (flag, quoting, forgetting) in [("bodies", 200, 403), ("forget", 403, 409)] {
+        let mut command = engine.command();
+        command.arg(format!("--web.enable-{flag}"));
+        let running = Running::start_command(engine, command, &job(&exporter)).ready();
+        wait_counted(&running, 6);
+        for (method, path) in QUOTING {
+            let answer = running.send(method, &format!("/api/v1/{path}"), "");
+            answer.expect(quoting);
+        }
+        for path in ["/api/v1/cluster/forget?node=x", "/debug/ring?forget=x"] {
+            running.send("POST", path, "").expect(forgetting);
+        }
+        for path in ["/-/quit", "/-/reload", "/api/v1/cluster/drain"] {
+            running.send("POST", path, "").expect(403);
+        }
+    }
 }
 
 #[test]

@@ -30,7 +30,10 @@ pub use ringscrape_shard::status::{Health, TargetMetadata, TargetStatus};
 pub use router::router;
 pub use status::ProcessStatus;
 #[doc(hidden)]
-pub use {inspect::Inspector, router::router_with};
+pub use {
+    inspect::Inspector,
+    router::{monitoring_router, router_with},
+};
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -199,6 +202,8 @@ struct Context {
     /// `None` if the control loop knows only [`Query`], and so puts the targets into its [`Fleet`].
     more_queries: Option<mpsc::Sender<MoreQuery>>,
     options: ApiOptions,
+    /// Whether silent nodes may be declared dead.
+    forgets_nodes: bool,
     /// State shared by requests to the configuration API.
     configs: Arc<configs::Shared>,
     /// The web configuration, with the users who may log in.

@@ -29,17 +29,17 @@ pub fn router(
 ) -> Router {
     router_with(
         (queries, None),
-        options,
+        (options, options.lifecycle),
         configs,
         sites,
-        Inspector::default(),
+        Inspector::new(Default::default(), options.lifecycle),
     )
 }
 
 /// Like [`router`], for a node with shards.
 pub fn router_with(
     (queries, more_queries): (mpsc::Sender<Query>, Option<mpsc::Sender<MoreQuery>>),
-    options: ApiOptions,
+    (options, forgets_nodes): (ApiOptions, bool),
     configs: Arc<configs::Shared>,
     sites: Arc<Sites>,
     inspector: Inspector,
@@ -48,14 +48,12 @@ pub fn router_with(
         queries,
         more_queries,
         options,
+        forgets_nodes,
         configs,
         sites,
         inspector,
     };
-    Router::new()
-        .route("/metrics", get(metrics))
-        .route("/-/healthy", get(healthy))
-        .route("/-/ready", get(ready))
+    monitoring_routes()
         .route("/-/reload", any(reload))
         .route("/-/quit", any(quit))
         .route("/api/v1/discovery", get(crate::discovery::sources))
@@ -81,6 +79,33 @@ pub fn router_with(
         .layer(middleware::from_fn(refuse_foreign_origin))
         .layer(middleware::from_fn_with_state(context.clone(), gate))
         .with_state(context)
+}
+
+/// The router for `--web.monitoring-address`, which asks for no password.
+pub fn monitoring_router(
+    queries: mpsc::Sender<Query>,
+    sites: Arc<Sites>,
+    inspector: Inspector,
+) -> Router {
+    let context = Context {
+        queries,
+        more_queries: None,
+        options: ApiOptions::default(),
+        forgets_nodes: false,
+        configs: Arc::default(),
+        sites,
+        inspector,
+    };
+    monitoring_routes()
+        .route_layer(middleware::from_fn_with_state(Turns::new(), take_turn))
+        .with_state(context)
+}
+
+fn monitoring_routes() -> Router<Context> {
+    Router::new()
+        .route("/metrics", get(metrics))
+        .route("/-/healthy", get(healthy))
+        .route("/-/ready", get(ready))
 }
 
 async fn version() -> impl IntoResponse {

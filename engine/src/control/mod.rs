@@ -45,10 +45,10 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::sync::Arc;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info};
+pub(crate) use web::Listeners;
 use web::Web;
 
 /// Capacity of the channel for discovery updates.
@@ -204,7 +204,7 @@ impl Control {
     }
 
     /// Runs the loop until a signal stops it. Returns `Ok` if all shards stopped cleanly.
-    pub(crate) async fn run(mut self, listeners: Vec<TcpListener>) -> Result<(), RunError> {
+    pub(crate) async fn run(mut self, listeners: Listeners) -> Result<(), RunError> {
         // Install the handlers first: a signal may arrive as soon as the API responds.
         let signal_error = |error| RunError::start("signal handling", &error);
         let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;

@@ -4,7 +4,7 @@ use super::shards::Shards;
 use crate::options::Options;
 use crate::server::{self, FiguresNow, Sites};
 use crate::task;
-use ringscrape_api::{ApiOptions, MoreQuery, Query, configs};
+use ringscrape_api::{ApiOptions, MoreQuery, Query, configs, monitoring_router};
 use ringscrape_runtime::background::Background;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -20,6 +20,13 @@ pub(super) struct Web {
     more_queries: mpsc::Sender<MoreQuery>,
     sites: Arc<Sites>,
     config_changes: Arc<configs::Shared>,
+}
+
+/// The sockets of the web server.
+pub(crate) struct Listeners {
+    pub(crate) api: Vec<TcpListener>,
+    /// That of `--web.monitoring-address`, with web settings of its own.
+    pub(crate) monitoring: Option<(TcpListener, Arc<Sites>)>,
 }
 
 /// The queries that wait for an answer.
@@ -42,16 +49,17 @@ impl Web {
     /// Starts serving. Returns the function that ends it.
     pub(super) fn serve(
         &self,
-        listeners: Vec<TcpListener>,
+        listeners: Listeners,
         options: &Options,
         shards: &Shards,
     ) -> impl FnOnce() + use<> {
+        let allowed = ApiOptions {
+            lifecycle: options.lifecycle,
+            reads_configs: options.reads_configs,
+        };
         let api = ringscrape_api::router_with(
             (self.queries.clone(), Some(self.more_queries.clone())),
-            ApiOptions {
-                lifecycle: options.lifecycle,
-                reads_configs: options.reads_configs,
-            },
+            (allowed, options.forgets_nodes),
             self.config_changes.clone(),
             self.sites.clone(),
             shards.inspector(),
@@ -62,7 +70,12 @@ impl Web {
         let followed = task::spawn(self.sites.clone().follow());
         let budget = shards.shared().budget.clone();
         let graphs = task::spawn(shards.inspector().record_history(budget));
-        let tasks = Vec::from_iter(listeners.into_iter().map(serve).chain([followed, graphs]));
+        let mut tasks = vec![followed, graphs];
+        tasks.extend(listeners.api.into_iter().map(serve));
+        if let Some((listener, sites)) = listeners.monitoring {
+            let routes = monitoring_router(self.queries.clone(), sites.clone(), shards.inspector());
+            tasks.push(task::spawn(server::serve(listener, routes, sites)));
+        }
         move || tasks.iter().for_each(|task| task.abort())
     }
 

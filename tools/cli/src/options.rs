@@ -335,6 +335,12 @@ pub(crate) struct RunArguments {
         value_parser = listen_address
     )]
     listen_addresses: Vec<SocketAddr>,
+    /// Address that serves only /-/healthy, /-/ready and /metrics, without TLS or passwords.
+    ///
+    /// It is for probes and scrapers that cannot log in. --web.config.file and --web.route-prefix
+    /// do not apply to it.
+    #[arg(long = "web.monitoring-address", value_name = "HOST:PORT", value_parser = listen_address)]
+    monitoring_address: Option<SocketAddr>,
     /// URL at which the API and web pages are reachable through a reverse proxy.
     ///
     /// For example: `https://host/agent`.
@@ -354,11 +360,22 @@ pub(crate) struct RunArguments {
     web_config_file: Option<PathBuf>,
     /// Enable the HTTP endpoints that reload, stop or drain the process.
     ///
-    /// These are POST /-/reload, /-/quit, /debug/ring and /api/v1/cluster/{drain,undrain,forget}.
-    /// It also lets the pages show targets' responses, which may hold secrets, and, without a
-    /// tokens file, lets other hosts change the scraping service's configurations.
+    /// These are POST /-/reload, /-/quit and /api/v1/cluster/{drain,undrain}. It implies
+    /// --web.enable-bodies and --web.enable-forget. Without a tokens file, it also lets other hosts
+    /// change the scraping service's configurations.
     #[arg(long = "web.enable-lifecycle")]
     enable_lifecycle: bool,
+    /// Let the pages and the API show targets' responses, which may hold secrets.
+    ///
+    /// This allows "fetch now", the bodies of errors, labels from before a job's rules, and trying
+    /// rules on series.
+    #[arg(long = "web.enable-bodies")]
+    enable_bodies: bool,
+    /// Enable the HTTP endpoints that declare an unresponsive node dead.
+    ///
+    /// These are POST /api/v1/cluster/forget and /debug/ring.
+    #[arg(long = "web.enable-forget")]
+    enable_forget: bool,
     /// Allow reading the scraping service's configurations through the API.
     ///
     /// This enables GET /agent/api/v1/configs/NAME and listings with contents. Secrets are hidden.
@@ -432,7 +449,10 @@ impl RunArguments {
             sync: self.sync,
             listen_addresses: self.listen_addresses,
             web_config_file: self.web_config_file,
+            monitoring_address: self.monitoring_address,
             lifecycle: self.enable_lifecycle,
+            shows_bodies: self.enable_bodies || self.enable_lifecycle,
+            forgets_nodes: self.enable_forget || self.enable_lifecycle,
             reads_configs: self.enable_read_api,
             config_tokens_file: self.config_tokens_file,
             flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),

@@ -1,5 +1,5 @@
 //! Handlers that ask the control loop to drain this node, or to declare another node dead ("forget"
-//! it). All need `--web.enable-lifecycle`.
+//! it).
 
 use crate::envelope::{bad_data, failure, success};
 use crate::{Context, Query, ask};
@@ -64,8 +64,9 @@ async fn forget_named(
     query: Option<String>,
     form: String,
 ) -> Result<Vec<String>, Response> {
-    if !context.options.lifecycle {
-        let text = "forgetting nodes over HTTP is off: start the node with --web.enable-lifecycle";
+    if !context.forgets_nodes {
+        let text = "forgetting nodes over HTTP is off: start the node with --web.enable-forget or \
+                    --web.enable-lifecycle";
         return Err(failure(StatusCode::FORBIDDEN, "forbidden", text));
     }
     let fields = format!("{}&{form}", query.unwrap_or_default());

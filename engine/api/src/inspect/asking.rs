@@ -98,7 +98,7 @@ pub(super) fn to_each(fleet: &Fleet, all: bool, ask: &Ask) -> Vec<(String, Ask)>
 /// Refuses a question that quotes a body, unless this node shows bodies. The owner checks again.
 pub(super) fn guard(context: &Context, ask: &Ask) -> Option<Response> {
     let text = Refusal::BodiesOff.to_string();
-    let is_refused = ask.quotes_body() && !context.options.lifecycle;
+    let is_refused = ask.quotes_body() && !context.inspector.shows_bodies;
     is_refused.then(|| failure(StatusCode::FORBIDDEN, "forbidden", &text))
 }
 

@@ -147,7 +147,10 @@ pub(super) struct Sizes {
 /// Why this node does not answer a question.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("bodies may hold secrets: to see them, start the node with --web.enable-lifecycle")]
+    #[error(
+        "bodies may hold secrets: to see them, start the node with --web.enable-bodies or \
+         --web.enable-lifecycle"
+    )]
     BodiesOff,
     #[error("it does not know the question: releases differ")]
     Unknown,
@@ -173,7 +176,7 @@ impl Refusal {
 #[derive(Debug, Clone)]
 pub struct Inspector {
     shards: Shards,
-    shows_bodies: bool,
+    pub(super) shows_bodies: bool,
     pub(crate) liveness: Liveness,
     history: Arc<Mutex<History>>,
     counts: Arc<Semaphore>,
@@ -189,7 +192,7 @@ impl Default for Inspector {
 }
 
 impl Inspector {
-    /// `shows_bodies` is `--web.enable-lifecycle`.
+    /// `shows_bodies` is `--web.enable-bodies` or `--web.enable-lifecycle`.
     pub fn new(shards: Shards, shows_bodies: bool) -> Self {
         Self {
             shards,

@@ -49,7 +49,7 @@ pub(super) async fn show(
         let question = (owner.to_owned(), Ask::Target { key });
         match ask_node::<LastScrapes>(&context, &fleet, question, SHORT).await {
             Ok((_, mut answer)) => {
-                answer.shows_bodies &= context.options.lifecycle;
+                answer.shows_bodies &= context.inspector.shows_bodies;
                 last = Some(answer);
             }
             Err(node) => missing.push(node),

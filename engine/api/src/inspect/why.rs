@@ -168,7 +168,7 @@ async fn explain(
                 .to_owned(),
             limit,
             rules: rules.clone(),
-            shows_bodies: context.options.lifecycle,
+            shows_bodies: context.inspector.shows_bodies,
         })
     };
     if let Some(refusal) = guard(context, &question(0)) {
@@ -282,7 +282,8 @@ fn summary(
 
 fn notes(all: &Explained, found: &Candidates) -> Vec<String> {
     let hidden = "Labels from before the job's rules may hold secrets, so they are neither shown \
-                  nor matched. To see them, start the nodes with --web.enable-lifecycle.";
+                  nor matched. To see them, start the nodes with --web.enable-bodies or \
+                  --web.enable-lifecycle.";
     let stored = || {
         format!(
             "Not asked, for {} targets: {}.",

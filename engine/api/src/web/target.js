@@ -110,7 +110,7 @@ export function target(main) {
     fill(hint, view.isStored ? "The responses of a stored configuration are never shown."
       : showsBodies ? `${view.owner} fetches it, with the job's credentials.`
         : "Bodies may hold secrets. To see them, start this node and the owner with "
-          + "--web.enable-lifecycle.");
+          + "--web.enable-bodies.");
     // The time is set when a scrape begins, and the figures when it ends.
     const scrape = JSON.stringify([last.lastScrapeMs, newest]);
     if (scrape !== shownScrape) await showDetails(view, showsBodies);

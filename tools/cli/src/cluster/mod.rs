@@ -95,7 +95,7 @@ Examples:
     ///
     /// This takes effect immediately, even without a majority. If the nodes are only partitioned,
     /// their targets are scraped twice until the network heals. The node at --address must run with
-    /// --web.enable-lifecycle.
+    /// --web.enable-forget or --web.enable-lifecycle.
     Forget {
         /// Names of the nodes to remove, as shown by `cluster status`.
         #[arg(required = true, value_name = "NODE")]
