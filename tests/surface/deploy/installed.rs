@@ -1,5 +1,5 @@
-//! Installs the chart on a real kubelet, then upgrades and scales it while a real Prometheus
-//! receives the samples.
+//! Installs the chart on a real kubelet, then upgrades, scales and closes it while a real
+//! Prometheus receives the samples.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,6 +18,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 const INTERVAL_S: f64 = 3.0;
 /// More targets in the application's pod, so that each node has some to hand over.
 const LISTED: usize = 30;
+const HASH_OF_SESAME: &str = "$2b$04$X0h1gDsPszWURQaxFh.zouduy48Ff.3vkhT0tqNOqPEblHYQz1nYm";
 
 /// An annotated pod. For each query string its page counts the requests, so a scrape that is
 /// doubled or lost makes the series jump.
@@ -80,7 +81,11 @@ spec:
 #[test]
 #[ignore = "runs with --deep"]
 fn on_a_real_kubelet_upgrades_and_scaling_miss_and_double_no_slot() {
-    let others = [("helm", "kubernetes-helm"), ("prometheus", "prometheus")];
+    let others = [
+        ("helm", "kubernetes-helm"),
+        ("prometheus", "prometheus"),
+        ("curl", "curl"),
+    ];
     if image_archive(&[&node::PROGRAMS[..], &others].concat()).is_none() {
         return;
     }
@@ -107,6 +112,7 @@ fn on_a_real_kubelet_upgrades_and_scaling_miss_and_double_no_slot() {
             deploy("--set podLabels.revision=second", replicas);
             check_slots(&receiver, &format!("scaling to {replicas}"));
         }
+        check_closed(&receiver);
         check_monitors(&receiver);
     });
 }
@@ -205,6 +211,50 @@ fn check_slots(receiver: &Prometheus, after: &str) {
             let distance = time(&pair[1]) - time(&pair[0]);
             assert_eq!((distance / INTERVAL_S).round(), 1.0, "{} {what}", pair[1]);
         }
+    }
+}
+
+/// Turns on the policy, TLS, passwords and a receiver's password. This cluster enforces no policy.
+fn check_closed(receiver: &Prometheus) {
+    let files = "/etc/ringscrape-secrets/tls";
+    let closed = json!({
+        "networkPolicy": {"closed": true},
+        "secrets": ["tls"],
+        "web": {"enableForget": true, "config": {
+            "basic_auth_users": {"ann": HASH_OF_SESAME},
+            "tls_server_config": {
+                "cert_file": format!("{files}/tls.crt"),
+                "key_file": format!("{files}/tls.key"),
+            },
+        }},
+    });
+    write_file("closed.json", closed.to_string());
+    let notes = administer(&format!(
+        "kubectl -n monitoring create secret tls tls --cert=server.pem --key=server.key
+         helm -n monitoring upgrade agent {CHART} --reuse-values --values values.json \
+             --values closed.json --set 'config.remote_write[0].authorization.credentials=hush'
+         kubectl -n monitoring rollout status --timeout=5m statefulset/agent"
+    ));
+    assert!(!notes.contains("open to all"), "{notes}");
+    check_slots(receiver, "closing the port");
+    let own = r#"up{job="pods", pod=~"agent-.", instance=~".*:9096"} == 1"#;
+    wait_for_count(receiver, own, 2);
+    let readable = administer("kubectl -n monitoring get configmaps,pods --output yaml");
+    assert!(!readable.contains(": hush") && !readable.contains(HASH_OF_SESAME));
+
+    let pod =
+        administer("kubectl -n monitoring get pod agent-0 --output 'jsonpath={.status.podIP}'");
+    for (flags, path, status) in [
+        ("", "api/v1/targets", "401"),
+        ("-u ann:sesame", "api/v1/targets", "200"),
+        ("-u ann:sesame -d node=x", "api/v1/cluster/forget", "409"),
+        ("-u ann:sesame -X POST", "-/quit", "403"),
+    ] {
+        let answered = administer(&format!(
+            "curl -sS --noproxy '*' -o /dev/null -w '%{{http_code}}' --cacert ca.pem {flags} \
+                 --resolve kubernetes:9095:{pod} https://kubernetes:9095/{path}"
+        ));
+        assert_eq!(answered, status, "{flags} {path}");
     }
 }
 

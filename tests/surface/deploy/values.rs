@@ -10,11 +10,15 @@ use super::CHART;
 
 /// Renders the chart with `values`; `None` if Helm is missing.
 fn render(values: &str, flags: &[&str]) -> Option<Output> {
+    helm("template", values, flags)
+}
+
+fn helm(verb: &str, values: &str, flags: &[&str]) -> Option<Output> {
     let folder = temp_dir();
     let file = folder.path().join("values.yml");
     write_file(&file, values);
     let mut helm = Command::new(debian::program("helm", "kubernetes-helm")?);
-    helm.args(["template", "agent", CHART, "--namespace=monitoring"]);
+    helm.args([verb, "agent", CHART, "--namespace=monitoring"]);
     helm.arg("--set=image=ringscrape,config.remote_write[0].url=http://receiver.example/write");
     Some(run(helm.args(flags).arg("--values").arg(file)))
 }
@@ -65,6 +69,13 @@ fn each_value_takes_effect() {
         ("prometheusRule: {enabled: true}", "alert: RingscrapeDown"),
         ("autoscaling: {enabled: true, maxReplicas: 7}", "maxReplicas: 7"),
         ("rbac: {secretNamespaces: [shop]}", r#"namespace: "shop""#),
+        ("web: {enableBodies: true}", "--web.enable-bodies\n"),
+        ("web: {enableForget: true}", "--web.enable-forget\n"),
+        ("web: {configSecret: own}", r#"secretName: "own""#),
+        ("{web: {configSecret: own}, serviceMonitor: {enabled: true}}", r#""port":"monitoring""#),
+        ("{web: {configSecret: own}, networkPolicy: {monitoringFrom: [{a: b}]}}", r#"{"a":"b"}]"#),
+        ("networkPolicy: {from: [{podSelector: {}}]}", r#"{"podSelector":{}}]"#),
+        ("configInSecret: true", "secretName: agent-config-file"),
     ];
     for (values, expected) in cases {
         let Some(rendered) = render(values, &[]) else {
@@ -73,6 +84,8 @@ fn each_value_takes_effect() {
         assert_contains(&rendered.expect(0).stdout, expected);
     }
     for (values, absent) in [
+        ("networkPolicy: {enabled: false}", "NetworkPolicy"),
+        ("kind: DaemonSet", "NetworkPolicy"),
         ("replicas: 1", "--cluster.wait-for-size"),
         ("extraArgs: [--cluster.wait-for-size=3]", "wait-for-size=2"),
         ("autoscaling: {enabled: true}", " replicas:"),
@@ -93,6 +106,8 @@ fn wrong_values_are_refused_by_name() {
         ("replicaz: 5", "replicaz"),
         ("jobs: {kubelet: false}", "kubelet"),
         ("jobs: {settings: {node: {}}}", "node"),
+        ("web: {config: {a: b}, configSecret: c}", "only one of"),
+        ("networkPolicy: {monitoringFrom: [{}]}", "needs web.config"),
         ("kind: Deployment", "kind"),
         ("storage: {retention: much}", "storage.retention"),
         ("storage: {size: 5Gi, retention: 8GB}", "below storage.size"),
@@ -149,4 +164,84 @@ fn the_jobs_follow_the_values() {
     let files = "allowed_files: - /etc/own.crt - namespaces: - monitoring - kube-system path: \
                  /var/run/secrets/kubernetes.io/serviceaccount/token";
     assert_contains(&monitors.unwrap(), files);
+}
+
+#[test]
+#[ignore = "runs with --deep"]
+fn the_notes_say_when_the_port_is_open_and_a_closed_policy_has_no_open_rule() {
+    for (values, is_open, is_readable) in [
+        ("{}", true, true),
+        ("kind: DaemonSet", true, true),
+        ("networkPolicy: {enabled: false, closed: true}", true, true),
+        ("web: {config: {basic_auth_users: {a: b}}}", true, false),
+        ("networkPolicy: {from: [{podSelector: {}}]}", false, false),
+        (
+            "{networkPolicy: {closed: true}, kind: DaemonSet}",
+            false,
+            false,
+        ),
+        (
+            "{networkPolicy: {closed: true}, web: {configSecret: a}}",
+            false,
+            false,
+        ),
+        (
+            "{networkPolicy: {closed: true}, ingress: {enabled: true, hosts: [a]}}",
+            false,
+            true,
+        ),
+    ] {
+        let Some(installed) = helm("install", values, &["--dry-run=client"]) else {
+            return;
+        };
+        let text = installed.expect(0).stdout;
+        let count = |part| text.matches(part).count();
+        let is_closed = count("- ports:") > 0 && count("- ports:") == count(" from: [{");
+        let found = (!is_closed, count("open to all") > 0, count("can read") > 0);
+        assert_eq!(found, (is_open, is_open, is_readable), "{values}: {text}");
+    }
+}
+
+#[test]
+#[ignore = "runs with --deep"]
+fn values_that_an_older_chart_lacks_may_be_absent() {
+    let Some(usual) = render("cluster: {keySecret: a}", &[]) else {
+        return;
+    };
+    // Helm removes what is null, which leaves what `--reuse-values` would.
+    let older = "{cluster: {keySecret: a}, web: null, networkPolicy: null, configInSecret: null}";
+    let older = render(older, &[]).unwrap().expect(0);
+    assert_eq!(older.stdout, usual.expect(0).stdout);
+}
+
+#[test]
+#[ignore = "runs with --deep"]
+fn each_secret_key_of_the_manual_puts_the_file_into_a_secret() {
+    let manual = concat!(
+        include_str!("../../../engine/docs/configuration.md"),
+        include_str!("../../../engine/docs/discovery-kinds.md"),
+    );
+    let secret_key = |row: &str| {
+        let (key, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
+        let is_secret = rest.split('|').next()?.contains("secret");
+        is_secret.then(|| format!("config: {{scrape_configs: [{{{key}: hush}}]}}"))
+    };
+    let mut cases = std::collections::BTreeSet::from_iter(manual.lines().filter_map(secret_key));
+    assert!(cases.len() > 15, "{cases:?}");
+    let others = [
+        "config: {remote_write: [{headers: {X-Auth: hush}}]}",
+        "config: {remote_write: [{proxy_url: 'http://a:hush@proxy.example'}]}",
+        "jobs: {settings: {pods: {params: {a: [hush]}}}}",
+    ];
+    cases.extend(others.map(str::to_owned));
+    for values in cases {
+        let Some(rendered) = render(&values, &[]) else {
+            return;
+        };
+        let text = rendered.expect(0).stdout;
+        assert!(!text.contains("hush"), "{values}");
+        assert_contains(&text, "secretName: agent-config-file");
+    }
+    let by_file = "config: {remote_write: [{basic_auth: {username: a, password_file: /b}}]}";
+    assert_contains(&configuration(by_file).unwrap(), "password_file: /b");
 }

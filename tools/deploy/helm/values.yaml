@@ -38,6 +38,9 @@ config:
   remote_write: []
   # In a DaemonSet every agent scrapes these, unless their discovery has `own_node: true`.
   scrape_configs: []
+# The file goes into a Secret instead of a ConfigMap if it has a password, token, key, header or
+# parameter, or a URL with a user or a query. Set this if it has a secret in another place.
+configInSecret: false
 
 # Jobs that are added to `config`.
 jobs:
@@ -88,10 +91,34 @@ cluster:
   # scrape every target.
   waitTimeout: 5m
 
+# Who may reach the pods. It takes effect only where the network plugin enforces such policies.
+networkPolicy:
+  # false leaves the policy out, so that those of the namespace decide. They must let the pods of a
+  # StatefulSet reach each other on port 7946, by UDP and TCP.
+  enabled: true
+  # Closes port 9095 to all but the agents and `from`. `kubectl port-forward` still reaches it.
+  closed: false
+  # Peers such as {namespaceSelector: {matchLabels: {team: sre}}}. Naming one implies `closed`.
+  from: []
+  # Peers that may reach only port 9096, which `web.config` and `web.configSecret` open.
+  monitoringFrom: []
+
+web:
+  # TLS and passwords for port 9095, in Prometheus' web configuration format. It goes into a Secret.
+  # Probes and the agents' own metrics then use port 9096, which has neither and serves nothing else.
+  config: {}
+  # Or a Secret of yours whose `web.yml` holds that file. Its other keys are files beside it.
+  configSecret: ""
+  # Lets the pages show targets' responses, which may hold secrets.
+  enableBodies: false
+  # Allows `ringscrape cluster forget`.
+  enableForget: false
+
 # The API and the pages.
 service:
   annotations: {}
-# The pages have no password unless `extraArgs` gives a --web.config.file.
+# The pages have no password unless `web` gives one. With a closed port, name the ingress
+# controller in `networkPolicy.from`.
 ingress:
   enabled: false
   className: ""
@@ -118,7 +145,7 @@ extraVolumes: []
 extraVolumeMounts: []
 initContainers: []
 extraContainers: []
-# HTTPS if `extraArgs` gives a --web.config.file with TLS.
+# HTTPS if `extraArgs` gives a --web.config.file with TLS. It has no effect with `web.config`.
 probeScheme: HTTP
 
 # Scrape threads. Without the flag there would be one for each core of the host.

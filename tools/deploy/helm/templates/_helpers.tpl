@@ -25,6 +25,40 @@ name: {{ quote .Release.Name }}
 {{- end }}
 
 {{/*
+The name of the Secret with the web configuration, if there is one. `--reuse-values` from an older
+chart leaves `web` and `networkPolicy` out, so they are always read in parentheses or with a default.
+*/}}
+{{- define "ringscrape.webSecret" -}}
+{{- if (.Values.web).config }}{{ .Release.Name }}-web{{ else }}{{ (.Values.web).configSecret | default "" }}{{ end }}
+{{- end }}
+
+{{/* The port for probes and for the agents' own metrics. */}}
+{{- define "ringscrape.monitoringPort" -}}
+{{- if include "ringscrape.webSecret" . -}}
+{name: monitoring, number: "9096", scheme: HTTP}
+{{- else -}}
+{name: http, number: "9095", scheme: {{ .Values.probeScheme }}}
+{{- end }}
+{{- end }}
+
+{{/* What the NetworkPolicy makes of port 9095: "open" or "closed", or "none" if there is no policy. */}}
+{{- define "ringscrape.policy" -}}
+{{- $policy := .Values.networkPolicy | default dict }}
+{{- if not (dig "enabled" true $policy) }}none
+{{- else if or $policy.closed $policy.from }}closed
+{{- else if or (eq .Values.kind "StatefulSet") (include "ringscrape.webSecret" .) }}open
+{{- else }}none
+{{- end }}
+{{- end }}
+
+{{/* Not empty if the configuration file may hold credentials. In doubt it does. */}}
+{{- define "ringscrape.isConfigSecret" -}}
+{{- $text := regexReplaceAll `"\w+_file":` (list .Values.config .Values.jobs.settings | toJson | lower) "" }}
+{{- $keys := `(passw|passphrase|secret|token|credential|key|external_id|header|param|claims)[^"]*":` }}
+{{- if or .Values.configInSecret (regexMatch (print $keys `|__param_|://[^"]*[@?]`) $text) }}true{{ end }}
+{{- end }}
+
+{{/*
 The bytes of (list NAME VALUE). The value is a number, a quantity of Kubernetes, or a size of
 Prometheus, whose KB is 1,024 bytes.
 */}}

@@ -23,20 +23,6 @@ metadata:
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {{ $labels }}}
----
-# Only the nodes may reach the gossip port.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  {{ include "ringscrape.name" . }}
-  labels: {{ $labels }}
-spec:
-  podSelector: {matchLabels: {{ $labels }}}
-  policyTypes: [Ingress]
-  ingress:
-    - from: [{podSelector: {matchLabels: {{ $labels }}}}]
-      ports: [{port: 7946, protocol: UDP}, {port: 7946, protocol: TCP}]
-    - ports: [{port: 9095, protocol: TCP}]
 {{- with .Values.autoscaling }}
 {{- if .enabled }}
 ---

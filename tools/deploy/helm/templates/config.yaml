@@ -48,6 +48,15 @@
 {{- $_ := set $config "kubernetes_monitors" $monitors }}
 {{- end }}
 apiVersion: v1
+{{- if include "ringscrape.isConfigSecret" . }}
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}-config-file
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ include "ringscrape.labels" . }}
+data:
+  ringscrape.yml: {{ print (toYaml $config) "\n" | b64enc }}
+{{- else }}
 kind: ConfigMap
 metadata:
   {{ include "ringscrape.name" . }}
@@ -55,3 +64,4 @@ metadata:
 data:
   ringscrape.yml: |
     {{- toYaml $config | nindent 4 }}
+{{- end }}

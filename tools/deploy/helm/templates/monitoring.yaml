@@ -1,7 +1,8 @@
 {{- $labels := include "ringscrape.labels" . | fromYaml }}
 {{- with .Values.serviceMonitor }}
 {{- if .enabled }}
-{{- $endpoint := dict "port" "http" "scheme" (lower $.Values.probeScheme) }}
+{{- $port := include "ringscrape.monitoringPort" $ | fromYaml }}
+{{- $endpoint := dict "port" $port.name "scheme" (lower $port.scheme) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:

@@ -10,7 +10,11 @@ metadata:
   annotations: {{ toJson .Values.service.annotations }}
 spec:
   selector: {{ $labels }}
-  ports: [{name: http, port: 9095, targetPort: http}]
+  ports:
+    - {name: http, port: 9095, targetPort: http}
+    {{- if and .Values.serviceMonitor.enabled (include "ringscrape.webSecret" .) }}
+    - {name: monitoring, port: 9096, targetPort: monitoring}
+    {{- end }}
 {{- end }}
 {{- if $ingress.enabled }}
 {{- if not $ingress.hosts }}

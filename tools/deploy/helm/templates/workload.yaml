@@ -4,6 +4,8 @@
 {{- fail "autoscaling.enabled needs kind=StatefulSet" }}
 {{- end }}
 {{- $labels := include "ringscrape.labels" . }}
+{{- $webSecret := include "ringscrape.webSecret" . }}
+{{- $port := include "ringscrape.monitoringPort" . | fromYaml }}
 apiVersion: apps/v1
 kind: {{ .Values.kind }}
 metadata:
@@ -35,8 +37,8 @@ spec:
   template:
     metadata:
       labels: {{ merge (fromYaml $labels) (.Values.podLabels | default dict) | toJson }}
-      {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9095" }}
-      {{- $_ := set $scrape "prometheus.io/scheme" (lower .Values.probeScheme) }}
+      {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" $port.number }}
+      {{- $_ := set $scrape "prometheus.io/scheme" (lower $port.scheme) }}
       annotations: {{ merge (dict) (.Values.podAnnotations | default dict) $scrape | toJson }}
     spec:
       serviceAccountName: {{ include "ringscrape.serviceAccount" . }}
@@ -78,6 +80,16 @@ spec:
             - --storage.retention-bytes={{ include "ringscrape.retentionBytes" . }}
             - --shards={{ .Values.shards }}
             - --web.listen-address=:9095
+            {{- if $webSecret }}
+            - --web.config.file=/etc/ringscrape-web/web.yml
+            - --web.monitoring-address=:9096
+            {{- end }}
+            {{- if (.Values.web).enableBodies }}
+            - --web.enable-bodies
+            {{- end }}
+            {{- if (.Values.web).enableForget }}
+            - --web.enable-forget
+            {{- end }}
             {{- if $isCluster }}
             - --cluster.enabled
             - --cluster.name={{ .Release.Name }}
@@ -109,16 +121,20 @@ spec:
           {{- with .Values.extraEnvFrom }}
           envFrom: {{ toJson . }}
           {{- end }}
-          ports: [{name: http, containerPort: 9095}]
+          ports:
+            - {name: http, containerPort: 9095}
+            {{- if $webSecret }}
+            - {name: monitoring, containerPort: 9096}
+            {{- end }}
           startupProbe:
-            httpGet: {path: /-/healthy, port: http, scheme: {{ .Values.probeScheme }}}
+            httpGet: {path: /-/healthy, port: {{ $port.name }}, scheme: {{ $port.scheme }}}
             periodSeconds: 1
             failureThreshold: 120
           readinessProbe:
-            httpGet: {path: /-/ready, port: http, scheme: {{ .Values.probeScheme }}}
+            httpGet: {path: /-/ready, port: {{ $port.name }}, scheme: {{ $port.scheme }}}
             periodSeconds: 5
           livenessProbe:
-            httpGet: {path: /-/healthy, port: http, scheme: {{ .Values.probeScheme }}}
+            httpGet: {path: /-/healthy, port: {{ $port.name }}, scheme: {{ $port.scheme }}}
             timeoutSeconds: 5
             failureThreshold: 6
           resources: {{ toJson .Values.resources }}
@@ -126,6 +142,9 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/ringscrape, readOnly: true}
             - {name: data, mountPath: /data}
+            {{- if $webSecret }}
+            - {name: web-config, mountPath: /etc/ringscrape-web, readOnly: true}
+            {{- end }}
             {{- if $isCluster }}
             - {name: key, mountPath: /etc/ringscrape-key, readOnly: true}
             {{- end }}
@@ -139,7 +158,14 @@ spec:
         - {{ toJson . }}
         {{- end }}
       volumes:
+        {{- if include "ringscrape.isConfigSecret" . }}
+        - {name: config, secret: {secretName: {{ .Release.Name }}-config-file}}
+        {{- else }}
         - {name: config, configMap: {name: {{ .Release.Name }}}}
+        {{- end }}
+        {{- with $webSecret }}
+        - {name: web-config, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
         {{- if $isCluster }}
         - name: key
           secret:
