@@ -223,7 +223,7 @@ fn twenty_clients_with_the_costliest_requests_make_a_thousand_targets_miss_no_sl
     fleet.wait_rounds(2);
     let before = fleet.missed_and_doubled();
 
-    // Each node gets each request three times, from clients that hang up early, late or hardly ever.
+    // Each node gets each request from clients that hang up early, late or hardly ever.
     let requests = costliest();
     let mut plan = Vec::new();
     for seconds in [1, 5, 30] {

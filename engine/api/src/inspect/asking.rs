@@ -1,7 +1,8 @@
 //! Sends a question to a target's owner or to all nodes, and names those that give no answer.
 
 use super::history::{self, Point};
-use super::inspector::{Ask, Refusal, Reply, STREAMS_MAX};
+use super::inspector::{Ask, STREAMS_MAX};
+use super::reply::{Refusal, Reply};
 use crate::cluster::{Fleet, TargetQuery};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all};

@@ -2,6 +2,7 @@
 //! this node.
 
 use super::history::{History, STEP_MS};
+use super::reply::{Refusal, Reply};
 use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
@@ -74,13 +75,6 @@ enum Envelope {
     Inspect(Ask),
 }
 
-/// An answer as it is sent. `Refused` has the form that all releases use.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Reply<T> {
-    Inspected(T),
-    Refused(String),
-}
-
 impl Ask {
     pub(super) fn encode(self) -> Vec<u8> {
         // Serialising numbers and strings cannot fail.
@@ -142,34 +136,6 @@ pub(super) struct ListedSeries {
 pub(super) struct Sizes {
     pub(super) sizes: Vec<BodySize>,
     pub(super) is_cut: bool,
-}
-
-/// Why this node does not answer a question.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
-    #[error(
-        "bodies may hold secrets: to see them, start the node with --web.enable-bodies or \
-         --web.enable-lifecycle"
-    )]
-    BodiesOff,
-    #[error("it does not know the question: releases differ")]
-    Unknown,
-    #[error("it is too busy to answer")]
-    Busy,
-    #[error("the selector is invalid: {0}")]
-    Selector(String),
-    #[error("{0}")]
-    Explain(String),
-    #[error(transparent)]
-    Shard(#[from] InspectError),
-    #[error(transparent)]
-    Unfinished(#[from] Unfinished),
-}
-
-impl Refusal {
-    fn encode(self) -> Vec<u8> {
-        serde_json::to_vec(&Reply::<()>::Refused(self.to_string())).unwrap_or_default()
-    }
 }
 
 /// Answers questions about this node's targets and series.

@@ -10,6 +10,7 @@ mod asking;
 mod cardinality;
 mod history;
 mod inspector;
+mod reply;
 mod rule;
 mod rule_row;
 mod series_owner;

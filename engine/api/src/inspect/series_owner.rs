@@ -1,6 +1,6 @@
 //! Answers, on a target's owner, what becomes of its series and which ones its limits leave out.
 
-use super::inspector::Refusal;
+use super::reply::Refusal;
 use crate::explain::{Explained, SeriesSelector, Tracer, WORK_TIME_MAX, parse_rules};
 use crate::work::{SEARCHES, has_time};
 use ringscrape_model::labels::Labels;

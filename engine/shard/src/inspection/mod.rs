@@ -1,6 +1,7 @@
 //! Answers questions on a shard in short slices between its scrapes, so that none starts late.
 
 mod blocking_fetch;
+mod lookup;
 pub mod questions;
 mod raw_body;
 mod series;
@@ -10,6 +11,7 @@ use crate::clock;
 use crate::delivery::Delivery;
 use crate::delivery::aggregating::Aggregating;
 use crate::scraping::ScrapesView;
+use futures_util::future::BoxFuture;
 use ringscrape_wal::log::ShardLog;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -74,6 +76,12 @@ impl Task {
         };
         Self(Box::new(work))
     }
+}
+
+/// Passes questions to one shard.
+pub trait Recipient: std::fmt::Debug + Send + Sync {
+    /// If the shard has ended, the task is dropped, and with it the sender of the answer.
+    fn send(&self, task: Task) -> BoxFuture<'_, ()>;
 }
 
 /// A shard's unfinished work. The tasks take turns, so a short one never waits for a long one.

@@ -2,12 +2,15 @@
 //!
 //! Each question is a [`Task`] that a shard works on in slices. Dropping its future cancels it.
 
+pub use super::Recipient;
+pub use super::lookup::InspectError;
 pub use super::raw_body::Fetched;
 pub use super::series::SeriesBatches;
 pub use crate::delivery::receivers::Receiver;
 pub use crate::targets::recent::ScrapeFigures;
 pub use ringscrape_scrape::listing::Fate;
 
+use super::lookup::{find, quotable, scraped};
 use super::{Task, View};
 use crate::clock;
 use crate::delivery::aggregating::Rule;
@@ -15,13 +18,12 @@ use crate::delivery::routing;
 use crate::interface::sending_now;
 use crate::interface::status::{Health, TargetStatus};
 use crate::scraping::series_limits::Usage;
-use crate::targets::cardinality::census::{Census, Scraped};
+use crate::targets::cardinality::census::Census;
 use crate::targets::cardinality::{By, Question, Stage, Tally};
 use crate::targets::{TargetEntry, Targets};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
-use ringscrape_config::ScrapeConfig;
 use ringscrape_target::{CompactTarget, Target};
 use std::num::NonZeroI64;
 use std::sync::Arc;
@@ -29,20 +31,6 @@ use tokio::sync::oneshot;
 
 /// How many places of the table of targets one step visits.
 const STEP_TARGETS: usize = 256;
-
-/// Why a question has no answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum InspectError {
-    /// The shard has ended.
-    #[error("it is stopping")]
-    Stopping,
-    /// No shard has the target.
-    #[error("it does not scrape this target; the target may have just moved")]
-    NoSuchTarget,
-    /// The question asks for the content of a response that must not be quoted.
-    #[error("the target is of a stored configuration, whose responses are never quoted")]
-    Stored,
-}
 
 /// What a shard knows of one target.
 #[derive(Debug, Clone)]
@@ -114,12 +102,6 @@ impl LastScrape {
     pub fn at_ms(&self) -> Option<i64> {
         self.at_ms.map(NonZeroI64::get)
     }
-}
-
-/// Passes questions to one shard.
-pub trait Recipient: std::fmt::Debug + Send + Sync {
-    /// If the shard has ended, the task is dropped, and with it the sender of the answer.
-    fn send(&self, task: Task) -> BoxFuture<'_, ()>;
 }
 
 /// The shards of this process.
@@ -410,38 +392,5 @@ impl Walk {
 
     fn has_ended(&self, targets: &Targets) -> bool {
         self.next >= targets.capacity()
-    }
-}
-
-pub(super) fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
-    let entry = targets.find(key).map(|index| &targets[index]);
-    let entry = entry.filter(|entry| !entry.lifecycle.is_removed());
-    entry.ok_or(InspectError::NoSuchTarget)
-}
-
-/// A target's last scrape. After a move that is the previous owner's, until the first one here.
-pub(super) fn scraped<'a>(shard: &'a View, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
-    let (target, recent) = (&entry.target, &entry.recent);
-    if let Some((logged, state)) = recent.layout.as_ref().zip(entry.known_state()) {
-        return Some(Scraped {
-            target,
-            own: state.target(),
-            logged,
-            body: recent.has_scrape().then_some((state, recent)),
-        });
-    }
-    let last = shard.scrapes.handovers.last_scrape(target.key.0)?;
-    (entry.from_ms <= clock::now_ms()).then(|| Scraped {
-        target,
-        own: &last.target,
-        logged: &last.layout,
-        body: None,
-    })
-}
-
-pub(super) fn quotable(config: &ScrapeConfig) -> Result<(), InspectError> {
-    match config.rules.is_stored() {
-        true => Err(InspectError::Stored),
-        false => Ok(()),
     }
 }

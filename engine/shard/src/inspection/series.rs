@@ -1,7 +1,7 @@
 //! Hands out the series of a target's last scrape in batches, so that another thread selects them.
 
-use super::questions::{InspectError, Recipient, find, quotable, scraped};
-use super::{Progress, Task, View, Work};
+use super::lookup::{InspectError, find, quotable, scraped};
+use super::{Progress, Recipient, Task, View, Work};
 use crate::targets::cardinality::Stage;
 use ringscrape_model::labels::Labels;
 use ringscrape_scrape::listing::{Fate, SeriesReader, SeriesRun};

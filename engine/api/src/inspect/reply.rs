@@ -1,0 +1,40 @@
+//! Defines how a node replies to a question about targets and series, and why it may refuse.
+
+use crate::work::Unfinished;
+use ringscrape_shard::internal::questions::InspectError;
+use serde::{Deserialize, Serialize};
+
+/// An answer as it is sent. `Refused` has the form that all releases use.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Reply<T> {
+    Inspected(T),
+    Refused(String),
+}
+
+/// Why this node does not answer a question.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "bodies may hold secrets: to see them, start the node with --web.enable-bodies or \
+         --web.enable-lifecycle"
+    )]
+    BodiesOff,
+    #[error("it does not know the question: releases differ")]
+    Unknown,
+    #[error("it is too busy to answer")]
+    Busy,
+    #[error("the selector is invalid: {0}")]
+    Selector(String),
+    #[error("{0}")]
+    Explain(String),
+    #[error(transparent)]
+    Shard(#[from] InspectError),
+    #[error(transparent)]
+    Unfinished(#[from] Unfinished),
+}
+
+impl Refusal {
+    pub(super) fn encode(self) -> Vec<u8> {
+        serde_json::to_vec(&Reply::<()>::Refused(self.to_string())).unwrap_or_default()
+    }
+}
