@@ -127,6 +127,16 @@ pub enum Message {
 }
 
 impl Message {
+    /// Like `Metadata`, but answered between scrapes, so later messages may take effect first.
+    pub fn metadata_in_slices(answer: oneshot::Sender<Vec<TargetMetadata>>) -> Self {
+        Self::Inspect(Task::metadata(answer))
+    }
+
+    /// The same for `StatusesOf`.
+    pub fn statuses_in_slices(keys: Vec<u64>, answer: oneshot::Sender<Vec<TargetStatus>>) -> Self {
+        Self::Inspect(Task::statuses_of(keys, answer))
+    }
+
     /// Whether it counts towards the few that a shard takes between two looks at its scrapes. The
     /// others come at any time, and must not push a queued `Resume` behind the check for a stall.
     pub(crate) fn is_paced(&self) -> bool {

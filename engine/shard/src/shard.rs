@@ -14,7 +14,7 @@ use crate::delivery::aggregating::Aggregating;
 use crate::delivery::{Delivery, JobDone, routing};
 use crate::executor::{self, Sleeper};
 use crate::inbox::{Inbox, Message};
-use crate::inspection::{Inspection, Task, View};
+use crate::inspection::{Inspection, View};
 use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, sending_now};
@@ -25,7 +25,6 @@ use crate::memory::heap;
 use crate::scraping::ticks::{TICK_MS, Ticks};
 use crate::scraping::{self, Fetcher, Scrapes};
 use crate::shared::Shared;
-use crate::targets::TargetEntry;
 use crate::targets::totals::Totals;
 use ringscrape_fetch::FetcherLimits;
 use ringscrape_runtime::task;
@@ -328,15 +327,11 @@ impl Shard {
             }
             Message::Access(answer) => self.scrapes.take_access(answer, self.turn_began_ms),
             Message::Figures(answer) => drop(answer.send(self.figures())),
-            Message::Statuses(answer) => self
-                .inspection
-                .add(Task::of_each(TargetEntry::status, answer)),
+            Message::Statuses(answer) => drop(answer.send(self.scrapes.targets().statuses())),
             Message::StatusesOf(keys, answer) => {
-                self.inspection.add(Task::statuses_of(keys, answer))
+                drop(answer.send(self.scrapes.targets().statuses_of(&keys)))
             }
-            Message::Metadata(answer) => self
-                .inspection
-                .add(Task::of_each(TargetEntry::metadata, answer)),
+            Message::Metadata(answer) => drop(answer.send(self.scrapes.targets().metadata())),
             Message::Costs(placement_keys, answer) => {
                 drop(answer.send(self.scrapes.costs(&placement_keys)))
             }

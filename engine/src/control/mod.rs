@@ -416,7 +416,8 @@ impl Control {
             Query::Fleet(answer) => drop(answer.send(self.reporter().fleet())),
             Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
             Query::Metadata(answer) => {
-                reply_with(self.shards.ask(Message::Metadata).await, answer, flatten)
+                let asked = self.shards.ask(Message::metadata_in_slices).await;
+                reply_with(asked, answer, flatten)
             }
             Query::Status(answer) => {
                 drop(answer.send(self.reporter().process_status(&self.options)))

@@ -16,7 +16,7 @@ use crate::clock;
 use crate::delivery::aggregating::Rule;
 use crate::delivery::routing;
 use crate::interface::sending_now;
-use crate::interface::status::{Health, TargetStatus};
+use crate::interface::status::{Health, TargetMetadata, TargetStatus};
 use crate::scraping::series_limits::Usage;
 use crate::targets::cardinality::census::Census;
 use crate::targets::cardinality::{By, Question, Stage, Tally};
@@ -312,12 +312,9 @@ impl Shards {
 }
 
 impl Task {
-    /// Answers with what `describe` says of each target.
-    pub(crate) fn of_each<T: Send + 'static>(
-        describe: fn(&TargetEntry) -> Option<T>,
-        answer: oneshot::Sender<Vec<T>>,
-    ) -> Self {
-        Self::answering(answer, move || describing(describe))
+    /// Answers with the metric metadata of all targets.
+    pub(crate) fn metadata(answer: oneshot::Sender<Vec<TargetMetadata>>) -> Self {
+        Self::answering(answer, || describing(TargetEntry::metadata))
     }
 
     /// Answers with the statuses of the targets with these keys. Unknown keys are ignored.

@@ -9,7 +9,7 @@ pub(crate) mod recent;
 pub mod schedule;
 pub(crate) mod totals;
 
-use crate::interface::status::Health;
+use crate::interface::status::{Health, TargetMetadata, TargetStatus};
 use crate::interface::{CompactAssignment, CostReport};
 use ahash::AHashMap;
 use clients::Clients;
@@ -260,6 +260,26 @@ impl Targets {
             }
         }
         shrunk
+    }
+
+    /// The metric metadata of all targets.
+    pub(crate) fn metadata(&self) -> Vec<TargetMetadata> {
+        let slots = self.slab.iter().map(|(_, entry)| entry);
+        slots.filter_map(TargetEntry::metadata).collect()
+    }
+
+    /// State of all targets, for the API.
+    pub(crate) fn statuses(&self) -> Vec<TargetStatus> {
+        let slots = self.slab.iter().map(|(_, entry)| entry);
+        slots.filter_map(TargetEntry::status).collect()
+    }
+
+    /// State of the targets with these keys, for the API. Unknown keys are ignored.
+    pub(crate) fn statuses_of(&self, keys: &[u64]) -> Vec<TargetStatus> {
+        let slots = keys.iter().filter_map(|key| self.find(*key));
+        slots
+            .filter_map(|index| self.slab[index].status())
+            .collect()
     }
 
     /// The health of each target of the jobs that the cluster shares.

@@ -304,7 +304,8 @@ impl Shards {
         let mut asked = Vec::new();
         for (shard, keys) in self.by_shard(keys, |key| *key) {
             let (answer, answered) = oneshot::channel();
-            self.send(shard, Message::StatusesOf(keys, answer)).await;
+            self.send(shard, Message::statuses_in_slices(keys, answer))
+                .await;
             asked.push(answered);
         }
         asked
