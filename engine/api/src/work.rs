@@ -99,6 +99,15 @@ impl Lane {
         Self { threads, time_max }
     }
 
+    /// A plain listing need not wait for the searches of others.
+    pub(crate) fn for_selector(selector: &str) -> &'static Self {
+        if selector == "{}" {
+            &ANSWERS
+        } else {
+            &SEARCHES
+        }
+    }
+
     /// Runs `work` when a thread is free. It is interrupted if the caller goes, the time is up, or
     /// this future is dropped.
     pub(crate) async fn run<T: Send + 'static>(

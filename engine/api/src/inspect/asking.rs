@@ -12,18 +12,20 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt;
-use ringscrape_runtime::clock;
+use ringscrape_runtime::{clock, task};
 use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 /// How long a node may take for an answer that it has at hand, and for one that is work.
 pub(super) const SHORT: Duration = Duration::from_secs(2);
 pub(super) const LONG: Duration = Duration::from_secs(9);
+/// How long a stream waits for a node that stands still.
+const HANDSHAKE: Duration = Duration::from_secs(5);
 /// How many nodes one request asks at once.
 const NODES_AT_ONCE: usize = 16;
 
@@ -37,6 +39,20 @@ pub(super) struct Missing {
     pub(super) reason: String,
 }
 
+/// Takes a place in `ASKED` until the sender tells of an answer, or else for `time_max`. A stream
+/// outlasts its caller if the other node is silent or older, and handovers need streams too.
+async fn take_stream(time_max: Duration) -> oneshot::Sender<()> {
+    let (place, (sender, answered)) = (ASKED.acquire().await, oneshot::channel());
+    task::spawn(async move {
+        tokio::select! {
+            Ok(()) = answered => {}
+            () = tokio::time::sleep(time_max) => {}
+        }
+        drop(place);
+    });
+    sender
+}
+
 /// Asks one node, which may be this one. The error says why there is no answer.
 pub(super) async fn ask_node<T: DeserializeOwned + Send + 'static>(
     context: &Context,
@@ -47,8 +63,13 @@ pub(super) async fn ask_node<T: DeserializeOwned + Send + 'static>(
     let answer = while_wanted(async {
         match &fleet.peers {
             Some(peers) if *node != *fleet.me => {
-                let _stream = ASKED.acquire().await;
-                tokio::time::timeout(timeout, peers.ask(&node, ask.encode())).await
+                let asking = async {
+                    let answered = take_stream(timeout.max(HANDSHAKE)).await;
+                    let answer = peers.ask(&node, ask.encode()).await;
+                    let _is_free_already = answered.send(());
+                    answer
+                };
+                tokio::time::timeout(timeout, asking).await
             }
             _ => {
                 let answering = context.inspector.clone().answer(ask.encode());

@@ -7,7 +7,7 @@ use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use crate::liveness::Liveness;
-use crate::work::{self, ANSWERS, SEARCHES, Unfinished};
+use crate::work::{self, ANSWERS, Lane, Unfinished};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Budget;
 use ringscrape_shard::internal::cardinality::{By, Question, Stage, Tally};
@@ -343,10 +343,12 @@ impl Inspector {
     ) -> Result<Vec<u8>, Refusal> {
         let limit = limit.min(SERIES_MAX);
         let _turn = self.counts.acquire().await;
-        let selector = SEARCHES.run(move || Selector::parse(&selector)).await?;
+        let lane = Lane::for_selector(&selector);
+        let selector = lane.run(move || Selector::parse(&selector)).await?;
         let selector = selector.map_err(Refusal::Selector)?;
         let all = self.shards.series(key, stage).await?;
-        let found = series_owner::select(all, limit + 1, move |one| selector.matches(one)).await?;
+        let found =
+            series_owner::select(all, (limit + 1, lane), move |one| selector.matches(one)).await?;
         encode(move || {
             let mut bytes = 0;
             let fitting = found.iter().take(limit).take_while(|(labels, _)| {

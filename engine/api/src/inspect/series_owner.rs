@@ -2,7 +2,7 @@
 
 use super::reply::Refusal;
 use crate::explain::{Explained, SeriesSelector, Tracer, WORK_TIME_MAX, parse_rules};
-use crate::work::{SEARCHES, has_time};
+use crate::work::{Lane, SEARCHES, has_time};
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::cardinality::Stage;
 use ringscrape_shard::internal::questions::{Fate, InspectError, SeriesBatches, Shards};
@@ -33,7 +33,7 @@ pub(super) struct Explain {
 /// The first `limit` series that `is_wanted`, or fewer once they have `SERIES_BYTES_MAX`.
 pub(super) async fn select(
     mut all: SeriesBatches<'_>,
-    limit: usize,
+    (limit, lane): (usize, &'static Lane),
     is_wanted: impl Fn(&Labels) -> bool + Clone + Send + 'static,
 ) -> Result<Vec<(Labels, Fate)>, Refusal> {
     let (mut found, mut bytes) = (Vec::new(), 0);
@@ -44,9 +44,7 @@ pub(super) async fn select(
         }
         let (is_wanted, room) = (is_wanted.clone(), limit - found.len());
         let wanted = batch.into_iter().filter(move |one| is_wanted(&one.0));
-        let wanted = SEARCHES
-            .run(move || Vec::from_iter(wanted.take(room)))
-            .await?;
+        let wanted = lane.run(move || Vec::from_iter(wanted.take(room))).await?;
         bytes += wanted.iter().map(|one| one.0.byte_len()).sum::<usize>();
         found.extend(wanted);
     }
@@ -79,7 +77,10 @@ pub(super) async fn explain(
     });
     let (prefilter, tracer) = tracer.await?.map_err(Refusal::Explain)?;
     let all = shards.series(key, Stage::Before).await?;
-    let series = select(all, SERIES_MAX, move |one| prefilter.matches(one)).await?;
+    let series = select(all, (SERIES_MAX, &SEARCHES), move |one| {
+        prefilter.matches(one)
+    })
+    .await?;
     let found = SEARCHES.run(move || {
         let mut found = tracer.run(&series, &has_time(WORK_TIME_MAX));
         let bytes: usize = series.iter().map(|(labels, _)| labels.byte_len()).sum();

@@ -5,9 +5,10 @@ use super::cardinality::choice;
 use super::inspector::{Ask, LastScrapes, SERIES_MAX, SeriesList};
 use crate::Context;
 use crate::cluster::{Fleet, Selector};
-use crate::envelope::{bad_data, failure, run_blocking, run_search, success};
+use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
+use crate::work::Lane;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -78,7 +79,10 @@ pub(super) async fn series(
     let stage = choice(&parameters, "stage", "before, after").map_err(|text| bad_data(&text))?;
     let limit = number(&parameters, "limit", 100).map_err(|text| bad_data(&text))?;
     let selector = parameter(&parameters, "match").unwrap_or("{}").to_owned();
-    let checked = run_search(move || Selector::parse(&selector).map(|_| selector)).await?;
+    let lane = Lane::for_selector(&selector);
+    let checked = lane
+        .run(move || Selector::parse(&selector).map(|_| selector))
+        .await?;
     let selector = checked.map_err(|reason| bad_data(&format!("match: {reason}")))?;
     let (fleet, target) = quotable(&context, &parameters).await?;
     let ask = Ask::Series {
