@@ -75,6 +75,7 @@ fn each_value_takes_effect() {
         ("{web: {configSecret: own}, serviceMonitor: {enabled: true}}", r#""port":"monitoring""#),
         ("{web: {configSecret: own}, networkPolicy: {monitoringFrom: [{a: b}]}}", r#"{"a":"b"}]"#),
         ("networkPolicy: {from: [{podSelector: {}}]}", r#"{"podSelector":{}}]"#),
+        ("web: {config: {tls_server_config: {a: b}}}", "appProtocol: https}"),
         ("configInSecret: true", "secretName: agent-config-file"),
     ];
     for (values, expected) in cases {
@@ -85,7 +86,11 @@ fn each_value_takes_effect() {
     }
     for (values, absent) in [
         ("networkPolicy: {enabled: false}", "NetworkPolicy"),
-        ("kind: DaemonSet", "NetworkPolicy"),
+        ("{kind: DaemonSet, web: {configSecret: a}}", "NetworkPolicy"),
+        (
+            "config: {remote_write: [{headers: {X-Scope-OrgID: a}}]}",
+            "agent-config-file",
+        ),
         ("replicas: 1", "--cluster.wait-for-size"),
         ("extraArgs: [--cluster.wait-for-size=3]", "wait-for-size=2"),
         ("autoscaling: {enabled: true}", " replicas:"),

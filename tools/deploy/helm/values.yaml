@@ -40,6 +40,7 @@ config:
   scrape_configs: []
 # The file goes into a Secret instead of a ConfigMap if it has a password, token, key, header or
 # parameter, or a URL with a user or a query. Set this if it has a secret in another place.
+# A change from one to the other restarts the pods.
 configInSecret: false
 
 # Jobs that are added to `config`.
@@ -118,7 +119,7 @@ web:
 service:
   annotations: {}
 # The pages have no password unless `web` gives one. With a closed port, name the ingress
-# controller in `networkPolicy.from`.
+# controller in `networkPolicy.from`. With TLS, most controllers need an annotation to use HTTPS.
 ingress:
   enabled: false
   className: ""

@@ -46,14 +46,14 @@ chart leaves `web` and `networkPolicy` out, so they are always read in parenthes
 {{- $policy := .Values.networkPolicy | default dict }}
 {{- if not (dig "enabled" true $policy) }}none
 {{- else if or $policy.closed $policy.from }}closed
-{{- else if or (eq .Values.kind "StatefulSet") (include "ringscrape.webSecret" .) }}open
+{{- else if eq .Values.kind "StatefulSet" }}open
 {{- else }}none
 {{- end }}
 {{- end }}
 
 {{/* Not empty if the configuration file may hold credentials. In doubt it does. */}}
 {{- define "ringscrape.isConfigSecret" -}}
-{{- $text := regexReplaceAll `"\w+_file":` (list .Values.config .Values.jobs.settings | toJson | lower) "" }}
+{{- $text := regexReplaceAll `"\w+_file":|"headers":\{"x-scope-orgid":"[^"]*"\}` (list .Values.config .Values.jobs.settings | toJson | lower) "" }}
 {{- $keys := `(passw|passphrase|secret|token|credential|key|external_id|header|param|claims)[^"]*":` }}
 {{- if or .Values.configInSecret (regexMatch (print $keys `|__param_|://[^"]*[@?]`) $text) }}true{{ end }}
 {{- end }}

@@ -11,7 +11,7 @@ metadata:
 spec:
   selector: {{ $labels }}
   ports:
-    - {name: http, port: 9095, targetPort: http}
+    - {name: http, port: 9095, targetPort: http{{ if ((.Values.web).config).tls_server_config }}, appProtocol: https{{ end }}}
     {{- if and .Values.serviceMonitor.enabled (include "ringscrape.webSecret" .) }}
     - {name: monitoring, port: 9096, targetPort: monitoring}
     {{- end }}
