@@ -73,7 +73,7 @@ pub(super) struct Books {
     pub(super) counters: [Counters; 2],
     /// The handovers that have parcels for aggregation.
     pub(super) handovers: Vec<Arc<Scrape>>,
-    /// When each process learned that its cluster has owners, by its node and the time of its start.
+    /// When each process learned that its cluster has owners, by its node and its start.
     pub(super) starts: BTreeMap<(NodeId, Ms), Ms>,
     /// The times of the records that have gone unsent with a disk, or with a process on a full one.
     pub(super) results_lost: Vec<(Ms, Ms)>,

@@ -181,7 +181,8 @@ impl Feed {
     fn read_from(&mut self, from: Position, log: &ShardLog, now_ms: i64) -> (Batch, bool) {
         let mut batch = Batch {
             from,
-            next: from.max(log.begin()),
+            // After a disk failure, the log may begin with copies of records that have been read.
+            next: log.place_of(from).max(log.begin()),
             ..Batch::default()
         };
         let (mut work, mut is_at_end) = (0, false);

@@ -102,8 +102,8 @@ pub fn earlier_rules(storage_path: &Path) -> Earlier {
     Earlier::load(&mut Files::new(storage_path), read_aggregation_rule)
 }
 
-/// Runs `Earlier::catching_up` on shards without targets, until they have all results. Returns false
-/// if the thread has failed.
+/// Runs `Earlier::catching_up` on shards without targets, until they have all results. Returns
+/// false if the thread has failed.
 pub async fn catch_up(
     storage_path: &Path,
     earlier: Earlier,
