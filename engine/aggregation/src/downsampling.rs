@@ -27,6 +27,8 @@ pub(crate) struct Thinning {
     last: Option<(i64, bool, Arc<Layout>)>,
     /// The positions of those that have only repeated an earlier sample, ascending.
     waiting: Vec<u32>,
+    /// The timestamp of the last scrape.
+    pub(crate) last_ms: i64,
 }
 
 impl Thinning {
@@ -40,6 +42,7 @@ impl Thinning {
             .sides
             .as_ref()
             .map_or(&[][..], |sides| &sides.skipped);
+        self.last_ms = scrape.timestamp_ms;
         let last = self.last.replace((number, is_up, scrape.layout.clone()));
         let Some((.., layout)) = last.filter(|last| (last.0, last.1) == (number, is_up)) else {
             self.waiting = skipped.to_vec();

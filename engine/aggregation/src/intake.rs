@@ -182,7 +182,8 @@ impl Intake {
             self.notes.as_ref().and_then(|_| record::attached(handover)),
         );
         if let Some(known) = self.targets.get_mut(&key) {
-            known.thinnings.clear();
+            // Another node has scraped the target since, unless the handover is late.
+            (known.thinnings).retain(|(_, own)| own.last_ms >= handover.timestamp_ms);
         }
         let Some((note, settings)) = attached else {
             return;
