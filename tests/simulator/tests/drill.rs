@@ -6,7 +6,7 @@ use ringscrape_simulator::drill;
 /// reloaded, and one with a reload between two questions.
 const RARE: [u64; 5] = [5761, 6014, 995, 1345, 7024];
 
-const RARE_SHAPED: [u64; 20] = [
+const RARE_SHAPED: [u64; 21] = [
     285,  // A removed target with timestamps of its own is revived on another node.
     621,  // A node that keeps crashing hands over targets that it has not scraped again.
     990,  // It reads the first scrape of a target from its log.
@@ -26,6 +26,7 @@ const RARE_SHAPED: [u64; 20] = [
     5380, // A node restarts twice, and has lost its targets the first time.
     2144, // A disk has room again, and records that the rules have read are rewritten.
     3510, // A paused node's late handover must not make downsampling send more.
+    7906, // A node leaves while another restarts.
     8820, // A node leaves with a handover whose target it has not got.
 ];
 

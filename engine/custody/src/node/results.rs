@@ -68,6 +68,11 @@ impl Results {
             ..
         }) = notice;
         self.idle.remove(node);
+        // A node that was restarting meanwhile has not seen that the leave was planned.
+        let is_running = self.former.get(node).is_some_and(|own| own.1);
+        if is_running && self.takeovers.founded_ms == 0 {
+            self.former.remove(node);
+        }
     }
 
     fn has_to_poll(&self) -> bool {
