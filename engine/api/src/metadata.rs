@@ -9,7 +9,7 @@ use crate::work::{ANSWERS, Lane, SEARCHES};
 use crate::{Context, Query, TargetMetadata, ask};
 use axum::extract::State;
 use axum::response::Response;
-use ringscrape_wal::definition::{Family, FamilyKind};
+use ringscrape_wal::definition::Family;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
 
@@ -110,15 +110,5 @@ fn limit(parameters: &Parameters, name: &str) -> Result<usize, String> {
 }
 
 fn entry(family: &Family) -> Value {
-    let kind = match family.kind {
-        FamilyKind::Unknown => "unknown",
-        FamilyKind::Counter => "counter",
-        FamilyKind::Gauge => "gauge",
-        FamilyKind::Histogram => "histogram",
-        FamilyKind::GaugeHistogram => "gaugehistogram",
-        FamilyKind::Summary => "summary",
-        FamilyKind::Info => "info",
-        FamilyKind::StateSet => "stateset",
-    };
-    json!({"type": kind, "help": family.help, "unit": family.unit})
+    json!({"type": family.kind.name(), "help": family.help, "unit": family.unit})
 }

@@ -16,6 +16,23 @@ pub enum FamilyKind {
     StateSet = 7,
 }
 
+impl FamilyKind {
+    /// The type as OpenMetrics spells it.
+    #[doc(hidden)]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+            Self::GaugeHistogram => "gaugehistogram",
+            Self::Summary => "summary",
+            Self::Info => "info",
+            Self::StateSet => "stateset",
+        }
+    }
+}
+
 /// The series that every scrape adds, in the order in which they are logged: five for all targets,
 /// six with `extra_scrape_metrics` or `vmagent_scrape_metrics`, and three with a limit on series.
 pub const AUTOMATIC_NAMES: [&str; 14] = [
