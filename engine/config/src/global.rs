@@ -190,6 +190,8 @@ pub struct Global {
     pub(crate) job_options: JobOptions,
     /// Whether one of the jobs' endpoints takes OTLP.
     pub(crate) sends_otlp: bool,
+    /// Whether such a one gets only parts of scrapes, through aggregation or downsampling.
+    pub(crate) shapes_otlp: bool,
     /// What [`crate::Config`] has no field for.
     pub(crate) of_file: Arc<OfFile>,
 }
@@ -283,6 +285,7 @@ pub(crate) fn read(
         job_options: job_options::overridden(&options, fields),
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
         sends_otlp: false,
+        shapes_otlp: false,
         of_file: Arc::default(),
     }
 }

@@ -160,7 +160,7 @@ pub fn read(
     let read = || {
         let endpoints = remote_write::read(&fields, &global, Path::new(""));
         if !endpoints.is_empty() {
-            global.sends_otlp = endpoints.iter().any(|one| one.otlp().is_some());
+            crate::otlp::note(&endpoints, &mut global);
         }
         let jobs = scrape::read(&fields, &global, Path::new(""), &[]);
         (jobs, endpoints)

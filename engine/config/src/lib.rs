@@ -191,7 +191,7 @@ impl Config {
         let service = scraping_service.as_deref();
         let ring = service.and_then(|service| ring::read(&file, service, folder, &mut notes));
         let remote_write = remote_write::read(&file, &global, folder);
-        global.sends_otlp = remote_write.iter().any(|one| one.otlp().is_some());
+        otlp::note(&remote_write, &mut global);
         let scrape_configs = scrape::read(&file, &global, folder, &[]);
         notes.extend(problems.notes.take());
         global.of_file = Arc::new(global::OfFile { notes, ring });

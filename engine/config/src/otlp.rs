@@ -1,8 +1,11 @@
 //! Parses the keys of a `remote_write` entry that choose OTLP and set it up.
 
+use super::global::Global;
 use super::section::{Fields, Key, key};
 use ringscrape_model::otlp::{Encoding, Otlp, Transport};
+use ringscrape_model::settings::Endpoint;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 pub(crate) const PROTOCOL_KEY: Key = key(
     "protocol",
@@ -55,6 +58,13 @@ pub(crate) fn read(entry: &Fields<'_>, queue: &Fields<'_>) -> Option<Otlp> {
     })
 }
 
+/// Notes what the jobs that feed these endpoints must know of them.
+pub(crate) fn note(endpoints: &[Arc<Endpoint>], global: &mut Global) {
+    let mut own = endpoints.iter().filter(|one| one.otlp().is_some());
+    global.sends_otlp = own.clone().next().is_some();
+    global.shapes_otlp = own.any(|one| one.shaping().is_some());
+}
+
 #[cfg(test)]
 mod tests {
     use crate::settings_hash::content_hash;
@@ -90,6 +100,24 @@ mod tests {
     }
 
     #[test]
+    fn blocks_are_typed_only_if_otlp_may_get_a_part_of_a_page() {
+        for (job, endpoint, expected) in [
+            ("", "protocol: otlp/http", false),
+            ("series_limit: 9", "protocol: otlp/http", true),
+            ("", "protocol: otlp/http, downsampling_interval: 5m", true),
+            ("series_limit: 9", "downsampling_interval: 5m", false),
+        ] {
+            let text = format!(
+                "scrape_configs: [{{job_name: j, {job}}}]\n\
+                 remote_write: [{{url: 'http://r/', {endpoint}}}]"
+            );
+            let file = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
+            let settings = file.scrape_configs[0].rules.settings();
+            assert_eq!(settings.types_each_block, expected, "{text}");
+        }
+    }
+
+    #[test]
     fn only_jobs_that_feed_otlp_follow_renaming() {
         let job = "scrape_configs: [{job_name: j, metric_relabel_configs: [{target_label: a}]}]";
         let all = [("remote_write", false), ("otlp/http", true)].map(|(name, follows)| {
@@ -99,10 +127,10 @@ mod tests {
         for (text, of_file) in &all {
             let file = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
             let settings = file.scrape_configs[0].rules.settings();
-            assert_eq!(settings.follows_renaming, *of_file);
+            assert_eq!(settings.types_each_block, *of_file);
             let stored = |text: &str| {
                 let config = read_instance(text, &file.defaults, &BTreeMap::new()).unwrap();
-                config.scrape_configs[0].rules.settings().follows_renaming
+                config.scrape_configs[0].rules.settings().types_each_block
             };
             assert_eq!(stored(job), *of_file);
             for (text, own) in &all {

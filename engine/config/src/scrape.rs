@@ -205,12 +205,13 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let options = job_options::of_job(&global.job_options, &global.external_labels, fields);
     let checks_addresses = relabel_configs.is_empty() && !options.lenient_targets;
     let rules = rules(fields, global, naming, limits);
-    let follows_renaming = global.sends_otlp && !rules.metric_relabel_configs.is_empty();
+    let drops_lines = !rules.metric_relabel_configs.is_empty() || series_limits.any();
+    let types_each_block = global.shapes_otlp || (global.sends_otlp && drops_lines);
     let rules = rules.with_settings(|own| {
         *own = JobSettings {
             options,
             series_limits,
-            follows_renaming,
+            types_each_block,
         }
     });
     ScrapeConfig {

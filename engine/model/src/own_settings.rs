@@ -14,8 +14,8 @@ pub struct JobSettings {
     pub options: JobOptions,
     /// The limits on a target's series.
     pub series_limits: SeriesLimits,
-    /// Whether a family that rules rename is declared under its new name too, which OTLP needs.
-    pub follows_renaming: bool,
+    /// Whether each block declares the families of all its series, by their final names, for OTLP.
+    pub types_each_block: bool,
 }
 
 /// What `Endpoint::settings` returns.

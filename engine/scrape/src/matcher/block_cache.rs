@@ -7,12 +7,12 @@ use super::derived_block::DerivedBlock;
 use super::run::BlockPair;
 use super::text_block::TextBlock;
 use ahash::AHashMap;
-use ringscrape_wal::definition::{Id, next_id};
+use ringscrape_wal::definition::{Family, Id, next_id};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The id of a text block. If rules test the target's labels, a keyed hash of that id and of their
-/// result.
+/// What `BlockCache::source` returns. If rules test the target's labels, a keyed hash of that and
+/// of their result.
 pub(super) type Key = u64;
 
 /// The relabelled blocks of targets that differ at most in label values that rules test.
@@ -51,8 +51,8 @@ impl BlockStore {
 #[derive(Debug)]
 pub(super) struct BlockCache {
     store: Rc<BlockStore>,
-    /// By the id of the text block. `None` if no rule only tests a label of the target.
-    keys: Option<RefCell<AHashMap<Id, Key>>>,
+    /// By `source`. `None` if no rule only tests a label of the target.
+    keys: Option<RefCell<AHashMap<u64, Key>>>,
 }
 
 impl BlockCache {
@@ -67,19 +67,27 @@ impl BlockCache {
         self.store.id
     }
 
-    pub(super) fn get(&self, text: Id) -> Option<Rc<BlockPair>> {
+    /// Identifies a text block with the families that it inherits, in which targets may differ.
+    pub(super) fn source(&self, text: Id, inherited: &[Family]) -> u64 {
+        match inherited {
+            [] => text.get(),
+            all => self.store.pairs.borrow().hasher().hash_one((text, all)),
+        }
+    }
+
+    pub(super) fn get(&self, text: u64) -> Option<Rc<BlockPair>> {
         let key = match &self.keys {
             Some(keys) => *keys.borrow().get(&text)?,
-            None => text.get(),
+            None => text,
         };
         self.store.pairs.borrow().get(&key).cloned()
     }
 
     /// Notes that `derived` is the result for `text`, so that `get` finds an equal one. Call it
     /// before the series are regrouped.
-    pub(super) fn identify(&self, text: Id, derived: &DerivedBlock) -> Key {
+    pub(super) fn identify(&self, text: u64, derived: &DerivedBlock) -> Key {
         let Some(keys) = &self.keys else {
-            return text.get();
+            return text;
         };
         debug_assert!(derived.places.is_empty(), "BUG: the series are regrouped");
         let labels = derived.blocks[0].labels.get();
@@ -113,7 +121,7 @@ impl BlockCache {
             .keys
             .as_ref()
             .map_or(0, |keys| keys.borrow().capacity());
-        capacity * (size_of::<(Id, Key)>() + 1)
+        capacity * (size_of::<(u64, Key)>() + 1)
     }
 
     /// Forgets the blocks that the store has dropped.

@@ -23,7 +23,7 @@ use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
 use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_model::settings::ScrapeRules;
-use ringscrape_wal::definition::{self as wal, FamilyKind, Id, next_id};
+use ringscrape_wal::definition::{self as wal, Family, FamilyKind, Id, next_id};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub(crate) struct SeriesRules {
     pub(crate) label_value_length_limit: u64,
     pub(crate) extra_series: [bool; 6],
     pub(crate) has_series_limit: bool,
-    pub(crate) follows_renaming: bool,
+    pub(crate) types_each_block: bool,
 }
 
 /// Which of the six `AUTOMATIC_NAMES` after the first five a target has.
@@ -68,7 +68,7 @@ impl SeriesRules {
             label_value_length_limit: rules.label_value_length_limit,
             extra_series: extra_series(rules),
             has_series_limit: rules.series_limits().any(),
-            follows_renaming: rules.settings().follows_renaming,
+            types_each_block: rules.settings().types_each_block,
         }
     }
 
@@ -160,21 +160,33 @@ impl Derivation {
     }
 
     /// Returns `block` with its relabelled form, which is computed and cached on first use.
-    pub(super) fn pair(&self, block: &Rc<TextBlock>, hasher: &RandomState) -> Rc<BlockPair> {
-        self.blocks.get(block.id).unwrap_or_else(|| {
-            let derived = self.derive(block, hasher);
-            let key = self.blocks.identify(block.id, &derived);
+    pub(super) fn pair(
+        &self,
+        block: &Rc<TextBlock>,
+        inherited: &[Family],
+        hasher: &RandomState,
+    ) -> Rc<BlockPair> {
+        let source = self.blocks.source(block.id, inherited);
+        self.blocks.get(source).unwrap_or_else(|| {
+            let derived = self.derive(block, inherited, hasher);
+            let key = self.blocks.identify(source, &derived);
             self.blocks.add(key, block, derived)
         })
     }
 
-    pub(super) fn derive(&self, block: &TextBlock, hasher: &RandomState) -> DerivedBlock {
+    pub(super) fn derive(
+        &self,
+        block: &TextBlock,
+        inherited: &[Family],
+        hasher: &RandomState,
+    ) -> DerivedBlock {
         if let Some(sealed) = block.sealed() {
             let derived = DerivedBlock {
                 sealed_by: None,
                 ..DerivedBlock::clone(&sealed)
             };
-            if sealed.sealed_by == Some(self.id) {
+            let has = |one| sealed.blocks[0].all_families().any(|own| own == one);
+            if sealed.sealed_by == Some(self.id) && inherited.iter().all(has) {
                 return derived;
             }
             // Its lines cannot be rebuilt from the series of these rules.
@@ -188,6 +200,7 @@ impl Derivation {
         let mut automatic_like = Vec::new();
         let mut exposed = Vec::new();
         let mut declared = families::declared(block.dialect, lines).into_vec();
+        declared.extend_from_slice(inherited);
         let mut own = self.shape.labels.iter();
         let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));
         let rules = &self.rules.metric_relabel_configs;
@@ -206,7 +219,7 @@ impl Derivation {
                 Ok(false) => {}
                 Err(reject) => rejects.push((index, reject)),
                 Ok(true) => {
-                    if self.rules.follows_renaming {
+                    if self.rules.types_each_block {
                         let series = (block.dialect, lines.series(index));
                         families::follow_renaming(&mut declared, series, labels.text("__name__"));
                     }

@@ -125,7 +125,10 @@ pub(super) fn are_outdated(dialect: Dialect, runs: &[TextRun], fresh: &Fresh) ->
 }
 
 /// The families in the comments of lines, each given by its text before the value.
-fn declared_by<'a>(dialect: Dialect, prefixes: impl Iterator<Item = &'a [u8]>) -> Vec<Family> {
+pub(super) fn declared_by<'a>(
+    dialect: Dialect,
+    prefixes: impl Iterator<Item = &'a [u8]>,
+) -> Vec<Family> {
     let mut families: Vec<Family> = Vec::new();
     let mut family = |name: &str, set: &mut dyn FnMut(&mut Family)| {
         let found = families.iter().rposition(|family| *family.name == *name);

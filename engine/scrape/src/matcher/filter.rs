@@ -64,7 +64,7 @@ impl Filter {
         self.in_force = kinds::resolve_part(self.in_force, old, segments, fresh);
         let mut of_fresh = fresh.cuts().flat_map(|(from, to)| {
             let block = fresh.block(matcher.dialect, from, to);
-            let derived = Rc::new(derivation.derive(&block, &matcher.hasher));
+            let derived = Rc::new(derivation.derive(&block, &[], &matcher.hasher));
             (0..to - from).map(move |entry| (derived.clone(), entry, block.kinds[entry as usize]))
         });
         for segment in segments {
@@ -85,7 +85,10 @@ impl Filter {
                         let run = &old.runs[run];
                         let derived = match old.derivation.id == derivation.id {
                             true => run.derived.clone(),
-                            false => derivation.pair(&run.block, &matcher.hasher).derived.clone(),
+                            false => derivation
+                                .pair(&run.block, &[], &matcher.hasher)
+                                .derived
+                                .clone(),
                         };
                         for entry in first..run.to.min(first + segment.len - offset) {
                             let place = (segment.at + offset, Source::Old(from + offset));

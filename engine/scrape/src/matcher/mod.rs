@@ -35,6 +35,7 @@ mod families;
 mod filter;
 mod guess;
 mod hashed;
+mod inherit;
 mod interner;
 pub(crate) mod kinds;
 mod layout;

@@ -59,7 +59,7 @@ impl Matcher {
         kinds::resolve(old, &scratch.segments, &mut scratch.fresh);
         for (start, end) in scratch.fresh.cuts().filter(|(_, end)| *end > from) {
             let block = scratch.fresh.block(self.dialect, start, end);
-            let derived = derivation.derive(&block, &self.hasher);
+            let derived = derivation.derive(&block, &[], &self.hasher);
             if !visit(&derived.ids, !derived.rejects.is_empty()) {
                 return;
             }

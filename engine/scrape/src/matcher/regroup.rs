@@ -13,7 +13,7 @@ use super::derived_block::DerivedBlock;
 use super::families::SharedFamilies;
 use super::template::{BlockBuilder, Label, constant_labels};
 use super::text_block::TextBlock;
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::Block;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Regrouping {
         self,
         texts: &[&Rc<TextBlock>],
         derived: &mut [DerivedBlock],
-        families: Option<&SharedFamilies>,
+        (families, types_each_block): (Option<&SharedFamilies>, bool),
     ) {
         let sources: Vec<_> = derived
             .iter()
@@ -108,6 +108,9 @@ impl Regrouping {
 
         for ((text, own), places) in texts.iter().zip(&*derived).zip(&places) {
             copy_families(text, own, places, &mut blocks);
+            if types_each_block {
+                copy_types(&own.blocks[0], places, &mut blocks);
+            }
         }
         if let Some(families) = families {
             blocks.iter_mut().for_each(|block| families.share(block));
@@ -178,6 +181,25 @@ fn copy_families(
             done.push(block);
             let mut all = std::mem::take(&mut blocks[block].families).into_vec();
             all.extend(families.clone().cloned());
+            blocks[block].families = all.into();
+        }
+    }
+}
+
+/// Copies the family of each series of `source` to the regrouped block that received the series.
+fn copy_types(source: &Block, places: &[(usize, u16)], blocks: &mut [Block]) {
+    let (labels, mut done) = (source.labels.get(), AHashSet::new());
+    for (&(block, _), kept) in places.iter().zip(0..) {
+        let mut own = constant_labels(&labels.bytes[labels.entry(kept).0]);
+        if let Some((_, name)) = own.find(|label| label.0 == b"__name__")
+            && done.insert((block, name))
+        {
+            let mut all = std::mem::take(&mut blocks[block].families).into_vec();
+            for family in source.all_families() {
+                if name.starts_with(family.name.as_bytes()) && !all.contains(family) {
+                    all.push(family.clone());
+                }
+            }
             blocks[block].families = all.into();
         }
     }

@@ -6,10 +6,10 @@
 
 use super::derive::Derivation;
 use super::derived_block::DerivedBlock;
-use super::kinds;
 use super::tables::Tables;
 use super::text_block::{Form, Fresh};
 use super::walk::Matcher;
+use super::{inherit, kinds};
 use crate::need::Need;
 use ringscrape_exposition::Dialect;
 use std::rc::Rc;
@@ -20,10 +20,19 @@ const SEALED_LINE_BYTES: usize = 16;
 impl Tables {
     /// Seals the complete blocks of `fresh`, whose metric types must be resolved.
     pub(super) fn seal(&mut self, fresh: &mut Fresh, derivation: &Derivation, dialect: Dialect) {
-        fresh.seal(dialect, |block| {
+        let (mut searched, mut last) = (0, None);
+        fresh.seal(dialect, |block, fresh, from| {
+            // If known lines come between these, `derive` notices what the block lacks.
+            let inherited = derivation.rules.types_each_block.then(|| {
+                let mut lines = std::mem::replace(&mut searched, from)..=from;
+                last = lines
+                    .rfind(|at| fresh.declared_kind(*at).is_some())
+                    .or(last);
+                inherit::in_force(dialect, &fresh.prefix(last.filter(|at| *at < from)?))
+            });
             let derived = Rc::new(DerivedBlock {
                 sealed_by: Some(derivation.id),
-                ..derivation.derive(block, self.hasher())
+                ..derivation.derive(block, inherited.flatten().as_slice(), self.hasher())
             });
             let label_bytes = derived.blocks[0].labels.get().bytes.len();
             block.drop_text(&derived, &mut self.syntaxes);

@@ -6,6 +6,7 @@ use super::collide::{self, Subject};
 use super::derive::{Derivation, SeriesRules};
 use super::families::{SharedFamilies, are_outdated};
 use super::hashed::Syntaxes;
+use super::inherit::Inherited;
 use super::interner::Interner;
 use super::layout::Layout;
 use super::line_set::LineSet;
@@ -213,76 +214,61 @@ impl Tables {
         let fresh_len = blocks.last().map_or(0, |last| last.start + last.len);
         let old_runs = old.map_or(0, |old| old.runs.len());
         let mut runs: Vec<TextRun> = Vec::with_capacity(old_runs + segments.len() + blocks.len());
-        let derive = |block: &Rc<TextBlock>| derivation.pair(block, &self.hasher);
         let known = old.is_some_and(|old| old.derivation.id == derivation.id);
+        let mut inherited = Inherited::default();
+        if derivation.rules.types_each_block && (!known || fresh_len > 0) {
+            each_range(old, segments, blocks, |block, pair, from, to| {
+                inherited.read(block, !known || pair.is_none(), from, to);
+            });
+        }
+        let derive = |own: &Rc<TextBlock>| derivation.pair(own, inherited.of(own), &self.hasher);
         if !known || self.regrouping.may_take(fresh_len) {
             let old = old.filter(|_| !known).into_iter().flat_map(|old| &old.runs);
             let texts = old
                 .map(|run| &run.block)
                 .chain(blocks.iter().map(|new| &new.block));
-            self.derive_together(derivation, texts.collect());
+            self.derive_together(derivation, texts.collect(), &inherited);
         }
-        let mut push = |block: &Rc<TextBlock>, pair: Option<&Rc<_>>, from: u32, to: u32| match runs
+        let push = |block: &Rc<TextBlock>, pair: Option<&Rc<_>>, from: u32, to: u32| match runs
             .last_mut()
         {
             Some(last) if last.block.id == block.id && last.to == from => last.to = to,
             _ => runs.push(TextRun {
-                pair: pair.map_or_else(|| derive(block), Rc::clone),
+                pair: (pair.filter(|_| known)).map_or_else(|| derive(block), Rc::clone),
                 from,
                 to,
             }),
         };
-        for segment in segments {
-            match (segment.source, old) {
-                (Source::Old(from), Some(layout)) => {
-                    let mut left = segment.len;
-                    let (mut run, mut entry) = layout.locate(from);
-                    while left > 0 {
-                        let text = &layout.runs[run];
-                        let count = left.min(text.to - entry);
-                        let pair = known.then_some(&text.pair);
-                        push(&text.block, pair, entry, entry + count);
-                        left -= count;
-                        run += 1;
-                        entry = layout.runs.get(run).map_or(0, |next| next.from);
-                    }
-                }
-                (Source::Old(_), None) => debug_assert!(false, "BUG: matched lines lack a layout"),
-                (Source::New(from), _) => {
-                    let end = from + segment.len;
-                    let first = blocks.partition_point(|new| new.start + new.len <= from);
-                    for new in &blocks[first..] {
-                        let (low, high) = (from.max(new.start), end.min(new.start + new.len));
-                        if low >= high {
-                            break;
-                        }
-                        let entry = new.from + (low - new.start);
-                        push(&new.block, None, entry, entry + (high - low));
-                    }
-                }
-            }
-        }
+        each_range(old, segments, blocks, push);
         runs
     }
 
     /// Relabels the blocks in `texts` that `derivation` has not cached yet and sorts their series
     /// by object, such as a pod (see `regroup`). Does nothing unless these blocks have enough lines
     /// in total.
-    fn derive_together(&self, derivation: &Derivation, mut texts: Vec<&Rc<TextBlock>>) {
+    fn derive_together(
+        &self,
+        derivation: &Derivation,
+        mut texts: Vec<&Rc<TextBlock>>,
+        inherited: &Inherited,
+    ) {
         let mut seen = ahash::AHashSet::new();
         let cache = &derivation.blocks;
-        texts.retain(|text| cache.get(text.id).is_none() && seen.insert(text.id));
+        let source = |text: &TextBlock| cache.source(text.id, inherited.of(text));
+        texts.retain(|text| cache.get(source(text)).is_none() && seen.insert(text.id));
         if !self.regrouping.takes(&texts) {
             return;
         }
         let new = texts.into_iter().filter_map(|text| {
-            let derived = derivation.derive(text, &self.hasher);
-            let key = cache.identify(text.id, &derived);
-            cache.get(text.id).is_none().then_some((key, text, derived))
+            let derived = derivation.derive(text, inherited.of(text), &self.hasher);
+            let key = cache.identify(source(text), &derived);
+            let is_new = cache.get(source(text)).is_none();
+            is_new.then_some((key, text, derived))
         });
         let (keys, texts, mut derived): (Vec<_>, Vec<_>, Vec<_>) = new.collect();
         if self.regrouping.takes(&texts) {
-            (self.regrouping).apply(&texts, &mut derived, self.families.as_deref());
+            let families = (self.families.as_deref(), derivation.rules.types_each_block);
+            self.regrouping.apply(&texts, &mut derived, families);
         }
         for ((key, text), derived) in keys.into_iter().zip(texts).zip(derived) {
             cache.add(key, text, derived);
@@ -440,6 +426,44 @@ impl Tables {
         let store = derivation.blocks.store_id();
         let blocks = self.place_fresh((store, dialect), None, &fresh, Reuse::WholeBlocks);
         self.join(derivation, None, &[all], &blocks)
+    }
+}
+
+/// Gives `push` the ranges of a body's lines in order, the known ones with their relabelled form.
+fn each_range(
+    old: Option<&Layout>,
+    segments: &[Segment],
+    blocks: &[Placed],
+    mut push: impl FnMut(&Rc<TextBlock>, Option<&Rc<BlockPair>>, u32, u32),
+) {
+    for segment in segments {
+        match (segment.source, old) {
+            (Source::Old(from), Some(layout)) => {
+                let mut left = segment.len;
+                let (mut run, mut entry) = layout.locate(from);
+                while left > 0 {
+                    let text = &layout.runs[run];
+                    let count = left.min(text.to - entry);
+                    push(&text.block, Some(&text.pair), entry, entry + count);
+                    left -= count;
+                    run += 1;
+                    entry = layout.runs.get(run).map_or(0, |next| next.from);
+                }
+            }
+            (Source::Old(_), None) => debug_assert!(false, "BUG: matched lines lack a layout"),
+            (Source::New(from), _) => {
+                let end = from + segment.len;
+                let first = blocks.partition_point(|new| new.start + new.len <= from);
+                for new in &blocks[first..] {
+                    let (low, high) = (from.max(new.start), end.min(new.start + new.len));
+                    if low >= high {
+                        break;
+                    }
+                    let entry = new.from + (low - new.start);
+                    push(&new.block, None, entry, entry + (high - low));
+                }
+            }
+        }
     }
 }
 

@@ -22,6 +22,7 @@ mod scattered;
 mod sealed;
 mod semantics;
 mod sharing;
+mod types;
 
 use super::model::Record;
 use super::*;

@@ -254,7 +254,7 @@ fn for_otlp_a_family_is_also_declared_under_the_name_that_rules_give_it() {
     let mut h = Harness::new(rules.clone());
     h.scrape(page);
     assert_eq!(Vec::from_iter(described(&h)), ["old_c", "old_s"]);
-    let mut h = Harness::new(rules.with_settings(|own| own.follows_renaming = true));
+    let mut h = Harness::new(rules.with_settings(|own| own.types_each_block = true));
     h.scrape(page);
     assert_eq!(Vec::from_iter(described(&h)), ["c", "old_c", "old_s", "s"]);
 }

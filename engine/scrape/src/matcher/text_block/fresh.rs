@@ -94,16 +94,16 @@ impl Fresh {
         self.block_start - self.text_start >= bytes_min
     }
 
-    /// Keeps the complete blocks in the form in which `compact` leaves them. That returns a block's
-    /// memory and the number of its series.
+    /// Keeps the complete blocks in the form in which `compact` leaves them. That also gets the
+    /// index of a block's first line, and returns its memory and the number of its series.
     pub(in crate::matcher) fn seal(
         &mut self,
         dialect: Dialect,
-        mut compact: impl FnMut(&TextBlock) -> (Need, usize),
+        mut compact: impl FnMut(&TextBlock, &Self, u32) -> (Need, usize),
     ) {
         while let Some(&[from, to]) = self.cuts[self.sealed.len()..].first_chunk() {
             let block = self.block(dialect, from, to);
-            let (need, series) = compact(&block);
+            let (need, series) = compact(&block, self, from);
             self.sealed_need = (self.sealed_need.0 + need, self.sealed_need.1 + series);
             self.sealed.push(block.form());
         }
