@@ -13,9 +13,11 @@ use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::Verdict;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
 use ringscrape_model::routing::Tenants;
-use ringscrape_wal::definition::{BlockEntry, Layout, Route, Run, Target};
+use ringscrape_wal::definition::{BlockEntry, Family, FamilyKind, Layout, Route, Run, Target};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 
 /// The running totals of a group without inputs are kept for this long.
@@ -36,6 +38,9 @@ pub struct Naming {
     /// Decides the target keys of the lanes. A rule takes it from one that it replaces, so that a
     /// series that both have is sent in order.
     pub(crate) lanes: u64,
+    /// Whether results declare their types, for OTLP. Remote write has one metadata for each name,
+    /// so that of a result would replace that of the inputs whose name it keeps.
+    pub(crate) is_typed: bool,
 }
 
 impl Naming {
@@ -150,6 +155,9 @@ impl Lane {
             records.push(zeros);
         }
         let is_open: fn(State) -> bool = |state| state != State::Ended;
+        // A reload may have changed the protocol.
+        let is_outdated = |run: &Run| run.block.families.is_empty() == naming.is_typed;
+        (self.layout).take_if(|(layout, _)| layout.runs.iter().any(is_outdated));
         let (layout, kept) = self.layout.take().unwrap_or_else(|| {
             let (runs, kept) = name(naming, self.series(is_open));
             (Layout::new(runs), kept)
@@ -193,7 +201,7 @@ fn name<'a>(
 ) -> (Box<[Run]>, Vec<bool>) {
     let rule = &naming.rule;
     let (mut runs, mut kept) = (Vec::new(), Vec::new());
-    let (mut bytes, mut entries) = (Vec::new(), Vec::new());
+    let (mut bytes, mut entries, mut kinds) = (Vec::new(), Vec::new(), Kinds::new());
     let (mut read, mut result) = (labels::Series::default(), LabelsBuilder::new());
     for (group, series) in all {
         let (index, number) = series.slot;
@@ -210,18 +218,37 @@ fn name<'a>(
         if !is_kept {
             continue;
         }
+        if naming.is_typed && !kinds.contains_key(result.text("__name__")) {
+            let kind = match output.copied().map(Kind::of) {
+                Some(Kind::Total) => FamilyKind::Counter,
+                _ => FamilyKind::Gauge,
+            };
+            kinds.insert(result.text("__name__").into(), kind);
+        }
         labels::encode(&result, &mut bytes);
         entries.push(BlockEntry {
             bytes_end: bytes.len() as u32,
             holes_end: 0,
         });
         if entries.len() == BLOCK_SERIES_MAX {
-            let (bytes, entries) = (std::mem::take(&mut bytes), std::mem::take(&mut entries));
-            runs.push(run_of(bytes, entries));
+            let (bytes, entries) = (take(&mut bytes), take(&mut entries));
+            runs.push(run_of(bytes, entries, families(take(&mut kinds))));
         }
     }
     if !entries.is_empty() {
-        runs.push(run_of(bytes, entries));
+        runs.push(run_of(bytes, entries, families(kinds)));
     }
     (runs.into(), kept)
+}
+
+/// The type of each name in a block.
+type Kinds = BTreeMap<Box<str>, FamilyKind>;
+
+fn families(kinds: Kinds) -> Box<[Family]> {
+    let family = |(name, kind)| Family {
+        name,
+        kind,
+        ..Family::default()
+    };
+    kinds.into_iter().map(family).collect()
 }

@@ -5,7 +5,9 @@
 
 use crate::labels;
 use ringscrape_model::labels::LabelsBuilder;
-use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Layout, Route, Run, Target};
+use ringscrape_wal::definition::{
+    Block, BlockEntry, BlockLabels, Family, Layout, Route, Run, Target,
+};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -172,7 +174,7 @@ impl Default for Notes {
             target: Target::new(NOTE_KEY, Box::default()),
             route: Route::new([NOTES_ROUTE]),
             timestamp_ms: 0,
-            layout: Layout::new([run_of(bytes, vec![entry])].into()),
+            layout: Layout::new([run_of(bytes, vec![entry], Box::default())].into()),
             values: vec![0.0],
             stale: Box::default(),
             sides: None,
@@ -197,14 +199,14 @@ impl Notes {
 }
 
 /// All series of a new block that takes no labels from its target.
-pub(crate) fn run_of(bytes: Vec<u8>, entries: Vec<BlockEntry>) -> Run {
+pub(crate) fn run_of(bytes: Vec<u8>, entries: Vec<BlockEntry>, families: Box<[Family]>) -> Run {
     let to = entries.len() as u32;
     let labels = BlockLabels {
         bytes: bytes.into(),
         entries: entries.into(),
         holes: Box::default(),
     };
-    let block = Block::new(labels, Box::default());
+    let block = Block::new(labels, families);
     Run { block, from: 0, to }
 }
 

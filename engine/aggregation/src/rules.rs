@@ -209,10 +209,14 @@ impl Rules {
                 (rule.after_ms, rule.naming.lanes) = (Some(now_ms + 2), old.naming.lanes);
             }
         }
-        let earlier = match before.generation {
+        let mut earlier = match before.generation {
             0 => gone.into_iter().cloned().collect(),
             _ => before.earlier.clone(),
         };
+        for rule in &mut earlier {
+            let mut own = endpoints.iter().filter(|own| name_of(own) == rule.entry);
+            rule.naming.is_typed = own.any(|own| own.otlp().is_some());
+        }
         self.settings = Arc::new(Settings {
             generation: before.generation + 1,
             at_ms: now_ms,
@@ -265,6 +269,7 @@ impl Rules {
             tenants: members[0].routing().tenants.clone(),
             route: Route::new(route.iter().map(|one| &**one)),
             lanes: rule.fingerprint,
+            is_typed: members[0].otlp().is_some(),
         };
         let (label, node) = naming.node.clone().unwrap_or_default();
         let rest = format!(

@@ -92,6 +92,7 @@ impl Listed {
             entry: self.entry,
             endpoints: Vec::new(),
             naming: Naming {
+                is_typed: false,
                 rule: read_rule(&self.definition)?.into(),
                 node: self.node,
                 tenants,

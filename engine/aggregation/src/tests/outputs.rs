@@ -190,3 +190,37 @@ fn ended_series_leave_no_state_behind() {
     }
     assert!(sizes[399] < sizes[249] * 21 / 20, "{sizes:?}");
 }
+
+#[test]
+fn results_and_their_markers_declare_a_type_once_the_endpoint_takes_otlp() {
+    let renamed = "output_relabel_configs: [{target_label: __name__, replacement: 'y:z_total'}]";
+    for (output, keys, expected) in [
+        ("total", "keep_metric_names: true", "x counter"),
+        ("total_prometheus", renamed, "y:z_total counter"),
+        ("sum_samples_total", "keep_metric_names: true", "x counter"),
+        ("histogram_bucket", "", "x:10s_histogram_bucket counter"),
+        ("increase", renamed, "y:z_total gauge"),
+    ] {
+        let rule = format!("{{interval: 10s, match: x, outputs: [{output}], {keys}}}");
+        let keys = format!("aggregation: {{rules: [{rule}]}}");
+        let mut process = Process::with(&keys, 1, None);
+        let declared = |process: &mut Process, second: i64, samples: &[(&str, f64)]| {
+            process.scrape(1, second - 5, samples);
+            process.run_until(second);
+            let records = std::mem::take(&mut process.results);
+            let runs = (records.iter()).flat_map(|own| own.layout.runs.iter().chain(&own.stale));
+            let mut all = Vec::from_iter(runs.map(|run| {
+                let own = run.block.families.iter();
+                String::from_iter(own.map(|own| format!("{} {}", own.name, own.kind.name())))
+            }));
+            all.dedup();
+            all
+        };
+        assert_eq!(declared(&mut process, 10, &[("x", 1.0)]), [""]);
+        let otlp = endpoints(&format!("protocol: otlp/http, {keys}"));
+        assert!(process.rules.apply(&otlp, 1, process.now_ms));
+        process.tell(Input::Settings(process.rules.settings().clone()));
+        assert_eq!(declared(&mut process, 20, &[("x", 1.0)]), [expected]);
+        assert_eq!(declared(&mut process, 60, &[("y", 1.0)]), [expected]);
+    }
+}
