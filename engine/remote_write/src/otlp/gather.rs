@@ -1,18 +1,20 @@
 //! Gathers the samples of one record into points, wherever in the record a point's series are.
 
 use super::catalog::{Catalog, Catalogs, Series, TargetAttributes, intern};
+use super::endings::{Ending, Endings, OfTarget};
 use super::meaning::{Families, Meaning, Role};
 use super::native;
 use super::origins::{Identity, identity, resource_head, scope_head};
 use super::plan::{Metric, Omission, Plan, Point};
 use super::values::{Lines, nanoseconds, put_exemplar, put_times};
-use super::wire::{Shape, put_fixed};
+use super::wire::{Shape, part, put_fixed};
 use crate::encode::{TargetLabels, positions, tail_from, take};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_wal::definition::{Block, FamilyKind};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const TARGET_INFO: &str = "target_info";
 
@@ -23,8 +25,6 @@ pub(crate) struct Options {
     pub(crate) from: u32,
     pub(crate) exemplars: bool,
     pub(crate) help: bool,
-    /// Whether the endpoint has aggregation rules.
-    pub(crate) has_results: bool,
     pub(crate) timestamp_ms_min: Option<i64>,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Options {
 pub(crate) fn gather(
     (scrape, labels): (&Scrape, &TargetLabels),
     options: Options,
-    kept: &mut Catalogs,
+    (kept, endings): (&mut Catalogs, &mut Endings),
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
 ) -> Plan {
     let target = TargetAttributes::new(labels);
@@ -55,16 +55,20 @@ pub(crate) fn gather(
         sides: scrape.sides.as_deref().unwrap_or(&no_sides),
         target: &target,
         catalogs: &catalogs,
-        names: Names::new(&blocks, &catalogs, options.has_results),
+        names: Names::new(&blocks, &catalogs),
         groups: Groups::default(),
         known: Known::default(),
         infos: Vec::new(),
+        endings: endings.take(scrape.target.key, scrape.timestamp_ms),
+        at_ms: scrape.timestamp_ms,
+        bounds: Arc::default(),
         plan: Plan::default(),
     };
     gatherer.known.metrics.reserve(gatherer.names.all.len());
     gatherer.read(scrape, &catalog_of_run);
     gatherer.add_groups();
     gatherer.add_resources();
+    endings.put_back(scrape.target.key, gatherer.endings);
     let mut plan = gatherer.plan;
     plan.points.sort_by_key(|point| point.first);
     (plan.catalogs, plan.target) = (catalogs, target);
@@ -108,7 +112,7 @@ struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>], has_results: bool) -> Self {
+    fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>]) -> Self {
         let [live, stale] = [false, true].map(|is_stale| {
             Families::of(
                 blocks
@@ -136,7 +140,7 @@ impl<'a> Names<'a> {
                     }
                 }
                 all.push(Name {
-                    meaning: Meaning::new(names, found, has_results),
+                    meaning: Meaning::new(names, found),
                     stem: None,
                     is_automatic: AUTOMATIC_NAMES.contains(&names[0]),
                     latest: None,
@@ -229,6 +233,10 @@ struct Gatherer<'a> {
     known: Known<'a>,
     /// The samples of `target_info`.
     infos: Vec<Sample>,
+    endings: OfTarget,
+    at_ms: i64,
+    /// The latest custom bounds, which the endings of a family share.
+    bounds: Arc<[u8]>,
     plan: Plan,
 }
 
@@ -294,7 +302,15 @@ impl<'a> Gatherer<'a> {
         match (histogram, *stem) {
             _ if sample.position < self.options.from => {}
             (Some(histogram), _) => self.add_native(sample, histogram),
-            (None, None) => self.add_alone(sample),
+            (None, None) => match self.ending(&sample) {
+                Some(Ending::Native(shape, bounds)) => {
+                    let kind = (*shape, meaning.role != Role::Value);
+                    native::put_marker(kind.0, &bounds.clone(), &mut self.plan.values);
+                    self.add_point(sample, &[(0, sample)], kind, None);
+                }
+                Some(Ending::Unsent) => self.omit(sample),
+                _ => self.add_alone(sample),
+            },
             (None, Some(stem)) => {
                 let catalog = &self.catalogs[sample.catalog as usize];
                 let mut labels = catalog.sets[sample.series.set as usize].hash;
@@ -321,13 +337,54 @@ impl<'a> Gatherer<'a> {
         &self.names.all[sample.series.name as usize].meaning
     }
 
-    fn add_native(&mut self, mut sample: Sample, histogram: &[u8]) {
-        let Some(shape) = native::put(histogram, &mut self.plan.values) else {
-            return self
-                .plan
-                .omitted
-                .push((sample.position, Omission::Unsupported));
+    /// The key in `endings` of the point that a sample is, or is a part of.
+    fn ending_key(&self, sample: &Sample) -> u64 {
+        let (meaning, catalog) = (
+            self.meaning(sample),
+            &self.catalogs[sample.catalog as usize],
+        );
+        let kind = (meaning.kind as u64) << 1 | u64::from(meaning.role == Role::Value);
+        let labels = catalog.sets[sample.series.set as usize].hash;
+        xxh3_64_with_seed(meaning.metric.as_bytes(), labels ^ kind)
+    }
+
+    /// Notes how a sample went. `None` says that its family tells that.
+    #[inline]
+    fn note(&mut self, sample: &Sample, ending: Option<Ending>) {
+        match ending {
+            _ if sample.is_stale() => None,
+            Some(own) => (self.endings).insert(self.ending_key(sample), (own, self.at_ms)),
+            None if self.endings.is_empty() => None,
+            None => self.endings.remove(&self.ending_key(sample)),
         };
+    }
+
+    /// For a staleness marker, what was noted of the last sample.
+    #[inline]
+    fn ending(&self, sample: &Sample) -> Option<&Ending> {
+        let key =
+            (sample.is_stale() && !self.endings.is_empty()).then(|| self.ending_key(sample))?;
+        Some(&self.endings.get(&key)?.0)
+    }
+
+    fn omit(&mut self, sample: Sample) {
+        (self.plan.omitted).push((sample.position, Omission::Unsupported));
+    }
+
+    fn add_native(&mut self, mut sample: Sample, histogram: &[u8]) {
+        let start = self.plan.values.len();
+        let Some(shape) = native::put(histogram, &mut self.plan.values) else {
+            self.note(&sample, Some(Ending::Unsent));
+            return self.omit(sample);
+        };
+        let ending = (self.meaning(&sample).shape_alone(true) != Some(shape)).then(|| {
+            let bounds = part(&self.plan.values[start..], 7);
+            if *self.bounds != *bounds {
+                self.bounds = bounds.into();
+            }
+            Ending::Native(shape, self.bounds.clone())
+        });
+        self.note(&sample, ending);
         // An imported histogram is a staleness marker if its sum is one.
         sample.bits = super::wire::number(histogram, 3);
         let is_plain = self.meaning(&sample).role != Role::Value;
@@ -342,7 +399,7 @@ impl<'a> Gatherer<'a> {
             put_fixed(&mut self.plan.values, 4, sample.bits);
         }
         let kind = (shape.unwrap_or(Shape::Gauge), shape.is_none());
-        // The record may lack the block that declares a bucket's histogram.
+        // A page or an imported record may not declare a bucket's histogram.
         let meaning = self.meaning(&sample);
         let is_bucket = sample.series.bound != Series::NONE
             && meaning.kind == FamilyKind::Unknown
@@ -387,7 +444,11 @@ impl<'a> Gatherer<'a> {
                     is_stale: false,
                     ..key
                 });
-            if goes_on || lines.put(shape, &mut self.plan.values).is_none() {
+            let is_plain = goes_on
+                || self.ending(&named).is_some()
+                || lines.put(shape, &mut self.plan.values).is_none();
+            self.note(&named, is_plain.then_some(Ending::Plain));
+            if is_plain {
                 group.iter().for_each(|(_, sample)| self.add_alone(*sample));
                 continue;
             }
@@ -451,11 +512,14 @@ impl<'a> Gatherer<'a> {
         {
             return metric;
         }
-        let meaning = if is_plain {
-            Meaning::plain(name.meaning.name)
-        } else {
-            name.meaning
+        let mut meaning = match is_plain {
+            true => Meaning::plain(name.meaning.name),
+            false => name.meaning,
         };
+        // A result of aggregation is declared by its output, whatever its inputs are.
+        if matches!(shape, Shape::Histogram | Shape::Exponential) {
+            meaning.kind = FamilyKind::Histogram;
+        }
         let Plan { metrics, heads, .. } = &mut self.plan;
         let metric = intern(
             &mut self.known.metrics,

@@ -101,14 +101,10 @@ impl<'a> Meaning<'a> {
     pub(super) fn new(
         [logged, name]: [&'a str; 2],
         found: Option<(&'a Family, Role, &str)>,
-        has_results: bool,
     ) -> Self {
         let Some((family, role, ending)) = found else {
-            // Aggregation declares no families, but names each result after its output.
-            let is_total = logged.ends_with("_total") || logged.ends_with("_total_prometheus");
-            let kind = match has_results && is_total && logged.contains(':') {
-                true => FamilyKind::Counter,
-                false if AUTOMATIC_NAMES.contains(&logged) => FamilyKind::Gauge,
+            let kind = match AUTOMATIC_NAMES.contains(&logged) {
+                true => FamilyKind::Gauge,
                 false => FamilyKind::Unknown,
             };
             return Self {
@@ -170,16 +166,6 @@ impl<'a> Meaning<'a> {
                 put_bytes(out, tag(3), short.map_or(unit, |both| both.1).as_bytes());
             }
         }
-        let kind = match self.kind {
-            FamilyKind::Unknown => "unknown",
-            FamilyKind::Counter => "counter",
-            FamilyKind::Gauge => "gauge",
-            FamilyKind::Histogram => "histogram",
-            FamilyKind::GaugeHistogram => "gaugehistogram",
-            FamilyKind::Summary => "summary",
-            FamilyKind::Info => "info",
-            FamilyKind::StateSet => "stateset",
-        };
-        put_attribute(out, 12, "prometheus.type", kind);
+        put_attribute(out, 12, "prometheus.type", self.kind.name());
     }
 }

@@ -1,8 +1,8 @@
 //! Converts a native histogram, which is logged in the form of remote write, to a point's numbers.
 
 use super::values::{put_packed, whole};
-use super::wire::{Open, Shape, number, parts, put_fixed, put_number, values};
-use ringscrape_exposition::protobuf::{Value, get_varint, put_varint, unzigzag, zigzag};
+use super::wire::{Open, Shape, number, parts, put_fixed, put_number, tag, values};
+use ringscrape_exposition::protobuf::{Value, get_varint, put_bytes, put_varint, unzigzag, zigzag};
 use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
 
 /// OTLP lists empty buckets too. If one sign would have more, the resolution is lowered.
@@ -59,6 +59,16 @@ pub(super) fn put(histogram: &[u8], out: &mut Vec<u8>) -> Option<Shape> {
     put_fixed(out, 4, count);
     put_fixed(out, 5, number(histogram, 3));
     Some(shape)
+}
+
+/// Appends the numbers of a staleness marker. Receivers that make a series of each bucket end only
+/// those whose `bounds` it has.
+pub(super) fn put_marker(shape: Shape, bounds: &[u8], out: &mut Vec<u8>) {
+    if shape == Shape::Histogram {
+        put_fixed(out, 5, 0);
+        put_packed(out, 6, std::iter::repeat_n(0, bounds.len() / 8 + 1));
+        put_bytes(out, tag(7), bounds);
+    }
 }
 
 /// A bucket's index in OTLP, which goes by the lower bound, at a scale that is lower by `shift`.

@@ -5,6 +5,7 @@ use super::drafts::lock;
 use super::open_batch::Added;
 use crate::encode::positions;
 use crate::otlp::catalog::Catalogs;
+use crate::otlp::endings::Endings;
 use crate::otlp::gather::{Options, gather};
 use crate::otlp::plan::{Plan, Size, Written};
 use crate::otlp::request::{Cut, Points};
@@ -23,10 +24,11 @@ const BEGUN_MAX: usize = 8;
 /// A record's position, target and time. Another log may have the same position.
 type RecordKey = (Position, u64, i64);
 
-/// What a batcher keeps for OTLP. All of it can be made again.
+/// What a batcher keeps for OTLP.
 #[derive(Debug, Default)]
 pub(super) struct Prepared {
     catalogs: Catalogs,
+    endings: Endings,
     /// The records that did not fit into a batch, oldest first.
     begun: Vec<(RecordKey, Plan)>,
 }
@@ -48,11 +50,12 @@ impl Prepared {
     pub(super) fn sweep(&mut self) {
         self.begun.clear();
         self.catalogs.sweep();
+        self.endings.sweep();
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         let plans = self.begun.iter().map(|(_, plan)| plan.memory_bytes());
-        self.catalogs.memory_bytes() + plans.sum::<usize>()
+        self.catalogs.memory_bytes() + self.endings.memory_bytes() + plans.sum::<usize>()
     }
 }
 
@@ -75,14 +78,10 @@ impl Batcher {
                 from,
                 exemplars: self.endpoint.send_exemplars,
                 help: self.endpoint.send_metadata,
-                has_results: self
-                    .endpoint
-                    .shaping()
-                    .is_some_and(|it| !it.rules.is_empty()),
                 timestamp_ms_min: sender.timestamp_ms_min(now),
             };
-            let (source, catalogs) = ((scrape, &target.labels), &mut self.otlp.catalogs);
-            gather(source, options, catalogs, &mut |block| {
+            let kept = (&mut self.otlp.catalogs, &mut self.otlp.endings);
+            gather((scrape, &target.labels), options, kept, &mut |block| {
                 deriver.block(block, &target)
             })
         });

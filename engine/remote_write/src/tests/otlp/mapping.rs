@@ -325,13 +325,12 @@ fn an_untyped_bucket_counts_as_plain() {
         from: 0,
         exemplars: false,
         help: false,
-        has_results: false,
         timestamp_ms_min: None,
     };
     let mut plan = gather(
         (&record, &labels),
         options,
-        &mut Default::default(),
+        (&mut Default::default(), &mut Default::default()),
         &mut |_| None,
     );
     let size = plan.measure(Size {
@@ -340,4 +339,61 @@ fn an_untyped_bucket_counts_as_plain() {
     });
     let written = plan.write(size, &mut Default::default());
     assert_eq!((written.counts.samples, written.plain), (5, 2));
+}
+
+#[test]
+fn a_marker_ends_a_native_histogram_as_that_went() {
+    let bounds = [&[0x82, 1, 8][..], &4_f64.to_le_bytes()].concat();
+    let declared = |kind, record: Scrape| Scrape {
+        layout: page(1, &[("n", kind)], &["n 0"]).layout,
+        ..record
+    };
+    let with_marker = |live: Scrape| sent(endpoint(), [live.clone(), ended(&live)]);
+    for kind in [Histogram, Counter, Gauge] {
+        let export = with_marker(declared(kind, native(-53, (0, 0), &bounds)));
+        assert_eq!(types(&export), ["n: histogram 2, histogram"; 2]);
+        let series = ["n_count", "n_sum", "n_bucket,le=4", "n_bucket,le=inf"];
+        assert_eq!(points(&export)[1], series.map(|one| format!("{one} stale")));
+        let export = with_marker(declared(kind, native(0, (0, 0), &[])));
+        assert_eq!(types(&export), ["n: native 2, histogram"; 2]);
+    }
+    let unsent = declared(GaugeHistogram, native(0, (0, 0), &[0x70, 3]));
+    let records = [unsent.clone(), ended(&unsent), page(1, &[], &["a 1"])];
+    assert_eq!(points(&sent(endpoint(), records)), [["a 1"]]);
+}
+
+#[test]
+fn markers_are_gauges_if_the_last_samples_of_their_own_target_were() {
+    let of = |key, count| page(key, &[("h", Histogram)], &["h_bucket,le=+Inf 1", count]);
+    let (odd, even) = (of(1, "h_count 2"), of(1, "h_count 1"));
+    let markers = |before: &[&Scrape]| {
+        let records = before.iter().copied().cloned().chain([ended(&even)]);
+        let mut all = points(&sent(endpoint(), records));
+        all.retain(|point| point[0].ends_with("stale"));
+        all
+    };
+    let apart = [["h_bucket,le=+Inf stale"], ["h_count stale"]];
+    let whole = [["h_count stale", "h_bucket,le=inf stale"]];
+    assert_eq!(markers(&[&even, &odd]), apart);
+    assert_eq!(markers(&[&odd, &even]), whole);
+    assert_eq!(markers(&[&even, &of(2, "h_count 2")]), whole);
+}
+
+#[test]
+fn write_relabelling_may_drop_the_block_that_declares_a_family() {
+    let drop = RuleConfig {
+        source_labels: Some(vec!["a".into()]),
+        regex: Some("[123]".into()),
+        action: ringscrape_model::relabel::Action::Drop,
+        ..RuleConfig::default()
+    };
+    let dropping = Endpoint {
+        write_relabel_configs: Rules::new(vec![drop]).unwrap(),
+        ..endpoint()
+    };
+    let dropping = dropping.with_settings(|own| own.otlp = endpoint().otlp());
+    let lines = ["c,a=1 1", "c,a=2 1", "c,a=3 1", "c,a=4 1"];
+    let export = sent(dropping, [page(1, &[("c", Counter)], &lines)]);
+    assert_eq!(types(&export), ["c: sum 2 true, counter"]);
+    assert_eq!(points(&export), [["c,a=4 1"]]);
 }

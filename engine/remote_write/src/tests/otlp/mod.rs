@@ -67,6 +67,7 @@ fn ended(page: &Scrape) -> Scrape {
         layout: layout(&[]),
         values: Vec::new(),
         stale: page.layout.runs.clone(),
+        sides: None,
         ..page.clone()
     }
 }
