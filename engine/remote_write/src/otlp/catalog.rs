@@ -63,7 +63,7 @@ pub(super) struct Bound {
 }
 
 /// Encoded attributes, by index.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Texts {
     bytes: Vec<u8>,
     ends: Vec<u32>,
@@ -107,7 +107,7 @@ impl TargetAttributes {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Catalog {
     pub(super) series: Vec<Series>,
     pub(super) sets: Vec<Set>,
@@ -133,19 +133,10 @@ impl Catalog {
             let series = builder.series((&before, &after), index, target);
             series.unwrap_or(Series::unsent(Series::MALFORMED))
         });
-        let (series, built) = (series.collect(), builder.catalog);
-        // Copies have no spare room, and leave no gaps in the heap as shrinking would.
+        // A copy has no spare room, and leaves no gaps in the heap as shrinking would.
         Self {
-            series,
-            sets: built.sets.clone(),
-            bounds: built.bounds.clone(),
-            names: built.names.clone(),
-            spelled: built.spelled.clone(),
-            texts: Texts {
-                bytes: built.texts.bytes.clone(),
-                ends: built.texts.ends.clone(),
-            },
-            lists: built.lists.clone(),
+            series: series.collect(),
+            ..builder.catalog.clone()
         }
     }
 
@@ -241,11 +232,8 @@ impl<'a> Builder<'a> {
         }
         let name = name_of(sent, index)?;
         let names = [name_of(logged, index).unwrap_or(name), name];
-        let bound_name = if name.ends_with("_bucket") {
-            "le"
-        } else {
-            "quantile"
-        };
+        let is_bucket = name.ends_with("_bucket");
+        let bound_name = if is_bucket { "le" } else { "quantile" };
         let (mut own, mut bound) = (std::mem::take(&mut self.of_series), Series::NONE);
         own.clear();
         for (text, hole) in segments(range, holes) {
@@ -261,12 +249,7 @@ impl<'a> Builder<'a> {
         }
         let set = self.set(&own);
         self.of_series = own;
-        let Catalog {
-            sets,
-            names: all,
-            spelled,
-            ..
-        } = &mut self.catalog;
+        let (all, spelled) = (&mut self.catalog.names, &mut self.catalog.spelled);
         let mut spell = |name: &str| {
             if !spelled.ends_with(name) {
                 spelled.push_str(name);
@@ -275,7 +258,7 @@ impl<'a> Builder<'a> {
         };
         Some(Series {
             name: intern(&mut self.names, names, all, || names.map(&mut spell)),
-            set: intern(&mut self.sets, set.hash, sets, || set),
+            set: intern(&mut self.sets, set.hash, &mut self.catalog.sets, || set),
             bound,
         })
     }
@@ -306,16 +289,11 @@ impl<'a> Builder<'a> {
 
     fn bound(&mut self, text: (&'a str, &'a str)) -> u32 {
         let own = self.label(text);
-        let label = self.set(&[own]);
-        intern(
-            &mut self.bounds,
-            own.number,
-            &mut self.catalog.bounds,
-            || Bound {
-                value: text.1.parse().unwrap_or(f64::NAN),
-                label,
-            },
-        )
+        let (label, all) = (self.set(&[own]), &mut self.catalog.bounds);
+        intern(&mut self.bounds, own.number, all, || Bound {
+            value: text.1.parse().unwrap_or(f64::NAN),
+            label,
+        })
     }
 
     fn set(&mut self, labels: &[Label]) -> Set {
@@ -329,15 +307,12 @@ impl<'a> Builder<'a> {
                 start as u32
             })
         };
+        let of_point = labels.iter().filter(|one| !one.is_of_origin);
         Set {
             hash: labels.iter().map(|one| one.hash).fold(0, u64::wrapping_add),
             attributes: list(false),
             origin: list(true),
-            bytes: labels
-                .iter()
-                .filter(|one| !one.is_of_origin)
-                .map(|one| one.bytes)
-                .sum(),
+            bytes: of_point.map(|one| one.bytes).sum(),
         }
     }
 }
@@ -385,11 +360,8 @@ impl Catalogs {
             return catalog;
         }
         let catalog = Arc::new(Catalog::new(logged, sent, labels));
-        (self.0).insert(
-            key,
-            (catalog.clone(), Arc::downgrade(sent)),
-            catalog.memory_bytes(),
-        );
+        let kept = (catalog.clone(), Arc::downgrade(sent));
+        self.0.insert(key, kept, catalog.memory_bytes());
         catalog
     }
 

@@ -43,10 +43,8 @@ pub(crate) fn gather(
         intern(&mut known, (run.block.id, is_stale), &mut catalogs, || {
             blocks.push((&*run.block, is_stale));
             let sent = relabelled(&run.block);
-            kept.get(
-                (&run.block, sent.as_ref().unwrap_or(&run.block)),
-                (labels, &target),
-            )
+            let sent = sent.as_ref().unwrap_or(&run.block);
+            kept.get((&run.block, sent), (labels, &target))
         })
     }));
     let no_sides = OptionalColumns::default();
@@ -114,13 +112,8 @@ struct Names<'a> {
 impl<'a> Names<'a> {
     fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>]) -> Self {
         let [live, stale] = [false, true].map(|is_stale| {
-            Families::of(
-                blocks
-                    .iter()
-                    .filter(|one| one.1 == is_stale)
-                    .map(|one| one.0)
-                    .collect(),
-            )
+            let own = blocks.iter().filter(|one| one.1 == is_stale);
+            Families::of(own.map(|one| one.0).collect())
         });
         let (mut all, mut starts, mut may_end_info) = (Vec::new(), Vec::new(), false);
         let (mut bare, mut with_total) = (Vec::new(), AHashSet::new());
@@ -172,14 +165,8 @@ impl<'a> Names<'a> {
     }
 }
 
-/// What the samples of one point have in common.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Key {
-    labels: u64,
-    time_ns: u64,
-    stem: u32,
-    is_stale: bool,
-}
+/// What a point's samples have in common: stem, labels and time, and whether they are stale.
+type Key = ((u32, u64, u64), bool);
 
 /// The samples that may share their point with others.
 #[derive(Default)]
@@ -242,14 +229,9 @@ struct Gatherer<'a> {
 
 impl<'a> Gatherer<'a> {
     fn read(&mut self, scrape: &Scrape, catalog_of_run: &[u32]) {
-        let OptionalColumns {
-            skipped,
-            timestamps,
-            histograms,
-            ..
-        } = self.sides;
-        let (mut skipped, mut timestamps) = (&skipped[..], &timestamps[..]);
-        let (mut histograms, mut positions) = (&histograms[..], 0..);
+        let (sides, values) = (self.sides, &scrape.values);
+        let (mut skipped, mut timestamps) = (&sides.skipped[..], &sides.timestamps[..]);
+        let (mut histograms, mut positions) = (&sides.histograms[..], 0..);
         let runs = scrape.layout.runs.iter().chain(&scrape.stale);
         for (run, &catalog) in runs.zip(catalog_of_run) {
             let all = &self.catalogs[catalog as usize].series;
@@ -261,15 +243,11 @@ impl<'a> Gatherer<'a> {
                     continue;
                 }
                 let bits = match position < scrape.layout.len {
-                    true => scrape
-                        .values
-                        .get(position as usize)
-                        .map(|one| one.to_bits()),
+                    true => values.get(position as usize).map(|one| one.to_bits()),
                     false => Some(STALE_NAN_BITS),
                 };
-                let series = all
-                    .get(entry as usize)
-                    .filter(|one| one.name != Series::MALFORMED);
+                let series = all.get(entry as usize);
+                let series = series.filter(|one| one.name != Series::MALFORMED);
                 let omission = match (series.copied().zip(bits), nanoseconds(timestamp_ms)) {
                     (None, _) => Omission::Malformed,
                     (Some((series, _)), _) if series.name == Series::NONE => Omission::Relabelled,
@@ -319,16 +297,8 @@ impl<'a> Gatherer<'a> {
                 {
                     labels = labels.wrapping_add(bound.label.hash);
                 }
-                let (time_ns, is_stale) = (sample.time_ns, sample.is_stale());
-                self.groups.add(
-                    Key {
-                        labels,
-                        time_ns,
-                        stem,
-                        is_stale,
-                    },
-                    sample,
-                );
+                let key = ((stem, labels, sample.time_ns), sample.is_stale());
+                self.groups.add(key, sample);
             }
         }
     }
@@ -339,10 +309,8 @@ impl<'a> Gatherer<'a> {
 
     /// The key in `endings` of the point that a sample is, or is a part of.
     fn ending_key(&self, sample: &Sample) -> u64 {
-        let (meaning, catalog) = (
-            self.meaning(sample),
-            &self.catalogs[sample.catalog as usize],
-        );
+        let meaning = self.meaning(sample);
+        let catalog = &self.catalogs[sample.catalog as usize];
         let kind = (meaning.kind as u64) << 1 | u64::from(meaning.role == Role::Value);
         let labels = catalog.sets[sample.series.set as usize].hash;
         xxh3_64_with_seed(meaning.metric.as_bytes(), labels ^ kind)
@@ -413,22 +381,15 @@ impl<'a> Gatherer<'a> {
             groups.samples.sort_by_key(|(index, _)| *index);
         }
         for group in groups.samples.chunk_by(|a, b| a.0 == b.0) {
-            let (key, mut named) = (groups.keys[group[0].0 as usize], group[0].1);
+            let ((point, is_stale), mut named) = (groups.keys[group[0].0 as usize], group[0].1);
             lines.clear();
             for (_, sample) in group {
                 let bounds = &self.catalogs[sample.catalog as usize].bounds;
                 let bound = bounds.get(sample.series.bound as usize);
                 let role = self.meaning(sample).role;
-                let bits = if key.is_stale && role != Role::Value {
-                    0
-                } else {
-                    sample.bits
-                };
-                lines.add(
-                    role,
-                    bound.map_or(f64::NAN, |one| one.value),
-                    f64::from_bits(bits),
-                );
+                let is_blank = is_stale && role != Role::Value;
+                let value = f64::from_bits(if is_blank { 0 } else { sample.bits });
+                lines.add(role, bound.map_or(f64::NAN, |one| one.value), value);
                 if role == Role::Value {
                     named = *sample;
                 }
@@ -439,11 +400,7 @@ impl<'a> Gatherer<'a> {
                 _ => Shape::Counter,
             };
             // A stale point would also end those of its series that go on.
-            let goes_on = key.is_stale
-                && groups.indexes.contains_key(&Key {
-                    is_stale: false,
-                    ..key
-                });
+            let goes_on = is_stale && groups.indexes.contains_key(&(point, false));
             let is_plain = goes_on
                 || self.ending(&named).is_some()
                 || lines.put(shape, &mut self.plan.values).is_none();
@@ -506,10 +463,8 @@ impl<'a> Gatherer<'a> {
     fn metric(&mut self, sample: &Sample, shape: Shape, is_plain: bool) -> u32 {
         let scope = self.scope(sample);
         let name = &mut self.names.all[sample.series.name as usize];
-        if let Some((_, metric)) = name
-            .latest
-            .filter(|one| one.0 == (scope, shape) && !is_plain)
-        {
+        let latest = name.latest.filter(|_| !is_plain);
+        if let Some((_, metric)) = latest.filter(|one| one.0 == (scope, shape)) {
             return metric;
         }
         let mut meaning = match is_plain {
@@ -521,20 +476,13 @@ impl<'a> Gatherer<'a> {
             meaning.kind = FamilyKind::Histogram;
         }
         let Plan { metrics, heads, .. } = &mut self.plan;
-        let metric = intern(
-            &mut self.known.metrics,
-            (scope, shape, meaning.metric),
-            metrics,
-            || {
-                let start = heads.len();
-                meaning.put_head(self.options.help, heads);
-                Metric {
-                    scope,
-                    shape,
-                    head: start..heads.len(),
-                }
-            },
-        );
+        let key = (scope, shape, meaning.metric);
+        let metric = intern(&mut self.known.metrics, key, metrics, || {
+            let start = heads.len();
+            meaning.put_head(self.options.help, heads);
+            let head = start..heads.len();
+            Metric { scope, shape, head }
+        });
         name.latest = (!is_plain).then_some(((scope, shape), metric));
         metric
     }
@@ -559,12 +507,8 @@ impl<'a> Gatherer<'a> {
         let scope = intern(&mut known.scopes, key, &mut self.plan.scopes, || {
             let labels = Vec::from_iter(catalog.labels(list, self.target));
             let own = (identity(&labels), info);
-            let resource = intern(
-                &mut known.resources,
-                own,
-                &mut known.resources_in_order,
-                || own,
-            );
+            let all = &mut known.resources_in_order;
+            let resource = intern(&mut known.resources, own, all, || own);
             (resource, scope_head(&labels))
         });
         known.latest_scope = Some((place, scope));
@@ -579,9 +523,8 @@ impl<'a> Gatherer<'a> {
             let catalog = &catalogs[sample.catalog as usize];
             let set = catalog.sets[sample.series.set as usize];
             let bound = catalog.bounds.get(sample.series.bound as usize);
-            let lists = [set.attributes]
-                .into_iter()
-                .chain(bound.map(|one| one.label.attributes));
+            let bound = bound.map(|one| one.label.attributes);
+            let lists = [set.attributes].into_iter().chain(bound);
             let identity = identity(&Vec::from_iter(catalog.labels(set.origin, target)));
             let own = Vec::from_iter(lists.flat_map(|list| catalog.labels(list, target)));
             let info = match sample.is_stale() {
@@ -593,10 +536,8 @@ impl<'a> Gatherer<'a> {
         let mut joined = AHashMap::new();
         for (resource, own) in self.infos.iter().map(labels) {
             let own = self.known.resources.contains_key(&resource).then_some(own);
-            joined
-                .entry(resource)
-                .and_modify(|first| *first = None)
-                .or_insert(own);
+            let entry = joined.entry(resource);
+            entry.and_modify(|first| *first = None).or_insert(own);
         }
         for sample in std::mem::take(&mut self.infos) {
             if sample.position >= self.options.from && joined[&labels(&sample).0].is_none() {

@@ -63,12 +63,10 @@ impl<'a> Families<'a> {
     pub(super) fn find(&self, name: &'a str) -> Option<(&'a Family, Role, &'a str)> {
         use FamilyKind::{Counter, GaugeHistogram, Histogram, Info, Summary};
         if let Some(family) = self.by_name.get(name) {
-            let role = if family.kind == Summary {
-                Role::Quantile
-            } else {
-                Role::Value
+            return match family.kind {
+                Summary => Some((family, Role::Quantile, "")),
+                _ => Some((family, Role::Value, "")),
             };
-            return Some((family, role, ""));
         }
         let (stem, ending) = name.split_at(name.rfind('_')?);
         let family = self.hidden.get(stem).or_else(|| self.by_name.get(stem))?;
@@ -103,14 +101,11 @@ impl<'a> Meaning<'a> {
         found: Option<(&'a Family, Role, &str)>,
     ) -> Self {
         let Some((family, role, ending)) = found else {
-            let kind = match AUTOMATIC_NAMES.contains(&logged) {
-                true => FamilyKind::Gauge,
-                false => FamilyKind::Unknown,
-            };
-            return Self {
-                kind,
-                ..Self::plain(name)
-            };
+            let mut plain = Self::plain(name);
+            if AUTOMATIC_NAMES.contains(&logged) {
+                plain.kind = FamilyKind::Gauge;
+            }
+            return plain;
         };
         let metric = name.strip_suffix(ending).filter(|stem| !stem.is_empty());
         Self {

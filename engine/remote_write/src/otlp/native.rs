@@ -86,10 +86,8 @@ fn put_buckets(out: &mut Vec<u8>, field: u8, buckets: &[Bucket], shift: i64) {
     for merged in buckets.chunk_by(|a, b| index_at(*a, shift) == index_at(*b, shift)) {
         let index = index_at(merged[0], shift);
         out.resize(out.len() + (index - next) as usize, 0);
-        put_varint(
-            out,
-            merged.iter().map(|one| one.1).fold(0, u64::saturating_add),
-        );
+        let own = merged.iter().map(|one| one.1);
+        put_varint(out, own.fold(0, u64::saturating_add));
         next = index + 1;
     }
     counts.close(out);
@@ -108,10 +106,8 @@ fn buckets(histogram: &[u8], spans: u8) -> Option<Vec<Bucket>> {
         *count = count.checked_add_signed(unzigzag(delta))?;
         Some(*count)
     });
-    let floats = doubles(histogram, spans + 2)
-        .into_iter()
-        .map(f64::from_bits);
-    let mut counts = integers.chain(floats.map_while(whole));
+    let floats = doubles(histogram, spans + 2).into_iter();
+    let mut counts = integers.chain(floats.map(f64::from_bits).map_while(whole));
     let (mut all, mut index) = (Vec::new(), 0_i32);
     for span in parts(histogram, spans) {
         index = index.checked_add(unzigzag(number(span, 1)).try_into().ok()?)?;

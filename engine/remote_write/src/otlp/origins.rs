@@ -13,10 +13,8 @@ type Labels<'a, 'b> = &'b [(&'a str, &'a str)];
 
 /// Whether a label leaves the point for its resource or scope.
 pub(super) fn is_of_origin(name: &str) -> bool {
-    IDENTITY.iter().any(|(label, _)| *label == name)
-        || name
-            .strip_prefix(SCOPE_PREFIX)
-            .is_some_and(|rest| !rest.is_empty())
+    let is_of_scope = name.starts_with(SCOPE_PREFIX) && name != SCOPE_PREFIX;
+    is_of_scope || IDENTITY.iter().any(|(label, _)| *label == name)
 }
 
 fn value_of<'a>(labels: Labels<'a, '_>, name: &str) -> Option<&'a str> {
@@ -66,10 +64,8 @@ pub(super) fn scope_head(labels: Labels<'_, '_>) -> Vec<u8> {
 
 /// Appends the labels of which these two heads were made, in the encoding of remote write 1.0.
 pub(super) fn put_labels(resource: &[u8], scope: &[u8], out: &mut Vec<u8>) {
-    for (name, value) in parts(part(resource, 1), 1)
-        .take(IDENTITY.len())
-        .map(attribute)
-    {
+    let attributes = parts(part(resource, 1), 1);
+    for (name, value) in attributes.take(IDENTITY.len()).map(attribute) {
         if let Some((label, _)) = IDENTITY.iter().find(|(_, own)| *own == name) {
             put_label(out, label, value);
         }

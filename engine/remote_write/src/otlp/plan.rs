@@ -105,25 +105,17 @@ impl Plan {
             }
             reach = reach.max(point.last);
             let catalog = &self.catalogs[point.catalog as usize];
-            let bound = catalog
-                .bounds
-                .get(point.bound as usize)
-                .map_or(0, |one| one.label.bytes);
+            let bound = catalog.bounds.get(point.bound as usize);
+            let bound = bound.map_or(0, |one| one.label.bytes);
             let attributes = catalog.sets[point.set as usize].bytes + bound + self.target.bytes;
             size.points += 1;
             size.bytes += FRAME_BYTES + attributes as usize + point.values.len();
             if !std::mem::replace(&mut has_metric[point.metric as usize], true) {
                 let is_known = &mut has_scope[self.metrics[point.metric as usize].scope as usize];
-                let first = if std::mem::replace(is_known, true) {
-                    2
-                } else {
-                    0
-                };
-                let heads = &self.path(point.metric).heads[first..];
-                size.bytes += heads
-                    .iter()
-                    .map(|head| FRAME_BYTES + head.len())
-                    .sum::<usize>();
+                let was_known = std::mem::replace(is_known, true);
+                for head in &self.path(point.metric).heads[if was_known { 2 } else { 0 }..] {
+                    size.bytes += FRAME_BYTES + head.len();
+                }
             }
             if fitting.points > 0 && (size.points > limit.points || size.bytes > limit.bytes) {
                 return fitting;
@@ -133,9 +125,7 @@ impl Plan {
     }
 
     fn path(&self, metric: u32) -> Path<'_> {
-        let Metric {
-            scope, shape, head, ..
-        } = &self.metrics[metric as usize];
+        let Metric { scope, shape, head } = &self.metrics[metric as usize];
         let (resource, scope) = &self.scopes[*scope as usize];
         let resource = &self.resources[*resource as usize];
         Path {
@@ -147,10 +137,8 @@ impl Plan {
     /// Appends the next slice, whose size is from `measure`.
     pub(crate) fn write(&mut self, size: Size, to: &mut Points) -> Written {
         let (points, rest) = self.unwritten().split_at(size.points as usize);
-        let written = self.count(
-            points,
-            rest.first().map_or(self.left.end, |next| next.first),
-        );
+        let end = rest.first().map_or(self.left.end, |next| next.first);
+        let written = self.count(points, end);
         let (mut writer, out) = (Writer::default(), &mut to.raw);
         out.reserve(size.bytes);
         for of_metric in self.by_metric(points).chunk_by(|a, b| a.metric == b.metric) {
@@ -160,12 +148,8 @@ impl Plan {
             for point in of_metric {
                 let (catalog, message) =
                     (&self.catalogs[point.catalog as usize], Open::new(out, 1, 2));
-                catalog.put(
-                    catalog.sets[point.set as usize].attributes,
-                    &self.target,
-                    field,
-                    out,
-                );
+                let attributes = catalog.sets[point.set as usize].attributes;
+                catalog.put(attributes, &self.target, field, out);
                 if let Some(bound) = catalog.bounds.get(point.bound as usize) {
                     catalog.put(bound.label.attributes, &self.target, field, out);
                 }
@@ -174,7 +158,7 @@ impl Plan {
                 to.samples.push(point.samples);
             }
         }
-        writer.finish(out);
+        writer.leave(0, out);
         self.left.start = written.counts.end;
         written
     }
@@ -203,20 +187,14 @@ impl Plan {
     }
 
     fn count(&self, points: &[Point], end: u32) -> Written {
-        let (mut counts, mut plain, mut unsupported) = (
-            Counts {
-                end,
-                ..Counts::default()
-            },
-            0,
-            0,
-        );
-        let mut newest_ns = 0;
+        let (mut written, mut newest_ns) = (Written::default(), 0);
+        let counts = &mut written.counts;
+        counts.end = end;
         for point in points {
             counts.samples += point.samples;
             counts.exemplars += point.exemplars;
             counts.histograms += u32::from(point.is_native);
-            plain += u32::from(point.is_plain);
+            written.plain += u32::from(point.is_plain);
             newest_ns = newest_ns.max(point.time_ns);
         }
         counts.timestamp_ms_newest = (newest_ns / 1_000_000) as i64;
@@ -226,14 +204,10 @@ impl Plan {
                 Omission::Relabelled => &mut counts.relabel_dropped,
                 Omission::TooOld => &mut counts.too_old,
                 Omission::Malformed => &mut counts.malformed,
-                Omission::Unsupported => &mut unsupported,
+                Omission::Unsupported => &mut written.unsupported,
             } += 1;
         }
-        Written {
-            counts,
-            plain,
-            unsupported,
-        }
+        written
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

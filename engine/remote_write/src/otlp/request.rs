@@ -38,13 +38,9 @@ impl<'a> Writer<'a> {
     /// Prepares for points at `path`.
     pub(super) fn enter(&mut self, path: Path<'a>, out: &mut Vec<u8>) {
         let both = self.0.iter().zip(path.heads);
-        let kept = both
-            .take_while(|(open, head)| std::ptr::eq(open.0, *head))
-            .count();
-        self.0
-            .drain(kept..)
-            .rev()
-            .for_each(|(_, open)| open.close(out));
+        let kept = both.take_while(|(open, head)| std::ptr::eq(open.0, *head));
+        let kept = kept.count();
+        self.leave(kept, out);
         let frames = [(1, 3), (2, 3), (2, 2), (path.data_field, 2)];
         for (head, (field, room)) in path.heads.into_iter().zip(frames).skip(kept) {
             self.0.push((head, Open::new(out, field, room)));
@@ -52,11 +48,10 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub(super) fn finish(self, out: &mut Vec<u8>) {
-        self.0
-            .into_iter()
-            .rev()
-            .for_each(|(_, open)| open.close(out));
+    /// Ends all messages but the outermost `kept`.
+    pub(super) fn leave(&mut self, kept: usize, out: &mut Vec<u8>) {
+        let inner = self.0.drain(kept..);
+        inner.rev().for_each(|(_, open)| open.close(out));
     }
 }
 
@@ -68,11 +63,8 @@ fn open(message: &[u8], fields: RangeInclusive<u8>) -> (&[u8], u8, impl Iterator
         all.next();
     }
     let field = next_field(&all).unwrap_or(0);
-    (
-        &message[..message.len() - all.rest().len()],
-        field,
-        parts(all.rest(), field),
-    )
+    let head = &message[..message.len() - all.rest().len()];
+    (head, field, parts(all.rest(), field))
 }
 
 /// The points of a request that this crate has written.
@@ -106,24 +98,15 @@ pub(crate) fn marker(labels: &[(&str, &str)], timestamp_ms: i64) -> Vec<u8> {
         }
     }
     put_fixed(&mut point, 4, STALE_NAN_BITS);
-    put_times(
-        shape,
-        (None, nanoseconds(timestamp_ms).unwrap_or(0)),
-        true,
-        &mut point,
-    );
+    let time_ns = nanoseconds(timestamp_ms).unwrap_or(0);
+    put_times(shape, (None, time_ns), true, &mut point);
     let (resource, scope) = (resource_head(identity(labels), &[]), scope_head(labels));
     let heads = [&resource, &scope, &metric, shape.head()];
     let (mut writer, mut out) = (Writer::default(), Vec::new());
-    writer.enter(
-        Path {
-            heads,
-            data_field: shape.field(),
-        },
-        &mut out,
-    );
+    let data_field = shape.field();
+    writer.enter(Path { heads, data_field }, &mut out);
     put_bytes(&mut out, tag(1), &point);
-    writer.finish(&mut out);
+    writer.leave(0, &mut out);
     out
 }
 
@@ -174,8 +157,8 @@ impl<'a> Cut<'a> {
     }
 
     pub(crate) fn finish(self) -> [Vec<u8>; 2] {
-        self.parts.map(|(writer, mut out)| {
-            writer.finish(&mut out);
+        self.parts.map(|(mut writer, mut out)| {
+            writer.leave(0, &mut out);
             out
         })
     }

@@ -119,10 +119,8 @@ fn move_keys(keys: Keys, from: &mut Mapping, to: &mut Mapping) {
         let is_plain = |first: char| first.is_ascii() && first != '$';
         let is_file =
             path.ends_with("_file") && as_text(&node).is_some_and(|it| it.starts_with(is_plain));
-        to.set_path(
-            &Vec::from_iter(path.split('.')),
-            if is_file { absolute(node) } else { node },
-        );
+        let node = if is_file { absolute(node) } else { node };
+        to.set_path(&Vec::from_iter(path.split('.')), node);
     }
 }
 
@@ -169,19 +167,15 @@ impl Exporter<'_> {
         let given = self.settings.take_text("endpoint").unwrap_or_default();
         if protocol == "otlp/http" {
             let usual = || format!("{}/v1/metrics", given.trim_end_matches('/'));
-            return self
-                .settings
-                .take_text("metrics_endpoint")
-                .unwrap_or_else(usual);
+            let own = self.settings.take_text("metrics_endpoint");
+            return own.unwrap_or_else(usual);
         }
         if protocol == "remote_write" || given.starts_with("https://") {
             return given;
         }
         if !given.ends_with(|last: char| last.is_ascii_digit()) {
-            report.note(
-                self.place,
-                "`url` takes its `endpoint` for a host and port, without a scheme",
-            );
+            let note = "`url` takes its `endpoint` for a host and port, without a scheme";
+            report.note(self.place, note);
         }
         // For gRPC, `http://` alone does not turn TLS off.
         let address = given
@@ -194,24 +188,17 @@ impl Exporter<'_> {
     fn convert_names(&mut self, endpoint: &mut Mapping, report: &mut Report) {
         let labels = self.settings.take_mapping("external_labels");
         let mut rules = Vec::from_iter(labels.entries().iter().map(default_label));
-        if let Some(prefix) = self
-            .settings
-            .take_text("namespace")
-            .filter(|it| !it.is_empty())
-        {
+        let namespace = self.settings.take_text("namespace");
+        if let Some(prefix) = namespace.filter(|it| !it.is_empty()) {
             let rule = matching("__name__", "(.+)").with("target_label", text("__name__"));
-            rules.push(
-                rule.with("replacement", text(&format!("{prefix}_$1")))
-                    .into_node(),
-            );
+            let rule = rule.with("replacement", text(&format!("{prefix}_$1")));
+            rules.push(rule.into_node());
         }
         endpoint.append("write_relabel_configs", rules);
         endpoint.set("send_native_histograms", text("true"));
         self.settings.take("add_metric_suffixes");
-        report.note(
-            self.place,
-            "names get no suffixes, and no `target_info` is added",
-        );
+        let note = "names get no suffixes, and no `target_info` is added";
+        report.note(self.place, note);
     }
 
     fn convert_headers(&mut self, endpoint: &mut Mapping, report: &mut Report) {
@@ -229,10 +216,8 @@ impl Exporter<'_> {
             return endpoint.mark_unconverted("headers", given);
         };
         for Entry { key, node, .. } in headers.entries() {
-            match (
-                key.to_ascii_lowercase().as_str(),
-                as_text(node).and_then(|it| it.split_once(' ')),
-            ) {
+            let words = as_text(node).and_then(|it| it.split_once(' '));
+            match (key.to_ascii_lowercase().as_str(), words) {
                 ("authorization", Some((scheme, secret)))
                     if !scheme.eq_ignore_ascii_case("basic") =>
                 {
@@ -283,12 +268,8 @@ impl Exporter<'_> {
         auth.flatten("client_auth");
         auth.flatten("assume_role");
         move_keys(keys, &mut auth, to);
-        self.convert_tls(
-            auth.take_mapping("tls"),
-            &["oauth2", "tls_config"],
-            to,
-            report,
-        );
+        let tls = auth.take_mapping("tls");
+        self.convert_tls(tls, &["oauth2", "tls_config"], to, report);
         report_rest(&place, &auth, report);
     }
 }

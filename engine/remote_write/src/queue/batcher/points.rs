@@ -7,7 +7,7 @@ use crate::encode::positions;
 use crate::otlp::catalog::Catalogs;
 use crate::otlp::endings::Endings;
 use crate::otlp::gather::{Options, gather};
-use crate::otlp::plan::{Plan, Size, Written};
+use crate::otlp::plan::{Plan, Size};
 use crate::otlp::request::{Cut, Points};
 use crate::queue::Now;
 use crate::queue::batch::{Payload, RecordSlice};
@@ -97,11 +97,8 @@ impl Batcher {
         let is_aside = self.is_aside(key, sender);
         let request = self.open.points_mut(encoding);
         let before = (request.raw.len(), request.samples.len());
-        let Written {
-            counts,
-            plain,
-            unsupported,
-        } = plan.write(size, request);
+        let written = plan.write(size, request);
+        let (counts, unsupported) = (written.counts, written.unsupported);
         let is_last = counts.end >= positions(scrape);
         if !is_aside && let Some(refused) = take_refused(request, before, key, sender) {
             probe_or_drop((&refused, encoding), (entry, is_last), sender, now);
@@ -125,17 +122,11 @@ impl Batcher {
             }
             self.open.check_full(sender.size());
         }
-        sender.counters().sent_as_plain += u64::from(plain);
-        sender
-            .counters()
-            .drop_samples(Cause::NotInOtlp, unsupported.into());
-        self.count(
-            (scrape, from),
-            (deriver, &target),
-            (counts, unsupported),
-            sender,
-            now,
-        );
+        let counters = sender.counters();
+        counters.sent_as_plain += u64::from(written.plain);
+        counters.drop_samples(Cause::NotInOtlp, unsupported.into());
+        let outcome = (counts, unsupported);
+        self.count((scrape, from), (deriver, &target), outcome, sender, now);
         if is_last {
             return (ReadPoint::at(entry.end), counts.end - from);
         }
