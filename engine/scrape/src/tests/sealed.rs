@@ -70,11 +70,13 @@ proptest! {
     #[test]
     fn sealing_changes_no_record(
         is_regrouped: bool,
+        is_typed: bool,
         steps in prop::collection::vec(
             (prop::collection::vec((0..4_u8, 0..4_u8), 1..6), 0..6),
             1..5,
         ),
     ) {
+        let rules = |regex: &str| rules(regex).with_settings(|own| own.types_each_block = is_typed);
         let mut h = Harness::new(rules("f0.*"));
         if is_regrouped {
             regroup_everything(&mut h.tables);
