@@ -37,7 +37,8 @@ struct Wait {
     since_ms: i64,
     /// Since when all nodes have said that they lack the inputs.
     denied_ms: Option<i64>,
-    /// Whether no node has offered the inputs when last asked, and none is about to return.
+    /// Whether no node has offered the inputs when last asked, and none is about to return. Not
+    /// while a silent node is all that keeps the target from counting as new.
     is_unlikely: bool,
     /// False while its scrapes show no input. It waits anyway, since it may have had some.
     may_feed: bool,
@@ -358,6 +359,7 @@ impl Running {
             resumed.is_some_and(|own| own.lacks_nodes()),
         );
         let knows_of_loss = answers.iter().any(|own| own.knows_of_loss);
+        let awaits_silent = !are_all && !knows_of_loss && !self.knows_of_loss(0);
         for want in asked {
             let findings = || answers.iter().filter_map(|own| own.targets.get(want));
             if want.reason == Reason::Kept && findings().next().is_some() {
@@ -372,7 +374,7 @@ impl Running {
                 _ => None,
             });
             let is_put_off = findings().any(|one| matches!(one, Finding::Later));
-            wait.is_unlikely = !is_put_off && !is_resuming && !want.is_promised();
+            wait.is_unlikely = !is_put_off && !is_resuming && !awaits_silent && !want.is_promised();
             let known_ms = self.collector.last_ms(want.key).unwrap_or(0);
             let parcels = parcels.filter(|own| own.source.last_ms >= known_ms);
             if let Some(parcel) = parcels.max_by_key(|own| own.source.last_ms) {
