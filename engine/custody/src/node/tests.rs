@@ -372,17 +372,21 @@ fn a_target_waits_for_the_owner_before_one_that_crashes() {
 }
 
 #[test]
-fn a_resumed_node_lets_its_peers_go_first_unless_it_has_handed_over() {
-    for (hands_over, waits_for) in [(false, &["silent"][..]), (true, &[][..])] {
-        let mut cluster = Cluster::of(&["a"]);
-        cluster.members = vec![vec!["silent"]];
+fn a_resumed_node_lets_its_peers_go_first_but_not_those_that_it_hands_over_to() {
+    for (hands_over, waits_for) in [(false, &[][..]), (true, &["a"][..])] {
+        let mut cluster = Cluster::of(&["a", "next", "silent"]);
+        (cluster.members, cluster.deaf) = (vec![vec!["next", "silent"]], vec!["silent"]);
         cluster.with("a", Custody::resumed);
         cluster.run(1);
         if hands_over {
-            cluster.with("a", |it, _| it.hand_over(1));
+            cluster.hand_over("a", "next", 1);
         }
         cluster.run(1);
-        assert_eq!(cluster.waits_for("a"), waits_for);
+        assert_eq!(cluster.waits_for("a"), ["silent"]);
+        assert_eq!(cluster.waits_for("next"), waits_for);
+        cluster.deaf.clear();
+        cluster.run(5);
+        assert!(cluster.waits_for("a").is_empty() && cluster.waits_for("next").is_empty());
     }
 }
 

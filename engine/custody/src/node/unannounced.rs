@@ -33,7 +33,8 @@ type Place = (u64, Arc<[Position]>);
 /// The gate of a node that has resumed after a crash.
 pub(super) struct Probation {
     fence: u64,
-    from: Arc<[Position]>,
+    /// When and where it was closed.
+    place: Place,
     pub(super) until_ms: u64,
 }
 
@@ -107,29 +108,30 @@ impl Custody {
         self.ask_shards(&OWN, hold, move |this, reply| {
             this.end_probation(false);
             let until_ms = now.monotonic_ms + PROBATION_MS;
-            let from = this.positions_in(reply);
+            let place = (id_at(now.unix_ms), this.positions_in(reply));
             this.probation = Some(Probation {
                 fence,
-                from,
+                place,
                 until_ms,
             });
         });
     }
 
     /// Ends the wait that `resumed` began. Whoever has taken targets over meanwhile has scraped the
-    /// same slots and earlier ones, so those `go_first`. That is not for a node that hands
-    /// targets over, because their new owners would then go first too.
-    pub(super) fn end_probation(&mut self, go_first: bool) {
-        let Some(Probation { fence, from, .. }) = self.probation.take() else {
+    /// same slots and earlier ones, so those go first. A node that hands targets over ends it
+    /// before it `is_over`. Then only takeovers from before its return go first, because the new
+    /// owners must not.
+    pub(super) fn end_probation(&mut self, is_over: bool) {
+        let Some(Probation {
+            fence, mut place, ..
+        }) = self.probation.take()
+        else {
             return;
         };
-        let place = (id_at(self.now.unix_ms), from);
-        let replace =
-            move |this: &mut Self, logs| this.replace_gate(fence, place, all_targets(), logs);
-        match go_first {
-            true => self.with_all_logs(replace),
-            false => replace(self, Logs::new()),
+        if is_over {
+            place.0 = id_at(self.now.unix_ms);
         }
+        self.with_all_logs(move |this, logs| this.replace_gate(fence, place, all_targets(), logs));
     }
 
     pub(super) fn hold_unannounced(&mut self) {
