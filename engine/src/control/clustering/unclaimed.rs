@@ -15,6 +15,7 @@ use ringscrape_api::cluster::peers::AskError;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdict};
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_custody::Source;
+use ringscrape_runtime::clock;
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -136,13 +137,21 @@ impl Unclaimed {
     }
 
     /// Keeps a batch whose loans the jobs have taken, and counts the slots that have passed since.
-    pub(super) fn keep(&mut self, batch: Batch, jobs: &Jobs, timeline: &Timeline) {
+    pub(super) fn keep(&mut self, mut batch: Batch, jobs: &Jobs, timeline: &Timeline) {
         let targets = keys_and_jobs(&batch.scrapes);
         let last_ms = batch.scrapes.iter().map(|last| last.timestamp_ms);
         let owners = jobs.next_owners(&targets, last_ms, timeline);
         let all = batch.scrapes.iter().zip(jobs.loans(&targets)).zip(owners);
         let own = all.filter(|((_, loan), owner)| loan.is_some() && *owner == Some(&self.peers.me));
         self.count_missed(&Vec::from_iter(own.map(|((it, _), _)| it.clone())), jobs);
+        let is_foreign = |view: &View| jobs.owners(&targets, view).contains(&Owner::Undecided);
+        let mut coming =
+            std::iter::successors(Some(clock::now_ms()), |at| timeline.next_change_ms(*at));
+        // If the job keeps other settings than this node's, the handover was meant for a
+        // change that has been called off. After the next one, no peer could name the owner.
+        if coming.all(|at_ms| is_foreign(timeline.view_at(at_ms))) {
+            batch.due = batch.due.min(Instant::now() + SPREAD);
+        }
         self.waiting.push(batch);
     }
 
