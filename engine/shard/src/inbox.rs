@@ -100,6 +100,8 @@ pub enum Message {
     EndSeries(Vec<Arc<Scrape>>),
     /// The handovers of the targets with these keys have been passed on to other nodes.
     PassedOn(Vec<u64>),
+    /// These handovers have not reached their targets' next owners.
+    NotHandedOver(Vec<Arc<Scrape>>),
     /// Leave each cursor before the first sample that is refused as out of order or too old, so
     /// that a later run sends it again.
     KeepRefused,

@@ -351,6 +351,9 @@ impl Shard {
                     self.scrapes.end_unclaimed(last);
                 }
             }
+            Message::NotHandedOver(scrapes) => {
+                (scrapes.iter()).for_each(|last| self.scrapes.fail_handover(last))
+            }
             Message::PassedOn(keys) => keys.into_iter().for_each(|key| self.scrapes.pass_on(key)),
             Message::ShareTimestamps(shares) => self.log.borrow_mut().share_timestamps(shares),
             Message::KeepRefused => self.delivery.keep_refused(),

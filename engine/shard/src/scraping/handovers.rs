@@ -18,6 +18,9 @@ pub(crate) struct Handovers {
     /// The series that targets' previous owners handed over, with their arrival times, by target
     /// key. Kept until the target's first scrape.
     pub(super) received: HashMap<u64, (Arc<Scrape>, u64)>,
+    /// The targets that were removed after their handovers, and need staleness markers if those
+    /// fail. By key, each with its next slot and the monotonic time of its removal.
+    pub(super) unmarked: HashMap<u64, (i64, u64)>,
     /// Keys of the targets that wait to be handed over, oldest first.
     pub(super) leaving: VecDeque<u64>,
     /// Last scrapes of departing targets, grouped by new owner, that wait for room in the control
@@ -37,6 +40,7 @@ impl Handovers {
             reports,
             restored: HashMap::new(),
             received: HashMap::new(),
+            unmarked: HashMap::new(),
             leaving: VecDeque::new(),
             outgoing: Vec::new(),
             has_stalled: false,

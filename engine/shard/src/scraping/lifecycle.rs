@@ -33,6 +33,7 @@ impl Scrapes {
 
     /// Adds a target, or gives it a new assignment.
     pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
+        self.handovers.unmarked.remove(&assignment.target.key.0);
         let overdue = self.targets.find_overdue(&assignment, now_ms);
         if let Some(index) = overdue {
             self.close_assignment(index);
@@ -97,6 +98,7 @@ impl Scrapes {
             until_ms: until.at_ms,
             next_owner,
             is_handed_over: false,
+            has_failed: false,
         }));
         self.set_timer(index, until.at_ms);
     }
@@ -114,7 +116,8 @@ impl Scrapes {
             .as_ref()
             .is_some_and(|one| one.waits_for.is_none());
         let ends_elsewhere = self.intake.has_rules()
-            && matches!(&entry.lifecycle, Lifecycle::Leaving(it) if it.is_handed_over);
+            && matches!(&entry.lifecycle, Lifecycle::Leaving(it)
+                if it.is_handed_over && !it.has_failed);
         if !is_fetching || ends_elsewhere || removal.series != Ending::Stale {
             fetcher.forget(index as u32);
             if entry.is_active() {
@@ -122,9 +125,15 @@ impl Scrapes {
             }
         }
         match &removal.series {
-            // The next owner's rules count it by now, so only that node ends its series. Without
-            // rules both do, in case the handover fails.
-            Ending::Stale if ends_elsewhere => {}
+            // The next owner's rules count it by now, so that node ends its series, unless the
+            // handover fails. Without rules both do.
+            Ending::Stale if ends_elsewhere => {
+                if !entry.target.scrape_config.rules.options().no_stale_markers {
+                    let next = (entry.progress).next(&entry.slots, self.now.unix_ns / 1_000_000);
+                    let times = (next.at_ms, self.now.monotonic_ns / 1_000_000);
+                    self.handovers.unmarked.insert(removal.key, times);
+                }
+            }
             Ending::Stale => return self.mark_removed(index, false),
             Ending::Replaced => return self.mark_removed(index, true),
             Ending::ContinuedElsewhere => {}
@@ -264,6 +273,18 @@ impl Scrapes {
         }
     }
 
+    /// Takes back the duty to end the series of a target whose handover has failed.
+    pub(crate) fn fail_handover(&mut self, last: &Scrape) {
+        if let Some((next_ms, _)) = self.handovers.unmarked.remove(&last.target.key) {
+            // The next owner may still scrape it, and must not have its samples refused.
+            self.log_markers(last, clock::now_ms().min(next_ms - 1));
+        } else if let Some(index) = self.targets.find(last.target.key)
+            && let Lifecycle::Leaving(departure) = &mut self.targets[index].lifecycle
+        {
+            departure.has_failed = true;
+        }
+    }
+
     /// Logs staleness markers for the series of a handed-over target that no node continues.
     pub(crate) fn end_unclaimed(&mut self, last: &Scrape) {
         if self.handovers.received.remove(&last.target.key).is_some() {
@@ -336,6 +357,8 @@ impl Scrapes {
 
     /// Drops old handovers whose targets were never assigned to this shard.
     pub(super) fn expire_handovers(&mut self, now_ms: u64) {
+        (self.handovers.unmarked)
+            .retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < UNCLAIMED_MS_MAX);
         let targets = &self.targets;
         let before = self.handovers.received.len();
         self.handovers.received.retain(|key, (_, came_ms)| {

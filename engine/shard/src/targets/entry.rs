@@ -134,6 +134,8 @@ pub(crate) struct Departure {
     pub(crate) until_ms: i64,
     pub(crate) next_owner: Option<Arc<str>>,
     pub(crate) is_handed_over: bool,
+    /// Whether the handover has not reached the next owner.
+    pub(crate) has_failed: bool,
 }
 
 impl Lifecycle {

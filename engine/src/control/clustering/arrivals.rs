@@ -14,6 +14,7 @@ use ringscrape_assignment::Ending;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_custody::{Assigned, Reply, Source};
 use ringscrape_model::labels::Labels;
+use ringscrape_shard::internal::Message;
 use ringscrape_wal::definition::Target;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -61,7 +62,7 @@ impl Arrivals {
             None => Box::pin(async { Reply::Done }),
         };
         self.custodian.reach_shards(None).await;
-        for (shard, message) in handover::messages(scrapes, shards.len()) {
+        for (shard, message) in handover::messages(scrapes, shards.len(), Message::TakeOver) {
             shards.send(shard, message).await;
         }
         saved

@@ -9,7 +9,7 @@ use super::gossip::GossipPeers;
 use crate::task;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
-use ringscrape_shard::internal::{Message, ShardIndex, TARGETS_PER_MESSAGE_MAX};
+use ringscrape_shard::internal::{Mailbox, Message, ShardIndex, TARGETS_PER_MESSAGE_MAX};
 use ringscrape_wal::handover;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::HashMap;
@@ -37,6 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(in crate::control) struct Outgoing {
     gossip: Arc<GossipPeers>,
     custodian: Custodian,
+    shards: Vec<Mailbox>,
     /// For each new owner, the queue of the task that sends handovers to it. The task ends when its
     /// queue is dropped.
     nodes: HashMap<Arc<str>, mpsc::UnboundedSender<Vec<Arc<Scrape>>>>,
@@ -52,10 +53,15 @@ struct Counts {
 }
 
 impl Outgoing {
-    pub(super) fn new(gossip: Arc<GossipPeers>, custodian: Custodian) -> Self {
+    pub(super) fn new(
+        gossip: Arc<GossipPeers>,
+        custodian: Custodian,
+        shards: Vec<Mailbox>,
+    ) -> Self {
         Self {
             gossip,
             custodian,
+            shards,
             nodes: HashMap::new(),
             counts: Arc::default(),
         }
@@ -74,6 +80,7 @@ impl Outgoing {
                 to: name.clone(),
                 gossip: gossip.clone(),
                 custodian: self.custodian.clone(),
+                shards: self.shards.clone(),
                 counts: counts.clone(),
             };
             task::spawn(Arc::new(sending).run(receiver));
@@ -99,6 +106,7 @@ struct Sending {
     to: Arc<str>,
     gossip: Arc<GossipPeers>,
     custodian: Custodian,
+    shards: Vec<Mailbox>,
     counts: Arc<Counts>,
 }
 
@@ -133,12 +141,12 @@ impl Sending {
                     let (first, second) = some.split_at(some.len() / 2);
                     waiting.extend([second, first]);
                 }
-                _ => self.send_bytes(some.len() as u64, bytes).await,
+                _ => self.send_bytes(some, bytes).await,
             }
         }
     }
 
-    async fn send_bytes(&self, targets: u64, bytes: Vec<u8>) {
+    async fn send_bytes(&self, scrapes: &[Arc<Scrape>], bytes: Vec<u8>) {
         (self
             .custodian
             .call(|custody, _| custody.hand_over(id(&bytes))))
@@ -154,6 +162,11 @@ impl Sending {
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
+        for (shard, message) in messages(scrapes, self.shards.len(), Message::NotHandedOver) {
+            // Ignore the error: a shard that has ended reports that itself.
+            let _ = self.shards[shard].send(message).await;
+        }
+        let targets = scrapes.len() as u64;
         self.counts.failed.fetch_add(targets, Relaxed);
         warn!(
             node = %self.to, targets, reason,
@@ -184,7 +197,11 @@ pub(super) async fn decode(from: &str, bytes: Vec<u8>) -> Result<Vec<Arc<Scrape>
 }
 
 /// The messages that give each shard the last scrapes of its targets.
-pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(ShardIndex, Message)> {
+pub(super) fn messages(
+    scrapes: &[Arc<Scrape>],
+    shard_count: usize,
+    message: fn(Vec<Arc<Scrape>>) -> Message,
+) -> Vec<(ShardIndex, Message)> {
     let mut of_shards = vec![Vec::new(); shard_count];
     for scrape in scrapes {
         of_shards[shard_of(scrape.target.key, shard_count)].push(scrape.clone());
@@ -192,7 +209,7 @@ pub(super) fn messages(scrapes: &[Arc<Scrape>], shard_count: usize) -> Vec<(Shar
     let messages = of_shards.iter().enumerate().flat_map(|(shard, scrapes)| {
         scrapes
             .chunks(TARGETS_PER_MESSAGE_MAX)
-            .map(move |some| (shard, Message::TakeOver(some.to_vec())))
+            .map(move |some| (shard, message(some.to_vec())))
     });
     messages.collect()
 }
@@ -208,7 +225,8 @@ mod tests {
         let scrapes: Vec<_> = (0..2_000).map(scrape).collect();
         let bytes = handover::encode(&scrapes);
         let mut came = 0;
-        for (shard, message) in messages(&decode("a", bytes.clone()).await.unwrap(), 3) {
+        let decoded = decode("a", bytes.clone()).await.unwrap();
+        for (shard, message) in messages(&decoded, 3, Message::TakeOver) {
             let Message::TakeOver(scrapes) = message else {
                 panic!("{message:?}");
             };

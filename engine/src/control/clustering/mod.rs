@@ -144,7 +144,7 @@ impl Clustering {
             is_drained: false,
             is_isolated: false,
             leaving: None,
-            outgoing: Outgoing::new(peers.clone(), custodian.clone()),
+            outgoing: Outgoing::new(peers.clone(), custodian.clone(), shards.mailboxes()),
             arrivals: Arrivals::new(peers.clone(), custodian.clone()),
             unclaimed: Unclaimed::new(peers.clone()),
             inquirer,

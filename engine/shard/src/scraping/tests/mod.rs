@@ -329,6 +329,39 @@ fn a_target_that_is_removed_after_its_handover_gets_staleness_markers() {
 }
 
 #[test]
+fn with_rules_a_removed_target_gets_staleness_markers_here_only_if_its_handover_fails() {
+    let text = "remote_write: [{url: 'http://a/', \
+        aggregation: {rules: [{match: up, interval: 1m, outputs: [sum]}]}}]";
+    let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
+    let mut rules = ringscrape_aggregation::Rules::default();
+    rules.apply(&config.remote_write, 0, 0);
+    for (fails_first, comes_back, markers) in [
+        (true, false, [5, 5]),
+        (false, false, [0, 5]),
+        (false, true, [0, 0]),
+    ] {
+        let mut shard = Shard::new(0);
+        shard.scrapes.intake.configure(rules.settings());
+        let until_ms = shard.assign_last_slot(move_to("b"));
+        shard.at_once();
+        let key = shard.entry().target.key.0;
+        shard.scrapes.intake.attach(vec![(key, None)]);
+        shard.at_once();
+        let last = shard.handed_over().unwrap().1.remove(0);
+        if fails_first {
+            shard.scrapes.fail_handover(&last);
+            assert_eq!(shard.scrapes.figures.stale_markers, 0, "it still exists");
+        }
+        let at_removal = shard.remove_and_stop();
+        if comes_back {
+            shard.assign("1h", slots(until_ms, None));
+        }
+        shard.scrapes.fail_handover(&last);
+        assert_eq!([at_removal, shard.scrapes.figures.stale_markers], markers);
+    }
+}
+
+#[test]
 fn inherited_series_with_timestamps_get_no_staleness_markers() {
     let [mut before, mut shard] = [0, 0].map(Shard::new);
     before.assign_last_slot(move_to("b"));
