@@ -3,10 +3,11 @@
 use ringscrape_simulator::drill;
 
 /// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
-/// reloaded, and one with a reload between two questions.
-const RARE: [u64; 5] = [5761, 6014, 995, 1345, 7024];
+/// reloaded, and one with a reload between two questions. In the last, a node resumes just after a
+/// takeover, with targets that are about to move.
+const RARE: [u64; 6] = [5761, 6014, 995, 1345, 7024, 20674];
 
-const RARE_SHAPED: [u64; 37] = [
+const RARE_SHAPED: [u64; 40] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -44,6 +45,9 @@ const RARE_SHAPED: [u64; 37] = [
     11609, // So does a paused one.
     17477, // The only owner gives up its jobs before the next ones begin.
     20459, // A handed-over target is ended without a scrape, and revived much later.
+    1393,  // Targets with new labels move on while a node that has left is still being asked.
+    1618,  // A removed target is revived before its markers are due.
+    20045, // A handover arrives just after its change of settings has been called off.
 ];
 
 #[test]

@@ -34,6 +34,9 @@ impl Drill {
                 self.nodes[id].handovers.push(handover);
             } else {
                 self.note(id, format_args!("cannot hand over to node-{}", handover.to));
+                self.on_shard(id, |shard, io| {
+                    (handover.scrapes.iter()).for_each(|last| shard.fail_handover(last, io))
+                });
             }
         }
         self.on_shard(id, Shard::finish_handovers);
@@ -141,14 +144,28 @@ impl Drill {
         (self.nodes[id].own_log()).tell(key, |it, log| it.pass_on(key, log, now_ms));
     }
 
+    /// Whether a job has other settings than the node's, now and after all agreed changes.
+    fn keeps_other_settings(&self, id: NodeId, job: usize) -> bool {
+        let (timeline, own) = (self.nodes[id].state.timeline(), &self.nodes[id].jobs[job]);
+        std::iter::successors(Some(self.now_ms), |at| timeline.next_change_ms(*at)).all(|at_ms| {
+            let ring = timeline.view_at(at_ms).job(job_id(job));
+            ring.is_some_and(|it| it.config_hash != own.version.hash || !own.has_answered)
+        })
+    }
+
     fn keep_unclaimed(&mut self, from: Option<NodeId>, mut handover: Handover) {
         if !handover.scrapes.is_empty() {
             handover.since_ms = self.now_ms;
+            let is_astray = |last: &Last| self.keeps_other_settings(handover.to, last.target.job());
+            let pause_ms = match from.is_some() && handover.scrapes.iter().any(is_astray) {
+                true => unclaimed::SPREAD_MS,
+                false => unclaimed::PAUSE_MS,
+            };
             self.nodes[handover.to].unclaimed.push(Unclaimed {
                 from,
                 handover,
                 confirmed_ms: self.now_ms,
-                due_ms: self.now_ms + unclaimed::PAUSE_MS as Ms,
+                due_ms: self.now_ms + pause_ms as Ms,
             });
         }
     }

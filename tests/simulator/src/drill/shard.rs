@@ -33,6 +33,8 @@ enum Lifecycle {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Departure {
     HandedOver,
+    /// Its handover has not reached the next owner.
+    Failed,
     /// Its assignment runs out, and no node has the next.
     Unowned,
     Withdrawn,
@@ -113,9 +115,11 @@ pub(super) struct Shard {
     pub(super) is_paused: bool,
     /// The last scrapes from the log of earlier runs and from previous owners, by key.
     inherited: BTreeMap<u64, Last>,
-    /// Those of targets that leave, until they have their parcels.
+    /// The next slots of the targets that were removed after their handovers, by key.
+    unmarked: BTreeMap<u64, Ms>,
+    /// The last scrapes of targets that leave, until they have their parcels.
     unfinished: Vec<(Arc<str>, Last)>,
-    /// The last scrapes of targets that leave, with their new owners.
+    /// Those that have them, with their new owners.
     pub(super) outgoing: Vec<(Arc<str>, Last)>,
 }
 
@@ -219,6 +223,7 @@ impl Shard {
         (own, is_new): (OwnSlots, bool),
         io: &mut Io<'_>,
     ) {
+        self.unmarked.remove(&target.key);
         let assigned = (target.key, own.from_ms, is_new);
         let handover = self.inherited.get(&target.key);
         (io.log).tell(target.key, |it, log| it.assign(assigned, log, io.now_ms));
@@ -289,6 +294,9 @@ impl Shard {
         let mut ends_elsewhere = false;
         if matches!(entry.lifecycle, Lifecycle::Leaving(Departure::HandedOver)) {
             (io.log).tell(entry.target.key, |it, _| ends_elsewhere = it.has_rules());
+        }
+        if series == Ending::Stale && ends_elsewhere {
+            (self.unmarked).insert(entry.target.key, entry.next_ms(io.now_ms));
         }
         if series == Ending::Stale && !ends_elsewhere {
             let end_ms = entry.next_ms(io.now_ms);
@@ -395,6 +403,19 @@ impl Shard {
             last.series,
         ));
         io.forget(last.target.key);
+    }
+
+    /// Takes back the duty to end the series of a target whose handover has failed.
+    pub(super) fn fail_handover(&mut self, last: &Last, io: &mut Io<'_>) {
+        if let Some(next_ms) = self.unmarked.remove(&last.target.key) {
+            let at_ms = io.now_ms.min(next_ms - 1).max(last.timestamp_ms + 1);
+            io.append(io.markers(last.target, at_ms, last.series));
+        } else if let Some(index) = self.find(last.target.key)
+            && let Lifecycle::Leaving(own @ Departure::HandedOver) =
+                &mut self.entries[index].lifecycle
+        {
+            *own = Departure::Failed;
+        }
     }
 
     /// Stops scraping, and logs the markers of removed targets without the usual delay.

@@ -107,6 +107,9 @@ impl Drill {
             }
         }
         for ((_, labels), node, at_ms, bits) in &database.refused {
+            if *bits == STALE_NAN_BITS && node.is_empty() && self.has_come_back(labels, *at_ms) {
+                continue;
+            }
             // The 0 before a total's first result is written with that.
             let ahead_ms = if *bits == 0 { longest_ms } else { 0 };
             let limit = excuse(&windows, None, (at_ms + ahead_ms, longest_ms + ahead_ms));
@@ -122,6 +125,20 @@ impl Drill {
         if database.is_misrouted {
             watch.add(Rule::Misrouted, (0, self.now_ms), None);
         }
+    }
+
+    /// Whether a removed target with this raw series was scraped again before its markers for
+    /// `at_ms` were logged. As in Prometheus, they are delayed in order to be refused then.
+    fn has_come_back(&self, labels: &str, at_ms: Ms) -> bool {
+        let all = || self.books.records.iter();
+        let is_overtaken = |end: &Record| {
+            let mut scrapes =
+                all().filter(|one| one.samples != 0 && one.target.key == end.target.key);
+            scrapes.any(|one| at_ms <= one.timestamp_ms && one.logged_ms <= end.logged_ms)
+        };
+        (all().filter(|one| one.samples == 0 && one.timestamp_ms == at_ms))
+            .filter(|one| labels.ends_with(&text_of(&labels_of(&one.target, ""))))
+            .any(is_overtaken)
     }
 
     fn name_of(&self, target: &Target, labels: &LabelsBuilder) -> Name {
