@@ -161,7 +161,7 @@ impl Collector {
         }
         let mut is_used = self.forget_ended(end_ms);
         let cells = self.take_cells(end_ms, &is_used);
-        self.is_idle = cells.iter().all(|(_, cell)| cell.inputs == 0);
+        self.is_idle = (cells.iter()).all(|(_, cell)| cell.inputs == 0 && !cell.has_samples());
         self.closed_ms = end_ms;
         let open = self.intervals.all().iter().flat_map(|one| &one.cells);
         open.for_each(|(group, _)| is_used[*group as usize] = true);

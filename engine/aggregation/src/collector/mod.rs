@@ -93,7 +93,7 @@ pub(crate) struct Collector {
     began_ms: i64,
     /// The end of the last interval that was closed.
     closed_ms: i64,
-    /// Whether no input was live then.
+    /// Whether no input was live then, and no result needs a marker in the next interval.
     is_idle: bool,
     pub(crate) counts: Counts,
     /// The targets that `f3ba5ddf` has noted as second or later replicas.
