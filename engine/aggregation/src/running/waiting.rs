@@ -40,6 +40,8 @@ struct Wait {
     /// Whether no node has offered the inputs when last asked, and none is about to return. Not
     /// while a silent node is all that keeps the target from counting as new.
     is_unlikely: bool,
+    /// Whether other nodes have found it, and none that has answered may have had it.
+    seems_new: bool,
     /// False while its scrapes show no input. It waits anyway, since it may have had some.
     may_feed: bool,
     /// It begins with the first scrape or the promise.
@@ -142,6 +144,7 @@ impl Running {
             since_ms: self.collector.process.now_ms,
             denied_ms: None,
             is_unlikely: false,
+            seems_new: false,
             may_feed: news.may_feed(&mut self.collector),
             news: vec![news],
         };
@@ -208,9 +211,10 @@ impl Running {
             return self.held_ms;
         }
         let is_over = |since_ms: i64| now_ms.abs_diff(since_ms) >= RETURN_MS as u64;
-        let waits = (self.waiting.targets.values()).filter(|own| is_full || is_over(own.since_ms));
-        let mut waits =
-            Vec::from_iter(waits.map(|own| (!is_over(own.since_ms), own.may_feed, own.want.key)));
+        // A node that has stopped just after the wait began is asked for a moment longer than that.
+        let is_due = |own: &Wait| is_over(own.since_ms + i64::from(own.seems_new) * NOTICE_MS);
+        let waits = (self.waiting.targets.values()).filter(|own| is_full || is_due(own));
+        let mut waits = Vec::from_iter(waits.map(|own| (!is_due(own), own.may_feed, own.want.key)));
         waits.sort_unstable();
         for (has_time, _, key) in waits {
             // Leave room, or the next batch would need another scan.
@@ -375,6 +379,9 @@ impl Running {
             });
             let is_put_off = findings().any(|one| matches!(one, Finding::Later));
             wait.is_unlikely = !is_put_off && !is_resuming && !awaits_silent && !want.is_promised();
+            let is_lost = knows_of_loss || findings().any(|one| !matches!(one, Finding::Exists));
+            let is_confirmed = !is_resuming && findings().next().is_some();
+            wait.seems_new = !is_lost && (wait.seems_new || is_confirmed);
             let known_ms = self.collector.last_ms(want.key).unwrap_or(0);
             let parcels = parcels.filter(|own| own.source.last_ms >= known_ms);
             if let Some(parcel) = parcels.max_by_key(|own| own.source.last_ms) {
@@ -384,9 +391,7 @@ impl Running {
             } else if is_put_off || lacks_nodes || !are_all {
                 wait.denied_ms = None;
             } else {
-                let is_lost =
-                    knows_of_loss || findings().any(|one| !matches!(one, Finding::Exists));
-                let exists = answers.is_empty() || findings().next().is_some();
+                let exists = answers.is_empty() || wait.seems_new || findings().next().is_some();
                 let is_certain = (is_lost || exists) && !is_resuming && !want.is_promised();
                 if is_certain || now_ms - *wait.denied_ms.get_or_insert(now_ms) >= NOTICE_MS {
                     self.give_up(want.key, exists && !is_lost);
