@@ -204,6 +204,8 @@ impl Custody {
             false => now.unix_ms,
         };
         let owners = self.results.owners.union(&self.results.next_owners);
+        // The next run would take a leave that is agreed by now for a crash.
+        let owners = owners.filter(|name| !self.results.leaving.contains_key(*name));
         let all = former.chain(owners.map(|name| (name, seen_ms)));
         let all = all.filter(|(_, at_ms)| *at_ms > now.unix_ms - REMEMBERED_MS);
         all.map(|(name, at_ms)| (name.clone(), at_ms)).collect()
