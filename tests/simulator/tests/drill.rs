@@ -7,7 +7,7 @@ use ringscrape_simulator::drill;
 /// takeover, with targets that are about to move.
 const RARE: [u64; 6] = [5761, 6014, 995, 1345, 7024, 20674];
 
-const RARE_SHAPED: [u64; 40] = [
+const RARE_SHAPED: [u64; 43] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -48,6 +48,9 @@ const RARE_SHAPED: [u64; 40] = [
     1393,  // Targets with new labels move on while a node that has left is still being asked.
     1618,  // A removed target is revived before its markers are due.
     20045, // A handover arrives just after its change of settings has been called off.
+    7485,  // A node whose last inputs have left closes several intervals at once.
+    7587,  // A node leaves just as a new target begins to wait.
+    9507,  // A node steps back while another restarts.
 ];
 
 #[test]
