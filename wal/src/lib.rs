@@ -3,6 +3,7 @@
 //! `README.md` has a map of the modules, and `FORMAT.md` describes the files.
 
 mod codec;
+mod contexts;
 pub mod format;
 mod frame;
 pub mod segment;

@@ -308,6 +308,7 @@ impl StoredLabels {
     /// longer exist.
     pub fn clear_cache() {
         RECENT.take();
+        crate::contexts::clear();
     }
 
     /// Whether there is a compressed copy.

@@ -117,8 +117,8 @@ pub(crate) fn plain_payload<'a>(
         .ok_or(DamageKind::Content)? as usize;
     scratch.clear();
     scratch.resize(claimed, 0);
-    let len = zstd::bulk::decompress_to_buffer(bytes, &mut scratch[..])
-        .map_err(|_| DamageKind::Content)?;
+    let len =
+        crate::contexts::decompress(bytes, &mut scratch[..]).map_err(|_| DamageKind::Content)?;
     Ok(&scratch[..len])
 }
 

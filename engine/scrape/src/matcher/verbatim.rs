@@ -4,7 +4,7 @@
 use super::RC_BYTES;
 use std::cell::RefCell;
 use std::rc::Rc;
-use zstd::bulk::Decompressor;
+use zstd::bulk::{Compressor, Decompressor};
 
 /// A chunk ends once it has this many bytes, which bounds the time to read any one line.
 const CHUNK_BYTES: usize = 4 << 10;
@@ -15,6 +15,8 @@ const ZSTD_LEVEL: i32 = 1;
 thread_local! {
     /// The `Chunk::bytes` that were read last, and their text. Lines are mostly read in order.
     static LATEST: RefCell<(Rc<[u8]>, Vec<u8>)> = RefCell::default();
+    static COMPRESSOR: RefCell<Option<Compressor<'static>>> =
+        Compressor::new(ZSTD_LEVEL).ok().into();
     static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
@@ -82,7 +84,7 @@ impl VerbatimBuilder {
     fn end_chunk(&mut self) {
         let compressed = Some(&self.text)
             .filter(|text| text.len() >= COMPRESSED_BYTES_MIN)
-            .and_then(|text| zstd::bulk::compress(text, ZSTD_LEVEL).ok())
+            .and_then(|text| COMPRESSOR.with_borrow_mut(|own| own.as_mut()?.compress(text).ok()))
             .filter(|bytes| bytes.len() < self.text.len());
         self.chunks.push(Chunk {
             start: self.end - self.text.len() as u32,
