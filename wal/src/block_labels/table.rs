@@ -4,6 +4,7 @@
 
 use super::plain::{BlockEntry, BlockLabels, Hole};
 use ahash::AHashMap;
+use ringscrape_base::prefetch::prefetch;
 use std::ops::Range;
 
 /// The flag bit for references to target labels. Each series is stored as a list of 16-bit
@@ -87,6 +88,13 @@ impl LabelTable {
             numbers: numbers.as_slice().into(),
             plain_lens,
         })
+    }
+
+    /// Starts to load the table into the CPU's cache.
+    #[doc(hidden)]
+    pub fn prefetch(&self) {
+        prefetch(&*self.numbers);
+        prefetch(&*self.bytes);
     }
 
     /// The number of series.

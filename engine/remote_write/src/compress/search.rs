@@ -5,6 +5,7 @@
 //! ways may lie between them, so the window is made of *stretches*, and no match leaves its own.
 
 use super::sink::Sink;
+use ringscrape_base::prefetch::prefetch;
 
 /// The table has a slot for every `BYTES_PER_SLOT` of the window, within these limits.
 const SLOTS_MIN: usize = 1 << 13;
@@ -105,11 +106,13 @@ impl Search {
     #[inline(never)]
     fn search<const IS_HASTY: bool>(&mut self, shift: usize, mut take: impl FnMut(&[u8], Match)) {
         let start = self.done;
+        // One pass brings the table into the CPU's cache far faster than single accesses do.
         if start == 0 {
-            // One pass brings the table into the CPU's cache far faster than single accesses do.
             self.table.clear();
             let slots = (self.used.max(self.window.len()) / BYTES_PER_SLOT).next_power_of_two();
             self.table.resize(slots.clamp(SLOTS_MIN, SLOTS_MAX), 0);
+        } else if self.pending_len() >= 2 * self.table.len() {
+            self.table.chunks(1 << 10).for_each(prefetch);
         }
         if self.stretches.last().is_none_or(|last| last.shift != shift) {
             self.stretches.push(Stretch { start, shift });

@@ -257,6 +257,7 @@ impl<S: Sink> Writer<S> {
         len_end: usize,
     ) -> Option<u32> {
         self.dictionary.flush(&mut self.sink);
+        prefetch_labels(parts);
         parts.iter().find_map(|part| {
             let (room, positions) = (len_end.saturating_sub(self.len()), part.positions.clone());
             let end = encoder.run(
@@ -357,6 +358,18 @@ impl<S: Sink> Writer<S> {
             at += unknown;
         }
         Some(())
+    }
+}
+
+/// Starts to load the labels of the later parts, each block's mostly once.
+fn prefetch_labels(parts: &[Part<'_>]) {
+    let mut seen = [None; 64];
+    for labels in parts.iter().skip(1).map(|part| &part.block.labels) {
+        if seen[labels.id() as usize % seen.len()].replace(labels.id()) != Some(labels.id())
+            && let Some(table) = labels.table()
+        {
+            table.prefetch();
+        }
     }
 }
 
