@@ -197,6 +197,7 @@ fn read_piece<'a>(dialect: Dialect, input: &Input<'a>) -> Result<Next<'a>, Stop>
 
 /// Parses from the value at `at` to the end of the line. The returned `len` counts from the start
 /// of the input.
+#[inline(always)]
 fn read_value<'a>(dialect: Dialect, input: &Input<'a>, at: usize) -> Result<ValueLine<'a>, Stop> {
     match dialect {
         Dialect::Text => text::value(input, at),
@@ -369,6 +370,7 @@ pub struct ValueLine<'a> {
 /// # Errors
 /// The text is malformed, or it is not a value but more of the series, such as `{b="c"} 1` after `a
 /// `.
+#[inline(never)]
 pub fn value_line(
     dialect: Dialect,
     rest: &[u8],

@@ -151,6 +151,7 @@ pub(super) fn series(input: &Input<'_>, at: usize) -> Result<(usize, usize), Sto
 }
 
 /// Reads value and timestamp from `at` on, to the end of the line.
+#[inline(always)]
 pub(super) fn value<'a>(input: &Input<'a>, at: usize) -> Result<ValueLine<'a>, Stop> {
     let token = &input.bytes[at.min(input.bytes.len())..];
     if let Some((value, timestamp_ms, len)) = number::stamped(token) {
