@@ -77,6 +77,7 @@ pub struct Compressor {
     snappy: snap::raw::Encoder,
     scratch: Vec<u8>,
     zstd: Option<zstd::bulk::Compressor<'static>>,
+    gzip: Option<libdeflater::Compressor>,
     /// Whether it has compressed anything since the last `sweep`.
     is_used: bool,
 }
@@ -100,6 +101,7 @@ impl Compressor {
             snappy: snap::raw::Encoder::new(),
             scratch: Vec::new(),
             zstd: None,
+            gzip: None,
             is_used: false,
         }
     }
@@ -136,6 +138,19 @@ impl Compressor {
             .snappy
             .compress(raw, &mut self.scratch)
             .expect("BUG: a request is larger than snappy allows");
+        Bytes::copy_from_slice(&self.scratch[..len])
+    }
+
+    pub(crate) fn gzip(&mut self, raw: &[u8]) -> Bytes {
+        self.is_used = true;
+        let level = libdeflater::CompressionLvl::new(1).expect("BUG: libdeflate has no level 1");
+        let gzip = (self.gzip).get_or_insert_with(|| libdeflater::Compressor::new(level));
+        let rooms = [raw.len() / 4, gzip.gzip_compress_bound(raw.len())];
+        let len = rooms.into_iter().find_map(|room| {
+            self.scratch.resize(room.max(self.scratch.len()), 0);
+            gzip.gzip_compress(raw, &mut self.scratch).ok()
+        });
+        let len = len.expect("BUG: libdeflate failed to compress a request");
         Bytes::copy_from_slice(&self.scratch[..len])
     }
 }
@@ -193,6 +208,11 @@ mod tests {
                 let body = compressor.compress(&raw, compression);
                 assert!(uncompress(&body, compression) == raw);
             }
+            let (body, encoding) = (
+                compressor.gzip(&raw),
+                ringscrape_model::otlp::Encoding::Gzip,
+            );
+            assert!(crate::otlp::body::uncompress(&body, encoding, raw.len()) == Some(raw));
         }
     }
 }

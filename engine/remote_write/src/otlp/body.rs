@@ -2,7 +2,7 @@
 
 use crate::compress::library::{Compression, Compressor, Form, Message};
 use bytes::Bytes;
-use libdeflater::{CompressionLvl, Decompressor};
+use libdeflater::Decompressor;
 use ringscrape_model::otlp::Encoding;
 use std::io::Read as _;
 
@@ -17,21 +17,7 @@ pub(crate) fn compress(raw: &[u8], encoding: Encoding, compressor: &mut Compress
     match encoding {
         Encoding::None => Bytes::copy_from_slice(raw),
         Encoding::Zstd => compressor.compress(raw, Compression::Zstd),
-        Encoding::Gzip => {
-            let level = CompressionLvl::new(1).expect("BUG: libdeflate has no level 1");
-            let mut gzip = libdeflater::Compressor::new(level);
-            // Room for the worst case is made only for a request that needs it.
-            let rooms = [
-                raw.len() / 4 + (16 << 10),
-                gzip.gzip_compress_bound(raw.len()),
-            ];
-            let body = rooms.into_iter().find_map(|room| {
-                let mut body = vec![0; room];
-                let len = gzip.gzip_compress(raw, &mut body).ok()?;
-                Some(Bytes::copy_from_slice(&body[..len]))
-            });
-            body.expect("BUG: libdeflate failed to compress a request")
-        }
+        Encoding::Gzip => compressor.gzip(raw),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::encode::generations::Generations;
 use crate::encode::labels::segments;
 use crate::encode::wire::{get_content, get_label, get_varint, put_varint};
 use ahash::AHashMap;
+use ringscrape_base::prefetch::prefetch;
 use ringscrape_wal::definition::{Block, BlockLabels};
 use std::hash::Hash;
 use std::ops::Range;
@@ -18,6 +19,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The approximate size limit of a queue's catalogs.
 const BYTES_MAX: usize = 512 << 20;
+/// An attribute of up to this size is copied with stores of a fixed size.
+const COPY_BYTES: usize = 48;
 
 /// Indexes into a catalog.
 #[derive(Debug, Clone, Copy)]
@@ -76,10 +79,17 @@ impl Texts {
         self.ends.len() as u32 - 1
     }
 
+    /// An attribute with all that follows it, and its length.
     #[inline]
-    fn get(&self, index: usize) -> &[u8] {
+    fn get_wide(&self, index: usize) -> (&[u8], usize) {
         let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[start as usize..self.ends[index] as usize]
+        let len = self.ends[index] - start;
+        (&self.bytes[start as usize..], len as usize)
+    }
+
+    fn get(&self, index: usize) -> &[u8] {
+        let (bytes, len) = self.get_wide(index);
+        &bytes[..len]
     }
 }
 
@@ -103,6 +113,7 @@ impl TargetAttributes {
                 own.bytes += own.texts.get(index as usize).len() as u32;
             }
         }
+        own.texts.bytes.extend([0; COPY_BYTES]);
         own
     }
 }
@@ -140,8 +151,20 @@ impl Catalog {
         }
     }
 
+    /// Starts to load all of it into the CPU's cache.
+    pub(super) fn prefetch(&self) {
+        prefetch(&*self.names);
+        prefetch(&*self.spelled);
+        prefetch(&*self.series);
+        prefetch(&*self.sets);
+        prefetch(&*self.bounds);
+        prefetch(&*self.lists);
+        prefetch(&*self.texts.ends);
+        prefetch(&*self.texts.bytes);
+    }
+
     /// Each name before and after write relabelling.
-    pub(super) fn names(&self) -> impl Iterator<Item = [&str; 2]> {
+    pub(super) fn names(&self) -> impl ExactSizeIterator<Item = [&str; 2]> {
         let text = |at: &Range<u32>| &self.spelled[at.start as usize..at.end as usize];
         self.names.iter().map(move |both| both.each_ref().map(text))
     }
@@ -151,21 +174,25 @@ impl Catalog {
         &'a self,
         list: u32,
         target: &'a TargetAttributes,
-    ) -> impl Iterator<Item = &'a [u8]> {
+    ) -> impl Iterator<Item = (&'a [u8], usize)> {
         let mut at = list as usize;
         let mut next = move || get_varint(&self.lists, &mut at).expect("BUG: a list is cut short");
         (0..next()).map(move |_| {
             let label = next() as usize;
-            [&self.texts, &target.texts][label & 1].get(label >> 1)
+            [&self.texts, &target.texts][label & 1].get_wide(label >> 1)
         })
     }
 
     /// Appends a list's attributes as this field.
     #[inline]
     pub(super) fn put(&self, list: u32, target: &TargetAttributes, field: u8, out: &mut Vec<u8>) {
-        for encoded in self.list(list, target) {
+        for (bytes, len) in self.list(list, target) {
             let at = out.len();
-            out.extend_from_slice(encoded);
+            match bytes.first_chunk::<COPY_BYTES>() {
+                Some(wide) if len <= COPY_BYTES => out.extend_from_slice(wide),
+                _ => out.extend_from_slice(&bytes[..len]),
+            }
+            out.truncate(at + len);
             out[at] = tag(field);
         }
     }
@@ -176,14 +203,14 @@ impl Catalog {
         list: u32,
         target: &'a TargetAttributes,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let pair = |encoded: &'a [u8]| &encoded[get_content(encoded, &mut 1).unwrap_or_default()];
+        let pair = |(own, _): (&'a [u8], _)| &own[get_content(own, &mut 1).unwrap_or_default()];
         self.list(list, target).map(pair).map(attribute)
     }
 
     /// The hash of a list's names and values.
     pub(super) fn hash(&self, list: u32, target: &TargetAttributes) -> u64 {
         self.list(list, target)
-            .map(xxh3_64)
+            .map(|(bytes, len)| xxh3_64(&bytes[..len]))
             .fold(0, u64::wrapping_add)
     }
 
@@ -357,6 +384,7 @@ impl Catalogs {
     ) -> Arc<Catalog> {
         let key = (sent.labels.id(), attributes.names);
         if let Some((catalog, _)) = self.0.get(&key) {
+            prefetch(logged.shared_families());
             return catalog;
         }
         let catalog = Arc::new(Catalog::new(logged, sent, labels));

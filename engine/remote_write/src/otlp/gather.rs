@@ -37,7 +37,9 @@ pub(crate) fn gather(
 ) -> Plan {
     let target = TargetAttributes::new(labels);
     let live = scrape.layout.runs.iter().map(|run| (run, false));
-    let (mut known, mut blocks, mut catalogs) = (AHashMap::new(), Vec::new(), Vec::new());
+    let count = scrape.layout.runs.len().min(1 << 8);
+    let mut known = AHashMap::with_capacity(count);
+    let (mut blocks, mut catalogs) = (Vec::with_capacity(count), Vec::with_capacity(count));
     let runs = live.chain(scrape.stale.iter().map(|run| (run, true)));
     let catalog_of_run = Vec::from_iter(runs.map(|(run, is_stale)| {
         intern(&mut known, (run.block.id, is_stale), &mut catalogs, || {
@@ -47,6 +49,7 @@ pub(crate) fn gather(
             kept.get((&run.block, sent), (labels, &target))
         })
     }));
+    catalogs.iter().for_each(|own| own.prefetch());
     let no_sides = OptionalColumns::default();
     let mut gatherer = Gatherer {
         options,
@@ -62,7 +65,7 @@ pub(crate) fn gather(
         bounds: Arc::default(),
         plan: Plan::default(),
     };
-    gatherer.known.metrics.reserve(gatherer.names.all.len());
+    gatherer.reserve(positions(scrape) as usize);
     gatherer.read(scrape, &catalog_of_run);
     gatherer.add_groups();
     gatherer.add_resources();
@@ -115,7 +118,8 @@ impl<'a> Names<'a> {
             let own = blocks.iter().filter(|one| one.1 == is_stale);
             Families::of(own.map(|one| one.0).collect())
         });
-        let (mut all, mut starts, mut may_end_info) = (Vec::new(), Vec::new(), false);
+        let mut all = Vec::with_capacity(catalogs.iter().map(|own| own.names().len()).sum());
+        let (mut starts, mut may_end_info) = (Vec::with_capacity(catalogs.len()), false);
         let (mut bare, mut with_total) = (Vec::new(), AHashSet::new());
         for (catalog, &(_, is_stale)) in catalogs.iter().zip(blocks) {
             starts.push(all.len() as u32);
@@ -228,6 +232,17 @@ struct Gatherer<'a> {
 }
 
 impl<'a> Gatherer<'a> {
+    /// Makes room for a usual record of so many samples, because growing takes far longer.
+    fn reserve(&mut self, samples: usize) {
+        let (names, samples) = (self.names.all.len(), samples.min(1 << 13));
+        self.known.metrics.reserve(names);
+        self.plan.metrics.reserve(names);
+        self.plan.heads.reserve(160 * names.min(samples));
+        self.plan.points.reserve(samples);
+        self.plan.values.reserve(24 * samples);
+        self.groups.samples.reserve(samples);
+    }
+
     fn read(&mut self, scrape: &Scrape, catalog_of_run: &[u32]) {
         let (sides, values) = (self.sides, &scrape.values);
         let (mut skipped, mut timestamps) = (&sides.skipped[..], &sides.timestamps[..]);

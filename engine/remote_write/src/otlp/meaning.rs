@@ -3,6 +3,7 @@
 use super::wire::{Shape, put_attribute, tag};
 use crate::encode::wire::put_bytes;
 use ahash::AHashMap;
+use ringscrape_base::prefetch::prefetch;
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_wal::definition::{Block, Family, FamilyKind};
 
@@ -46,7 +47,12 @@ impl<'a> Families<'a> {
     pub(super) fn of(mut blocks: Vec<&'a Block>) -> Self {
         blocks.sort_unstable_by_key(|block| block.id);
         let all = blocks.iter().flat_map(|block| block.all_families());
-        let mut by_name = AHashMap::with_capacity(all.clone().count());
+        let mut by_name =
+            AHashMap::with_capacity(all.clone().inspect(|own| prefetch(*own)).count());
+        for family in all.clone() {
+            prefetch(&*family.name);
+            prefetch(&*family.help);
+        }
         let mut hidden = AHashMap::new();
         for family in all {
             let older: Option<&Family> = by_name.insert(&*family.name, family);
