@@ -7,7 +7,7 @@ use ringscrape_simulator::drill;
 /// takeover, with targets that are about to move.
 const RARE: [u64; 6] = [5761, 6014, 995, 1345, 7024, 20674];
 
-const RARE_SHAPED: [u64; 43] = [
+const RARE_SHAPED: [u64; 45] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -51,6 +51,8 @@ const RARE_SHAPED: [u64; 43] = [
     7485,  // A node whose last inputs have left closes several intervals at once.
     7587,  // A node leaves just as a new target begins to wait.
     9507,  // A node steps back while another restarts.
+    4058,  // A value that waits for `dedup_interval` is handed to a node that crashes.
+    4701,  // The second copy of a handover ends a target that is being removed.
 ];
 
 #[test]

@@ -159,7 +159,9 @@ impl Collector {
             self.complete_ids(number, &scrape.target);
             let source = &mut self.sources[number];
             if scrape.layout.len == 0 && source.last_ms < at_ms {
-                source.removed.get_or_insert((at_ms, false));
+                // The second copy of a handover may end it before the markers that were announced.
+                let (removed_ms, _) = source.removed.get_or_insert((at_ms, false));
+                *removed_ms = at_ms.min(*removed_ms);
             }
         }
         if !scrape.stale.is_empty() {

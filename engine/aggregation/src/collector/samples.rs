@@ -181,6 +181,15 @@ impl Collector {
             return;
         }
         self.inputs.flags[index].set(Flags::HELD, false);
+        // After a crash, the node that has handed the value over may have given it to another too.
+        let (source, takeovers) = (&self.sources[input.source], &self.process.takeovers);
+        if source.is_expected
+            && !source.is_of_this_run
+            && !self.process.is_replaying
+            && takeovers.as_ref().is_some_and(|own| own.has_crashed)
+        {
+            return;
+        }
         let counted = self.inputs.counted.get_mut(index);
         let before = counted.map_or(f64::NAN, |own| std::mem::replace(own, input.value));
         self.count(
