@@ -3,9 +3,9 @@
 use ringscrape_simulator::drill;
 
 /// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
-/// reloaded, and one with a reload between two questions. In the last, a node resumes just after a
-/// takeover, with targets that are about to move.
-const RARE: [u64; 6] = [5761, 6014, 995, 1345, 7024, 20674];
+/// reloaded, and one with a reload between two questions. In 20674, a node resumes just after a
+/// takeover, with targets that are about to move. In 1221, a job's old settings return briefly.
+const RARE: [u64; 7] = [5761, 6014, 995, 1345, 7024, 20674, 1221];
 
 const RARE_SHAPED: [u64; 45] = [
     285,   // A removed target with timestamps of its own is revived on another node.

@@ -175,8 +175,9 @@ impl Clustering {
         (shards, jobs): (&Shards, &mut Jobs),
     ) -> Vec<Change> {
         let Some(lent) = batch.lent.take() else {
-            let view = self.timeline.view_at(i64::MAX);
-            let needless = self.unclaimed.conclude(batch, view, jobs, shards).await;
+            let needless = (self.unclaimed)
+                .conclude(batch, &self.timeline, jobs, shards)
+                .await;
             return jobs.give_back(&needless, clock::now_ms());
         };
         let room_bytes = shards.shared().budget.target_room_bytes();

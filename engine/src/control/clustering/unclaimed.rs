@@ -80,6 +80,12 @@ pub(super) fn unknown(mut scrapes: Vec<Arc<Scrape>>, view: &View, jobs: &Jobs) -
     scrapes
 }
 
+/// The current view, and those that are agreed for later.
+fn coming(timeline: &Timeline) -> impl Iterator<Item = &View> {
+    let times = std::iter::successors(Some(clock::now_ms()), |at| timeline.next_change_ms(*at));
+    times.map(|at_ms| &**timeline.view_at(at_ms))
+}
+
 impl Batch {
     fn new((from, id): (&str, u64), scrapes: Vec<Arc<Scrape>>) -> Self {
         let arrived = Instant::now();
@@ -145,11 +151,9 @@ impl Unclaimed {
         let own = all.filter(|((_, loan), owner)| loan.is_some() && *owner == Some(&self.peers.me));
         self.count_missed(&Vec::from_iter(own.map(|((it, _), _)| it.clone())), jobs);
         let is_foreign = |view: &View| jobs.owners(&targets, view).contains(&Owner::Undecided);
-        let mut coming =
-            std::iter::successors(Some(clock::now_ms()), |at| timeline.next_change_ms(*at));
         // If the job keeps other settings than this node's, the handover was meant for a
         // change that has been called off. After the next one, no peer could name the owner.
-        if coming.all(|at_ms| is_foreign(timeline.view_at(at_ms))) {
+        if coming(timeline).all(is_foreign) {
             batch.due = batch.due.min(Instant::now() + SPREAD);
         }
         self.waiting.push(batch);
@@ -196,7 +200,7 @@ impl Unclaimed {
     pub(super) async fn conclude(
         &mut self,
         mut batch: Batch,
-        view: &View,
+        timeline: &Timeline,
         jobs: &Jobs,
         shards: &Shards,
     ) -> Vec<u64> {
@@ -206,10 +210,15 @@ impl Unclaimed {
             confirmed_ms: batch.confirmed.elapsed().as_millis() as u64,
         };
         let (targets, mut needless) = (keys_and_jobs(&batch.scrapes), Vec::new());
-        let (own, loans) = (jobs.owners(&targets, view), jobs.loans(&targets));
+        let by_view = Vec::from_iter(coming(timeline).map(|view| jobs.owners(&targets, view)));
+        let (own, earlier) = by_view.split_last().expect("BUG: there is no current view");
+        let loans = jobs.loans(&targets);
         for (index, scrape) in std::mem::take(&mut batch.scrapes).into_iter().enumerate() {
             let of_peers = Vec::from_iter(batch.answers.iter().map(|all| all.get(index)));
             let own = (&*self.peers.me, &own[index]);
+            // Peers answer for the last view. Until that, other settings may bring the target back.
+            let may_return = *own.1 == Owner::NotFound
+                && earlier.iter().any(|all| all[index] == Owner::Undecided);
             match unclaimed::decide(own, loans[index], &of_peers, ages) {
                 Verdict::GiveBack => needless.push(scrape.target.key),
                 Verdict::GoesTo(owner) => {
@@ -220,6 +229,7 @@ impl Unclaimed {
                     batch.scrapes.push(scrape);
                 }
                 Verdict::Open => batch.scrapes.push(scrape),
+                Verdict::Ended if may_return => batch.scrapes.push(scrape),
                 Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
                 Verdict::Ended | Verdict::Dropped => {}
             }

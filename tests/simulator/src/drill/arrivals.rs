@@ -185,10 +185,20 @@ impl Drill {
 
     /// What a node knows of a target's future owner.
     fn owner_known_to(&self, id: NodeId, target: &Target) -> Owner {
-        let (job, view) = (
-            &self.nodes[id].jobs[target.job()],
-            self.nodes[id].applied.view_at(Ms::MAX),
-        );
+        self.owner_at(id, target, Ms::MAX)
+    }
+
+    /// Whether other settings may bring a target back before the last agreed change.
+    fn may_return(&self, id: NodeId, target: &Target) -> bool {
+        let next = |at_ms: &Ms| self.nodes[id].applied.next_change_ms(*at_ms);
+        self.owner_known_to(id, target) == Owner::NotFound
+            && std::iter::successors(Some(self.now_ms), next)
+                .any(|at_ms| self.owner_at(id, target, at_ms) == Owner::Undecided)
+    }
+
+    fn owner_at(&self, id: NodeId, target: &Target, at_ms: Ms) -> Owner {
+        let node = &self.nodes[id];
+        let (job, view) = (&node.jobs[target.job()], node.applied.view_at(at_ms));
         match view.job(job_id(target.job())) {
             None if self.nodes[id].jobs.iter().any(|one| !one.has_answered) => Owner::Undecided,
             Some(ring) if ring.config_hash != job.version.hash || !job.has_answered => {
@@ -247,7 +257,10 @@ impl Drill {
         );
         let answers = Vec::from_iter(answers.iter().map(Option::as_ref));
         let loan = self.nodes[id].jobs[target.job()].loan(target.key);
-        let verdict = unclaimed::decide((&name(id), &own), loan, &answers, ages);
+        let verdict = match unclaimed::decide((&name(id), &own), loan, &answers, ages) {
+            Verdict::Ended if self.may_return(id, &target) => Verdict::Open,
+            other => other,
+        };
         self.note(
             id,
             format_args!(
