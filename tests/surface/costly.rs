@@ -189,10 +189,14 @@ fn ask(node: &Node, request: &Request, patience: Duration) {
         return assert_eq!(error.kind(), ErrorKind::WouldBlock, "{}", request.name());
     }
     let answer = String::from_utf8_lossy(&answer);
-    let is_allowed = matches!(
-        answer.get(9..12),
-        Some("200" | "303" | "308" | "409" | "503")
-    );
+    let is_allowed = match &*request.name() {
+        // An agent has no samples to federate, so no request is valid.
+        "GET /federate" => answer.get(9..12) == Some("422"),
+        _ => matches!(
+            answer.get(9..12),
+            Some("200" | "303" | "308" | "409" | "503")
+        ),
+    };
     assert!(is_allowed, "{}: {answer:.900}", request.name());
 }
 
