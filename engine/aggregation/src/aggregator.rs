@@ -156,16 +156,19 @@ impl Aggregator {
             if let Some(asked) = question.get(&id) {
                 own.set_time(now_ms);
                 // Two endpoints may have the same rule. Both must give the targets up.
-                let findings =
-                    own.answer(asked, (self.settings.jobs_hash, is_found), &mut room_bytes);
+                let findings = own.answer(
+                    asked,
+                    (self.settings.jobs.clustered, is_found),
+                    &mut room_bytes,
+                );
                 answer.entry(id).or_insert(findings);
             }
         }
         inquiry::encode(&answer)
     }
 
-    /// Takes the answers to a `question`, with `None` for each node that has given none.
-    pub fn hear(&mut self, question: &[u8], answers: &[Option<Vec<u8>>], now_ms: i64) {
+    /// Takes the answers to a `question`, and the names of the nodes that have given none.
+    pub fn hear(&mut self, question: &[u8], answers: &[Vec<u8>], silent: &[String], now_ms: i64) {
         let question: Question = inquiry::decode(question).unwrap_or_default();
         // A node whose answer cannot be read may have had any target.
         let lost = || Findings {
@@ -173,17 +176,21 @@ impl Aggregator {
             ..Findings::default()
         };
         let unread = || question.keys().map(|id| (*id, lost())).collect();
-        let given = answers.iter().flatten().map(|it| inquiry::decode(it));
+        let given = answers.iter().map(|it| inquiry::decode(it));
         let mut given = Vec::<Answer>::from_iter(given.map(|it| it.unwrap_or_else(unread)));
         for findings in given.iter_mut().flat_map(Answer::values_mut) {
-            findings.adapt_to(self.settings.jobs_hash);
+            findings.adapt_to(self.settings.jobs.clustered);
         }
         for own in &mut self.rules {
             let id = own.rule.parcel_id();
             if let Some(asked) = question.get(&id) {
                 let findings = Vec::from_iter(given.iter().filter_map(|it| it.get(&id)));
                 own.set_time(now_ms);
-                own.hear(&asked.wants, &findings, given.len() == answers.len());
+                own.hear(
+                    &asked.wants,
+                    (&findings, silent),
+                    self.settings.jobs.clustered,
+                );
             }
         }
     }
@@ -207,7 +214,7 @@ impl Aggregator {
     }
 
     fn configure(&mut self, settings: Arc<Settings>, checkpoints: &mut dyn Checkpoints) {
-        let place = (self.shards.len(), settings.jobs_hash);
+        let place = (self.shards.len(), settings.jobs.all);
         if settings.generation > 1 {
             self.process.reloaded_ms = settings.at_ms;
         } else {
@@ -284,7 +291,7 @@ impl Aggregator {
     /// The results that are due.
     fn advance(&mut self, checkpoints: &mut dyn Checkpoints) -> Vec<Scrape> {
         self.has_stopped = self.shards.iter().all(|shard| shard.has_stopped);
-        let (jobs_hash, mut records) = (self.settings.jobs_hash, Vec::new());
+        let (jobs_hash, mut records) = (self.settings.jobs.all, Vec::new());
         self.rules.retain_mut(|rule| {
             let last = rule.end_if_removed(checkpoints);
             let goes_on = last.is_none();

@@ -32,7 +32,7 @@ pub(crate) struct Findings {
     pub(crate) targets: BTreeMap<Want, Finding>,
     /// Whether it knows that some node has lately lost its inputs.
     pub(crate) knows_of_loss: bool,
-    /// As in its `Settings`.
+    /// Its `JobHashes::clustered`.
     pub(crate) jobs_hash: u64,
 }
 

@@ -1,6 +1,7 @@
 //! Decides, before a shard logs a scrape, what downsampling and the rules take of it. Also logs the
 //! notes about targets that come and go.
 
+use crate::collector::Parcel;
 use crate::coverage::{Decisions, Facts, Routes, Standing};
 use crate::downsampling::{Kept, Thinning};
 use crate::record::{self, Note, Notes};
@@ -210,11 +211,11 @@ impl Intake {
         self.note(key, &note, log, now_ms);
     }
 
-    /// Notes that a handover has been passed on to another node, unless its target is scraped here.
-    pub fn pass_on(&mut self, key: u64, log: &mut ShardLog, now_ms: i64) {
+    /// Notes that a handover has been [`passed_on`] at `at_ms`, unless its target is scraped here.
+    pub fn pass_on(&mut self, key: u64, log: &mut ShardLog, at_ms: i64) {
         let is_expected = |own: &Known| own.is_unassigned || own.standing == Standing::First;
         if self.targets.get(&key).is_some_and(is_expected) {
-            self.forget(key, log, now_ms);
+            self.forget(key, log, at_ms);
         }
     }
 
@@ -255,6 +256,7 @@ impl Intake {
             // The next owner must have the handover before it closes an interval with the target.
             let at_ms = (until_ms.max(now_ms + HANDOVER_MS) + 1).min(next_ms);
             self.note(key, &Note::Left { at_ms }, log, now_ms);
+            leaving.scrape = passed_on(&leaving.scrape, at_ms - 1);
             leaving.due_ms = now_ms + HANDOVER_MS;
         }
         self.leaving.push(leaving);
@@ -365,6 +367,18 @@ impl Known {
         });
         &mut self.thinnings[index].1
     }
+}
+
+/// A handover as its next node must get it, if this one has counted the target until `at_ms`.
+pub fn passed_on(handover: &Arc<Scrape>, at_ms: i64) -> Arc<Scrape> {
+    let mut handover = handover.clone();
+    if let Some((Note::Arrived(bytes), Some(settings))) = record::attached(&handover) {
+        let mut parcels = Parcel::decode_all(&bytes);
+        parcels.iter_mut().for_each(|(_, own)| own.pass_on(at_ms));
+        let bytes = postcard::to_stdvec(&parcels).expect("BUG: a parcel cannot be encoded");
+        record::attach(Arc::make_mut(&mut handover), settings, &bytes);
+    }
+    handover
 }
 
 /// `known` is given for a scrape, and not for zeros at start timestamps or for staleness markers.

@@ -54,12 +54,12 @@ pub use checkpoint::list::LIST_FILE;
 pub use collector::{Counts, Damaged};
 pub use coverage::Coverage;
 pub use inquiry::{keys_in_question, question_pause_ms};
-pub use intake::{Intake, Scraped};
+pub use intake::{Intake, Scraped, passed_on};
 pub use lane::Naming;
 pub use messages::{Batch, Beginning, End, Input, Read, Reply};
 pub use raw::RawFilter;
 pub use record::{NOTES_ROUTE, is_own};
-pub use rules::{Earlier, Node, Rule, RuleFigures, Rules, Settings};
+pub use rules::{Earlier, JobHashes, Node, Rule, RuleFigures, Rules, Settings};
 pub use takeovers::Takeovers;
 
 /// How long PromQL takes a series without a staleness marker to be there.

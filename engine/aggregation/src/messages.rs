@@ -110,11 +110,10 @@ impl Item {
     pub(crate) fn of(scrape: &Scrape, replicas: &AHashSet<u64>) -> Self {
         if record::is_note(scrape) {
             Note::of(scrape).map_or(Self::Other, |(key, note)| {
-                let mut parcels: Vec<(u64, Parcel)> = match &note {
-                    Note::Arrived(bytes) => postcard::from_bytes(bytes).unwrap_or_default(),
+                let mut parcels = match &note {
+                    Note::Arrived(bytes) => Parcel::decode_all(bytes),
                     _ => Vec::new(),
                 };
-                parcels.retain(|(_, own)| own.is_sound());
                 // During an upgrade, a target may get another key on its way.
                 parcels.iter_mut().for_each(|(_, own)| own.source.key = key);
                 Self::Note(key, note, parcels)

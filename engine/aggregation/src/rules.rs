@@ -126,6 +126,15 @@ impl Rule {
     }
 }
 
+/// Hashes of the jobs' settings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct JobHashes {
+    /// That of all jobs.
+    pub all: u64,
+    /// That of the clustered ones. The others may differ from node to node.
+    pub clustered: u64,
+}
+
 /// What the shards and the aggregator do from some time on.
 #[derive(Debug, Default)]
 pub struct Settings {
@@ -133,8 +142,8 @@ pub struct Settings {
     pub generation: u64,
     /// When they were made. The rules that are not among them end then.
     pub at_ms: i64,
-    /// A hash of the jobs' settings.
-    pub jobs_hash: u64,
+    /// Which jobs are scraped.
+    pub jobs: JobHashes,
     /// All rules.
     pub rules: Vec<Rule>,
     /// The rules of the previous run that none has continued at the start.
@@ -187,10 +196,9 @@ impl Rules {
     }
 
     /// Makes the rules of these endpoints the running ones. Returns whether the settings are new.
-    pub fn apply(&mut self, endpoints: &[Arc<Endpoint>], jobs_hash: u64, now_ms: i64) -> bool {
+    pub fn apply(&mut self, endpoints: &[Arc<Endpoint>], jobs: JobHashes, now_ms: i64) -> bool {
         let before = self.settings.clone();
-        if before.generation > 0 && *before.endpoints == *endpoints && before.jobs_hash == jobs_hash
-        {
+        if before.generation > 0 && *before.endpoints == *endpoints && before.jobs == jobs {
             return false;
         }
         let mut rules = Vec::<Rule>::new();
@@ -220,7 +228,7 @@ impl Rules {
         self.settings = Arc::new(Settings {
             generation: before.generation + 1,
             at_ms: now_ms,
-            jobs_hash,
+            jobs,
             rules,
             earlier,
             endpoints: endpoints.into(),

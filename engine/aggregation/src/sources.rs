@@ -1,6 +1,7 @@
 //! Remembers the targets that bring a rule's inputs, and the time for which each counts here.
 
 use crate::plan::Plan;
+use crate::round_up;
 use ahash::AHashMap;
 use serde::{Deserialize, Serialize};
 use std::ops::{Index, IndexMut};
@@ -52,6 +53,16 @@ impl Source {
     /// Whether no slot lies between its last scrape and one at `at_ms`.
     pub(crate) fn is_next(&self, at_ms: i64) -> bool {
         at_ms - self.last_ms < self.interval_ms * 3 / 2
+    }
+
+    /// Lets it count in the interval of its first scrape here, at `at_ms`. A node that has had it
+    /// beyond that interval has counted its `sum`, but not this scrape's rate.
+    pub(crate) fn begin_by(&mut self, at_ms: i64, closed_ms: i64, rule_interval_ms: i64) {
+        let counted_ms = round_up(self.last_ms, rule_interval_ms).max(closed_ms);
+        let from_ms = counted_ms.max(at_ms - 1);
+        if from_ms < self.from_ms {
+            (self.sum_from_ms, self.from_ms) = (self.sum_from_ms.max(self.from_ms), from_ms);
+        }
     }
 
     /// Whether it has come from a node that knew nothing of it, and has not been scraped since.

@@ -27,6 +27,8 @@ pub struct Takeovers {
     pub left_ms: i64,
     /// Those of such nodes that are not running, each with that time.
     pub absent: Vec<(String, i64)>,
+    /// The nodes that have said that they stop, after their targets had moved as agreed.
+    pub stopped: Vec<String>,
 }
 
 impl Takeovers {

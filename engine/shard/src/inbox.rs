@@ -98,8 +98,8 @@ pub enum Message {
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
-    /// The handovers of the targets with these keys have been passed on to other nodes.
-    PassedOn(Vec<u64>),
+    /// The handovers of the targets with these keys were passed on to other nodes at this time.
+    PassedOn(Vec<u64>, i64),
     /// These handovers have not reached their targets' next owners.
     NotHandedOver(Vec<Arc<Scrape>>),
     /// Leave each cursor before the first sample that is refused as out of order or too old, so

@@ -354,7 +354,7 @@ impl Shard {
             Message::NotHandedOver(scrapes) => {
                 (scrapes.iter()).for_each(|last| self.scrapes.fail_handover(last))
             }
-            Message::PassedOn(keys) => keys.into_iter().for_each(|key| self.scrapes.pass_on(key)),
+            Message::PassedOn(keys, at_ms) => self.scrapes.pass_on(&keys, at_ms),
             Message::ShareTimestamps(shares) => self.log.borrow_mut().share_timestamps(shares),
             Message::KeepRefused => self.delivery.keep_refused(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),

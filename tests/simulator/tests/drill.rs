@@ -7,7 +7,7 @@ use ringscrape_simulator::drill;
 /// takeover, with targets that are about to move. In 1221, a job's old settings return briefly.
 const RARE: [u64; 7] = [5761, 6014, 995, 1345, 7024, 20674, 1221];
 
-const RARE_SHAPED: [u64; 45] = [
+const RARE_SHAPED: [u64; 48] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -53,6 +53,9 @@ const RARE_SHAPED: [u64; 45] = [
     9507,  // A node steps back while another restarts.
     4058,  // A value that waits for `dedup_interval` is handed to a node that crashes.
     4701,  // The second copy of a handover ends a target that is being removed.
+    8710,  // A handover is passed on just after the end of an interval.
+    4549,  // The only peer with the new labels has found no targets.
+    8997,  // All stop while a new target waits for a node that has stopped first.
 ];
 
 #[test]

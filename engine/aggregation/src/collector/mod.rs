@@ -232,8 +232,10 @@ impl Collector {
         let source = &mut self.sources[number];
         source.is_complete &= source.is_of_this_run || !self.process.had_other_jobs;
         source.is_of_this_run = !self.process.is_replaying;
-        (source.dropped_ms, source.is_expected) = (None, false);
-
+        source.dropped_ms = None;
+        if std::mem::take(&mut source.is_expected) {
+            source.begin_by(at_ms, self.closed_ms, self.interval_ms);
+        }
         source.removed.take_if(|(end_ms, _)| at_ms >= *end_ms);
         (source.interval_ms, source.is_local) = (facts.interval_ms, facts.is_local);
         if let Some(plan) = plan {

@@ -31,6 +31,21 @@ pub(crate) struct Parcel {
 }
 
 impl Parcel {
+    /// The sound ones in a `Note::Arrived`, by `Rule::parcel_id`.
+    pub(crate) fn decode_all(bytes: &[u8]) -> Vec<(u64, Self)> {
+        let mut all: Vec<(u64, Self)> = postcard::from_bytes(bytes).unwrap_or_default();
+        all.retain(|(_, own)| own.is_sound());
+        all
+    }
+
+    /// Leaves the intervals that end by `at_ms` to the node that passes it on. One that is passed
+    /// to and fro still becomes outdated.
+    pub(crate) fn pass_on(&mut self, at_ms: i64) {
+        if at_ms <= self.source.last_ms + self.source.interval_ms + OUTDATED_MS {
+            self.source.from_ms = self.source.from_ms.max(at_ms);
+        }
+    }
+
     /// Whether its times and indexes are within their bounds.
     pub(crate) fn is_sound(&self) -> bool {
         let source = &self.source;
@@ -309,7 +324,7 @@ impl Collector {
             if known.last_ms > last_ms {
                 return self.import_late(number, parcel);
             }
-            let is_copy = known.last_ms == last_ms && known.is_expected;
+            let is_copy = known.last_ms == last_ms && known.is_expected && known.left_ms.is_none();
             let is_next = |(first_ms, _): &mut (i64, _)| {
                 let is_handed_over = known.left_ms.is_some() && known.dropped_ms.is_none();
                 let is_unfinished = self.owned_elsewhere_ms(known).is_some() && !is_handed_over;
@@ -351,8 +366,11 @@ impl Collector {
         let (from_ms, has_relative_ids) = (parcel.source.from_ms, parcel.source.has_relative_ids);
         let (number, mut slots, mut guess) = (self.sources.add(parcel.source), Vec::new(), 0);
         for mut saved in parcel.inputs {
-            // A node that has passed the target on has closed that interval too.
-            if saved.input.at_ms <= self.closed_ms && saved.flags.has(Flags::HELD) {
+            // A node that has passed the target on has counted the value.
+            let (at_ms, period_ms) = (saved.input.at_ms, self.needs.dedup_ms);
+            let is_over =
+                at_ms <= self.closed_ms || period_ms > 0 && round_up(at_ms, period_ms) <= from_ms;
+            if is_over && saved.flags.has(Flags::HELD) {
                 saved.flags.set(Flags::HELD, false);
                 let (input, before) = (saved.input, saved.counted.take().unwrap_or(f64::NAN));
                 if let Some(span) = &mut saved.span {

@@ -7,7 +7,7 @@ use crate::coverage::Facts;
 use crate::sources::Source;
 use crate::takeovers::RETURN_MS;
 use crate::want::{Reason, Want};
-use crate::{LOOKBACK_MS, Takeovers, record, round_up};
+use crate::{LOOKBACK_MS, Takeovers, record};
 use ringscrape_wal::scrape::Scrape;
 
 impl Process {
@@ -78,20 +78,17 @@ impl Collector {
         self.sources.add(source);
     }
 
-    /// Takes the parcel that was wanted. If its node has already closed the interval of the first
-    /// scrape here, that has the target's `sum`, but not this scrape's rate.
-    pub(crate) fn import_asked(&mut self, mut parcel: Parcel, want: Want) {
-        let source = &mut parcel.source;
-        let counted_ms = round_up(source.last_ms, self.interval_ms).max(self.closed_ms);
-        let from_ms = counted_ms.max(want.at_ms - 1).min(source.from_ms);
-        if from_ms < source.from_ms {
-            (source.sum_from_ms, source.from_ms) =
-                (source.sum_from_ms.max(source.from_ms), from_ms);
-        }
+    /// Takes the parcel that was wanted. A promise may have been passed on at `passed_ms`.
+    pub(crate) fn import_asked(&mut self, mut parcel: Parcel, want: Want, passed_ms: i64) {
+        parcel
+            .source
+            .begin_by(want.at_ms, self.closed_ms, self.interval_ms);
+        let from_ms = parcel.source.from_ms;
         // That node may have ended the series since, which must not hide the samples here.
         for saved in parcel.inputs.iter_mut().filter(|_| !want.is_promised()) {
             saved.input.at_ms = saved.input.at_ms.min(want.at_ms - 1);
         }
+        parcel.pass_on(passed_ms);
         self.import(parcel, from_ms);
     }
 

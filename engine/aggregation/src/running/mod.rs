@@ -2,6 +2,7 @@
 
 mod ending;
 mod others;
+mod outlook;
 mod waiting;
 
 use crate::cell::Kind;

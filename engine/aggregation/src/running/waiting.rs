@@ -4,6 +4,7 @@
 //! If the target moves on meanwhile, its handover has a *promise*, and the next owner waits too.
 
 use super::Running;
+use super::outlook::{NOTICE_MS, Outlook, Round};
 use crate::LOOKBACK_MS;
 use crate::collector::{Collector, Parcel};
 use crate::coverage::Facts;
@@ -20,8 +21,6 @@ use std::sync::Arc;
 const SAMPLES_MAX: usize = if cfg!(test) { 64 } else { 16 << 20 };
 /// How often all waits and sources are looked at, unless an interval is about to be closed.
 const SCAN_MS: u64 = 250;
-/// How long it takes to notice that a node has stopped, or that a target has been added.
-const NOTICE_MS: i64 = 1_500;
 
 /// What a record tells a rule of a target. The times are those of the records.
 #[derive(Debug)]
@@ -35,13 +34,7 @@ pub(super) enum News {
 struct Wait {
     want: Want,
     since_ms: i64,
-    /// Since when all nodes have said that they lack the inputs.
-    denied_ms: Option<i64>,
-    /// Whether no node has offered the inputs when last asked, and none is about to return. Not
-    /// while a silent node is all that keeps the target from counting as new.
-    is_unlikely: bool,
-    /// Whether other nodes have found it, and none that has answered may have had it.
-    seems_new: bool,
+    outlook: Outlook,
     /// False while its scrapes show no input. It waits anyway, since it may have had some.
     may_feed: bool,
     /// It begins with the first scrape or the promise.
@@ -77,6 +70,20 @@ impl News {
             Self::Scrape(scrape, _) => collector.may_match(scrape),
             Self::Parcel(..) => true,
             Self::Note(..) => false,
+        }
+    }
+
+    /// When a promise was last passed on, or 0. Until then, it counts from before what it promises.
+    fn passed_ms(&self) -> i64 {
+        match self {
+            Self::Parcel(own, _)
+                if own
+                    .promised()
+                    .is_some_and(|it| it.at_ms <= own.source.from_ms) =>
+            {
+                own.source.from_ms
+            }
+            _ => 0,
         }
     }
 
@@ -135,16 +142,16 @@ impl Running {
             // A handover that has gone astray may come back to the node that made the promise.
             self.pack(Vec::new());
             if let Some((parcel, _)) = self.waiting.given.get(&want) {
-                return self.collector.import(parcel.clone(), parcel.source.from_ms);
+                let (mut own, at_ms) = (parcel.clone(), parcel.source.from_ms);
+                own.pass_on(news.passed_ms());
+                return self.collector.import(own, at_ms);
             }
         }
         self.waiting.samples += news.samples();
         let wait = Wait {
             want,
             since_ms: self.collector.process.now_ms,
-            denied_ms: None,
-            is_unlikely: false,
-            seems_new: false,
+            outlook: Outlook::default(),
             may_feed: news.may_feed(&mut self.collector),
             news: vec![news],
         };
@@ -180,8 +187,10 @@ impl Running {
         }
     }
 
-    /// Lets a target go on without its inputs. If it `is_unknown` to all nodes, it has had none.
-    fn give_up(&mut self, key: u64, is_unknown: bool) {
+    /// Lets a target go on without its inputs. If it is unknown to all nodes, it has had none.
+    fn give_up(&mut self, key: u64) {
+        let is_unknown =
+            (self.waiting.targets.get(&key)).is_some_and(|own| own.outlook.is_unknown());
         let mut held = self.end_wait(key);
         if let Some(first) = held.next() {
             if let News::Scrape(scrape, facts) = &first {
@@ -196,7 +205,7 @@ impl Running {
     /// Ends all waits, because the rule or its process ends.
     pub(super) fn stop_waiting(&mut self) {
         while let Some((&key, _)) = self.waiting.targets.first_key_value() {
-            self.give_up(key, false);
+            self.give_up(key);
         }
     }
 
@@ -211,15 +220,14 @@ impl Running {
             return self.held_ms;
         }
         let is_over = |since_ms: i64| now_ms.abs_diff(since_ms) >= RETURN_MS as u64;
-        // A node that has stopped just after the wait began is asked for a moment longer than that.
-        let is_due = |own: &Wait| is_over(own.since_ms + i64::from(own.seems_new) * NOTICE_MS);
+        let is_due = |own: &Wait| is_over(own.since_ms);
         let waits = (self.waiting.targets.values()).filter(|own| is_full || is_due(own));
         let mut waits = Vec::from_iter(waits.map(|own| (!is_due(own), own.may_feed, own.want.key)));
         waits.sort_unstable();
         for (has_time, _, key) in waits {
             // Leave room, or the next batch would need another scan.
             if !has_time || self.waiting.samples > SAMPLES_MAX - SAMPLES_MAX / 16 {
-                self.give_up(key, false);
+                self.give_up(key);
             }
         }
         self.waiting.scanned_ms = now_ms;
@@ -258,8 +266,8 @@ impl Running {
     pub(crate) fn export(&mut self, leaving: &[(u64, bool)]) -> AHashMap<u64, Parcel> {
         // This node may stop before it can keep a promise, which would lose its own scrapes too.
         for (key, _) in leaving {
-            if (self.waiting.targets.get(key)).is_some_and(|own| own.is_unlikely) {
-                self.give_up(*key, false);
+            if (self.waiting.targets.get(key)).is_some_and(|own| own.outlook.is_unlikely()) {
+                self.give_up(*key);
             }
         }
         let mut parcels = self.collector.export(leaving);
@@ -351,52 +359,61 @@ impl Running {
         }
     }
 
-    /// Takes what the nodes have found of the targets that they were `asked` for.
-    pub(crate) fn hear(&mut self, asked: &BTreeSet<Want>, answers: &[&Findings], are_all: bool) {
-        let process = &self.collector.process;
-        let now_ms = process.now_ms;
-        let resumed = process
-            .resumed()
-            .filter(|own| now_ms < own.founded_ms + RETURN_MS);
-        let (is_resuming, lacks_nodes) = (
-            resumed.is_some(),
-            resumed.is_some_and(|own| own.lacks_nodes()),
-        );
-        let knows_of_loss = answers.iter().any(|own| own.knows_of_loss);
-        let awaits_silent = !are_all && !knows_of_loss && !self.knows_of_loss(0);
+    /// Takes what the nodes have found of the targets that they were `asked` for. `jobs_hash` is
+    /// that of this node.
+    pub(crate) fn hear(
+        &mut self,
+        asked: &BTreeSet<Want>,
+        (answers, silent): (&[&Findings], &[String]),
+        jobs_hash: u64,
+    ) {
+        let round = self.round(answers, silent, jobs_hash);
         for want in asked {
-            let findings = || answers.iter().filter_map(|own| own.targets.get(want));
-            if want.reason == Reason::Kept && findings().next().is_some() {
+            let findings = Vec::from_iter(answers.iter().filter_map(|own| own.targets.get(want)));
+            if want.reason == Reason::Kept && !findings.is_empty() {
                 self.collector.stop_keeping(want.key);
             }
             let wait = self.waiting.targets.get_mut(&want.key);
             let Some(wait) = wait.filter(|own| own.want == *want) else {
                 continue;
             };
-            let parcels = findings().filter_map(|one| match one {
+            let parcels = findings.iter().filter_map(|one| match one {
                 Finding::Inputs(own) if own.is_sound() && own.source.key == want.key => Some(own),
                 _ => None,
             });
-            let is_put_off = findings().any(|one| matches!(one, Finding::Later));
-            wait.is_unlikely = !is_put_off && !is_resuming && !awaits_silent && !want.is_promised();
-            let is_lost = knows_of_loss || findings().any(|one| !matches!(one, Finding::Exists));
-            let is_confirmed = !is_resuming && findings().next().is_some();
-            wait.seems_new = !is_lost && (wait.seems_new || is_confirmed);
             let known_ms = self.collector.last_ms(want.key).unwrap_or(0);
             let parcels = parcels.filter(|own| own.source.last_ms >= known_ms);
             if let Some(parcel) = parcels.max_by_key(|own| own.source.last_ms) {
+                let passed_ms = wait.news.first().map_or(0, News::passed_ms);
                 let held = self.end_wait(want.key).skip(want.is_promised().into());
-                self.collector.import_asked(Parcel::clone(parcel), *want);
+                self.collector
+                    .import_asked(Parcel::clone(parcel), *want, passed_ms);
                 self.replay(want.key, held);
-            } else if is_put_off || lacks_nodes || !are_all {
-                wait.denied_ms = None;
-            } else {
-                let exists = answers.is_empty() || wait.seems_new || findings().next().is_some();
-                let is_certain = (is_lost || exists) && !is_resuming && !want.is_promised();
-                if is_certain || now_ms - *wait.denied_ms.get_or_insert(now_ms) >= NOTICE_MS {
-                    self.give_up(want.key, exists && !is_lost);
-                }
+            } else if wait.outlook.hear(&round, &findings, want.is_promised()) {
+                self.give_up(want.key);
             }
+        }
+    }
+
+    fn round(&self, answers: &[&Findings], silent: &[String], jobs_hash: u64) -> Round {
+        let process = &self.collector.process;
+        let resumed = (process.resumed()).filter(|own| process.now_ms < own.founded_ms + RETURN_MS);
+        let has_stopped = |node| {
+            process
+                .takeovers
+                .iter()
+                .any(|own| own.stopped.contains(node))
+        };
+        Round {
+            now_ms: process.now_ms,
+            has_answers: !answers.is_empty(),
+            has_silent: !silent.is_empty(),
+            have_silent_stopped: silent.iter().all(has_stopped),
+            is_resuming: resumed.is_some(),
+            lacks_nodes: resumed.is_some_and(|own| own.lacks_nodes()),
+            knows_of_loss: self.knows_of_loss(0),
+            peer_knows_of_loss: answers.iter().any(|own| own.knows_of_loss),
+            peer_has_other_jobs: answers.iter().any(|own| own.jobs_hash != jobs_hash),
         }
     }
 }

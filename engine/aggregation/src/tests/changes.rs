@@ -124,7 +124,7 @@ fn a_reload_without_dedup_interval_leaves_a_held_sample_to_the_next_owner() {
     let handover = ("b".into(), scrape(1, 13, &[("x", 4.0)]).into());
     intake.hand_over(handover, (ms(14), ms(18)), log, ms(14));
     process.run_until(14);
-    process.rules.apply(&with_rule(RULE), 1, ms(15));
+    process.rules.apply(&with_rule(RULE), JOBS, ms(15));
     process.tell(Input::Settings(process.rules.settings().clone()));
     process.run_until(20);
     assert_eq!(
@@ -136,13 +136,13 @@ fn a_reload_without_dedup_interval_leaves_a_held_sample_to_the_next_owner() {
 #[test]
 fn of_two_endpoints_that_come_from_one_each_runs_its_rule() {
     let (mut rules, before) = (Rules::default(), with_rule(RULE));
-    rules.apply(&before, 1, ms(0));
+    rules.apply(&before, JOBS, ms(0));
     let successors = ["b", "c"].map(|name| {
         let mut own = Endpoint::clone(&before[0]);
         (own.identity, own.former_identities) = (name.to_owned(), vec!["a".to_owned()]);
         Arc::new(own)
     });
-    rules.apply(&successors, 1, ms(1));
+    rules.apply(&successors, JOBS, ms(1));
     let continue_it = rules.settings().rules.iter().map(|own| own.serial == 1);
     assert_eq!(Vec::from_iter(continue_it), [true, false]);
 }

@@ -199,6 +199,33 @@ fn a_move_counts_each_increase_and_each_gauge_once() {
 }
 
 #[test]
+fn a_handover_that_is_passed_on_counts_once_in_each_interval() {
+    let rule = "match: x, by: [job], dedup_interval: 10s, outputs: [sum, increase]";
+    let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| Process::new(rule, 1, Some(name)));
+    a.scrape(1, 8, &[("x", 108.0)]);
+    a.scrape(1, 13, &[("x", 113.0)]);
+    a.run_until(13);
+    let Shard { intake, log, .. } = a.shard(1);
+    let handover = ("b".into(), scrape(1, 13, &[("x", 0.0)]).into());
+    intake.hand_over(handover, (ms(14), ms(18)), log, ms(14));
+    a.run_until(14);
+    let (_, handover) = a.shard(1).intake.take_handovers(ms(14)).next().unwrap();
+    let Shard { intake, log, .. } = b.shard(1);
+    intake.receive(&handover, false, log, ms(14));
+    intake.pass_on(1, log, ms(21));
+    // It has not yet closed the interval that has just ended.
+    let Shard { intake, log, .. } = c.shard(1);
+    intake.receive(&passed_on(&handover, ms(21)), true, log, ms(21));
+    c.scrape(1, 23, &[("x", 123.0)]);
+    b.run_until(30);
+    c.run_until(30);
+    assert_eq!(b.series("sum job=j ringscrape_node=b"), "20:113 30:end");
+    assert_eq!(c.series("sum job=j ringscrape_node=c"), "30:123");
+    assert_eq!(b.series("increase job=j ringscrape_node=b"), "20:5 30:end");
+    assert_eq!(c.series("increase job=j ringscrape_node=c"), "30:10");
+}
+
+#[test]
 fn a_damaged_checkpoint_is_refused() {
     let mut process = Process::new(TOTAL, 2, None);
     process.scrape(1, 5, &[("x", 1.0)]);

@@ -24,6 +24,10 @@ use std::sync::Arc;
 
 /// Tests give times in seconds after this one.
 const START_MS: i64 = 1_800_000_000_000;
+const JOBS: JobHashes = JobHashes {
+    all: 1,
+    clustered: 1,
+};
 
 fn ms(seconds: i64) -> i64 {
     START_MS + seconds * 1_000
@@ -254,7 +258,7 @@ impl Process {
             self.shards = (0..shards).map(|_| Shard::new()).collect();
         }
         self.rules = Rules::new(self.node.clone(), self.earlier());
-        self.rules.apply(&self.endpoints, 1, self.now_ms);
+        self.rules.apply(&self.endpoints, JOBS, self.now_ms);
         self.start(self.rules.settings().clone());
     }
 
@@ -370,9 +374,8 @@ impl Process {
 
     fn ask<const N: usize>(&mut self, peers: [&mut Self; N]) {
         if let Some(question) = self.aggregator.question() {
-            let answers =
-                peers.map(|own| Some(own.aggregator.answer(&question, &|_| true, self.now_ms)));
-            self.aggregator.hear(&question, &answers, self.now_ms);
+            let answers = peers.map(|own| own.aggregator.answer(&question, &|_| true, self.now_ms));
+            self.aggregator.hear(&question, &answers, &[], self.now_ms);
         }
     }
 

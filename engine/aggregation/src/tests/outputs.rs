@@ -218,7 +218,7 @@ fn results_and_their_markers_declare_a_type_once_the_endpoint_takes_otlp() {
         };
         assert_eq!(declared(&mut process, 10, &[("x", 1.0)]), [""]);
         let otlp = endpoints(&format!("protocol: otlp/http, {keys}"));
-        assert!(process.rules.apply(&otlp, 1, process.now_ms));
+        assert!(process.rules.apply(&otlp, JOBS, process.now_ms));
         process.tell(Input::Settings(process.rules.settings().clone()));
         assert_eq!(declared(&mut process, 20, &[("x", 1.0)]), [expected]);
         assert_eq!(declared(&mut process, 60, &[("y", 1.0)]), [expected]);

@@ -68,7 +68,7 @@ fn damaged_questions_and_answers_stop_no_results() {
         let answer = damaged(a.aggregator.answer(&question, &|_| true, ms(34)));
         a.aggregator
             .answer(&damaged(question.clone()), &|_| true, ms(34));
-        b.aggregator.hear(&question, &[Some(answer)], ms(34));
+        b.aggregator.hear(&question, &[answer], &[], ms(34));
         b.scrape(2, 35, &[("x", 1.0)]);
         b.run_until(35);
         b.run_until(70);
@@ -101,7 +101,8 @@ fn a_node_that_does_not_answer_is_asked_again_for_a_while() {
     for second in 21..51 {
         own.run_until(second);
         let question = own.aggregator.question().expect("it still waits");
-        own.aggregator.hear(&question, &[None], ms(second));
+        own.aggregator
+            .hear(&question, &[], &["b".to_owned()], ms(second));
     }
     own.run_until(51);
     assert!(!own.aggregator.has_question());
@@ -109,15 +110,51 @@ fn a_node_that_does_not_answer_is_asked_again_for_a_while() {
 
 #[test]
 fn an_older_release_may_have_had_the_series_that_show_later() {
-    for (answers, results) in [(vec![], "30:101"), (vec![Some(vec![])], "30:1")] {
+    for (answers, results) in [(vec![], "30:101"), (vec![vec![]], "30:1")] {
         let mut own = settled();
         own.scrape(1, 21, &[("x", 1.0)]);
         own.run_until(21);
         let question = own.aggregator.question().unwrap();
-        own.aggregator.hear(&question, &answers, ms(21));
+        own.aggregator.hear(&question, &answers, &[], ms(21));
         own.scrape(1, 26, &[("x", 2.0), ("x a=b", 100.0)]);
         own.run_until(30);
         assert_eq!(own.series("node=a"), results);
+    }
+}
+
+#[test]
+fn a_target_is_new_if_the_only_silent_node_has_said_that_it_stops() {
+    for (silent, results) in [("stopped", "30:101"), ("other", "30:1")] {
+        let mut own = settled();
+        own.takeovers.stopped = vec!["stopped".to_owned()];
+        own.tell(Input::Takeovers(own.takeovers.clone()));
+        own.scrape(1, 21, &[("x", 1.0)]);
+        own.scrape(1, 26, &[("x", 2.0), ("x a=b", 100.0)]);
+        own.run_until(26);
+        let question = own.aggregator.question().unwrap();
+        let answer = settled().aggregator.answer(&question, &|_| true, ms(26));
+        own.aggregator
+            .hear(&question, &[answer], &[silent.to_owned()], ms(26));
+        own.stop(30);
+        assert!(own.series("node=a").starts_with(&format!("{results} ")));
+    }
+}
+
+#[test]
+fn a_target_that_no_peer_finds_waits_only_while_their_clustered_jobs_differ() {
+    for (clustered, waits) in [(JOBS.clustered, false), (2, true)] {
+        let (mut own, mut peer) = (settled(), settled());
+        peer.rules
+            .apply(&peer.endpoints, JobHashes { all: 2, clustered }, ms(20));
+        peer.tell(Input::Settings(peer.rules.settings().clone()));
+        own.scrape(1, 21, &[("x", 1.0)]);
+        own.run_until(21);
+        let question = own.aggregator.question().unwrap();
+        for at_ms in [ms(21), ms(25)] {
+            let answer = peer.aggregator.answer(&question, &|_| false, at_ms);
+            own.aggregator.hear(&question, &[answer], &[], at_ms);
+        }
+        assert_eq!(own.aggregator.has_question(), waits);
     }
 }
 
@@ -138,7 +175,7 @@ fn an_added_rule_makes_no_other_ask_for_its_targets() {
     own.scrape(1, 21, &[("y", 1.0)]);
     let rule = |name| format!("{{interval: 10s, match: {name}, by: [job], outputs: [increase]}}");
     let keys = format!("aggregation: {{rules: [{}, {}]}}", rule("x"), rule("z"));
-    own.rules.apply(&endpoints(&keys), 1, ms(22));
+    own.rules.apply(&endpoints(&keys), JOBS, ms(22));
     let settings = own.rules.settings().clone();
     own.shards[0].intake.configure(&settings);
     own.tell(Input::Settings(settings));

@@ -30,6 +30,8 @@ pub(super) struct Results {
     /// Those that have done so, and have not said that they stop. Their results end an interval or
     /// two later, unless they crash before.
     idle: BTreeMap<String, i64>,
+    /// Those that have said so, and when. They matter only while they count as running.
+    stopped: BTreeMap<String, i64>,
     /// Those that have lost theirs without a handover, each with the time until which it did, and
     /// whether it is running.
     former: BTreeMap<String, (i64, bool)>,
@@ -65,7 +67,7 @@ impl Results {
     }
 
     /// A node that stops has ended the results of the targets that it has handed over.
-    pub(super) fn hear(&mut self, notice: &Notice) {
+    pub(super) fn hear(&mut self, notice: &Notice, now_ms: i64) {
         let (Notice::Left { node }
         | Notice::Stays { node }
         | Notice::Moved {
@@ -77,6 +79,11 @@ impl Results {
         let is_running = self.former.get(node).is_some_and(|own| own.1);
         if is_running && self.takeovers.founded_ms == 0 {
             self.former.remove(node);
+        }
+        self.stopped
+            .retain(|_, at_ms| *at_ms > now_ms - 2 * SILENT_MS);
+        if !self.owners.contains(node) && !self.former.contains_key(node) {
+            self.stopped.insert(node.clone(), now_ms);
         }
     }
 
@@ -135,6 +142,7 @@ impl Results {
         for name in (begun - 1..views.len()).flat_map(others) {
             self.former.remove(&name);
             self.idle.remove(&name);
+            self.stopped.remove(&name);
         }
         let founded_ms = &mut self.takeovers.founded_ms;
         // The next owners may be agreed before the last ones have stopped.
@@ -189,6 +197,7 @@ impl Custody {
             absent: absent
                 .map(|(name, (left_ms, _))| (name.clone(), *left_ms))
                 .collect(),
+            stopped: self.results.stopped.keys().cloned().collect(),
             ..self.results.takeovers.clone()
         }
     }

@@ -321,8 +321,10 @@ impl Scrapes {
     }
 
     /// See `Message::PassedOn`.
-    pub(crate) fn pass_on(&mut self, key: u64) {
-        (self.intake).pass_on(key, &mut self.log.borrow_mut(), clock::now_ms());
+    pub(crate) fn pass_on(&mut self, keys: &[u64], at_ms: i64) {
+        for key in keys {
+            self.intake.pass_on(*key, &mut self.log.borrow_mut(), at_ms);
+        }
     }
 
     /// Accepts the previous owners' last scrapes of targets that move to this node. The first

@@ -161,7 +161,9 @@ impl Clustering {
             .forward_passing((from, id), &scrapes, (shards, jobs), &self.timeline)
             .await;
         let last_view = self.timeline.view_at(i64::MAX);
-        let unknown = self.arrivals.redirect((from, id), scrapes, jobs, last_view);
+        let unknown = (self.arrivals)
+            .redirect((from, id), scrapes, (shards, jobs), last_view)
+            .await;
         // The previous owner may stop once it has the confirmation.
         let borrowed = self.unclaimed.borrow((from, id), unknown, true);
         let both = Box::pin(async { tokio::join!(saved, borrowed).0 });

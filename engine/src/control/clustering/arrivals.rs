@@ -14,7 +14,9 @@ use ringscrape_assignment::Ending;
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_custody::{Assigned, Reply, Source};
 use ringscrape_model::labels::Labels;
+use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
+use ringscrape_shard::internal::aggregating::passed_on;
 use ringscrape_wal::definition::Target;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -79,25 +81,29 @@ impl Arrivals {
     ) {
         let last_ms = scrapes.iter().map(|last| last.timestamp_ms);
         let owners = jobs.next_owners(&keys_and_jobs(scrapes), last_ms, timeline);
+        let now_ms = clock::now_ms();
         let mut by_owner = BTreeMap::<&str, Vec<Arc<Scrape>>>::new();
         for (scrape, owner) in scrapes.iter().zip(owners) {
             if let Some(owner) = owner.filter(|owner| ![from, &*self.peers.me].contains(owner)) {
-                by_owner.entry(owner).or_default().push(scrape.clone());
+                by_owner
+                    .entry(owner)
+                    .or_default()
+                    .push(passed_on(scrape, now_ms));
             }
         }
         let keys = Vec::from_iter(by_owner.values().flatten().map(|last| last.target.key));
         self.forward((from, id), by_owner);
-        shards.passed_on(keys).await;
+        shards.passed_on(keys, now_ms).await;
     }
 
     /// Finds the handed-over targets that no job on this node has. If another target has the same
     /// labels, forwards the series to the node that owns that target according to `view`. Returns
     /// the others.
-    pub(super) fn redirect(
+    pub(super) async fn redirect(
         &mut self,
         (from, id): (&str, u64),
         mut scrapes: Vec<Arc<Scrape>>,
-        jobs: &Jobs,
+        (shards, jobs): (&Shards, &Jobs),
         view: &View,
     ) -> Vec<Arc<Scrape>> {
         if jobs.count() > JOBS_SEARCHED_MAX {
@@ -105,6 +111,7 @@ impl Arrivals {
             scrapes.retain(|scrape| !assigned.contains(&scrape.target.key));
         }
         scrapes.retain(|scrape| !jobs.has_target(scrape.target.key, job_label(scrape)));
+        let (mut keys, now_ms) = (Vec::new(), clock::now_ms());
         let mut forwarded = BTreeMap::<&str, Vec<Arc<Scrape>>>::new();
         scrapes.retain(|scrape| {
             let labels = Labels::from_pairs(scrape.target.labels.iter().cloned());
@@ -112,14 +119,16 @@ impl Arrivals {
                 return true;
             };
             if let Some(owner) = view.owner_of(successor.job, &successor.spot) {
+                keys.push(scrape.target.key);
                 forwarded.entry(owner).or_default().push(Arc::new(Scrape {
                     target: Target::new(successor.key.0, scrape.target.labels.clone()),
-                    ..Scrape::clone(scrape)
+                    ..Arc::unwrap_or_clone(passed_on(scrape, now_ms))
                 }));
             }
             false
         });
         self.forward((from, id), forwarded);
+        shards.passed_on(keys, now_ms).await;
         scrapes
     }
 

@@ -30,15 +30,25 @@ pub(super) async fn carry(inquirer: Inquirer, peers: Arc<GossipPeers>) {
         let running = peers.running().await.into_iter();
         let asking = Vec::from_iter(running.map(|(node, _)| ask(&peers, node, &request)));
         let pause = Duration::from_millis(question_pause_ms(asking.len()));
-        let answers = stream::iter(asking).buffer_unordered(ASKED_AT_ONCE);
-        inquirer.hear(question, answers.collect().await).await;
+        let mut replies = stream::iter(asking).buffer_unordered(ASKED_AT_ONCE);
+        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        while let Some((node, reply)) = replies.next().await {
+            match reply {
+                Some(answer) => answers.push(answer),
+                None => silent.push(node.to_string()),
+            }
+        }
+        inquirer.hear(question, answers, silent).await;
         tokio::time::sleep(pause).await;
     }
 }
 
 /// The answer of a release that does not know the request is empty.
-async fn ask(peers: &GossipPeers, node: Arc<str>, request: &[u8]) -> Option<Vec<u8>> {
+async fn ask(peers: &GossipPeers, node: Arc<str>, request: &[u8]) -> (Arc<str>, Option<Vec<u8>>) {
     let reply = tokio::time::timeout(ANSWER_TIMEOUT, peers.ask(&node, request.to_vec()));
-    let reply = reply.await.ok()?.ok()?;
-    Some(requests::decode(&reply).map_or_else(Vec::new, |((), answer)| answer.to_vec()))
+    let Ok(Ok(reply)) = reply.await else {
+        return (node, None);
+    };
+    let answer = requests::decode(&reply).map_or_else(Vec::new, |((), answer)| answer.to_vec());
+    (node, Some(answer))
 }

@@ -16,6 +16,7 @@ use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, PEERS_MAX, Verdi
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_custody::Source;
 use ringscrape_runtime::clock;
+use ringscrape_shard::internal::aggregating::passed_on;
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
@@ -42,6 +43,8 @@ pub(in crate::control) struct Batch {
     has_loans: bool,
     /// False if it has been forwarded already: nodes that disagree would send it to and fro.
     pub(super) may_forward: bool,
+    /// When this node first tried to pass them on, and so stopped aggregating them.
+    passed_ms: Option<i64>,
     arrived: Instant,
     due: Instant,
     /// When the targets arrived, or a peer last confirmed that one of them exists.
@@ -96,6 +99,7 @@ impl Batch {
             lent: None,
             has_loans: false,
             may_forward: false,
+            passed_ms: None,
             arrived,
             confirmed: arrived,
             due: arrived + PAUSE,
@@ -240,8 +244,11 @@ impl Unclaimed {
                 true => self.count_missed(&scrapes, jobs),
                 false => {
                     let keys = Vec::from_iter(scrapes.iter().map(|last| last.target.key));
-                    self.pass_on(owner, &batch, scrapes);
-                    shards.passed_on(keys).await;
+                    let at_ms = batch.passed_ms.unwrap_or_else(clock::now_ms);
+                    self.pass_on((owner, at_ms), &batch, scrapes);
+                    if batch.passed_ms.is_none() {
+                        shards.passed_on(keys, at_ms).await;
+                    }
                 }
             }
         }
@@ -260,7 +267,7 @@ impl Unclaimed {
     }
 
     /// Sends last scrapes to their targets' owner. If it does not answer, they are kept.
-    fn pass_on(&self, owner: String, batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
+    fn pass_on(&self, (owner, at_ms): (String, i64), batch: &Batch, scrapes: Vec<Arc<Scrape>>) {
         let (peers, sender, id) = (self.peers.clone(), self.sender.clone(), batch.id);
         // This node's log waits for the previous owner's.
         let unsent_in = Some(Source::own_log_of(&peers.me));
@@ -268,12 +275,14 @@ impl Unclaimed {
             from: batch.from.clone(),
             scrapes,
             lent: None,
+            passed_ms: Some(at_ms),
             confirmed: Instant::now(),
             answers: vec![Vec::new()],
             ..*batch
         };
         task::spawn(async move {
-            let bytes = ringscrape_wal::handover::encode(&kept.scrapes);
+            let passed = Vec::from_iter(kept.scrapes.iter().map(|last| passed_on(last, at_ms)));
+            let bytes = ringscrape_wal::handover::encode(&passed);
             let message = (&Request::PassOn { id, unsent_in }, &bytes[..]);
             let sent = requests::ask::<()>(&*peers, &owner, message, ANSWER_TIMEOUT).await;
             if let Err(AskError::Unavailable(error)) = sent {

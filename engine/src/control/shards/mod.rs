@@ -197,9 +197,9 @@ impl Shards {
     }
 
     /// See `Message::PassedOn`.
-    pub(super) async fn passed_on(&self, keys: Vec<u64>) {
+    pub(super) async fn passed_on(&self, keys: Vec<u64>, at_ms: i64) {
         for (shard, keys) in self.by_shard(keys, |key| *key) {
-            self.send(shard, Message::PassedOn(keys)).await;
+            self.send(shard, Message::PassedOn(keys, at_ms)).await;
         }
     }
 

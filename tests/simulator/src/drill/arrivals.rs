@@ -9,7 +9,7 @@ use super::targets::{Target, job_id};
 use super::{Drill, Ms, SECOND};
 use crate::network::NodeId;
 use crate::process::name;
-use ringscrape_aggregation::question_pause_ms;
+use ringscrape_aggregation::{passed_on, question_pause_ms};
 use ringscrape_cluster::View;
 use ringscrape_cluster::fitness::unclaimed::{self, Ages, Owner, Verdict};
 use ringscrape_custody::Source;
@@ -63,15 +63,23 @@ impl Drill {
         let Some(question) = own.and_then(|own| own.aggregator.question()) else {
             return;
         };
-        let answers = Vec::from_iter(self.running_in_order(id).into_iter().map(|(peer, _)| {
+        let peers = self.running_in_order(id);
+        let mut ask = |peer: NodeId| {
             let node = Some(&mut self.nodes[peer]).filter(|node| node.is_serving())?;
             let own = node.logs.get_mut(&None)?.aggregation.as_mut()?;
             let is_found = |key| node.jobs.iter().any(|job| job.version.has(key));
             Some(own.aggregator.answer(&question, &is_found, now_ms))
-        }));
+        };
+        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        for (peer, _) in &peers {
+            match ask(*peer) {
+                Some(answer) => answers.push(answer),
+                None => silent.push(name(*peer)),
+            }
+        }
         if let Some(own) = &mut self.nodes[id].own_log().aggregation {
-            own.aggregator.hear(&question, &answers, now_ms);
-            own.ask_ms = now_ms + question_pause_ms(answers.len()) as Ms;
+            own.aggregator.hear(&question, &answers, &silent, now_ms);
+            own.ask_ms = now_ms + question_pause_ms(peers.len()) as Ms;
         }
     }
 
@@ -124,8 +132,8 @@ impl Drill {
                 && ![from, handover.to].contains(&next)
                 && self.nodes[next].is_serving()
             {
+                let last = &self.let_go(handover.to, *last);
                 self.take(next, from, &[*last]);
-                self.tell_passed_on(handover.to, last);
                 if !self.nodes[next].jobs[target.job()].version.has(target.key) {
                     self.borrow((next, from), &[*last]);
                     let forwarded = Handover {
@@ -139,9 +147,16 @@ impl Drill {
         }
     }
 
-    fn tell_passed_on(&mut self, id: NodeId, last: &Last) {
+    /// Tells a node's shard that a last scrape is passed on, and returns what the next node gets.
+    fn let_go(&mut self, id: NodeId, mut last: Last) -> Last {
         let (key, now_ms) = (last.target.key, self.now_ms);
         (self.nodes[id].own_log()).tell(key, |it, log| it.pass_on(key, log, now_ms));
+        if let Some(index) = &mut last.parcels {
+            let all = &mut self.books.handovers;
+            all.push(passed_on(&all[*index], now_ms));
+            *index = all.len() - 1;
+        }
+        last
     }
 
     /// Whether a job has other settings than the node's, now and after all agreed changes.
@@ -320,11 +335,11 @@ impl Drill {
     }
 
     /// Gives a last scrape to its target's owner, which counts the slots that were missed since.
-    fn pass_on(&mut self, (from, id): (NodeId, u64), to: NodeId, last: Last) {
+    fn pass_on(&mut self, (from, id): (NodeId, u64), to: NodeId, mut last: Last) {
         let (target, since_ms) = (last.target, self.now_ms);
         if to != from {
+            last = self.let_go(from, last);
             self.take(to, from, &[last]);
-            self.tell_passed_on(from, &last);
         }
         if self.owner_known_to(to, &target) != Owner::Node(name(to)) {
             let scrapes = vec![last];

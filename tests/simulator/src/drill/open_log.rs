@@ -248,7 +248,7 @@ impl OpenLog {
         let (log, mut scrape) = (&mut part.log.borrow_mut(), scrape);
         if self.aggregation.is_some() {
             let target = || Scraped {
-                settings: 1,
+                settings: record.settings,
                 interval_ms: INTERVAL_MS,
                 timeout_ms: INTERVAL_MS,
                 is_replica: false,
@@ -284,7 +284,7 @@ impl OpenLog {
         let Some(own) = &mut self.aggregation else {
             return;
         };
-        own.rules.apply(endpoints, 1, now_ms);
+        own.rules.apply(endpoints, own.jobs, now_ms);
         let settings = own.rules.settings().clone();
         self.apply_rules(settings, now_ms);
     }

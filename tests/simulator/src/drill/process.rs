@@ -93,6 +93,10 @@ impl Drill {
             folder.destinations.clone_from(&destinations);
         }
         node.set_endpoints(&endpoints);
+        let jobs_hash = node.jobs.iter().map(|job| job.version.hash).sum();
+        if let Some(own) = &mut node.own_log().aggregation {
+            (own.jobs.all, own.jobs.clustered) = (jobs_hash, jobs_hash);
+        }
         self.on_custody(id, |custody, _| custody.set_destinations(destinations));
         let (requests, log) = (self.setup.requests_max, self.nodes[id].own_log());
         log.connect((&endpoints, requests), &mut self.books, self.now_ms);

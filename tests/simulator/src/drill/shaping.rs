@@ -4,7 +4,7 @@ use super::Ms;
 use super::disk::Volume;
 use crate::random::Random;
 use ringscrape_aggregation::{
-    Aggregator, Checkpoints, Damaged, Earlier, Intake, Node, Rules, Takeovers,
+    Aggregator, Checkpoints, Damaged, Earlier, Intake, JobHashes, Node, Rules, Takeovers,
 };
 use ringscrape_assignment::shard_of;
 use ringscrape_config::read_aggregation_rule;
@@ -99,6 +99,7 @@ impl Checkpoints for CheckpointFiles {
 /// What the engine's control loop and its thread for aggregation hold.
 pub(super) struct Aggregation {
     pub(super) rules: Rules,
+    pub(super) jobs: JobHashes,
     pub(super) aggregator: Aggregator,
     pub(super) files: CheckpointFiles,
     pub(super) takeovers: Option<Takeovers>,
@@ -118,6 +119,7 @@ impl Aggregation {
         Self {
             rules: Rules::new(Node { name, is_clustered }, files.earlier()),
             aggregator: Aggregator::new((shard_count, shard_of), is_clustered, now_ms),
+            jobs: JobHashes::default(),
             files,
             takeovers: None,
             is_paused: false,

@@ -38,8 +38,8 @@ impl Inquirer {
     }
 
     /// See `Aggregator::hear`.
-    pub async fn hear(&self, question: Vec<u8>, answers: Vec<Option<Vec<u8>>>) {
-        self.call(move |it| it.hear(&question, &answers, crate::clock::now_ms()))
+    pub async fn hear(&self, question: Vec<u8>, answers: Vec<Vec<u8>>, silent: Vec<String>) {
+        self.call(move |it| it.hear(&question, &answers, &silent, crate::clock::now_ms()))
             .await;
     }
 

@@ -9,7 +9,7 @@ mod thread;
 pub use feed::{Feed, Scraping};
 pub use inquirer::Inquirer;
 pub use ringscrape_aggregation::{
-    Node, Rule, RuleFigures, Takeovers, keys_in_question, question_pause_ms,
+    Node, Rule, RuleFigures, Takeovers, keys_in_question, passed_on, question_pause_ms,
 };
 pub use thread::{Aggregation, catch_up, earlier_rules};
 

@@ -5,7 +5,7 @@ use super::{Content, Inquirer, Message, Recipient, Work};
 use crate::clock;
 use crate::executor::panic_text;
 use ringscrape_aggregation::{
-    Aggregator, Checkpoints, Earlier, Input, Node, Rule, Rules, Takeovers,
+    Aggregator, Checkpoints, Earlier, Input, JobHashes, Node, Rule, Rules, Takeovers,
 };
 use ringscrape_assignment::shard_of;
 use ringscrape_config::{Endpoint, ScrapeConfig, read_aggregation_rule, settings_hash};
@@ -50,9 +50,15 @@ impl Aggregation {
     ) {
         let mut shapings = endpoints.iter().filter_map(|one| one.shaping());
         let has_rules = shapings.any(|shaping| !shaping.rules.is_empty());
-        let jobs = jobs.iter().filter(|_| has_rules);
-        let jobs_hash = jobs.fold(0, |sum: u64, job| sum.wrapping_add(settings_hash(job)));
-        if !self.rules.apply(endpoints, jobs_hash, now_ms) {
+        let mut hashes = JobHashes::default();
+        for job in jobs.iter().filter(|_| has_rules) {
+            let hash = settings_hash(job);
+            hashes.all = hashes.all.wrapping_add(hash);
+            if job.is_clustered {
+                hashes.clustered = hashes.clustered.wrapping_add(hash);
+            }
+        }
+        if !self.rules.apply(endpoints, hashes, now_ms) {
             return;
         }
         let settings = self.rules.settings().clone();

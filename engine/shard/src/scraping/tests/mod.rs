@@ -334,7 +334,7 @@ fn with_rules_a_removed_target_gets_staleness_markers_here_only_if_its_handover_
         aggregation: {rules: [{match: up, interval: 1m, outputs: [sum]}]}}]";
     let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
     let mut rules = ringscrape_aggregation::Rules::default();
-    rules.apply(&config.remote_write, 0, 0);
+    rules.apply(&config.remote_write, Default::default(), 0);
     for (fails_first, comes_back, markers) in [
         (true, false, [5, 5]),
         (false, false, [0, 5]),
