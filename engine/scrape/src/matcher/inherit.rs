@@ -1,67 +1,145 @@
 //! Finds the families whose TYPE line is in one block while their series go on in another.
 //!
 //! For OTLP that block *inherits* them. Its series then keep their type in a record from which
-//! rules, aggregation or downsampling have removed the first block.
+//! rules, aggregation or downsampling have removed the first block. Families are found by name,
+//! because some exporters put several TYPE lines first, and mix the series after them.
 
 use super::families::declared_by;
 use super::text_block::TextBlock;
 use ahash::AHashMap;
-use ringscrape_exposition::Dialect;
+use ringscrape_exposition::{self as exposition, Dialect};
 use ringscrape_wal::definition::{Family, FamilyKind, Id};
+use std::borrow::Cow;
 use std::rc::Rc;
 
 /// Each block has a copy in the WAL, and OTLP sends no more than this.
 const TEXT_BYTES_MAX: usize = 2 << 10;
-/// Longer comments pass nothing on, because they would be read again for each block.
+/// Once a block has inherited this much HELP and UNIT, further families give only their types.
+const BLOCK_TEXT_BYTES_MAX: usize = 16 << 10;
+/// `in_force` skips longer comments, which it would read again for each block.
 const PREFIX_BYTES_MAX: usize = 64 << 10;
+const ENDINGS: [&str; 8] = [
+    "total", "info", "bucket", "sum", "count", "created", "gsum", "gcount",
+];
 
 /// What the blocks of one body inherit.
 #[derive(Default)]
 pub(super) struct Inherited {
-    /// A block's own families followed by the inherited ones, and the number of the former.
-    blocks: AHashMap<Id, (Vec<Family>, usize)>,
-    /// The latest line with a TYPE.
-    in_force: Option<(Rc<TextBlock>, u32)>,
+    heirs: AHashMap<Id, Heir>,
+    /// The typed families so far by name, each with the block that declares it.
+    declared: AHashMap<Box<str>, (Family, Id)>,
+    /// The lines with a TYPE that no new line has followed yet.
+    unread: Vec<(Rc<TextBlock>, u32)>,
+}
+
+/// A block with series whose TYPE line is in another.
+struct Heir {
+    own: Vec<Family>,
+    inherited: Vec<Family>,
+    text_bytes: usize,
 }
 
 impl Inherited {
     /// Reads the body's next lines. `is_new` says that their block is still to be relabelled.
     pub(super) fn read(&mut self, block: &Rc<TextBlock>, is_new: bool, from: u32, to: u32) {
-        let declares = |entry: &u32| block.kinds[*entry as usize].declared.is_some();
-        if is_new
-            && !declares(&from)
-            && let Some(family) = self.in_force.as_ref().and_then(|at| family_at(&at.0, at.1))
-        {
-            let (all, _) = self.blocks.entry(block.id).or_insert_with(|| {
-                let own = (0..block.len()).filter(declares);
-                let own = Vec::from_iter(own.filter_map(|entry| family_at(block, entry)));
-                let len = own.len();
-                (own, len)
-            });
-            all.extend((!all.contains(&family)).then_some(family));
+        let (mut text, mut last_name) = (Vec::new(), String::new());
+        for entry in from..to {
+            if block.kinds[entry as usize].declared.is_some() {
+                self.unread.push((block.clone(), entry));
+            }
+            if is_new {
+                let name = name_of(block.dialect, block.series(entry, &mut text));
+                if *name != last_name {
+                    self.inherit(block, &name);
+                    (*name).clone_into(&mut last_name);
+                }
+            }
         }
-        if let Some(entry) = (from..to).rfind(declares) {
-            self.in_force = Some((block.clone(), entry));
+    }
+
+    /// Gives `block` the families to which a series of this name may belong.
+    fn inherit(&mut self, block: &TextBlock, name: &str) {
+        for (other, entry) in self.unread.drain(..) {
+            let named = |family: Family| (family.name.clone(), (family, other.id));
+            self.declared.extend(families_at(&other, entry).map(named));
+        }
+        let stem = name
+            .rsplit_once('_')
+            .filter(|(_, end)| ENDINGS.contains(end));
+        let of_stem = stem.and_then(|(stem, _)| self.declared.get(stem));
+        let of_stem = of_stem.filter(|(family, _)| family.kind != FamilyKind::Gauge);
+        for (family, id) in self.declared.get(name).into_iter().chain(of_stem) {
+            if *id != block.id {
+                let heir = self.heirs.entry(block.id);
+                heir.or_insert_with(|| Heir::new(block)).add(family);
+            }
         }
     }
 
     pub(super) fn of(&self, block: &TextBlock) -> &[Family] {
-        (self.blocks.get(&block.id)).map_or(&[], |(all, own)| &all[*own..])
+        self.heirs
+            .get(&block.id)
+            .map_or(&[], |heir| &heir.inherited)
     }
 }
 
-fn family_at(block: &TextBlock, entry: u32) -> Option<Family> {
-    let mut prefix = Vec::new();
-    (block.prefix_len(entry) <= PREFIX_BYTES_MAX).then(|| block.push_prefix(entry, &mut prefix))?;
-    in_force(block.dialect, &prefix)
+impl Heir {
+    fn new(block: &TextBlock) -> Self {
+        let declares = |entry: &u32| block.kinds[*entry as usize].declared.is_some();
+        let own = (0..block.len()).filter(declares);
+        Self {
+            own: own.flat_map(|entry| families_at(block, entry)).collect(),
+            inherited: Vec::new(),
+            text_bytes: 0,
+        }
+    }
+
+    fn add(&mut self, family: &Family) {
+        let is_it = |one: &Family| one.kind == family.kind && one.name == family.name;
+        if self.inherited.iter().any(is_it) || self.own.contains(family) {
+            return;
+        }
+        self.text_bytes += family.help.len() + family.unit.len();
+        self.inherited
+            .push(match self.text_bytes <= BLOCK_TEXT_BYTES_MAX {
+                true => family.clone(),
+                false => Family {
+                    name: family.name.clone(),
+                    kind: family.kind,
+                    ..Family::default()
+                },
+            });
+    }
 }
 
-/// The family that a line, given by its text before the value, passes on to the next ones.
+fn name_of(dialect: Dialect, series: &[u8]) -> Cow<'_, str> {
+    let end = memchr::memchr(b'{', series).unwrap_or(series.len());
+    if end > 0 {
+        return String::from_utf8_lossy(series[..end].trim_ascii());
+    }
+    let mut labels = exposition::exposed_labels(dialect, series).into_iter();
+    let name = labels.find(|label| label.name == "__name__");
+    name.map(|label| label.value).unwrap_or_default()
+}
+
+fn families_at(block: &TextBlock, entry: u32) -> impl Iterator<Item = Family> {
+    let mut prefix = Vec::new();
+    block.push_prefix(entry, &mut prefix);
+    let all = declared_by(block.dialect, [&*prefix].into_iter());
+    all.into_iter().filter_map(to_pass_on)
+}
+
+/// The family that the lines after one, given by its text before the value, usually belong to.
 pub(super) fn in_force(dialect: Dialect, prefix: &[u8]) -> Option<Family> {
     let prefix = Some(prefix).filter(|own| own.len() <= PREFIX_BYTES_MAX);
-    let mut family = declared_by(dialect, prefix.into_iter()).pop()?;
+    to_pass_on(declared_by(dialect, prefix.into_iter()).pop()?)
+}
+
+fn to_pass_on(mut family: Family) -> Option<Family> {
     for text in [&mut family.help, &mut family.unit] {
-        *text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into();
+        if text.len() > TEXT_BYTES_MAX {
+            *text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into();
+        }
     }
     (family.kind != FamilyKind::Unknown).then_some(family)
 }

@@ -22,7 +22,7 @@ impl Tables {
     pub(super) fn seal(&mut self, fresh: &mut Fresh, derivation: &Derivation, dialect: Dialect) {
         let (mut searched, mut last) = (0, None);
         fresh.seal(dialect, |block, fresh, from| {
-            // If known lines come between these, `derive` notices what the block lacks.
+            // This is a guess, and `derive` notices what the block lacks.
             let inherited = derivation.rules.types_each_block.then(|| {
                 let mut lines = std::mem::replace(&mut searched, from)..=from;
                 last = lines

@@ -26,6 +26,14 @@ fn body(kind: &str, pods: Range<u32>) -> String {
     format!("# TYPE old_c {kind}\n{c}# TYPE h histogram\n{h}")
 }
 
+/// As nginx's VTS module writes it: all TYPE lines, and then the series of each object.
+fn mixed_body(kind: &str, pods: Range<u32>) -> String {
+    let lines =
+        |pod| format!("old_c{{pod=\"{pod:040}\"}} 1\n{{\"h_count\",pod=\"{pod:040}\"}} 1\n");
+    let lines = String::from_iter(pods.map(lines));
+    format!("# TYPE old_c {kind}\n# TYPE h histogram\n# TYPE g gauge\n{lines}")
+}
+
 /// Asserts the types of `c` and `h` in each block that has a sample or a marker of theirs.
 #[track_caller]
 fn assert_types(h: &Harness, expected: [FamilyKind; 2]) {
@@ -53,6 +61,22 @@ fn assert_types(h: &Harness, expected: [FamilyKind; 2]) {
 
 #[test]
 fn series_keep_their_type_without_the_first_block_of_their_family() {
+    assert_types_are_kept(body);
+}
+
+#[test]
+fn series_keep_their_type_apart_from_their_type_line() {
+    assert_types_are_kept(mixed_body);
+}
+
+#[test]
+fn series_keep_their_type_after_a_long_help() {
+    assert_types_are_kept(|kind, pods| {
+        format!("# HELP old_c {}\n{}", "x".repeat(70_000), body(kind, pods))
+    });
+}
+
+fn assert_types_are_kept(body: fn(&str, Range<u32>) -> String) {
     for (regroups, seals) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut h = Harness::new(rules(true));
         if regroups {
