@@ -6,6 +6,7 @@
 use super::derive::Derivation;
 use super::derived_block::DerivedBlock;
 use super::kinds;
+use super::layout::Layout;
 use super::scratch::{Segment, Source};
 use super::text_block::{EntryKind, Fresh, prefix_hash};
 use super::walk::Matcher;
@@ -17,7 +18,7 @@ use std::rc::Rc;
 /// Gets a series as a block and an index in it, and returns the group that it belongs to.
 pub(crate) type Judge<'a> = &'a mut dyn FnMut(&Block, u32) -> u64;
 
-/// A sample line that has not been removed.
+/// A sample line that is still needed.
 #[derive(Debug, Clone, Copy)]
 struct Line {
     /// Its index in the body.
@@ -26,8 +27,43 @@ struct Line {
     source: Source,
     /// `None` if relabelling leaves no series.
     group: Option<u64>,
-    /// For a new line, the type under which its labels are parsed.
+    /// The type under which its labels are parsed.
     kind: Option<FamilyKind>,
+    /// Whether it is only still here for its comments.
+    is_removed: bool,
+}
+
+/// Where the text of lines is.
+#[derive(Clone, Copy)]
+struct Texts<'a> {
+    old: Option<&'a Layout>,
+    fresh: &'a Fresh,
+}
+
+impl Texts<'_> {
+    fn has_comments(self, line: Line) -> bool {
+        match line.source {
+            Source::New(index) => self.fresh.comments(index).contains(&b'#'),
+            Source::Old(_) => self.parts(line).0.contains(&b'#'),
+        }
+    }
+
+    /// A line's comments, and its name and labels.
+    fn parts(self, line: Line) -> (Vec<u8>, Vec<u8>) {
+        match line.source {
+            Source::New(at) => (
+                self.fresh.comments(at).to_vec(),
+                self.fresh.series(at).to_vec(),
+            ),
+            Source::Old(raw) => {
+                let old = self.old.expect("BUG: matched lines lack a layout");
+                let ((run, entry), mut text) = (old.locate(raw), Vec::new());
+                let (start, end) = old.runs[run].block.push_prefix(entry, &mut text);
+                let (comments, series) = text[..end as usize].split_at(start as usize);
+                (comments.to_vec(), series.to_vec())
+            }
+        }
+    }
 }
 
 /// The lines that have been taken from a matcher.
@@ -45,7 +81,7 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// The number of lines that have not been removed.
+    /// The number of lines that are still needed.
     pub(crate) fn len(&self) -> usize {
         self.lines.len()
     }
@@ -92,7 +128,12 @@ impl Filter {
                         };
                         for entry in first..run.to.min(first + segment.len - offset) {
                             let place = (segment.at + offset, Source::Old(from + offset));
-                            self.push(place, EntryKind::default(), (&derived, entry), judge);
+                            self.push(
+                                place,
+                                run.block.kinds[entry as usize],
+                                (&derived, entry),
+                                judge,
+                            );
                             offset += 1;
                         }
                     }
@@ -126,6 +167,7 @@ impl Filter {
             source,
             group: series.map(|(block, index)| judge(block, index)),
             kind: kind.used,
+            is_removed: false,
         });
         true
     }
@@ -133,50 +175,69 @@ impl Filter {
     /// Removes the lines of the groups for which `keeps` is false. `is_last` says that the body has
     /// ended.
     ///
-    /// HELP and TYPE belong to the first line of a family. If that is removed from a target's first
-    /// body, they go to the next line. Later bodies keep using that line's block, and its metadata.
-    pub(crate) fn retain(&mut self, matcher: &Matcher, is_last: bool, keeps: impl Fn(u64) -> bool) {
+    /// HELP and TYPE belong to the first line of a family. If that is removed, they go to the next.
+    pub(crate) fn retain(
+        &mut self,
+        matcher: &mut Matcher,
+        is_last: bool,
+        keeps: impl Fn(u64) -> bool,
+    ) {
         let (lines, fresh) = (
             std::mem::take(&mut self.lines),
             std::mem::take(&mut self.fresh),
         );
+        let old = matcher.expect.clone();
+        let texts = Texts {
+            old: old.as_deref(),
+            fresh: &fresh,
+        };
         let mut with_comments = None;
-        for line in lines {
-            let is_kept = line.group.is_none_or(&keeps);
-            let Source::New(index) = line.source else {
-                self.lines.extend(is_kept.then_some(line));
+        for mut line in lines {
+            line.is_removed |= !line.group.is_none_or(&keeps);
+            if line.is_removed {
+                with_comments = texts.has_comments(line).then_some(line).or(with_comments);
                 continue;
-            };
-            let has_comments = fresh.comments(index).contains(&b'#');
-            if is_kept {
-                let from = with_comments.take().filter(|_| !has_comments);
-                self.keep(matcher, &fresh, (line, index), from.map(|(_, index)| index));
-            } else if has_comments && matcher.expect.is_none() {
-                with_comments = Some((line, index));
+            }
+            match with_comments.take().filter(|_| !texts.has_comments(line)) {
+                // Which line is the next may change until the body has ended.
+                Some(removed) if !is_last => {
+                    self.keep(&fresh, removed);
+                    self.keep(&fresh, line);
+                }
+                Some(removed) => self.keep_with_comments(matcher, texts, line, removed),
+                None => self.keep(&fresh, line),
             }
         }
         if let Some(removed) = with_comments.filter(|_| !is_last) {
-            // The next call removes it, and may find a line for its comments.
-            self.keep(matcher, &fresh, removed, None);
+            self.keep(&fresh, removed);
         }
     }
 
-    /// Adds line `index` of `fresh`, with the comments of line `comments_of` if that is given.
-    fn keep(
+    fn keep(&mut self, fresh: &Fresh, mut line: Line) {
+        if let Source::New(index) = line.source {
+            line.source = Source::New(self.fresh.len());
+            self.fresh.push_from(fresh, index);
+        }
+        self.lines.push(line);
+    }
+
+    /// Adds a line with the comments of a `removed` one. The last body usually had it so too.
+    fn keep_with_comments(
         &mut self,
-        matcher: &Matcher,
-        fresh: &Fresh,
-        (line, index): (Line, u32),
-        comments_of: Option<u32>,
+        matcher: &mut Matcher,
+        texts: Texts<'_>,
+        line: Line,
+        removed: Line,
     ) {
-        let new = self.fresh.len();
-        let source = Source::New(new);
+        let ((comments, _), (_, series)) = (texts.parts(removed), texts.parts(line));
+        let prefix = [&comments, &series, &b" "[..]].concat();
+        let (hash, new) = (prefix_hash(&matcher.hasher, &prefix), self.fresh.len());
+        let known = texts.old.and_then(|old| matcher.find(old, hash, &prefix));
+        let source = known.map_or(Source::New(new), Source::Old);
         self.lines.push(Line { source, ..line });
-        let Some(other) = comments_of else {
-            return self.fresh.push_from(fresh, index);
-        };
-        let (comments, series) = (fresh.comments(other), &*fresh.series(index));
-        let prefix = [comments, series, b" "].concat();
+        if let Some(raw) = known {
+            return matcher.scratch.used.insert(raw, raw + 1);
+        }
         let piece = Piece {
             prefix: &prefix,
             series: &prefix[comments.len()..][..series.len()],
@@ -185,7 +246,6 @@ impl Filter {
             exemplar: None,
             len: 0,
         };
-        let hash = prefix_hash(&matcher.hasher, &prefix);
         self.fresh.push(matcher.dialect, &piece, hash);
         if let Some(kind) = line.kind {
             self.fresh.set_kind(new, kind);

@@ -392,7 +392,8 @@ impl Matcher {
         Ok(())
     }
 
-    fn find(&mut self, layout: &Layout, hash: u64, prefix: &[u8]) -> Option<u32> {
+    /// An expected line with this text that has not been matched.
+    pub(super) fn find(&mut self, layout: &Layout, hash: u64, prefix: &[u8]) -> Option<u32> {
         if layout.len() == 0 {
             return None;
         }

@@ -256,6 +256,26 @@ fn a_family_keeps_its_type_and_help_if_its_first_line_is_refused() {
 }
 
 #[test]
+fn a_type_outlasts_the_lines_that_it_first_came_with() {
+    let body = |ids: &[u32]| {
+        let lines = ids.iter().map(|id| format!("c{{u=\"{id}\"}} 1\n"));
+        format!("# TYPE c counter\n{}", String::from_iter(lines))
+    };
+    for step in [7, 1_000] {
+        let mut harness = harness(1);
+        harness.scrape(&body(&[9]));
+        let first = harness.last.as_ref().unwrap().layout.id;
+        for ids in [&[8, 9][..], &[6, 7, 8, 9], &[9]] {
+            let (record, _) = harness.scrape_in_windows(body(ids).as_bytes(), step);
+            assert_eq!(sent(&record), ["c{u=9}"]);
+            let layout = &harness.last.as_ref().unwrap().layout;
+            assert_eq!(layout.runs[0].block.all_families().count(), 1);
+            assert_eq!(layout.id, first, "the series are logged again");
+        }
+    }
+}
+
+#[test]
 fn an_error_has_its_line_although_earlier_lines_were_removed() {
     let mut harness = harness(3);
     let start = "# TYPE a gauge\na 1\n";
