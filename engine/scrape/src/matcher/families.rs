@@ -14,6 +14,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 const RENAMED_TEXT_BYTES_MAX: usize = 512;
+const SEARCHED_MAX: usize = 64;
 
 /// The families of one shard's blocks.
 #[derive(Debug, Default)]
@@ -130,9 +131,17 @@ pub(super) fn declared_by<'a>(
     prefixes: impl Iterator<Item = &'a [u8]>,
 ) -> Vec<Family> {
     let mut families: Vec<Family> = Vec::new();
+    // Only a page with all its comments in one place has too many to search.
+    let mut later = AHashMap::<Box<str>, usize>::new();
     let mut family = |name: &str, set: &mut dyn FnMut(&mut Family)| {
-        let found = families.iter().rposition(|family| *family.name == *name);
+        let found = later.get(name).copied().or_else(|| {
+            let mut first = families.iter().take(SEARCHED_MAX);
+            first.rposition(|family| *family.name == *name)
+        });
         let index = found.unwrap_or_else(|| {
+            if families.len() >= SEARCHED_MAX {
+                later.insert(name.into(), families.len());
+            }
             families.push(Family {
                 name: name.into(),
                 ..Default::default()

@@ -14,8 +14,9 @@ use std::rc::Rc;
 
 /// Each block has a copy in the WAL, and OTLP sends no more than this.
 const TEXT_BYTES_MAX: usize = 2 << 10;
-/// Once a block has inherited this much HELP and UNIT, further families give only their types.
-const BLOCK_TEXT_BYTES_MAX: usize = 16 << 10;
+/// Once a block has inherited this much HELP and UNIT, further texts are cut shorter.
+const BLOCK_TEXT_BYTES_SOFT: usize = 16 << 10;
+const SHORT_TEXT_BYTES_MAX: usize = 512;
 /// `in_force` skips longer comments, which it would read again for each block.
 const PREFIX_BYTES_MAX: usize = 64 << 10;
 const ENDINGS: [&str; 8] = [
@@ -63,10 +64,7 @@ impl Inherited {
             let named = |family: Family| (family.name.clone(), (family, other.id));
             self.declared.extend(families_at(&other, entry).map(named));
         }
-        let stem = name
-            .rsplit_once('_')
-            .filter(|(_, end)| ENDINGS.contains(end));
-        let of_stem = stem.and_then(|(stem, _)| self.declared.get(stem));
+        let of_stem = stem_of(name).and_then(|stem| self.declared.get(stem));
         let of_stem = of_stem.filter(|(family, _)| family.kind != FamilyKind::Gauge);
         for (family, id) in self.declared.get(name).into_iter().chain(of_stem) {
             if *id != block.id {
@@ -99,16 +97,12 @@ impl Heir {
         if self.inherited.iter().any(is_it) || self.own.contains(family) {
             return;
         }
+        let mut family = family.clone();
+        if self.text_bytes > BLOCK_TEXT_BYTES_SOFT {
+            cut_texts(&mut family, SHORT_TEXT_BYTES_MAX);
+        }
         self.text_bytes += family.help.len() + family.unit.len();
-        self.inherited
-            .push(match self.text_bytes <= BLOCK_TEXT_BYTES_MAX {
-                true => family.clone(),
-                false => Family {
-                    name: family.name.clone(),
-                    kind: family.kind,
-                    ..Family::default()
-                },
-            });
+        self.inherited.push(family);
     }
 }
 
@@ -129,17 +123,29 @@ fn families_at(block: &TextBlock, entry: u32) -> impl Iterator<Item = Family> {
     all.into_iter().filter_map(to_pass_on)
 }
 
-/// The family that the lines after one, given by its text before the value, usually belong to.
-pub(super) fn in_force(dialect: Dialect, prefix: &[u8]) -> Option<Family> {
+/// The last family that a line's `prefix` declares, if a later `series` belongs to it.
+pub(super) fn in_force(dialect: Dialect, prefix: &[u8], series: &[u8]) -> Option<Family> {
     let prefix = Some(prefix).filter(|own| own.len() <= PREFIX_BYTES_MAX);
-    to_pass_on(declared_by(dialect, prefix.into_iter()).pop()?)
+    let family = to_pass_on(declared_by(dialect, prefix.into_iter()).pop()?)?;
+    let name = name_of(dialect, series);
+    let is_part = family.kind != FamilyKind::Gauge && stem_of(&name) == Some(&*family.name);
+    (is_part || *name == *family.name).then_some(family)
+}
+
+fn stem_of(name: &str) -> Option<&str> {
+    let (stem, ending) = name.rsplit_once('_')?;
+    ENDINGS.contains(&ending).then_some(stem)
 }
 
 fn to_pass_on(mut family: Family) -> Option<Family> {
+    cut_texts(&mut family, TEXT_BYTES_MAX);
+    (family.kind != FamilyKind::Unknown).then_some(family)
+}
+
+fn cut_texts(family: &mut Family, bytes_max: usize) {
     for text in [&mut family.help, &mut family.unit] {
-        if text.len() > TEXT_BYTES_MAX {
-            *text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into();
+        if text.len() > bytes_max {
+            *text = text[..text.floor_char_boundary(bytes_max)].into();
         }
     }
-    (family.kind != FamilyKind::Unknown).then_some(family)
 }

@@ -28,7 +28,8 @@ impl Tables {
                 last = lines
                     .rfind(|at| fresh.declared_kind(*at).is_some())
                     .or(last);
-                inherit::in_force(dialect, &fresh.prefix(last.filter(|at| *at < from)?))
+                let prefix = fresh.prefix(last.filter(|at| *at < from)?);
+                inherit::in_force(dialect, &prefix, &fresh.series(from))
             });
             let derived = Rc::new(DerivedBlock {
                 sealed_by: Some(derivation.id),
