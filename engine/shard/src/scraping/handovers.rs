@@ -18,6 +18,9 @@ pub(crate) struct Handovers {
     /// The series that targets' previous owners handed over, with their arrival times, by target
     /// key. Kept until the target's first scrape.
     pub(super) received: HashMap<u64, (Arc<Scrape>, u64)>,
+    /// What has been handed over, by target key, until the target's next slot. If the target is
+    /// back by then, no other node has scraped it.
+    pub(super) sent: HashMap<u64, (Arc<Scrape>, i64)>,
     /// The targets that were removed after their handovers, and need staleness markers if those
     /// fail. By key, each with its next slot and the monotonic time of its removal.
     pub(super) unmarked: HashMap<u64, (i64, u64)>,
@@ -40,6 +43,7 @@ impl Handovers {
             reports,
             restored: HashMap::new(),
             received: HashMap::new(),
+            sent: HashMap::new(),
             unmarked: HashMap::new(),
             leaving: VecDeque::new(),
             outgoing: Vec::new(),

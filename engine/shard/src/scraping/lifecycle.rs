@@ -33,7 +33,15 @@ impl Scrapes {
 
     /// Adds a target, or gives it a new assignment.
     pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
-        self.handovers.unmarked.remove(&assignment.target.key.0);
+        let key = assignment.target.key.0;
+        self.handovers.unmarked.remove(&key);
+        if let Some((scrape, next_ms)) = self.handovers.sent.remove(&key)
+            && assignment.slots.from_ms.max(now_ms) <= next_ms
+            && self.targets.find(key).is_none()
+        {
+            let received = self.handovers.received.entry(key);
+            received.or_insert((scrape, self.now.monotonic_ns / 1_000_000));
+        }
         let overdue = self.targets.find_overdue(&assignment, now_ms);
         if let Some(index) = overdue {
             self.close_assignment(index);
@@ -268,6 +276,7 @@ impl Scrapes {
                 until_ms,
                 entry.slots.time_ms(entry.slots.number_from(until_ms)),
             );
+            (self.handovers.sent).insert(scrape.target.key, (scrape.clone(), times.1));
             let log = &mut self.log.borrow_mut();
             (self.intake).hand_over((to.clone(), scrape), times, log, clock::now_ms());
         }
@@ -361,6 +370,10 @@ impl Scrapes {
     pub(super) fn expire_handovers(&mut self, now_ms: u64) {
         (self.handovers.unmarked)
             .retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < UNCLAIMED_MS_MAX);
+        let unix_ms = self.now.unix_ns / 1_000_000;
+        self.handovers
+            .sent
+            .retain(|_, (_, next_ms)| *next_ms >= unix_ms);
         let targets = &self.targets;
         let before = self.handovers.received.len();
         self.handovers.received.retain(|key, (_, came_ms)| {

@@ -118,6 +118,8 @@ pub(super) struct Shard {
     pub(super) is_paused: bool,
     /// The last scrapes from the log of earlier runs and from previous owners, by key.
     inherited: BTreeMap<u64, Last>,
+    /// The last scrapes that were handed over, with their targets' next slots, by key.
+    sent: BTreeMap<u64, (Last, Ms)>,
     /// The next slots of the targets that were removed after their handovers, by key.
     unmarked: BTreeMap<u64, Ms>,
     /// The last scrapes of targets that leave, until they have their parcels.
@@ -200,6 +202,13 @@ impl Shard {
     }
 
     fn hand_over(&mut self, (node, last): (Arc<str>, Last), until_ms: Ms, io: &mut Io<'_>) {
+        let slots = last.target.slots();
+        let next_ms = slots.time_ms(slots.number_from(until_ms));
+        let sent = Last {
+            parcels: None,
+            ..last
+        };
+        self.sent.insert(last.target.key, (sent, next_ms));
         if io.log.aggregation.is_none() {
             return self.outgoing.push((node, last));
         }
@@ -209,11 +218,7 @@ impl Shard {
         };
         let passed = last.parcels.map(|index| io.books.handovers[index].clone());
         let scrape = passed.unwrap_or_else(|| io.log.scrapes.of(0, &record).into());
-        let slots = last.target.slots();
-        let (times, to) = (
-            (until_ms, slots.time_ms(slots.number_from(until_ms))),
-            node.clone(),
-        );
+        let (times, to) = ((until_ms, next_ms), node.clone());
         (io.log).tell(last.target.key, |it, log| {
             it.hand_over((to, scrape), times, log, io.now_ms)
         });
@@ -227,6 +232,12 @@ impl Shard {
         io: &mut Io<'_>,
     ) {
         self.unmarked.remove(&target.key);
+        if let Some((last, next_ms)) = self.sent.remove(&target.key)
+            && own.from_ms.max(io.now_ms) <= next_ms
+            && self.find(target.key).is_none()
+        {
+            self.inherited.entry(target.key).or_insert(last);
+        }
         let assigned = (target.key, own.from_ms, is_new);
         let handover = self.inherited.get(&target.key);
         (io.log).tell(target.key, |it, log| it.assign(assigned, log, io.now_ms));

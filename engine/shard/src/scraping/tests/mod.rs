@@ -362,6 +362,25 @@ fn with_rules_a_removed_target_gets_staleness_markers_here_only_if_its_handover_
 }
 
 #[test]
+fn a_target_that_is_back_by_its_next_slot_goes_on_from_its_own_handover() {
+    for (slots_away, used) in [(0, 1), (1, 0)] {
+        let mut shard = Shard::new(0);
+        let next_ms = shard.assign_last_slot(move_to("b"));
+        shard.at_once();
+        assert!(shard.handed_over().is_some());
+        let (key, series) = (shard.entry().target.key.0, Ending::ContinuedElsewhere);
+        (shard.scrapes).remove(&mut shard.fetcher, &Removal { key, series });
+        let back_ms = next_ms + slots_away * HOUR_MS;
+        shard.assign("1h", slots(back_ms, None));
+        shard.at(back_ms + 10);
+        assert_eq!(
+            (shard.scraped(), shard.scrapes.figures.handovers_used),
+            (2, used)
+        );
+    }
+}
+
+#[test]
 fn inherited_series_with_timestamps_get_no_staleness_markers() {
     let [mut before, mut shard] = [0, 0].map(Shard::new);
     before.assign_last_slot(move_to("b"));
