@@ -7,7 +7,7 @@ use ringscrape_simulator::drill;
 /// takeover, with targets that are about to move. In 1221, a job's old settings return briefly.
 const RARE: [u64; 7] = [5761, 6014, 995, 1345, 7024, 20674, 1221];
 
-const RARE_SHAPED: [u64; 48] = [
+const RARE_SHAPED: [u64; 50] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -56,6 +56,8 @@ const RARE_SHAPED: [u64; 48] = [
     8710,  // A handover is passed on just after the end of an interval.
     4549,  // The only peer with the new labels has found no targets.
     8997,  // All stop while a new target waits for a node that has stopped first.
+    6783,  // A handover goes astray some time after a pause.
+    7000,  // Some time after a kill, targets come back before their next owner has had a slot.
 ];
 
 #[test]

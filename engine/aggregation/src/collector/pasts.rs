@@ -163,8 +163,8 @@ impl Collector {
 
     /// Lets a target leave for the node that wants it, whose intervals are closed until
     /// `closed_ms`. Returns false if a third may have counted it since, which is harder to rule out
-    /// if this node `knows_of_loss`.
-    pub(crate) fn cede(&mut self, want: Want, closed_ms: i64, knows_of_loss: bool) -> bool {
+    /// if some node has lately lost its inputs, at `lost_ms`.
+    pub(crate) fn cede(&mut self, want: Want, closed_ms: i64, lost_ms: Option<i64>) -> bool {
         let Some(number) = self.sources.of(want.key) else {
             return false;
         };
@@ -174,13 +174,15 @@ impl Collector {
         {
             return false;
         }
+        let delay_ms = self.process.takeovers.as_ref().map_or(0, |it| it.delay_ms);
+        let is_before_loss = lost_ms.is_some_and(|at_ms| own.last_ms <= at_ms + delay_ms);
         let is_idle = own.is_expected || self.dropped_ms(own).is_some();
         let has_ended = own.removed.is_some() || own.is_of_this_run && own.dropped_ms.is_some();
         let is_latest = match own.left_ms {
-            Some(_) => !knows_of_loss && own.is_next(want.at_ms),
+            Some(_) => !is_before_loss && own.is_next(want.at_ms),
             None => {
                 self.goes_on(own, want.at_ms)
-                    && (self.is_kept(own) || has_ended || is_idle && !knows_of_loss)
+                    && (self.is_kept(own) || has_ended || is_idle && !is_before_loss)
             }
         };
         if is_latest {

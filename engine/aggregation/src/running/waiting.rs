@@ -254,12 +254,17 @@ impl Running {
         (self.waiting.given).extend(wants.into_iter().filter_map(given));
     }
 
-    /// Whether any inputs were lost within the lookback and `more_ms`.
-    fn knows_of_loss(&self, more_ms: i64) -> bool {
+    /// When any node has last lost inputs.
+    fn lost_ms(&self) -> i64 {
         let process = &self.collector.process;
         let takeovers = process.takeovers.as_ref();
         let lost_ms = takeovers.map_or(0, |own| own.lost_ms(process.started_ms));
-        lost_ms.max(self.waiting.lost_ms) > process.now_ms - LOOKBACK_MS - more_ms
+        lost_ms.max(self.waiting.lost_ms)
+    }
+
+    /// Whether that was within the lookback and `more_ms`.
+    fn knows_of_loss(&self, more_ms: i64) -> bool {
+        self.lost_ms() > self.collector.process.now_ms - LOOKBACK_MS - more_ms
     }
 
     /// The parcels of targets that have left, as `End::leaving` lists them.
@@ -314,6 +319,7 @@ impl Running {
         room_bytes: &mut usize,
     ) -> Findings {
         let (knows_of_loss, is_replayed) = (self.knows_of_loss(0), self.is_replayed());
+        let lost_ms = knows_of_loss.then(|| self.lost_ms());
         let (mut targets, mut leaving) = (BTreeMap::new(), Vec::new());
         for want in wants
             .iter()
@@ -338,7 +344,7 @@ impl Running {
                 || has_had && self.is_undecided()
             {
                 targets.insert(*want, Finding::Later);
-            } else if has_had && self.collector.cede(*want, *closed_ms, knows_of_loss) {
+            } else if has_had && self.collector.cede(*want, *closed_ms, lost_ms) {
                 leaving.push(*want);
             } else if has_had {
                 targets.insert(*want, Finding::Outdated);
