@@ -68,6 +68,7 @@ struct Shared<D: Disk> {
     /// Finished segments that wait to be synced and closed.
     closing: RefCell<VecDeque<OpenFile<D::File>>>,
     stop: Cell<bool>,
+    is_restoring: Cell<bool>,
     writing: Gate,
     syncing: Gate,
     /// The number of running operations, including recovery.
@@ -136,6 +137,7 @@ impl<D: Disk> Driver<D> {
             current: RefCell::new(None),
             closing: RefCell::new(VecDeque::new()),
             stop: Cell::new(false),
+            is_restoring: Cell::new(false),
             writing: Gate::default(),
             syncing: Gate::default(),
             // Start at 1: `run` begins by recovering the log, which counts as a running operation.
@@ -156,6 +158,16 @@ impl<D: Disk> Driver<D> {
     pub(crate) fn watch(&self, folder: Arc<dyn Folder>) {
         self.0.watch.folder.replace(Some(folder));
         self.0.log.borrow_mut().set_watched();
+    }
+
+    /// While this is set, acknowledged records stay, because the targets' last scrapes are being
+    /// read from them.
+    pub(super) fn set_restoring(&self, is_restoring: bool) {
+        self.0.is_restoring.set(is_restoring);
+    }
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.0.is_restoring.get()
     }
 
     /// Wakes the tasks whose work is due at `now`, and returns when more work will be due. Call it

@@ -6,7 +6,7 @@ use crate::clock;
 use crate::executor::{self, Task};
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::scrape::Scrape;
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{RefCell, RefMut};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
@@ -33,7 +33,6 @@ pub(crate) struct LogTasks {
 #[derive(Default)]
 struct Restored {
     scrapes: RefCell<HashMap<u64, Arc<Scrape>>>,
-    is_complete: Cell<bool>,
 }
 
 impl Restored {
@@ -61,12 +60,14 @@ impl LogTasks {
             now_ms: clock::now_ms,
         };
         let driver = Driver::new(log.clone(), options);
+        driver.set_restoring(true);
         let tasks = Self {
             driver: driver.clone(),
             driving: executor::spawn(async move { driver.run().await }),
             restored: Rc::default(),
         };
         let (read, restored) = (log.clone(), tasks.restored.clone());
+        let driver = tasks.driver.clone();
         let restoring = executor::spawn(async move {
             while !read.borrow().adopted() {
                 executor::sleep(Duration::from_millis(RECOVERY_POLL_MS)).await;
@@ -76,7 +77,7 @@ impl LogTasks {
                 restored.add(entry.scrape)
             })
             .await;
-            restored.is_complete.set(true);
+            driver.set_restoring(false);
         });
         restoring.detach();
         Ok((log, tasks))
@@ -92,7 +93,7 @@ impl LogTasks {
 
     /// Whether the targets' last scrapes are still being read.
     pub(crate) fn is_restoring(&self) -> bool {
-        !self.restored.is_complete.get()
+        self.driver.is_restoring()
     }
 
     /// Adds last scrapes from the logs of an earlier shard count.

@@ -46,8 +46,8 @@ impl<D: Disk> Shared<D> {
             self.resting.borrow_mut().mark(log.cursors_mut(), false);
             let end = log.end();
             let mut deletions = match log.cursors().low_water(end) {
-                Some(low_water) => log.release(low_water),
-                None => Vec::new(),
+                Some(low_water) if !self.is_restoring.get() => log.release(low_water),
+                _ => Vec::new(),
             };
             let alarms = self.cap_alarms.borrow_mut().update(&log.cap_uses(now_ms));
             for alarm in alarms {
@@ -56,7 +56,9 @@ impl<D: Disk> Shared<D> {
             deletions.extend(log.retention(now_ms));
             deletions
         };
-        self.find_thinnable();
+        if !self.is_restoring.get() {
+            self.find_thinnable();
+        }
         for deletion in &deletions {
             self.delete(deletion).await;
         }

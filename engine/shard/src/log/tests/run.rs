@@ -85,7 +85,7 @@ impl Model {
 pub(super) struct Run {
     pub(super) disk: TestDisk,
     pub(super) log: Rc<RefCell<ShardLog>>,
-    driver: Driver<TestDisk>,
+    pub(super) driver: Driver<TestDisk>,
     running: Pin<Box<dyn Future<Output = ()>>>,
     ended: bool,
     reader: EndpointReader,

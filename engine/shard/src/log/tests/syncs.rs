@@ -2,7 +2,7 @@
 
 use super::disk::TestDisk;
 use super::image::Faults;
-use super::run::{Model, Run, dir, drain};
+use super::run::{Model, Run, dir, drain, segments};
 use crate::log::SyncPolicy;
 use ringscrape_wal::cursor;
 use ringscrape_wal::format::CURSOR_FILE;
@@ -47,6 +47,19 @@ fn nothing_is_sent_again_after_a_kill_although_the_cursors_are_unsynced() {
     run.crash(&mut model);
     drain(&disk.after_kill(), &mut model, SyncPolicy::default());
     assert_eq!(model.again, 0);
+}
+
+#[test]
+fn acknowledged_records_outlast_a_slow_read_of_the_last_scrapes() {
+    let (disk, mut model, run) = acknowledged_for(2, 4);
+    run.crash(&mut model);
+    let disk = disk.after_kill();
+    let mut run = Run::start(&disk, SyncPolicy::default(), LogOptions::default()).unwrap();
+    for (is_restoring, kept) in [(true, 2), (false, 1)] {
+        run.driver.set_restoring(is_restoring);
+        scrape(&mut run, &mut model, 15, true);
+        assert_eq!(segments(&disk), kept);
+    }
 }
 
 #[test]
