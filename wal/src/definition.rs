@@ -145,6 +145,14 @@ pub struct Route {
 }
 
 impl Route {
+    /// The name that aggregation's notes are routed to. They hold no sample for any endpoint.
+    #[doc(hidden)]
+    pub const NOTES: &str = "(aggregation)";
+
+    pub(crate) fn is_of_notes(&self) -> bool {
+        matches!(&*self.endpoints, [only] if **only == *Self::NOTES)
+    }
+
     /// The endpoints, without the entries that begin with a NUL and say what each gets of a record.
     #[doc(hidden)]
     pub fn identities(&self) -> impl Iterator<Item = &Box<str>> {

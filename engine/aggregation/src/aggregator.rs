@@ -177,10 +177,7 @@ impl Aggregator {
         };
         let unread = || question.keys().map(|id| (*id, lost())).collect();
         let given = answers.iter().map(|it| inquiry::decode(it));
-        let mut given = Vec::<Answer>::from_iter(given.map(|it| it.unwrap_or_else(unread)));
-        for findings in given.iter_mut().flat_map(Answer::values_mut) {
-            findings.adapt_to(self.settings.jobs.clustered);
-        }
+        let given = Vec::<Answer>::from_iter(given.map(|it| it.unwrap_or_else(unread)));
         for own in &mut self.rules {
             let id = own.rule.parcel_id();
             if let Some(asked) = question.get(&id) {
@@ -230,7 +227,7 @@ impl Aggregator {
                 .iter()
                 .find(|rule| rule.serial == own.rule.serial)
             {
-                Some(rule) => own.set_rule(rule.clone()),
+                Some(rule) => own.set_rule(rule.clone(), settings.jobs != self.settings.jobs),
                 None => {
                     _ = own
                         .removed

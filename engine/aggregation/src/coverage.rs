@@ -39,7 +39,7 @@ pub(crate) enum Standing {
     Usual,
     /// The target has just been discovered, and none has succeeded.
     New,
-    /// None has succeeded with the present settings of its job.
+    /// The last one that has succeeded had other `Scraped::settings`.
     Changed,
     /// It is of a second or later replica, or is no scrape.
     Ignored,
@@ -54,6 +54,9 @@ pub(crate) struct Facts {
     /// As in `Scraped`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_local: bool,
+    /// Those of the last `Note::Settings`. They differ by target, so no route states them.
+    #[serde(skip)]
+    pub(crate) settings: Option<u64>,
     /// If only an added rule makes it `Standing::First`: the serial number of the newest rule for
     /// which it is `Standing::Usual`. It holds only in the run that has logged it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +75,7 @@ impl Facts {
     /// Whether another node may have scraped the target last. A backfill's records, which do not
     /// state their intervals, cannot tell.
     pub(crate) fn may_have_moved(self) -> bool {
-        self.interval_ms > 0 && matches!(self.standing, Standing::First | Standing::Changed)
+        self.interval_ms > 0 && self.standing == Standing::First
     }
 
     pub(crate) fn in_route(route: &Route) -> Option<Self> {

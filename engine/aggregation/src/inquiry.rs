@@ -36,17 +36,6 @@ pub(crate) struct Findings {
     pub(crate) jobs_hash: u64,
 }
 
-impl Findings {
-    /// Under other jobs than the asker's, old series may have had other labels.
-    pub(crate) fn adapt_to(&mut self, jobs_hash: u64) {
-        for finding in self.targets.values_mut() {
-            if let Finding::Inputs(parcel) = finding {
-                parcel.source.is_complete &= self.jobs_hash == jobs_hash;
-            }
-        }
-    }
-}
-
 /// One rule's part of a question.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Asked {

@@ -1,6 +1,7 @@
 //! Decides, before a shard logs a scrape, what downsampling and the rules take of it. Also logs the
 //! notes about targets that come and go.
 
+use crate::baseline::Baseline;
 use crate::collector::Parcel;
 use crate::coverage::{Decisions, Facts, Routes, Standing};
 use crate::downsampling::{Kept, Thinning};
@@ -24,7 +25,7 @@ const UNASSIGNED_MS: i64 = 15_000;
 /// The target of a scrape.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Scraped {
-    /// A hash of its job's settings, which is the same on all nodes.
+    /// A hash of the settings that can rename or reveal its series.
     pub settings: u64,
     /// Its scrape interval.
     pub interval_ms: i64,
@@ -39,7 +40,8 @@ pub struct Scraped {
 /// What is known of one target.
 #[derive(Debug, Default)]
 struct Known {
-    settings: Option<u64>,
+    /// Those of the last successful scrape.
+    settings: u64,
     standing: Standing,
     /// As in `Facts`.
     usual_for: Option<NonZeroU64>,
@@ -57,9 +59,8 @@ struct Known {
 struct Leaving {
     to: Arc<str>,
     scrape: Arc<Scrape>,
-    settings: u64,
-    /// Whether all rules have seen a successful scrape.
-    is_complete: bool,
+    /// `Known::seen_settings`.
+    settings: Option<u64>,
     due_ms: i64,
 }
 
@@ -124,7 +125,16 @@ impl Intake {
         }
         let mut known = is_scrape.then(|| self.targets.entry(scrape.target.key).or_default());
         if addressees.has_rules {
-            decisions.facts = Some(facts(&scrape, target(), known.as_deref_mut()));
+            let target = target();
+            let facts = facts(&scrape, target, known.as_deref_mut());
+            if let Some(notes) = &self.notes
+                && !matches!(facts.standing, Standing::Usual | Standing::Ignored)
+                && record::is_up(&scrape)
+            {
+                let note = Note::Settings(target.settings);
+                log.append(notes.record(scrape.target.key, &note, now_ms), now_ms);
+            }
+            decisions.facts = Some(facts);
         }
         if let Some(known) = known {
             known
@@ -196,13 +206,12 @@ impl Intake {
             // Another node has scraped the target since, unless the handover is late.
             (known.thinnings).retain(|(_, own)| own.last_ms >= handover.timestamp_ms);
         }
-        let Some((note, settings)) = attached else {
+        let Some(note) = attached else {
             return self.note(key, &Note::Moved, log, now_ms);
         };
         let known = self.targets.entry(key).or_default();
         if known.standing != Standing::Usual {
-            (known.settings, known.standing) = (settings, Standing::First);
-            known.usual_for = None;
+            (known.standing, known.usual_for) = (Standing::First, None);
         }
         if !is_assigned {
             (known.is_unassigned, known.gone_ms) = (true, None);
@@ -243,14 +252,13 @@ impl Intake {
         let mut leaving = Leaving {
             to,
             scrape,
-            settings: 0,
-            is_complete: false,
+            settings: None,
             due_ms: i64::MIN,
         };
         if let Some(known) = self.targets.get_mut(&key) {
             (known.gone_ms, known.usual_for) = (Some(until_ms), None);
-            leaving.is_complete = std::mem::take(&mut known.standing) == Standing::Usual;
-            leaving.settings = known.settings.unwrap_or(0);
+            leaving.settings = known.seen_settings();
+            known.standing = Standing::First;
         }
         if self.notes.is_some() {
             // The next owner must have the handover before it closes an interval with the target.
@@ -280,12 +288,12 @@ impl Intake {
     pub fn disown(&mut self, (key, interval_ms): (u64, i64), log: &mut ShardLog, now_ms: i64) {
         if let Some(known) = self.targets.get_mut(&key) {
             known.gone_ms = Some(now_ms);
-            let is_complete = known.standing == Standing::Usual;
+            let settings = known.seen_settings();
             self.note(
                 key,
                 &Note::Unowned {
                     interval_ms,
-                    is_complete,
+                    baseline: settings.map_or(Baseline::Unknown, Baseline::Under),
                 },
                 log,
                 now_ms,
@@ -310,10 +318,11 @@ impl Intake {
         }
     }
 
-    /// For `End::leaving`: the targets whose handovers wait for parcels.
-    pub fn leaving(&self) -> impl Iterator<Item = (u64, bool)> {
+    /// For `End::leaving`: the targets whose handovers wait for parcels, each with the settings of
+    /// a successful scrape that all rules have seen.
+    pub fn leaving(&self) -> impl Iterator<Item = (u64, Option<u64>)> {
         let waiting = self.leaving.iter().filter(|own| own.due_ms > i64::MIN);
-        waiting.map(|own| (own.scrape.target.key, own.is_complete))
+        waiting.map(|own| (own.scrape.target.key, own.settings))
     }
 
     /// Takes `Reply::parcels`. A handover that gets none keeps those that it came with.
@@ -323,7 +332,7 @@ impl Intake {
             if let Some(bytes) = parcels.get(&own.scrape.target.key) {
                 own.due_ms = i64::MIN;
                 if let Some(bytes) = bytes {
-                    record::attach(Arc::make_mut(&mut own.scrape), own.settings, bytes);
+                    record::attach(Arc::make_mut(&mut own.scrape), bytes);
                 }
             }
         }
@@ -355,6 +364,11 @@ impl Intake {
 }
 
 impl Known {
+    /// The settings of the last successful scrape, if all rules have seen it.
+    fn seen_settings(&self) -> Option<u64> {
+        (self.standing == Standing::Usual).then_some(self.settings)
+    }
+
     fn thinning(&mut self, interval_ms: u64) -> &mut Thinning {
         let known = self
             .thinnings
@@ -372,11 +386,11 @@ impl Known {
 /// A handover as its next node must get it, if this one has counted the target until `at_ms`.
 pub fn passed_on(handover: &Arc<Scrape>, at_ms: i64) -> Arc<Scrape> {
     let mut handover = handover.clone();
-    if let Some((Note::Arrived(bytes), Some(settings))) = record::attached(&handover) {
+    if let Some(Note::Arrived(bytes)) = record::attached(&handover) {
         let mut parcels = Parcel::decode_all(&bytes);
         parcels.iter_mut().for_each(|(_, own)| own.pass_on(at_ms));
         let bytes = postcard::to_stdvec(&parcels).expect("BUG: a parcel cannot be encoded");
-        record::attach(Arc::make_mut(&mut handover), settings, &bytes);
+        record::attach(Arc::make_mut(&mut handover), &bytes);
     }
     handover
 }
@@ -389,19 +403,15 @@ fn facts(scrape: &Scrape, target: Scraped, known: Option<&mut Known>) -> Facts {
         None if scrape.layout.len > 0 => Standing::Ignored,
         None => Standing::Usual,
         Some(known) => {
-            if known
-                .settings
-                .replace(target.settings)
-                .is_some_and(|own| own != target.settings)
-            {
-                known.standing = Standing::Changed;
-            }
-            let next = if record::is_up(scrape) {
-                Standing::Usual
-            } else {
-                known.standing
+            let has_succeeded = known.standing == Standing::Usual || usual_for.is_some();
+            let standing = match has_succeeded && known.settings != target.settings {
+                true => Standing::Changed,
+                false => known.standing,
             };
-            std::mem::replace(&mut known.standing, next)
+            if record::is_up(scrape) {
+                (known.standing, known.settings) = (Standing::Usual, target.settings);
+            }
+            standing
         }
     };
     Facts {
@@ -409,6 +419,7 @@ fn facts(scrape: &Scrape, target: Scraped, known: Option<&mut Known>) -> Facts {
         timeout_ms: target.timeout_ms,
         standing,
         is_local: target.is_local,
+        settings: None,
         usual_for: usual_for.filter(|_| standing == Standing::First),
     }
 }

@@ -21,6 +21,7 @@
 #![doc(hidden)]
 
 mod aggregator;
+mod baseline;
 mod cell;
 mod checkpoint;
 mod collector;

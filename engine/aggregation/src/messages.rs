@@ -61,7 +61,7 @@ pub struct End {
     /// and the timestamp of each that is still running.
     pub scrapes: Option<(i64, Vec<(u64, i64)>)>,
     /// `Intake::leaving`.
-    pub leaving: Vec<(u64, bool)>,
+    pub leaving: Vec<(u64, Option<u64>)>,
     /// Whether scraping is paused, because other nodes may have taken the targets.
     pub is_paused: bool,
     /// Whether the shard has stopped scraping for good.

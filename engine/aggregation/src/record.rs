@@ -3,6 +3,7 @@
 //! A note is in the log so that it is read again after a restart, in order with the scrapes. It is
 //! for no endpoint, and its only sample is marked as not to be sent.
 
+use crate::baseline::Baseline;
 use crate::labels;
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_wal::definition::{
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The name that notes are routed to.
-pub const NOTES_ROUTE: &str = "(aggregation)";
+pub const NOTES_ROUTE: &str = Route::NOTES;
 /// The targets of results and notes have `MARK` in these bits of their keys. The other bits choose
 /// the shard. They have no labels, or else `OWN_LABEL`, which no scraped target can have.
 const MARK_BITS: u64 = 0xfffe;
@@ -24,8 +25,8 @@ const OWN_LABEL: &str = "__aggregation__";
 const NOTE_KEY: u64 = MARK;
 /// The first byte of a note, and of the values in a handover of `f3ba5ddf`.
 const VERSION: u8 = 1;
-/// That of the parcels in a handover. The hash of the job's settings follows.
-const PARCELS_VERSION: u8 = 2;
+/// That of the parcels in a handover.
+const PARCELS_VERSION: u8 = 3;
 /// Larger parcels do not travel with a handover, which must fit into one message.
 const HANDED_BYTES_MAX: usize = 32 << 20;
 
@@ -103,26 +104,20 @@ pub(crate) struct LastValues {
 
 /// Puts parcels into a handover, in the place of a histogram. A handover has no other histograms,
 /// and nodes without aggregation do not look at them.
-pub(crate) fn attach(handover: &mut Scrape, settings: u64, parcels: &[u8]) {
+pub(crate) fn attach(handover: &mut Scrape, parcels: &[u8]) {
     if parcels.len() <= HANDED_BYTES_MAX && handover.layout.len > 0 {
-        let bytes = [&[PARCELS_VERSION][..], &settings.to_le_bytes(), parcels]
-            .concat()
-            .into();
+        let bytes = [&[PARCELS_VERSION][..], parcels].concat().into();
         handover.sides.get_or_insert_default().histograms = vec![SideBytes { index: 0, bytes }];
     }
 }
 
-/// The note of what came with a handover, and the hash of the job's settings if that is known.
-pub(crate) fn attached(handover: &Scrape) -> Option<(Note, Option<u64>)> {
+/// The note of what came with a handover.
+pub(crate) fn attached(handover: &Scrape) -> Option<Note> {
     let side = handover.sides.as_ref()?.histograms.first()?;
-    let Some(rest) = side.bytes.strip_prefix(&[PARCELS_VERSION]) else {
-        return Some((Note::HandedOver(decode(handover)?), None));
-    };
-    let (settings, parcels) = rest.split_first_chunk()?;
-    Some((
-        Note::Arrived(parcels.to_vec()),
-        Some(u64::from_le_bytes(*settings)),
-    ))
+    match side.bytes.strip_prefix(&[PARCELS_VERSION]) {
+        Some(parcels) => Some(Note::Arrived(parcels.to_vec())),
+        None => decode(handover).map(Note::HandedOver),
+    }
 }
 
 /// What aggregation must know about a target beyond its scrapes. The order is part of the format.
@@ -145,9 +140,13 @@ pub(crate) enum Note {
     Removed { at_ms: i64, ends_all: bool },
     /// It has neither left nor been removed after all.
     Stays,
-    /// Its assignment has ended, and it has no next owner. If it `is_complete`, all rules have
-    /// seen a successful scrape.
-    Unowned { interval_ms: i64, is_complete: bool },
+    /// Its assignment has ended, and it has no next owner. All rules have seen the `baseline`.
+    Unowned {
+        interval_ms: i64,
+        baseline: Baseline,
+    },
+    /// Its successful scrapes have these `Scraped::settings` from the next record on.
+    Settings(u64),
 }
 
 impl Note {

@@ -1,5 +1,6 @@
 //! Remembers the targets that bring a rule's inputs, and the time for which each counts here.
 
+use crate::baseline::Baseline;
 use crate::plan::Plan;
 use crate::round_up;
 use ahash::AHashMap;
@@ -15,8 +16,7 @@ pub(crate) struct Source {
     /// The timestamps of the last scrape on any node, and of the last one that failed.
     pub(crate) last_ms: i64,
     pub(crate) down_ms: i64,
-    /// Whether all series of a successful scrape are known, so that any other one is new.
-    pub(crate) is_complete: bool,
+    pub(crate) baseline: Baseline,
     /// Whether another node may have counted it up to values that are not known here.
     pub(crate) lacks_past: bool,
     /// When it came without a handover, if another node may have scraped it. Series that it lacked

@@ -80,6 +80,7 @@ pub use {
     reference::key_paths,
     ring::RingSettings,
     rule_list::read_rules,
+    settings_hash::series_hash,
     shaping::read_aggregation_rule,
     variables::{has_references, of_process as environment_variable, parse_with_references},
 };

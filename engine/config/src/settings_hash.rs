@@ -67,6 +67,29 @@ pub fn settings_hash(job: &ScrapeConfig) -> u64 {
     hash.0.digest()
 }
 
+/// Hashes the settings that can rename or reveal the series of a target whose labels and URL stay
+/// the same. It must never change, since aggregation saves it and hands it over.
+pub fn series_hash(job: &ScrapeConfig) -> u64 {
+    let mut hash = StableHasher(Xxh3::new());
+    // These only fail a whole scrape, or leave its series as they are.
+    let rules = ScrapeRules {
+        track_timestamps_staleness: false,
+        sample_limit: 0,
+        label_limit: 0,
+        label_name_length_limit: 0,
+        label_value_length_limit: 0,
+        body_size_limit_bytes: 0,
+        enable_compression: true,
+        ..ScrapeRules::clone(&job.rules)
+    };
+    hash.rules(&rules.with_settings(|own| {
+        (own.options.offset_ms, own.options.no_stale_markers) = (None, false);
+    }));
+    hash.texts(&job.rules.options().series.external_names);
+    hash.client("http_client", &job.http_client);
+    hash.0.digest()
+}
+
 /// Hashes a remote-write endpoint's settings, except its `identity` and allowed networks. Endpoints
 /// with equal hashes are merged. The hash must never change, since each endpoint's position in the
 /// write-ahead log is stored under it.
@@ -379,10 +402,41 @@ mod tests {
     use std::collections::HashSet;
     use std::path::Path;
 
-    fn hash(settings: &str) -> u64 {
+    fn job(settings: &str) -> ScrapeConfig {
         let text = format!("scrape_configs:\n- job_name: a\n{settings}");
         let config = Config::parse(Path::new("/etc/r.yml"), &text, &|_| None).unwrap();
-        settings_hash(&config.scrape_configs[0])
+        ScrapeConfig::clone(&config.scrape_configs[0])
+    }
+
+    fn hash(settings: &str) -> u64 {
+        settings_hash(&job(settings))
+    }
+
+    #[test]
+    fn only_what_can_rename_or_reveal_series_changes_their_hash() {
+        let before = series_hash(&job(""));
+        for (setting, changes) in [
+            ("scrape_interval: 20s", false),
+            ("scrape_timeout: 3s", false),
+            ("scrape_offset: 1s", false),
+            ("sample_limit: 5", false),
+            ("body_size_limit: 1MB", false),
+            (
+                "static_configs: [{targets: ['a:1'], labels: {b: c}}]",
+                false,
+            ),
+            ("http_sd_configs: [{url: 'http://h/'}]", false),
+            ("clustering: {key_labels: [a]}", false),
+            ("relabel_configs: [{action: drop}]", false),
+            ("honor_timestamps: false", true),
+            ("honor_labels: true", true),
+            ("series_limit: 5", true),
+            ("metric_relabel_configs: [{action: drop}]", true),
+            ("basic_auth: {username: a, password: b}", true),
+        ] {
+            let after = series_hash(&job(&format!("  {setting}\n")));
+            assert_eq!(after != before, changes, "{setting}");
+        }
     }
 
     /// If this test fails, nodes of different releases can no longer share a job's targets.
@@ -394,6 +448,7 @@ mod tests {
   http_sd_configs: [{url: 'http://h/'}]
 ";
         assert_eq!(hash(settings), 13_013_097_975_118_328_589);
+        assert_eq!(series_hash(&job(settings)), 7_540_121_181_778_496_753);
     }
 
     #[test]

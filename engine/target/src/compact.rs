@@ -10,6 +10,7 @@ use ringscrape_model::labels::Labels;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The most different settings that a job's targets share. Further ones are stored per target.
 const SHARED_MAX: usize = 64;
@@ -214,6 +215,17 @@ impl CompactTarget {
     /// address, and the rest.
     pub fn url_pieces(&self) -> [&str; 3] {
         self.packed_url.pieces(&self.scrape_config.metrics_path)
+    }
+
+    /// Adds the target's URL and its own settings to the `series_hash` of its job. The result must
+    /// never change either.
+    #[doc(hidden)]
+    pub fn series_hash(&self, of_job: u64) -> u64 {
+        let [scheme, address, rest] = self.url_pieces().map(str::as_bytes);
+        let socket = self.url.unix_socket.as_deref();
+        let socket = socket.map_or(&[][..], |path| path.as_os_str().as_encoded_bytes());
+        let parts = [scheme, address, rest, socket, &self.histograms.to_bytes()];
+        (parts.iter()).fold(of_job, |hash, part| xxh3_64_with_seed(part, hash))
     }
 
     /// Whether `text` is the target's URL.

@@ -35,6 +35,15 @@ impl Histograms {
         self.series_limit
     }
 
+    pub(crate) fn to_bytes(self) -> [u8; 8] {
+        let flags = [self.native, self.always_classic, self.convert];
+        let with_flag = |bits: u64, flag| bits << 1 | u64::from(flag);
+        flags
+            .into_iter()
+            .fold(self.series_limit.into(), with_flag)
+            .to_le_bytes()
+    }
+
     /// The histogram settings, expressed as the labels that `relabel_configs` see.
     pub(super) fn labels(self) -> [(&'static str, &'static str); 3] {
         [

@@ -411,3 +411,25 @@ fn an_offset_gives_all_targets_the_same_scrape_times() {
         }
     }
 }
+
+#[test]
+fn the_series_hash_covers_the_url_and_the_own_settings() {
+    let hash = |label, address| {
+        let target = one("", &[("instance", "i"), label], address);
+        CompactTarget::from(&*target).series_hash(1)
+    };
+    let (timeout, plain) = (("__scrape_timeout__", "1s"), hash(("a", "b"), "h"));
+    assert_eq!(plain, 116_297_207_621_509_112, "it must never change");
+    assert_eq!(hash(timeout, "h"), plain);
+    assert_ne!(hash(timeout, "other"), plain);
+    for label in [
+        ("__scheme__", "https"),
+        ("__metrics_path__", "/x"),
+        ("__param_module", "a"),
+        ("__unix_socket__", "/s"),
+        ("__series_limit__", "5"),
+        ("__scrape_native_histograms__", "true"),
+    ] {
+        assert_ne!(hash(label, "h"), plain, "{label:?}");
+    }
+}

@@ -39,6 +39,9 @@ impl CutPlan {
 
     fn record(&mut self, cursors: &CursorSet, head: &RecordHead) {
         self.removed.record(head);
+        if head.route.is_of_notes() {
+            return;
+        }
         for endpoint in head.route.identities() {
             let cursor_at = cursors.get(endpoint).map(|cursor| cursor.low_water);
             if head.position >= cursor_at.unwrap_or_default() {

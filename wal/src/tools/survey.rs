@@ -118,6 +118,9 @@ impl Survey {
 
     /// Adds one record.
     pub fn record(&mut self, head: &RecordHead) {
+        if head.route.is_of_notes() {
+            return;
+        }
         self.all.record(head);
         let minute = head
             .timestamp_ms
@@ -229,9 +232,11 @@ mod tests {
             (200, &["a", "b"]),
             (300, &["b"]),
             (400, &["a", "b"]),
+            (500, &[Route::NOTES]),
         ] {
             survey.record(&head(offset, i64::from(offset), endpoints));
         }
+        assert_eq!(survey.endpoints.len(), 2);
         let a = &survey.endpoints["a"];
         assert_eq!((a.unsent.records, a.unsent.samples), (2, 20));
         assert_eq!((a.unsent.oldest_ms, a.unsent.newest_ms), (200, 400));

@@ -4,6 +4,7 @@
 //! and its content in postcard's format. The results come first, then one part for each shard.
 
 use super::{Damaged, Head, Standpoint};
+use crate::baseline::Baseline;
 use crate::collector::SavedCollector;
 use crate::inputs::{Flags, NO_GROUP, Saved};
 use crate::lane::Lane;
@@ -157,7 +158,10 @@ fn add_shard(
             key,
             interval_ms: shard.conditions.0.min(crate::LOOKBACK_MS / 2),
             last_ms: target.counted_ms.min(target.last_ms),
-            is_complete: !target.is_baseline,
+            baseline: match target.is_baseline {
+                true => Baseline::Unknown,
+                false => Baseline::Unstated,
+            },
             left_ms: target.left_ms.map(|left_ms| left_ms - 1),
             has_relative_ids: true,
             ..Source::default()

@@ -278,6 +278,7 @@ impl Collector {
             has_inputs[number as usize] || !source.slots.is_empty() || is_awaited
         });
         self.sources = sources;
+        self.settings.sweep(started_ms, end_ms);
         is_used
     }
 

@@ -15,6 +15,7 @@ pub(crate) use moves::Parcel;
 pub use saved::Damaged;
 pub(crate) use saved::SavedCollector;
 
+use crate::baseline::{Baseline, TargetSettings};
 use crate::cell::Needs;
 use crate::coverage::{Facts, Standing};
 use crate::inputs::{Flags, Inputs};
@@ -72,7 +73,7 @@ pub(crate) struct Process {
     pub(crate) previous_ms: i64,
     /// Whether the record that is being added was logged by an earlier run.
     pub(crate) is_replaying: bool,
-    /// Whether that run had other jobs, so that old series may have new labels.
+    /// Whether that run had other jobs. It matters only for a `Baseline::Unstated`.
     pub(crate) had_other_jobs: bool,
     /// `None` without a cluster.
     pub(crate) takeovers: Option<Arc<Takeovers>>,
@@ -88,6 +89,7 @@ pub(crate) struct Collector {
     plans: Plans,
     inputs: Inputs,
     sources: Sources,
+    settings: TargetSettings,
     intervals: Intervals,
     /// When the rule was added.
     began_ms: i64,
@@ -115,6 +117,7 @@ impl Collector {
             plans: Plans::new(tenants),
             inputs: Inputs::default(),
             sources: Sources::default(),
+            settings: TargetSettings::default(),
             intervals: Intervals::default(),
             closed_ms: 0,
             is_idle: true,
@@ -144,6 +147,28 @@ impl Collector {
             !own.is_opening() || own.is_expected && !own.is_blank() || !own.slots.is_empty()
         };
         source.is_some_and(|own| own.left_ms.is_none() && has_inputs(own))
+    }
+
+    /// Takes a `Note::Settings`. Only counters depend on them.
+    pub(crate) fn note_settings(&mut self, target: (u64, i64), settings: u64) {
+        if self.needs.counters {
+            self.settings.set(target, settings);
+        }
+    }
+
+    /// Notes that a reload has changed the jobs.
+    pub(crate) fn doubt_unstated(&mut self) {
+        self.sources.retain(|_, own| {
+            own.baseline = own.baseline.if_stated();
+            true
+        });
+    }
+
+    /// Completes the facts of a scrape. Call it in the order of the log, before the scrape waits.
+    pub(crate) fn with_settings(&mut self, scrape: &Scrape, facts: Facts) -> Facts {
+        let next_slot_ms = scrape.timestamp_ms + facts.interval_ms;
+        let settings = self.settings.renew(scrape.target.key, next_slot_ms);
+        Facts { settings, ..facts }
     }
 
     /// Adds a scrape, or the staleness markers of a target that is gone. Returns whether its target
@@ -177,14 +202,14 @@ impl Collector {
             source: number,
             at_ms,
             end_ms,
-            firsts: self.firsts(source, facts.standing, at_ms),
+            firsts: self.firsts(source, facts, at_ms),
         };
         self.intervals.at(end_ms);
         self.add_samples(with_samples, &plan, step);
         let matched = plan.positions.len() as u64;
         self.counts.matched += matched;
         self.counts.late += if at_ms <= self.closed_ms { matched } else { 0 };
-        self.note_scrape(number, at_ms, is_up);
+        self.note_scrape(number, at_ms, facts, is_up);
         true
     }
 
@@ -224,13 +249,12 @@ impl Collector {
         let plan = number.and_then(|number| self.sources[number].plan.as_ref());
         let plan = (plan.is_none_or(|plan| plan.layout != scrape.layout.id))
             .then(|| self.plans.of(&self.rule, scrape));
-        let number = number.or_else(|| {
-            let source = self.new_source((key, at_ms), facts);
-            let has_inputs = plan.as_ref().is_some_and(|own| !own.positions.is_empty());
-            (has_inputs || source.taken_ms.is_some()).then(|| self.sources.add(source))
-        })?;
+        let has_inputs = plan.as_ref().is_some_and(|own| !own.positions.is_empty());
+        let number = number.or_else(|| self.add_source(scrape, facts, has_inputs))?;
         let source = &mut self.sources[number];
-        source.is_complete &= source.is_of_this_run || !self.process.had_other_jobs;
+        if !source.is_of_this_run && self.process.had_other_jobs {
+            source.baseline = source.baseline.if_stated();
+        }
         source.is_of_this_run = !self.process.is_replaying;
         source.dropped_ms = None;
         if std::mem::take(&mut source.is_expected) {
@@ -242,6 +266,29 @@ impl Collector {
             self.follow(number, plan, scrape);
         }
         Some(number)
+    }
+
+    /// Adds a source for a target that has none, if it needs one.
+    fn add_source(&mut self, scrape: &Scrape, facts: Facts, has_inputs: bool) -> Option<u32> {
+        let (key, at_ms) = (scrape.target.key, scrape.timestamp_ms);
+        // Any other target may get inputs on another node, so it relies on `Note::Unowned`.
+        let stays = self.process.takeovers.is_none() || facts.is_local;
+        let source = match self.settings.unmatched(key).filter(|_| stays) {
+            Some(baseline) => Source {
+                key,
+                baseline,
+                ..Source::default()
+            },
+            None => self.new_source((key, at_ms), facts),
+        };
+        if has_inputs || source.taken_ms.is_some() {
+            self.settings.set_unmatched(key, false);
+            return Some(self.sources.add(source));
+        }
+        if stays && record::is_up(scrape) {
+            self.settings.set_unmatched(key, true);
+        }
+        None
     }
 
     fn new_source(&self, (key, at_ms): (u64, i64), facts: Facts) -> Source {
@@ -261,7 +308,7 @@ impl Collector {
         // The scrapes that were waiting for another node are not in the checkpoint.
         let may_have_waited = self.process.is_replaying
             && self.process.takeovers.is_some()
-            && facts.standing == Standing::Usual;
+            && matches!(facts.standing, Standing::Usual | Standing::Changed);
         let taken_ms = (may_have_waited || takeovers.filter(is_taken).is_some()).then_some(at_ms);
         let takeovers = takeovers.filter(|_| !self.process.is_replaying);
         Source {
@@ -293,7 +340,7 @@ impl Collector {
         (source.plan, source.slots) = (Some(plan), slots);
     }
 
-    fn note_scrape(&mut self, number: u32, at_ms: i64, is_up: bool) {
+    fn note_scrape(&mut self, number: u32, at_ms: i64, facts: Facts, is_up: bool) {
         let source = &mut self.sources[number];
         source.last_ms = at_ms;
         source
@@ -304,7 +351,7 @@ impl Collector {
             source.taken_ms = source.taken_ms.map(|_| at_ms);
             return;
         }
-        source.is_complete = true;
+        source.baseline = Baseline::of(facts.settings);
         if std::mem::take(&mut source.lacks_past) && self.needs.counters {
             let inputs = source
                 .slots
@@ -316,16 +363,17 @@ impl Collector {
 
     /// Whether the first value of an input is an increase: of one with all labels of its target,
     /// and of any other, which another target may have brought before.
-    fn firsts(&self, source: &Source, standing: Standing, at_ms: i64) -> [bool; 2] {
-        match (self.rule.ignore_first_sample_interval_ms, standing) {
+    fn firsts(&self, source: &Source, facts: Facts, at_ms: i64) -> [bool; 2] {
+        let has_baseline = source.baseline.holds_for(facts.settings);
+        match (self.rule.ignore_first_sample_interval_ms, facts.standing) {
             (Some(0), _) if self.process.takeovers.is_none() => [true; 2],
             (Some(for_ms), _) if at_ms < self.began_ms.saturating_add_unsigned(for_ms) => {
                 [false; 2]
             }
             _ if source.taken_ms.is_some() => [false; 2],
             (_, Standing::Usual) => [true; 2],
-            (_, Standing::New) => [true, source.is_complete],
-            (_, Standing::First) => [source.is_complete; 2],
+            (_, Standing::New) => [true, has_baseline],
+            (_, Standing::First) => [has_baseline; 2],
             (_, Standing::Changed | Standing::Ignored) => [false; 2],
         }
     }

@@ -4,6 +4,7 @@
 //! new one in all later ones. Each sample counts where it was scraped.
 
 use super::{Collector, LATE_MS};
+use crate::baseline::Baseline;
 use crate::inputs::{Flags, NO_GROUP, Saved, increase};
 use crate::plan::GroupKey;
 use crate::record::{LastValues, Note};
@@ -122,7 +123,7 @@ impl Parcel {
             key,
             last_ms: known_ms,
             from_ms: last_ms,
-            is_complete: true,
+            baseline: Baseline::Unstated,
             has_relative_ids: true,
             ..Source::default()
         };
@@ -144,7 +145,7 @@ impl Collector {
             (
                 &Note::Unowned {
                     interval_ms,
-                    is_complete: true,
+                    baseline: Baseline::Under(settings),
                 },
                 None,
             ) if self.needs.counters => {
@@ -153,7 +154,7 @@ impl Collector {
                     dropped_ms: Some(at_ms),
                     is_expected: true,
                     is_of_this_run: !self.process.is_replaying,
-                    ..self.without_inputs((key, true)).source
+                    ..self.without_inputs((key, Some(settings))).source
                 });
             }
             _ => {}
@@ -228,7 +229,7 @@ impl Collector {
     }
 
     /// The parcels of the targets in `End::leaving`, by key.
-    pub(crate) fn export(&mut self, leaving: &[(u64, bool)]) -> AHashMap<u64, Parcel> {
+    pub(crate) fn export(&mut self, leaving: &[(u64, Option<u64>)]) -> AHashMap<u64, Parcel> {
         // What is left of an earlier stay has been overtaken by other nodes.
         let is_recent = |key: &u64| {
             let own = self.sources.of(*key).map(|number| &self.sources[number]);
@@ -245,17 +246,17 @@ impl Collector {
         parcels
     }
 
-    /// The parcel of a target that has no current inputs here. If that `is_complete`, any later one
-    /// is new. If not, they may have been lost with an earlier run.
-    fn without_inputs(&self, (key, is_complete): (u64, bool)) -> Parcel {
+    /// The parcel of a target that has no current inputs here. After a successful scrape under
+    /// `settings`, any later one is new. Without one, they may have been lost with an earlier run.
+    fn without_inputs(&self, (key, settings): (u64, Option<u64>)) -> Parcel {
         let now_ms = self.process.now_ms;
-        let is_complete = is_complete && self.sources.of(key).is_none();
+        let settings = settings.filter(|_| self.sources.of(key).is_none());
         let source = Source {
             key,
             from_ms: now_ms,
-            is_complete,
-            lacks_past: !is_complete,
-            taken_ms: (!is_complete).then_some(now_ms),
+            baseline: settings.map_or(Baseline::Unknown, Baseline::Under),
+            lacks_past: settings.is_none(),
+            taken_ms: settings.is_none().then_some(now_ms),
             ..Source::default()
         };
         Parcel {
@@ -281,6 +282,7 @@ impl Collector {
                 left_ms: None,
                 dropped_ms: None,
                 removed: None,
+                baseline: own.baseline.if_stated(),
                 ..own.clone()
             };
             let parcel = Parcel {
@@ -405,7 +407,9 @@ impl Collector {
         }
         (source.lacks_past, source.sum_from_ms) = (false, parcel.source.sum_from_ms);
         source.taken_ms = parcel.source.taken_ms;
-        source.is_complete |= parcel.source.is_complete;
+        if source.baseline == Baseline::Unknown {
+            source.baseline = parcel.source.baseline;
+        }
         let firsts = AHashMap::<u64, f64>::from_iter(opening.into_iter().flat_map(|it| it.1));
         for mut saved in parcel.inputs {
             let Some(key) = parcel.groups.get(saved.input.group as usize) else {

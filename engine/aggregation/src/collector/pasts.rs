@@ -188,9 +188,7 @@ impl Collector {
         if is_latest {
             let closed_ms = closed_ms.min(self.process.now_ms + LATE_MS);
             let left_ms = self.closed_ms.max(closed_ms).max(want.at_ms - 1);
-            let own = &mut self.sources[number];
-            own.left_ms.get_or_insert(left_ms);
-            own.is_complete &= own.is_of_this_run || !self.process.had_other_jobs;
+            self.sources[number].left_ms.get_or_insert(left_ms);
         }
         is_latest
     }

@@ -1,6 +1,7 @@
 //! Writes a collector's part of a checkpoint, and continues from one.
 
 use super::Collector;
+use crate::baseline::TargetSettings;
 use crate::inputs::{Flags, NO_GROUP, Saved};
 use crate::intervals::Interval;
 use crate::plan::GroupKey;
@@ -15,10 +16,13 @@ pub struct Damaged;
 
 /// A collector without its inputs, which are too many to be copied at once.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SavedCollector<S = Source, I = Interval> {
+pub(crate) struct SavedCollector<S = Source, I = Interval, T = TargetSettings> {
     pub(crate) began_ms: i64,
     pub(crate) closed_ms: i64,
+    /// Only `f3ba5ddf` has saved these. The new records of a replica say what it is.
+    #[serde(skip)]
     pub(crate) replicas: Vec<u64>,
+    pub(crate) settings: T,
     pub(crate) groups: Vec<Option<GroupKey>>,
     pub(crate) sources: Vec<(u32, S)>,
     pub(crate) intervals: Vec<I>,
@@ -28,14 +32,14 @@ impl Collector {
     pub(crate) fn save(
         &self,
     ) -> (
-        SavedCollector<&Source, &Interval>,
+        SavedCollector<&Source, &Interval, &TargetSettings>,
         impl Iterator<Item = Saved>,
     ) {
         let saved = SavedCollector {
             began_ms: self.began_ms,
             closed_ms: self.closed_ms,
-            // The new records of a replica say what it is.
             replicas: Vec::new(),
+            settings: &self.settings,
             groups: self.plans.groups.keys().to_vec(),
             sources: self.sources.iter().collect(),
             intervals: self.intervals.all().iter().collect(),
@@ -64,6 +68,7 @@ impl Collector {
         (self.began_ms, self.closed_ms) = (saved.began_ms, saved.closed_ms);
         (self.is_idle, self.replicas) =
             (saved.closed_ms == 0, saved.replicas.into_iter().collect());
+        self.settings = saved.settings;
         let mut number = |key: &GroupKey| self.plans.groups.number_of(key);
         let groups = Vec::from_iter(saved.groups.iter().map(|key| key.as_ref().map(&mut number)));
         let group_of = |old: u32| match old {

@@ -142,7 +142,10 @@ impl Running {
         this
     }
 
-    pub(crate) fn set_rule(&mut self, rule: Rule) {
+    pub(crate) fn set_rule(&mut self, rule: Rule, has_other_jobs: bool) {
+        if has_other_jobs {
+            self.collector.doubt_unstated();
+        }
         self.collector.set_rule(rule.naming.rule.clone());
         self.rule = rule;
         self.claims.clear();
@@ -257,6 +260,9 @@ impl Running {
                 let logged = self.logged.iter_mut().filter(|_| is_own);
                 return logged.for_each(|all| all.push((scrape.target.clone(), at_ms)));
             }
+            Item::Note(key, Note::Settings(settings), _) => {
+                return self.collector.note_settings((*key, at_ms), *settings);
+            }
             Item::Note(key, note, parcels) if !is_before_rule => {
                 let own = parcels.iter().find(|(id, _)| *id == self.rule.parcel_id());
                 let news = match (own, note) {
@@ -294,6 +300,7 @@ impl Running {
             Claim::Uncovered | Claim::Unstated { .. } => return,
         };
         if facts.standing != Standing::Ignored {
+            let facts = self.collector.with_settings(scrape, facts);
             self.admit(scrape.target.key, News::Scrape(scrape.clone(), facts));
         }
     }

@@ -268,7 +268,7 @@ impl Running {
     }
 
     /// The parcels of targets that have left, as `End::leaving` lists them.
-    pub(crate) fn export(&mut self, leaving: &[(u64, bool)]) -> AHashMap<u64, Parcel> {
+    pub(crate) fn export(&mut self, leaving: &[(u64, Option<u64>)]) -> AHashMap<u64, Parcel> {
         // This node may stop before it can keep a promise, which would lose its own scrapes too.
         for (key, _) in leaving {
             if (self.waiting.targets.get(key)).is_some_and(|own| own.outlook.is_unlikely()) {

@@ -24,7 +24,7 @@ fn a_counter_goes_on_after_a_failed_scrape_a_gap_and_a_change_of_its_block() {
 }
 
 #[test]
-fn first_values_count_except_after_a_start_or_a_change_of_jobs() {
+fn first_values_count_except_after_a_start_or_settings_that_rename_series() {
     let mut process = Process::new(TOTAL, 1, None);
     process.scrape(1, 5, &[("x", 1000.0)]);
     process.scrape(2, 5, &[]);
@@ -39,6 +39,75 @@ fn first_values_count_except_after_a_start_or_a_change_of_jobs() {
     process.scrape(5, 35, &[("x", 2.0)]);
     process.run_until(40);
     assert_eq!(process.series(""), "10:0 20:1 30:1 40:3");
+}
+
+#[test]
+fn a_counter_that_appears_during_a_restart_is_new_unless_its_own_settings_have_changed() {
+    for (has_inputs, is_killed) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut process = Process::new(TOTAL, 1, None);
+        let old = (if has_inputs { "x" } else { "y" }, 1000.0);
+        (1..=3).for_each(|target| process.scrape(target, 5, &[old]));
+        process.run_until(10);
+        // The third target's settings change while it is down.
+        process.job.settings = 2;
+        process.scrape(3, 11, &[]);
+        if !is_killed {
+            process.stop(12);
+        }
+        process.jobs = JobHashes {
+            all: 2,
+            clustered: 2,
+        };
+        process.restart(13, 1);
+        (2..=4).for_each(|target| process.scrape(target, 15, &[("x renamed=1", 1000.0)]));
+        process.job.settings = 0;
+        process.scrape(1, 15, &[old, ("x code=500", 7.0)]);
+        process.run_until(20);
+        let series = process.series("");
+        assert!(
+            series.ends_with("20:7"),
+            "{has_inputs} {is_killed}: {series}"
+        );
+    }
+}
+
+#[test]
+fn settings_under_which_no_scrape_has_succeeded_change_nothing() {
+    let mut process = Process::new(TOTAL, 1, None);
+    process.scrape(1, 5, &[("x", 1000.0)]);
+    process.job.settings = 2;
+    process.scrape(1, 10, &[]);
+    process.job.settings = 0;
+    process.scrape(1, 15, &[("x", 1000.0), ("x code=500", 7.0)]);
+    process.run_until(20);
+    assert_eq!(process.series(""), "10:0 20:7");
+}
+
+#[test]
+fn a_target_that_returns_after_its_inputs_are_forgotten_has_no_new_ones() {
+    let mut process = Process::new("match: x, by: [job], outputs: [increase]", 1, None);
+    process.job.interval_ms = 120_000;
+    process.scrape(1, 1, &[("y", 1.0)]);
+    process.scrape(1, 5, &[("x", 1000.0)]);
+    let Shard { intake, log, .. } = process.shard(1);
+    intake.forget(1, log, ms(6));
+    (1..100).for_each(|interval| process.run_until(10 * interval));
+    process.scrape(1, 995, &[("x", 1000.0)]);
+    process.run_until(1000);
+    let series = process.series("");
+    assert!(series.ends_with(" 1000:0"), "{series}");
+}
+
+#[test]
+fn targets_without_inputs_are_forgotten() {
+    let mut process = Process::new(TOTAL, 1, None);
+    process.run_until(10);
+    let empty_bytes = process.checkpoint().len();
+    (1..=100).for_each(|target| process.scrape(target, 15, &[("y", 1.0)]));
+    process.run_until(100);
+    assert!(process.checkpoint().len() > empty_bytes + 100);
+    (11..120).for_each(|interval| process.run_until(10 * interval));
+    assert!(process.checkpoint().len() < empty_bytes + 100);
 }
 
 #[test]

@@ -201,6 +201,7 @@ struct Process {
     now_ms: i64,
     /// What holds for the next scrapes.
     job: Scraped,
+    jobs: JobHashes,
     /// The series of each target's last scrape.
     exposed: BTreeMap<u64, Vec<String>>,
     /// The scrapes that have not ended.
@@ -240,6 +241,7 @@ impl Process {
                 timeout_ms: 5_000,
                 ..Scraped::default()
             },
+            jobs: JOBS,
             exposed: BTreeMap::new(),
             running: Vec::new(),
             results: Vec::new(),
@@ -258,7 +260,7 @@ impl Process {
             self.shards = (0..shards).map(|_| Shard::new()).collect();
         }
         self.rules = Rules::new(self.node.clone(), self.earlier());
-        self.rules.apply(&self.endpoints, JOBS, self.now_ms);
+        self.rules.apply(&self.endpoints, self.jobs, self.now_ms);
         self.start(self.rules.settings().clone());
     }
 

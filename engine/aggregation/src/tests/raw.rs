@@ -135,7 +135,8 @@ fn a_record_states_the_settings_under_which_it_was_logged() {
             });
         }
         assert_eq!(sent(&process), expected, "{keys}");
-        for entry in process.shards[0].batch(Position::default()).records {
+        let records = process.shards[0].batch(Position::default()).records;
+        for entry in records.iter().filter(|own| !crate::is_own(&own.scrape)) {
             let route = &entry.scrape.route;
             assert_eq!(route.identities().count(), 2);
             assert_eq!(Coverage::in_route(route, &["other".into()]), None);

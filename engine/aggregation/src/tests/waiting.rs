@@ -45,6 +45,28 @@ fn results_wait_for_the_node_that_has_the_inputs() {
 }
 
 #[test]
+fn a_counter_that_appears_while_all_restart_is_new_unless_its_own_settings_have_changed() {
+    for (settings, expected) in [(0, "30:7"), (2, "30:0")] {
+        let rule = "match: x, by: [job], outputs: [increase]";
+        let [mut a, mut b] = ["a", "b"].map(|name| Process::new(rule, 1, Some(name)));
+        a.scrape(1, 8, &[("x", 100.0)]);
+        for (own, hash) in [(&mut a, 2), (&mut b, 3)] {
+            own.run_until(10);
+            own.stop(11);
+            (own.takeovers.had_peers, own.takeovers.founded_ms) = (true, ms(22));
+            (own.jobs.all, own.jobs.clustered, own.job.settings) = (hash, hash, settings);
+            own.restart(22, 1);
+            own.run_until(22);
+        }
+        b.scrape(1, 23, &[("x", 100.0), ("x code=500", 7.0)]);
+        b.run_until(23);
+        b.ask([&mut a]);
+        b.run_until(30);
+        assert_eq!(b.series("ringscrape_node=b"), expected);
+    }
+}
+
+#[test]
 fn results_go_on_without_a_node_that_stays_away() {
     let [_, mut b] = after_a_stop();
     b.run_until(53);
@@ -156,6 +178,18 @@ fn a_target_that_no_peer_finds_waits_only_while_their_clustered_jobs_differ() {
         }
         assert_eq!(own.aggregator.has_question(), waits);
     }
+}
+
+#[test]
+fn new_settings_that_reveal_its_first_inputs_do_not_make_a_target_new_or_moved() {
+    let mut own = Process::new("match: x, by: [job], outputs: [total]", 1, Some("a"));
+    own.scrape(1, 1, &[("y", 1.0)]);
+    own.run_until(400);
+    own.job.settings = 2;
+    own.scrape(1, 401, &[("x", 1000.0)]);
+    own.scrape(1, 406, &[("x", 1001.0), ("x code=500", 7.0)]);
+    own.run_until(410);
+    assert!(own.series("").ends_with("410:8"), "{}", own.series(""));
 }
 
 #[test]

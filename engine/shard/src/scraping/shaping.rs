@@ -4,7 +4,7 @@ use super::Scrapes;
 use crate::delivery::aggregating::Scraping;
 use ahash::AHashMap;
 use ringscrape_aggregation::{Intake, Scraped};
-use ringscrape_config::{ScrapeConfig, settings_hash};
+use ringscrape_config::{ScrapeConfig, series_hash};
 use ringscrape_target::CompactTarget;
 use std::sync::{Arc, Weak};
 
@@ -16,9 +16,10 @@ pub(super) struct JobHashes(AHashMap<*const ScrapeConfig, (Weak<ScrapeConfig>, u
 impl JobHashes {
     pub(super) fn scraped(&mut self, target: &CompactTarget) -> Scraped {
         let config = &target.scrape_config;
-        let new = || (Arc::downgrade(config), settings_hash(config));
+        let new = || (Arc::downgrade(config), series_hash(config));
+        let of_job = self.0.entry(Arc::as_ptr(config)).or_insert_with(new).1;
         Scraped {
-            settings: self.0.entry(Arc::as_ptr(config)).or_insert_with(new).1,
+            settings: target.series_hash(of_job),
             interval_ms: target.slots().interval_ms() as i64,
             timeout_ms: target.timeout_ms as i64,
             is_replica: target.spot.replica.index > 0,

@@ -28,8 +28,6 @@ pub(super) struct Record {
     pub(super) continues: bool,
     /// Whether the target has just been discovered.
     pub(super) is_new: bool,
-    /// The hash of its job's settings.
-    pub(super) settings: u64,
     /// What destroyed it, which matters only if the receiver did not have it by then.
     pub(super) end: Option<End>,
 }

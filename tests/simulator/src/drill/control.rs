@@ -30,7 +30,6 @@ impl Drill {
             node: id,
             now_ms: self.now_ms,
             are_targets_up,
-            settings: std::array::from_fn(|job| node.jobs[job].version.hash),
             log,
             logged: &mut folder.records,
             books: &mut self.books,

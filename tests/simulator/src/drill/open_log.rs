@@ -248,7 +248,7 @@ impl OpenLog {
         let (log, mut scrape) = (&mut part.log.borrow_mut(), scrape);
         if self.aggregation.is_some() {
             let target = || Scraped {
-                settings: record.settings,
+                settings: record.target.is_relabelled.into(),
                 interval_ms: INTERVAL_MS,
                 timeout_ms: INTERVAL_MS,
                 is_replica: false,

@@ -4,7 +4,7 @@
 use super::Ms;
 use super::books::{Books, Record, RecordId};
 use super::open_log::OpenLog;
-use super::targets::{AUTOMATIC, INTERVAL_MS, JOBS, Series, Target};
+use super::targets::{AUTOMATIC, INTERVAL_MS, Series, Target};
 use crate::network::NodeId;
 use ringscrape_assignment::{Ending, OwnSlots, Until};
 use ringscrape_cluster::Slots;
@@ -62,8 +62,6 @@ pub(super) struct Io<'a> {
     pub(super) node: NodeId,
     pub(super) now_ms: Ms,
     pub(super) are_targets_up: bool,
-    /// The hash of each job's settings.
-    pub(super) settings: [u64; JOBS],
     pub(super) log: &'a mut OpenLog,
     /// The records in the log's folder.
     pub(super) logged: &'a mut Vec<RecordId>,
@@ -83,7 +81,6 @@ impl Io<'_> {
             succeeded_ms: None,
             continues: true,
             is_new: false,
-            settings: self.settings[target.job()],
             end: None,
         }
     }

@@ -538,9 +538,8 @@ fn point_of(record: &Record, name: usize) -> Point {
 fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
     let (bit, mut input) = (EXPOSED[name].1, Input::default());
     let is_stamped = pages::is_stamped(records[0].target.instance, name);
-    let mut known_settings = None;
+    let mut has_succeeded = false;
     for record in records {
-        let has_succeeded = known_settings.is_some();
         if input.points.is_empty() && (has_succeeded || !record.is_new) {
             let is_after_crash = drill.has_lost_past(record.timestamp_ms - LOOKBACK_MS, record);
             input.doubt = (input
@@ -551,15 +550,12 @@ fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
                 .then_some(Limit::RemovedTargetRevived));
         }
         if record.samples & bit != 0 {
-            let is_new = known_settings.map_or(record.is_new, |own| own == record.settings);
-            input.is_new |= input.points.is_empty() && is_new;
+            input.is_new |= input.points.is_empty() && (has_succeeded || record.is_new);
             input.points.push(point_of(record, name));
         } else if record.markers & (AUTOMATIC | if is_stamped { 0 } else { bit }) != 0 {
             input.markers.push(record.timestamp_ms);
         }
-        if record.samples & STEADY != 0 {
-            known_settings = Some(record.settings);
-        }
+        has_succeeded |= record.samples & STEADY != 0;
         (input.scraped_by)
             .extend((record.samples != 0).then_some((record.timestamp_ms, record.node)));
     }
