@@ -1,5 +1,7 @@
 //! Sends OTLP to a real VictoriaMetrics and to a real server of gRPC.
 
+mod types;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -211,6 +211,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         *own = JobSettings {
             options,
             series_limits,
+            feeds_otlp: global.sends_otlp,
             types_each_block,
         }
     });

@@ -308,6 +308,29 @@ pub fn comments(dialect: Dialect, prefix: &[u8]) -> Vec<Comment<'_>> {
     comments
 }
 
+/// Calls `each` for the lines that [`comments`] returns: with the family's name, the type if it is
+/// a TYPE line, and the line as it is written.
+#[doc(hidden)]
+pub fn comment_lines(
+    dialect: Dialect,
+    prefix: &[u8],
+    mut each: impl FnMut(&str, Option<FamilyKind>, &[u8]),
+) {
+    lines(dialect, prefix, |line| {
+        let (name, kind) = match line {
+            Line::Type(name, kind) => (name, Some(kind)),
+            Line::Help(name, _) | Line::Unit(name, _) => (name, None),
+        };
+        // Only a quoted name may hold newlines.
+        let Span { from, to } = name.span;
+        let start = memchr::memrchr(b'\n', &prefix[..from]).map_or(0, |at| at + 1);
+        let end = memchr::memchr(b'\n', &prefix[to..]).map_or(prefix.len(), |at| to + at + 1);
+        if let Some(name) = scan::unescape_name(prefix, name) {
+            each(&name, kind, &prefix[start..end]);
+        }
+    });
+}
+
 /// Returns the metric type that applies after the comment lines in `prefix`: that of the last TYPE
 /// line, whichever family it names, or `before` if there is none. A body starts with `Unknown`.
 ///

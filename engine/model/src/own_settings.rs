@@ -14,6 +14,8 @@ pub struct JobSettings {
     pub options: JobOptions,
     /// The limits on a target's series.
     pub series_limits: SeriesLimits,
+    /// Whether an endpoint sends its series as OTLP, for which their types must be exact.
+    pub feeds_otlp: bool,
     /// Whether each block declares the families of all its series, by their final names, for OTLP.
     pub types_each_block: bool,
 }

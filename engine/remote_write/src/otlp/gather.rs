@@ -115,8 +115,13 @@ struct Names<'a> {
 impl<'a> Names<'a> {
     fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>]) -> Self {
         let [live, stale] = [false, true].map(|is_stale| {
-            let own = blocks.iter().filter(|one| one.1 == is_stale);
-            Families::of(own.map(|one| one.0).collect())
+            let own = blocks
+                .iter()
+                .zip(catalogs)
+                .filter(|(one, _)| one.1 == is_stale);
+            let mut families = Families::of(own.clone().map(|(one, _)| one.0).collect());
+            families.settle(own.map(|(one, catalog)| (one.0, catalog.names().map(|it| it[0]))));
+            families
         });
         let mut all = Vec::with_capacity(catalogs.iter().map(|own| own.names().len()).sum());
         let (mut starts, mut may_end_info) = (Vec::with_capacity(catalogs.len()), false);
@@ -145,6 +150,7 @@ impl<'a> Names<'a> {
             }
         }
         // In OpenMetrics, Go declares a gauge `x` and a counter `x_total` under the same name.
+        // A scrape that was not logged for OTLP has only the counter's family.
         for (index, [logged, name]) in bare {
             if with_total.contains(logged) {
                 all[index].meaning = Meaning::plain(name);

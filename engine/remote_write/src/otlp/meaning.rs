@@ -38,7 +38,7 @@ pub(super) enum Role {
 #[derive(Default)]
 pub(super) struct Families<'a> {
     by_name: AHashMap<&'a str, &'a Family>,
-    /// The counters whose name a gauge has taken. They still have their `_total`.
+    /// Those whose name one of another type has taken. They still have their endings.
     hidden: AHashMap<&'a str, &'a Family>,
 }
 
@@ -56,36 +56,70 @@ impl<'a> Families<'a> {
         let mut hidden = AHashMap::new();
         for family in all {
             let older: Option<&Family> = by_name.insert(&*family.name, family);
-            if let Some(older) = older
-                && (older.kind, family.kind) == (FamilyKind::Counter, FamilyKind::Gauge)
-            {
-                hidden.insert(&*older.name, older);
-            }
+            match older.filter(|own| own.kind != family.kind && own.kind != FamilyKind::Unknown) {
+                // A HELP apart from its TYPE declares no type.
+                Some(own) if family.kind == FamilyKind::Unknown => by_name.insert(&own.name, own),
+                Some(own) => hidden.insert(&*own.name, own),
+                None => None,
+            };
         }
         Self { by_name, hidden }
     }
 
+    /// Gives a name with two types that of the newest block that has such a series. Rules may have
+    /// dropped the other family's series. `blocks` lists each with the names of its series.
+    pub(super) fn settle(
+        &mut self,
+        blocks: impl Iterator<Item = (&'a Block, impl Iterator<Item = &'a str>)>,
+    ) {
+        if self.hidden.is_empty() {
+            return;
+        }
+        let all = blocks.flat_map(|(block, names)| names.map(move |name| (block, name)));
+        let mut disputed = Vec::from_iter(all.filter(|(_, name)| self.hidden.contains_key(name)));
+        disputed.sort_by_key(|(block, _)| block.id);
+        for (block, name) in disputed {
+            let is_it = |own: &&Family| *own.name == *name && own.kind != FamilyKind::Unknown;
+            if let Some(own) = block.all_families().filter(is_it).last()
+                && let Some(other) = self.by_name.insert(name, own)
+                && other.kind != own.kind
+            {
+                self.hidden.insert(name, other);
+            }
+        }
+    }
+
     /// The family of a series, its role in that, and the ending of its name that tells the role.
     pub(super) fn find(&self, name: &'a str) -> Option<(&'a Family, Role, &'a str)> {
-        use FamilyKind::{Counter, GaugeHistogram, Histogram, Info, Summary};
-        if let Some(family) = self.by_name.get(name) {
-            return match family.kind {
-                Summary => Some((family, Role::Quantile, "")),
-                _ => Some((family, Role::Value, "")),
-            };
-        }
-        let (stem, ending) = name.split_at(name.rfind('_')?);
-        let family = self.hidden.get(stem).or_else(|| self.by_name.get(stem))?;
-        let role = match (family.kind, ending) {
-            (Counter, "_total") | (Info, "_info") => return Some((family, Role::Value, "")),
-            (Histogram, "_bucket") => Role::Bucket,
-            (Histogram | Summary, "_sum") => Role::Sum,
-            (Histogram | Summary, "_count") => Role::Count,
-            (Counter | Histogram | Summary, "_created") => Role::Created,
-            (GaugeHistogram, "_bucket" | "_gsum" | "_gcount" | "_sum" | "_count") => Role::Misfit,
-            _ => return None,
+        let Some(&family) = self.by_name.get(name) else {
+            return self.find_by_stem(name);
         };
-        Some((family, role, ending))
+        let whole = Some((family, Role::Value, ""));
+        match family.kind {
+            FamilyKind::Summary => Some((family, Role::Quantile, "")),
+            FamilyKind::Unknown if name.ends_with("_total") => self.find_by_stem(name).or(whole),
+            _ => whole,
+        }
+    }
+
+    fn find_by_stem(&self, name: &'a str) -> Option<(&'a Family, Role, &'a str)> {
+        use FamilyKind::{Counter, GaugeHistogram, Histogram, Info, Summary};
+        let (stem, ending) = name.split_at(name.rfind('_')?);
+        let with_role = |family: &'a Family| {
+            let role = match (family.kind, ending) {
+                (Counter, "_total") | (Info, "_info") => return Some((family, Role::Value, "")),
+                (Histogram, "_bucket") => Role::Bucket,
+                (Histogram | Summary, "_sum") => Role::Sum,
+                (Histogram | Summary, "_count") => Role::Count,
+                (Counter | Histogram | Summary, "_created") => Role::Created,
+                (GaugeHistogram, "_bucket" | "_gsum" | "_gcount" | "_sum" | "_count") => {
+                    Role::Misfit
+                }
+                _ => return None,
+            };
+            Some((family, role, ending))
+        };
+        with_role(self.by_name.get(stem)?).or_else(|| with_role(self.hidden.get(stem)?))
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) struct SeriesRules {
     pub(crate) label_value_length_limit: u64,
     pub(crate) extra_series: [bool; 6],
     pub(crate) has_series_limit: bool,
+    pub(crate) feeds_otlp: bool,
     pub(crate) types_each_block: bool,
 }
 
@@ -68,6 +69,7 @@ impl SeriesRules {
             label_value_length_limit: rules.label_value_length_limit,
             extra_series: extra_series(rules),
             has_series_limit: rules.series_limits().any(),
+            feeds_otlp: rules.settings().feeds_otlp,
             types_each_block: rules.settings().types_each_block,
         }
     }
@@ -199,8 +201,9 @@ impl Derivation {
         let mut rejects = Vec::new();
         let mut automatic_like = Vec::new();
         let mut exposed = Vec::new();
-        let mut declared = families::declared(block.dialect, lines).into_vec();
+        let mut declared = families::declared(block.dialect, lines, self.rules.feeds_otlp);
         declared.extend_from_slice(inherited);
+        let mut renamed = Vec::new();
         let mut own = self.shape.labels.iter();
         let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));
         let rules = &self.rules.metric_relabel_configs;
@@ -221,7 +224,8 @@ impl Derivation {
                 Ok(true) => {
                     if self.rules.types_each_block {
                         let series = (block.dialect, lines.series(index));
-                        families::follow_renaming(&mut declared, series, labels.text("__name__"));
+                        let name = labels.text("__name__");
+                        families::follow_renaming(&declared, &mut renamed, series, name);
                     }
                     if AUTOMATIC_NAMES.contains(&labels.text("__name__")) {
                         automatic_like.push(builder.entries.len() as u32);
@@ -231,6 +235,7 @@ impl Derivation {
             }
         }
         before.push(builder.entries.len() as u32);
+        declared.append(&mut renamed);
         let all_kept = builder.entries.len() == block.hashes.len();
         let mut wal = wal::Block {
             families: declared.into(),

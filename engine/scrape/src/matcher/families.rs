@@ -11,6 +11,7 @@ use ahash::{AHashMap, AHashSet};
 use ringscrape_exposition::{self as exposition, Comment, Dialect};
 use ringscrape_wal::definition::{Block, Family, FamilyKind, next_id};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const RENAMED_TEXT_BYTES_MAX: usize = 512;
@@ -51,20 +52,32 @@ pub(super) fn family_bytes(family: &Family) -> usize {
     size_of::<Family>() + family.name.len() + family.help.len() + family.unit.len()
 }
 
-/// HELP, TYPE and UNIT of the families that a block's text declares.
-pub(super) fn declared(dialect: Dialect, lines: &Lines) -> Box<[Family]> {
+/// HELP, TYPE and UNIT of the families that a block's text declares. As in Prometheus, the last
+/// comments for a name count, unless the block `feeds_otlp`.
+pub(super) fn declared(dialect: Dialect, lines: &Lines, feeds_otlp: bool) -> Vec<Family> {
     let has_comments = |index: &u32| {
         let (start, _) = lines.series[*index as usize];
         lines.text[lines.start(*index)..start as usize].contains(&b'#')
     };
     let commented = (0..lines.ends.len() as u32).filter(has_comments);
-    declared_by(dialect, commented.map(|index| lines.prefix(index))).into()
+    let prefixes = commented.map(|index| lines.prefix(index));
+    let (mut all, shared_names) = merged(dialect, prefixes.clone());
+    if feeds_otlp && !shared_names.is_empty() {
+        let apart = prefixes.flat_map(|prefix| declared_by(dialect, [prefix].into_iter()));
+        let mut apart = Vec::from_iter(apart.filter(|own| shared_names.contains(&own.name)));
+        // A series with the bare name belongs to the last one.
+        apart.sort_by_key(|own| own.kind != FamilyKind::Counter);
+        all.retain(|own| !shared_names.contains(&own.name));
+        all.extend(apart);
+    }
+    all
 }
 
-/// Declares the family of `series` once more if rules have given that another `name`, so that it
-/// keeps its type.
+/// Adds the family of `series` to the `renamed` ones if rules have given that another `name`, so
+/// that it keeps its type.
 pub(super) fn follow_renaming(
-    families: &mut Vec<Family>,
+    families: &[Family],
+    renamed: &mut Vec<Family>,
     (dialect, series): (Dialect, &[u8]),
     name: &str,
 ) {
@@ -76,11 +89,15 @@ pub(super) fn follow_renaming(
     let Some(exposed) = labels.iter().find(|label| label.name == "__name__") else {
         return;
     };
-    let renamed = families.iter().find_map(|family| {
+    if exposed.value == name {
+        return;
+    }
+    let is_free = |stem: &&str| families.iter().all(|own| *own.name != **stem);
+    let found = families.iter().filter_map(|family| {
         let name = match (family.kind, exposed.value.strip_prefix(&*family.name)?) {
             (_, "") => name,
             (FamilyKind::Counter, end @ "_total") | (FamilyKind::Info, end @ "_info") => {
-                name.strip_suffix(end).unwrap_or(name)
+                name.strip_suffix(end).filter(is_free).unwrap_or(name)
             }
             (
                 FamilyKind::Histogram | FamilyKind::Summary,
@@ -90,17 +107,27 @@ pub(super) fn follow_renaming(
         };
         Some((family, name))
     });
-    if let Some((family, name)) = renamed
-        && families.iter().all(|known| *known.name != *name)
+    let found = found.max_by_key(|(own, _)| (own.kind != FamilyKind::Unknown, own.name.len()));
+    if let Some((family, name)) = found
+        && (renamed.iter()).all(|own| *own.name != *name || own.kind != family.kind)
     {
         // A rule can make a name for each series, and each must not copy a long text.
         let short = |text: &str| text[..text.floor_char_boundary(RENAMED_TEXT_BYTES_MAX)].into();
-        families.push(Family {
-            name: name.into(),
-            help: short(&family.help),
-            unit: short(&family.unit),
-            kind: family.kind,
-        });
+        // As in `declared`, counters go first.
+        let at = if family.kind == FamilyKind::Counter {
+            0
+        } else {
+            renamed.len()
+        };
+        renamed.insert(
+            at,
+            Family {
+                name: name.into(),
+                help: short(&family.help),
+                unit: short(&family.unit),
+                kind: family.kind,
+            },
+        );
     }
 }
 
@@ -121,8 +148,14 @@ pub(super) fn are_outdated(dialect: Dialect, runs: &[TextRun], fresh: &Fresh) ->
     runs.iter()
         .filter(|run| run.block.taken.replace(pass) != pass && run.derived.places.is_empty())
         .flat_map(|run| &run.derived.blocks)
-        .flat_map(|block| block.all_families())
-        .any(|old| new.get(&*old.name).is_some_and(|new| *new != old))
+        .any(|block| {
+            // For OTLP, a block may have two families of one name.
+            let lacks = |new: &Family| block.all_families().all(|own| own != new);
+            (block.all_families()).any(|old| {
+                new.get(&*old.name)
+                    .is_some_and(|new| *new != old && lacks(new))
+            })
+        })
 }
 
 /// The families in the comments of lines, each given by its text before the value.
@@ -130,7 +163,16 @@ pub(super) fn declared_by<'a>(
     dialect: Dialect,
     prefixes: impl Iterator<Item = &'a [u8]>,
 ) -> Vec<Family> {
-    let mut families: Vec<Family> = Vec::new();
+    merged(dialect, prefixes).0
+}
+
+/// Also returns the names that have had two types. In OpenMetrics, Go declares a gauge `x` and a
+/// counter `x_total` under the same name.
+fn merged<'a>(
+    dialect: Dialect,
+    prefixes: impl Iterator<Item = &'a [u8]>,
+) -> (Vec<Family>, BTreeSet<Box<str>>) {
+    let (mut families, mut shared_names) = (Vec::<Family>::new(), BTreeSet::new());
     // Only a page with all its comments in one place has too many to search.
     let mut later = AHashMap::<Box<str>, usize>::new();
     let mut family = |name: &str, set: &mut dyn FnMut(&mut Family)| {
@@ -154,10 +196,15 @@ pub(super) fn declared_by<'a>(
         for comment in exposition::comments(dialect, prefix) {
             match comment {
                 Comment::Help(name, help) => family(&name, &mut |f| f.help = (*help).into()),
-                Comment::Type(name, kind) => family(&name, &mut |f| f.kind = kind),
+                Comment::Type(name, kind) => family(&name, &mut |f| {
+                    if f.kind != kind && f.kind != FamilyKind::Unknown {
+                        shared_names.insert(f.name.clone());
+                    }
+                    f.kind = kind;
+                }),
                 Comment::Unit(name, unit) => family(&name, &mut |f| f.unit = (*unit).into()),
             }
         }
     }
-    families
+    (families, shared_names)
 }

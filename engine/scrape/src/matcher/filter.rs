@@ -1,18 +1,21 @@
 //! Removes lines from what the matcher has read, as if the body did not have them.
 //!
 //! The filter takes the matcher's lines in parts while the body is read, so removed lines need
-//! memory only for their values. It puts the remaining ones back when the body has ended.
+//! memory only for their values and their `Orphans`. It puts the remaining ones back at the end.
 
 use super::derive::Derivation;
 use super::derived_block::DerivedBlock;
+use super::inherit::name_of;
 use super::kinds;
 use super::layout::Layout;
+use super::orphans::Orphans;
 use super::scratch::{Segment, Source};
-use super::text_block::{EntryKind, Fresh, prefix_hash};
+use super::text_block::{EntryKind, Fresh, TextBlock, prefix_hash};
 use super::walk::Matcher;
 use crate::need::Need;
 use ringscrape_exposition::Piece;
 use ringscrape_wal::definition::{Block, FamilyKind};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Gets a series as a block and an index in it, and returns the group that it belongs to.
@@ -29,40 +32,48 @@ struct Line {
     group: Option<u64>,
     /// The type under which its labels are parsed.
     kind: Option<FamilyKind>,
-    /// Whether it is only still here for its comments.
-    is_removed: bool,
 }
 
 /// Where the text of lines is.
-#[derive(Clone, Copy)]
 struct Texts<'a> {
     old: Option<&'a Layout>,
     fresh: &'a Fresh,
+    buffer: Vec<u8>,
 }
 
-impl Texts<'_> {
-    fn has_comments(self, line: Line) -> bool {
+impl<'a> Texts<'a> {
+    fn locate(&self, raw: u32) -> (&'a TextBlock, u32) {
+        let old = self.old.expect("BUG: matched lines lack a layout");
+        let (run, entry) = old.locate(raw);
+        (&old.runs[run].block, entry)
+    }
+
+    fn has_comments(&self, line: Line) -> bool {
         match line.source {
             Source::New(index) => self.fresh.comments(index).contains(&b'#'),
-            Source::Old(_) => self.parts(line).0.contains(&b'#'),
+            Source::Old(raw) => {
+                let (block, entry) = self.locate(raw);
+                block.all_comments(&[entry], |text| text.contains(&b'#'))
+            }
         }
     }
 
-    /// A line's comments, and its name and labels.
-    fn parts(self, line: Line) -> (Vec<u8>, Vec<u8>) {
-        match line.source {
-            Source::New(at) => (
-                self.fresh.comments(at).to_vec(),
-                self.fresh.series(at).to_vec(),
-            ),
-            Source::Old(raw) => {
-                let old = self.old.expect("BUG: matched lines lack a layout");
-                let ((run, entry), mut text) = (old.locate(raw), Vec::new());
-                let (start, end) = old.runs[run].block.push_prefix(entry, &mut text);
-                let (comments, series) = text[..end as usize].split_at(start as usize);
-                (comments.to_vec(), series.to_vec())
+    /// A line's text before its value, and the range of its name and labels in that.
+    fn prefix(&mut self, line: Line) -> (&[u8], Range<usize>) {
+        self.buffer.clear();
+        let series = match line.source {
+            Source::New(index) => {
+                self.buffer.extend_from_slice(&self.fresh.prefix(index));
+                let start = self.fresh.comments(index).len();
+                start..start + self.fresh.series(index).len()
             }
-        }
+            Source::Old(raw) => {
+                let (block, entry) = self.locate(raw);
+                let (start, end) = block.push_prefix(entry, &mut self.buffer);
+                start as usize..end as usize
+            }
+        };
+        (&self.buffer, series)
     }
 }
 
@@ -71,6 +82,7 @@ impl Texts<'_> {
 pub(crate) struct Filter {
     lines: Vec<Line>,
     fresh: Fresh,
+    orphans: Orphans,
     in_force: FamilyKind,
     /// Whether a line fails the scrape, so that later ones do not matter.
     has_reject: bool,
@@ -167,7 +179,6 @@ impl Filter {
             source,
             group: series.map(|(block, index)| judge(block, index)),
             kind: kind.used,
-            is_removed: false,
         });
         true
     }
@@ -175,41 +186,51 @@ impl Filter {
     /// Removes the lines of the groups for which `keeps` is false. `is_last` says that the body has
     /// ended.
     ///
-    /// HELP and TYPE belong to the first line of a family. If that is removed, they go to the next.
+    /// HELP and TYPE belong to the first line of a family. If that is removed, they go to the
+    /// first remaining one, which is known only at the end.
     pub(crate) fn retain(
         &mut self,
         matcher: &mut Matcher,
         is_last: bool,
         keeps: impl Fn(u64) -> bool,
     ) {
-        let (lines, fresh) = (
+        let (mut lines, fresh) = (
             std::mem::take(&mut self.lines),
             std::mem::take(&mut self.fresh),
         );
-        let old = matcher.expect.clone();
-        let texts = Texts {
+        let (old, dialect) = (matcher.expect.clone(), matcher.dialect);
+        let mut texts = Texts {
             old: old.as_deref(),
             fresh: &fresh,
+            buffer: Vec::new(),
         };
-        let mut with_comments = None;
-        for mut line in lines {
-            line.is_removed |= !line.group.is_none_or(&keeps);
-            if line.is_removed {
-                with_comments = texts.has_comments(line).then_some(line).or(with_comments);
-                continue;
-            }
-            match with_comments.take().filter(|_| !texts.has_comments(line)) {
-                // Which line is the next may change until the body has ended.
-                Some(removed) if !is_last => {
-                    self.keep(&fresh, removed);
-                    self.keep(&fresh, line);
-                }
-                Some(removed) => self.keep_with_comments(matcher, texts, line, removed),
-                None => self.keep(&fresh, line),
+        for line in lines.extract_if(.., |line| !line.group.is_none_or(&keeps)) {
+            if texts.has_comments(line) {
+                self.orphans.add(dialect, texts.prefix(line).0, line.raw);
             }
         }
-        if let Some(removed) = with_comments.filter(|_| !is_last) {
-            self.keep(&fresh, removed);
+        if !is_last && self.orphans.is_too_large() {
+            self.orphans.shrink(lines.iter().map(|line| {
+                let (prefix, series) = texts.prefix(*line);
+                name_of(dialect, &prefix[series]).into_owned()
+            }));
+        }
+        for line in lines {
+            let has_orphans = is_last && !self.orphans.is_empty();
+            if has_orphans && texts.has_comments(line) {
+                self.orphans.pass(dialect, texts.prefix(line).0);
+            }
+            if has_orphans && line.group.is_some() {
+                let (prefix, series) = texts.prefix(line);
+                let name = name_of(dialect, &prefix[series.clone()]);
+                let comments = self.orphans.take(&name);
+                if !comments.is_empty() {
+                    let series = comments.len() + series.start..comments.len() + series.end;
+                    self.keep_as(matcher, line, &[&comments, prefix].concat(), series);
+                    continue;
+                }
+            }
+            self.keep(&fresh, line);
         }
     }
 
@@ -221,26 +242,18 @@ impl Filter {
         self.lines.push(line);
     }
 
-    /// Adds a line with the comments of a `removed` one. The last body usually had it so too.
-    fn keep_with_comments(
-        &mut self,
-        matcher: &mut Matcher,
-        texts: Texts<'_>,
-        line: Line,
-        removed: Line,
-    ) {
-        let ((comments, _), (_, series)) = (texts.parts(removed), texts.parts(line));
-        let prefix = [&comments, &series, &b" "[..]].concat();
-        let (hash, new) = (prefix_hash(&matcher.hasher, &prefix), self.fresh.len());
-        let known = texts.old.and_then(|old| matcher.find(old, hash, &prefix));
+    /// Adds a line with a `prefix` that has more comments. The last body usually had it so too.
+    fn keep_as(&mut self, matcher: &mut Matcher, line: Line, prefix: &[u8], series: Range<usize>) {
+        let (hash, new) = (prefix_hash(&matcher.hasher, prefix), self.fresh.len());
+        let known = (matcher.expect.clone()).and_then(|old| matcher.find(&old, hash, prefix));
         let source = known.map_or(Source::New(new), Source::Old);
         self.lines.push(Line { source, ..line });
         if let Some(raw) = known {
             return matcher.scratch.used.insert(raw, raw + 1);
         }
         let piece = Piece {
-            prefix: &prefix,
-            series: &prefix[comments.len()..][..series.len()],
+            prefix,
+            series: &prefix[series],
             value: 0.0,
             timestamp_ms: None,
             exemplar: None,
@@ -293,6 +306,7 @@ impl Filter {
     pub(crate) fn need(&self, line_bytes: usize) -> Need {
         self.fresh.need(line_bytes)
             + Need::buffer(size_of_val(&*self.lines) + size_of_val(&*self.matched))
+            + Need::buffer(self.orphans.memory_bytes())
     }
 }
 

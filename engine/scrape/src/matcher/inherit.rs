@@ -106,7 +106,7 @@ impl Heir {
     }
 }
 
-fn name_of(dialect: Dialect, series: &[u8]) -> Cow<'_, str> {
+pub(super) fn name_of(dialect: Dialect, series: &[u8]) -> Cow<'_, str> {
     let end = memchr::memchr(b'{', series).unwrap_or(series.len());
     if end > 0 {
         return String::from_utf8_lossy(series[..end].trim_ascii());
@@ -132,7 +132,7 @@ pub(super) fn in_force(dialect: Dialect, prefix: &[u8], series: &[u8]) -> Option
     (is_part || *name == *family.name).then_some(family)
 }
 
-fn stem_of(name: &str) -> Option<&str> {
+pub(super) fn stem_of(name: &str) -> Option<&str> {
     let (stem, ending) = name.rsplit_once('_')?;
     ENDINGS.contains(&ending).then_some(stem)
 }

@@ -11,6 +11,7 @@ use super::interner::Interner;
 use super::layout::Layout;
 use super::line_set::LineSet;
 use super::regroup::Regrouping;
+use super::retyped::is_retyped;
 use super::run::{BlockPair, TextRun};
 use super::scratch::{Scratch, Segment, Source};
 use super::shape::Shape;
@@ -197,7 +198,11 @@ impl Tables {
         let store = derivation.blocks.store_id();
         let blocks = self.place_fresh((store, dialect), old, fresh, Reuse::Lines);
         let runs = self.join(derivation, old, segments, &blocks);
-        match old.is_some() && are_outdated(dialect, &runs, fresh) {
+        let is_outdated = |old| {
+            are_outdated(dialect, &runs, fresh)
+                || derivation.rules.feeds_otlp && is_retyped(dialect, old, segments, fresh)
+        };
+        match old.is_some_and(is_outdated) {
             true => self.rebuilt(derivation, dialect, &runs),
             false => runs,
         }

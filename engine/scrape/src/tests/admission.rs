@@ -9,7 +9,7 @@ use ringscrape_wal::handover::{decode, encode};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-fn limited(per_target: u32, rules: ScrapeRules) -> ScrapeRules {
+pub(super) fn limited(per_target: u32, rules: ScrapeRules) -> ScrapeRules {
     rules.with_settings(|own| {
         own.series_limits = SeriesLimits {
             per_target,
@@ -42,7 +42,7 @@ fn users(ids: impl IntoIterator<Item = u32>) -> String {
 
 impl Harness {
     /// Scrapes `body` in windows that grow by `step` bytes. Also returns the highest need.
-    fn scrape_in_windows(&mut self, body: &[u8], step: usize) -> (Record, usize) {
+    pub(super) fn scrape_in_windows(&mut self, body: &[u8], step: usize) -> (Record, usize) {
         let report = self.report(body);
         let mut reader = BodyReader::begin(&mut self.tables, &self.state, self.dialect);
         let (mut from, mut to, mut need_bytes) = (0, 0, 0);

@@ -1,7 +1,9 @@
 //! Checks that for OTLP each block declares the types of all its series.
 
+use super::admission::limited;
 use super::*;
 use crate::matcher::template::constant_labels;
+use proptest::prelude::*;
 use ringscrape_wal::definition::FamilyKind::{self, Counter, Gauge, Histogram, Unknown};
 use std::ops::Range;
 
@@ -14,7 +16,7 @@ fn rules(for_otlp: bool) -> ScrapeRules {
         ]),
         ..ScrapeRules::default()
     };
-    rules.with_settings(|own| own.types_each_block = for_otlp)
+    rules.with_settings(|own| (own.feeds_otlp, own.types_each_block) = (for_otlp, for_otlp))
 }
 
 fn body(kind: &str, pods: Range<u32>) -> String {
@@ -120,4 +122,106 @@ fn an_inherited_type_is_that_of_the_own_page_and_only_for_otlp() {
         h.scrape(page);
         assert_types(&h, [kind, Histogram]);
     }
+}
+
+/// A series' name, and the name and the type of its family.
+const SERIES: [(&str, &str, FamilyKind); 5] = [
+    ("a_total", "a_total", Counter),
+    ("b_total", "b", Counter),
+    ("g", "g", Gauge),
+    ("g_count", "g_count", Counter),
+    ("h_count", "h", Histogram),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Comments {
+    AtTheTop,
+    BeforeFirstLine,
+    BeforeEachLine,
+}
+
+/// Each line is an index in `SERIES` and an object. `others` families of one line follow each.
+fn page(lines: &[(usize, u8)], comments: Comments, others: usize) -> String {
+    let head = |(_, name, kind): (&str, &str, FamilyKind)| {
+        format!("# HELP {name} text\n# TYPE {name} {}\n", kind.name())
+    };
+    let is_at_top = comments == Comments::AtTheTop;
+    let mut text = String::from_iter(SERIES.map(head).into_iter().filter(|_| is_at_top));
+    let mut is_declared = [is_at_top; SERIES.len()];
+    for &(at, object) in lines {
+        if !std::mem::replace(&mut is_declared[at], true) || comments == Comments::BeforeEachLine {
+            text += &head(SERIES[at]);
+        }
+        text += &format!("{}{{object=\"{object}\"}} 1\n", SERIES[at].0);
+        for name in (0..others).map(|other| format!("other_{at}_{object}_{other}")) {
+            text += &format!("{}{name} 1\n", head(("", &name, Gauge)));
+        }
+    }
+    text
+}
+
+#[track_caller]
+fn assert_families(h: &Harness, has_help: bool) {
+    let last = h.last.as_ref().unwrap();
+    assert!(last.error.is_none());
+    for run in last.layout.runs.iter().chain(&last.stale) {
+        let labels = run.block.labels.get();
+        for entry in run.from..run.to {
+            let mut own = constant_labels(&labels.bytes[labels.entry(entry).0]);
+            let series = own.next().unwrap().1;
+            if let Some((_, name, kind)) = SERIES.iter().find(|it| it.0.as_bytes() == series) {
+                let family = run.block.all_families().find(|one| *one.name == **name);
+                assert_eq!(family.map(|one| one.kind), Some(*kind), "{name}");
+                assert!(!has_help || &*family.unwrap().help == "text", "{name}");
+            }
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn series_keep_their_type_whichever_lines_a_limit_refuses(
+        pages in prop::collection::vec((
+            prop::collection::btree_set((0..SERIES.len(), 0u8..4), 1..16)
+                .prop_map(Vec::from_iter)
+                .prop_shuffle(),
+            prop::sample::select(&[0, 0, 0, 30][..]),
+        ), 1..5),
+        comments in prop::sample::select(
+            &[Comments::AtTheTop, Comments::BeforeFirstLine, Comments::BeforeEachLine][..]
+        ),
+        limit in 1u32..10,
+        step in prop::sample::select(&[7, 200, 100_000][..]),
+        is_open_metrics: bool,
+    ) {
+        let (mut h, mut has_help) = (Harness::new(limited(limit, rules(true))), true);
+        for (lines, others) in pages {
+            let mut body = page(&lines, comments, others);
+            if is_open_metrics {
+                h.dialect = Dialect::OpenMetrics;
+                body += "# EOF\n";
+            }
+            has_help &= others == 0;
+            let layouts = [(); 3].map(|()| {
+                h.scrape_in_windows(body.as_bytes(), step);
+                assert_families(&h, has_help);
+                h.last.as_ref().unwrap().layout.id
+            });
+            prop_assert!(!has_help || layouts[1] == layouts[2], "the series are logged again");
+            h.tables.compact_all();
+        }
+    }
+}
+
+#[test]
+fn the_comments_of_refused_families_take_little_memory_and_stay_out_of_the_log() {
+    let mut h = Harness::new(limited(1, rules(true)));
+    h.scrape(&page(&[(0, 1)], Comments::BeforeFirstLine, 0));
+    let body = page(&[(0, 0), (0, 1)], Comments::BeforeFirstLine, 1_000);
+    let body = body.replace("text", &"x".repeat(2_000));
+    let (_, need_bytes) = h.scrape_in_windows(body.as_bytes(), 10_000);
+    assert!(need_bytes < body.len() / 8, "{need_bytes}");
+    assert_families(&h, false);
+    let block = &h.last.as_ref().unwrap().layout.runs[0].block;
+    assert_eq!(block.all_families().count(), 1);
 }
