@@ -35,6 +35,53 @@ fn by_pod(recorder: &Recorder, path: &str, name: &str) -> BTreeMap<String, BTree
 }
 
 #[test]
+fn a_reload_during_a_scrape_adds_the_new_counters_and_not_those_that_it_reveals() {
+    let Some(engine) = ringscrape() else { return };
+    let is_reloaded = Arc::new(AtomicBool::new(false));
+    let reloaded = is_reloaded.clone();
+    let exporter = Exporter::start(move |scrape| {
+        if scrape.number == 2 {
+            wait::until_true("the reload is done", LIMIT, || reloaded.load(Relaxed));
+        }
+        Page::text(match (&*scrape.request.target, scrape.number) {
+            ("/same", 2..) => "x 1000\nx{age=\"new\"} 7\n",
+            ("/other?more=1", _) => "x 1000\nx{age=\"old\"} 5000\n",
+            _ => "x 1000\n",
+        })
+    });
+    let (far, address) = (Recorder::start(), exporter.address());
+    let config = |same: &str, other: &str| {
+        let job = format!("scrape_offset: 1s, static_configs: [{{targets: ['{address}']}}]");
+        format!(
+            "global: {{scrape_interval: 2s}}\n\
+             scrape_configs:\n\
+             - {{job_name: same, metrics_path: /same, {job}, {same}}}\n\
+             - {{job_name: other, metrics_path: /other, {job}, {other}}}\n\
+             remote_write:\n\
+             - url: {}\n  queue_config: {{batch_send_deadline: 100ms}}\n  aggregation: \
+             {{rules: [{{match: x, interval: 1s, by: [age], outputs: [total]}}]}}\n",
+            far.url("w"),
+        )
+    };
+    let running = Running::start_temp(engine, &config("", ""), &[]).ready();
+    wait::until_true("both second scrapes are running", LIMIT, || {
+        ["/same", "/other"]
+            .iter()
+            .all(|path| exporter.count(address.ip(), path) >= 2)
+    });
+    running
+        .reload(&config("sample_limit: 9", "params: {more: ['1']}"))
+        .expect(200);
+    is_reloaded.store(true, Relaxed);
+    for (age, total) in [("new", 7.0), ("old", 0.0)] {
+        let is_it = |own: &Sample| own.label("age") == Some(age) && !own.is_stale();
+        far.wait_for("w", 2, is_it);
+        let last = far.samples("w").into_iter().rfind(is_it);
+        assert_eq!(last.map(|own| own.value()), Some(total), "{age}");
+    }
+}
+
+#[test]
 fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
     let Some(engine) = ringscrape() else { return };
     let is_over = Arc::new(AtomicBool::new(false));

@@ -14,9 +14,11 @@ use ringscrape_scrape::matcher::Tables;
 use ringscrape_scrape::{
     BodyReader, Excess, Failure, Outcome, Report, ScrapeError, end_of_run, fail,
 };
+use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::Layout;
 use ringscrape_wal::scrape::Scrape;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 /// How long a timeout waits at most while the sockets have more to read.
 const GRACE_MS: u64 = 100;
@@ -155,7 +157,7 @@ impl Scrapes {
             let has_markers = !entry.target.scrape_config.rules.options().no_stale_markers;
             if let Some(outcome) = end_of_run(&mut self.tables, entry.state(), end_ms) {
                 self.note_end(index, &outcome);
-                self.log_outcome(index, outcome, end_ms);
+                self.log_outcome(index, outcome, &[], end_ms);
             } else if let Some(last) = inherited.filter(|_| has_markers)
                 && let Some(automatic) = last.layout.runs.last()
             {
@@ -231,6 +233,7 @@ impl Scrapes {
             waits_for: None,
             name: NameState::default(),
             body_start: BodyStart::default(),
+            replaced: Vec::new(),
         }));
         if let Some(reason) = entry.trouble.forced_error.clone() {
             let (cause, message) = (reason.cause, reason.message.to_string());
@@ -413,7 +416,7 @@ impl Scrapes {
             Health::Down
         };
         if let Some(zeros) = entry.state().zero_samples(&mut outcome) {
-            self.log_outcome(index, zeros, now_ms);
+            self.log_outcome(index, zeros, &[], now_ms);
         }
         *self.figures.scrapes.entry(cause).or_insert(0) += 1;
         match outcome.error {
@@ -426,7 +429,7 @@ impl Scrapes {
         if is_up {
             self.targets.record_cost(index, outcome.layout.len);
         }
-        self.log_outcome(index, outcome, now_ms);
+        self.log_outcome(index, outcome, &running.replaced, now_ms);
         if is_removed {
             return;
         }
@@ -441,7 +444,13 @@ impl Scrapes {
         }
     }
 
-    fn log_outcome(&mut self, index: usize, mut outcome: Outcome, now_ms: i64) {
+    fn log_outcome(
+        &mut self,
+        index: usize,
+        mut outcome: Outcome,
+        replaced: &[Arc<CompactTarget>],
+        now_ms: i64,
+    ) {
         let entry = &mut self.targets[index];
         if !outcome.stale.is_empty() && entry.target.scrape_config.rules.options().no_stale_markers
         {
@@ -482,7 +491,7 @@ impl Scrapes {
             sides: outcome.sides,
         };
         let mut log = self.log.borrow_mut();
-        let target = || self.job_hashes.scraped(&entry.target);
+        let target = || self.job_hashes.scraped(&entry.target, replaced);
         let scrape = self.intake.decide(scrape, target, &mut log, now_ms);
         let scrape = log.pool().share(scrape);
         log.append(scrape, now_ms);

@@ -14,16 +14,30 @@ use std::sync::{Arc, Weak};
 pub(super) struct JobHashes(AHashMap<*const ScrapeConfig, (Weak<ScrapeConfig>, u64)>);
 
 impl JobHashes {
-    pub(super) fn scraped(&mut self, target: &CompactTarget) -> Scraped {
+    fn of(&mut self, target: &CompactTarget) -> u64 {
         let config = &target.scrape_config;
         let new = || (Arc::downgrade(config), series_hash(config));
-        let of_job = self.0.entry(Arc::as_ptr(config)).or_insert_with(new).1;
+        target.series_hash(self.0.entry(Arc::as_ptr(config)).or_insert_with(new).1)
+    }
+
+    /// `replaced` is `RunningScrape::replaced`.
+    pub(super) fn scraped(
+        &mut self,
+        target: &CompactTarget,
+        replaced: &[Arc<CompactTarget>],
+    ) -> Scraped {
+        let present = self.of(target);
+        // A scrape may have had the old URL and the new rules, so its series are those of neither.
+        let others = replaced
+            .iter()
+            .map(|own| self.of(own))
+            .filter(|own| *own != present);
         Scraped {
-            settings: target.series_hash(of_job),
+            settings: others.fold(present, |mixed, own| mixed.rotate_left(1) ^ own),
             interval_ms: target.slots().interval_ms() as i64,
             timeout_ms: target.timeout_ms as i64,
             is_replica: target.spot.replica.index > 0,
-            is_local: !config.is_clustered,
+            is_local: !target.scrape_config.is_clustered,
         }
     }
 

@@ -181,6 +181,8 @@ pub(crate) struct RunningScrape {
     pub(crate) waits_for: Option<Phase>,
     pub(crate) name: NameState,
     pub(crate) body_start: BodyStart,
+    /// The versions of the target that have been replaced while it runs.
+    pub(crate) replaced: Vec<Arc<CompactTarget>>,
 }
 
 /// What a running scrape needs if it connects to a host name.
@@ -235,7 +237,13 @@ impl TargetEntry {
         if own.after_crash {
             self.trouble.owner_crashed_ms = Some(own.from_ms);
         }
-        (self.target, self.route) = (assignment.target, assignment.route);
+        let before = std::mem::replace(&mut self.target, assignment.target);
+        if self.is_active()
+            && let Some(running) = &mut self.running
+        {
+            running.replaced.push(before);
+        }
+        self.route = assignment.route;
         self.from_ms = own.from_ms;
         self.lifecycle = Lifecycle::assigned_until(own.until);
     }

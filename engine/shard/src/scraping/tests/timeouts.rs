@@ -21,6 +21,7 @@ fn a_body_gets_back_the_time_that_the_shard_spent_on_new_lines() {
             waits_for: None,
             name: Default::default(),
             body_start: Default::default(),
+            replaced: Vec::new(),
         }));
         shard.scrapes.set_timer(0, now_ms + 10_000);
         if has_body {
