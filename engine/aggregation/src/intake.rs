@@ -224,7 +224,7 @@ impl Intake {
     pub fn pass_on(&mut self, key: u64, log: &mut ShardLog, at_ms: i64) {
         let is_expected = |own: &Known| own.is_unassigned || own.standing == Standing::First;
         if self.targets.get(&key).is_some_and(is_expected) {
-            self.forget(key, log, at_ms);
+            self.give_up(key, log, at_ms);
         }
     }
 
@@ -234,7 +234,7 @@ impl Intake {
         let is_due = |(_, at_ms): &mut (u64, i64)| at_ms.abs_diff(now_ms) >= UNASSIGNED_MS as u64;
         while let Some((key, _)) = self.unassigned.pop_front_if(is_due) {
             if self.targets.get(&key).is_some_and(|own| own.is_unassigned) {
-                self.forget(key, log, now_ms);
+                self.give_up(key, log, now_ms);
             }
         }
     }
@@ -303,6 +303,16 @@ impl Intake {
 
     /// Forgets a target that the shard no longer has.
     pub fn forget(&mut self, key: u64, log: &mut ShardLog, now_ms: i64) {
+        // Its handover may have come back before its assignment has ended, and waits for the next.
+        let is_back = |own: &Known| {
+            own.is_unassigned && own.gone_ms.is_none() && own.standing == Standing::First
+        };
+        if !self.targets.get(&key).is_some_and(is_back) {
+            self.give_up(key, log, now_ms);
+        }
+    }
+
+    fn give_up(&mut self, key: u64, log: &mut ShardLog, now_ms: i64) {
         if self
             .targets
             .remove(&key)

@@ -28,6 +28,14 @@ impl Collector {
         (self.sources.of(key)).is_some_and(|number| self.sources[number].is_local)
     }
 
+    pub(crate) fn has_left_within(&self, key: u64, time_ms: i64) -> bool {
+        let left_ms = self
+            .sources
+            .of(key)
+            .and_then(|number| self.sources[number].left_ms);
+        left_ms.is_some_and(|at_ms| at_ms.abs_diff(self.process.now_ms) < time_ms as u64)
+    }
+
     /// Whether a scrape has inputs, or has failed and cannot tell.
     pub(crate) fn may_match(&mut self, scrape: &Scrape) -> bool {
         !record::is_up(scrape) || !self.plans.of(&self.rule, scrape).positions.is_empty()

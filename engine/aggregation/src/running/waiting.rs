@@ -346,6 +346,9 @@ impl Running {
                 targets.insert(*want, Finding::Later);
             } else if has_had && self.collector.cede(*want, *closed_ms, lost_ms) {
                 leaving.push(*want);
+            } else if has_had && self.collector.has_left_within(want.key, NOTICE_MS) {
+                // Its handover may be on its way to the asker.
+                targets.insert(*want, Finding::Later);
             } else if has_had {
                 targets.insert(*want, Finding::Outdated);
             } else if is_found(want.key) {
