@@ -7,7 +7,7 @@ use ringscrape_simulator::drill;
 /// takeover, with targets that are about to move. In 1221, a job's old settings return briefly.
 const RARE: [u64; 7] = [5761, 6014, 995, 1345, 7024, 20674, 1221];
 
-const RARE_SHAPED: [u64; 51] = [
+const RARE_SHAPED: [u64; 52] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -43,6 +43,7 @@ const RARE_SHAPED: [u64; 51] = [
     6524,  // A node is killed while scrapes wait for their inputs.
     8333,  // A node that was killed long before returns when all have stopped.
     11609, // So does a paused one.
+    8168,  // All are killed, and a new node is among the first to start.
     6098,  // A job's old labels return after one slot, and handovers come back early or late.
     17477, // The only owner gives up its jobs before the next ones begin.
     20459, // A handed-over target is ended without a scrape, and revived much later.

@@ -71,8 +71,13 @@ impl Collector {
     }
 
     /// Prepares for a first scrape for which no inputs have come. If its target `is_unknown` to all
-    /// other nodes, the series that show later are new.
-    pub(crate) fn begin_alone(&mut self, scrape: &Scrape, facts: Facts, is_unknown: bool) {
+    /// other nodes, the series that show later are new. If its past `is_lost`, they may be old.
+    pub(crate) fn begin_alone(
+        &mut self,
+        scrape: &Scrape,
+        facts: Facts,
+        (is_unknown, is_lost): (bool, bool),
+    ) {
         let key = scrape.target.key;
         let mut source = self.new_source((key, scrape.timestamp_ms), facts);
         let known = self.sources.of(key).map(|number| &self.sources[number]);
@@ -81,6 +86,9 @@ impl Collector {
         }
         if is_unknown && known.is_none_or(Source::is_blank) {
             (source.taken_ms, source.sum_from_ms) = (None, 0);
+        } else if is_lost {
+            // A node with an empty disk cannot tell a restart of all from the cluster's beginning.
+            source.taken_ms = Some(scrape.timestamp_ms);
         }
         source.is_of_this_run = true;
         self.sources.add(source);

@@ -35,6 +35,8 @@ pub(super) struct Outlook {
     /// Whether it counts as new if the wait ends now. That needs no word from the nodes in
     /// `Takeovers::stopped`, which are awaited only in case that a handover has failed.
     is_unknown: bool,
+    /// Whether the last answers say that another node may have had inputs that it cannot give.
+    is_lost: bool,
 }
 
 impl Outlook {
@@ -46,11 +48,16 @@ impl Outlook {
         self.is_unknown
     }
 
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
     /// Takes findings that have no usable inputs. Returns whether to stop waiting.
     pub(super) fn hear(&mut self, round: &Round, findings: &[&Finding], is_promised: bool) -> bool {
         let is_put_off = findings.iter().any(|one| matches!(one, Finding::Later));
         let is_lost = round.peer_knows_of_loss
             || (findings.iter()).any(|one| matches!(one, Finding::Outdated | Finding::Inputs(_)));
+        self.is_lost = is_lost;
         let is_confirmed = !round.is_resuming && !is_put_off && !findings.is_empty();
         self.seems_new = !is_lost && !is_put_off && (self.seems_new || is_confirmed);
         self.is_unknown =

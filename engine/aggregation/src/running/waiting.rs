@@ -189,13 +189,15 @@ impl Running {
 
     /// Lets a target go on without its inputs. If it is unknown to all nodes, it has had none.
     fn give_up(&mut self, key: u64) {
-        let is_unknown =
-            (self.waiting.targets.get(&key)).is_some_and(|own| own.outlook.is_unknown());
+        let outlook = self.waiting.targets.get(&key).map(|own| &own.outlook);
+        let is_unknown = outlook.is_some_and(Outlook::is_unknown);
+        let is_lost = outlook.is_some_and(Outlook::is_lost);
         let mut held = self.end_wait(key);
         if let Some(first) = held.next() {
             if let News::Scrape(scrape, facts) = &first {
                 let is_unknown = is_unknown && !self.knows_of_loss(facts.interval_ms);
-                self.collector.begin_alone(scrape, *facts, is_unknown);
+                self.collector
+                    .begin_alone(scrape, *facts, (is_unknown, is_lost));
             }
             self.apply(key, first);
         }
