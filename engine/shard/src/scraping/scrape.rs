@@ -366,8 +366,9 @@ impl Scrapes {
         }
         let now_ms = clock::now_ms();
         let duration_us = match &result {
-            Ok(stats) => stats.duration_ns / 1_000,
-            Err(_) => clock::monotonic_us().saturating_sub(running.started_us),
+            // To the fetcher, no time passes within one turn, even if the thread is preempted.
+            Ok(stats) if stats.duration_ns >= 1_000 => stats.duration_ns / 1_000,
+            _ => clock::monotonic_us().saturating_sub(running.started_us),
         };
         let body_bytes = match &result {
             Ok(stats) => stats.body_bytes,
