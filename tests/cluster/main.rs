@@ -55,7 +55,7 @@ impl CpuLock {
             Err(TryLockError::WouldBlock) => None,
         };
         let what = "all other tests have ended";
-        Self::Exclusive(wait::until_some(what, Duration::from_mins(20), free))
+        Self::Exclusive(wait::until_some(what, Duration::from_mins(60), free))
     }
 }
 
