@@ -18,12 +18,13 @@ use crate::LIMIT;
 fn assert_types(pages: [&str; 2], job_keys: &str, expected: &str) {
     let filler = |at| String::from_iter((0..40).map(|n| format!("z{at}{{n=\"{n}\"}} 1\n")));
     let pages = pages.map(|page| {
-        let line = |(at, line)| match line {
-            "..." => filler(at),
+        let mut fillers = 0..;
+        let line = |line| match line {
+            "..." => filler(fillers.next().expect("a number")),
             _ if line.starts_with('#') => format!("{line}\n"),
             _ => format!("{line} 1\n"),
         };
-        String::from_iter(page.split("; ").enumerate().map(line)) + "# EOF\n"
+        String::from_iter(page.split("; ").map(line)) + "# EOF\n"
     });
     let exporter = Exporter::start(move |scrape| {
         Page::text(&*pages[usize::from(scrape.number > 1)]).typed("application/openmetrics-text")
@@ -80,6 +81,12 @@ fn families_may_share_a_name_as_those_of_go_do() {
         let page = ["# TYPE a summary; a_sum; a_count", COUNTER].join(between);
         assert_types([&*page; 2], "", "a summary, a_total sum");
     }
+    // The new lines form a block that inherits both families.
+    let pages = [
+        "# TYPE a gauge; a; # TYPE a counter; a_total; ...",
+        r#"# TYPE a gauge; a; a{o="0"}; # TYPE a counter; a_total; a_total{o="0"}; ..."#,
+    ];
+    assert_types(pages, drop, "a gauge");
     let pages = [
         "# TYPE a gauge; a; # TYPE a counter; a_total",
         r#"# TYPE a gauge; a{o="0"}; a; # TYPE a counter; a_total{o="0"}; a_total"#,

@@ -8,6 +8,7 @@
 use super::block_cache::BlockCache;
 use super::derived_block::{DerivedBlock, Pattern, Reject};
 use super::families::{self, SharedFamilies};
+use super::inherit::add_inherited;
 use super::lines::Lines;
 use super::run::BlockPair;
 use super::series_hash::sum_labels;
@@ -202,7 +203,7 @@ impl Derivation {
         let mut automatic_like = Vec::new();
         let mut exposed = Vec::new();
         let mut declared = families::declared(block.dialect, lines, self.rules.feeds_otlp);
-        declared.extend_from_slice(inherited);
+        add_inherited(&mut declared, inherited, block.dialect, lines);
         let mut renamed = Vec::new();
         let mut own = self.shape.labels.iter();
         let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));

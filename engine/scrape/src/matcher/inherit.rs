@@ -5,6 +5,7 @@
 //! because some exporters put several TYPE lines first, and mix the series after them.
 
 use super::families::declared_by;
+use super::lines::Lines;
 use super::text_block::TextBlock;
 use ahash::AHashMap;
 use ringscrape_exposition::{self as exposition, Dialect};
@@ -103,6 +104,27 @@ impl Heir {
         }
         self.text_bytes += family.help.len() + family.unit.len();
         self.inherited.push(family);
+    }
+}
+
+/// Adds the families that a block inherits. They go last, since its own may be outdated. But a
+/// counter whose series end in `_total` leaves the bare name to another family.
+pub(super) fn add_inherited(
+    all: &mut Vec<Family>,
+    inherited: &[Family],
+    dialect: Dialect,
+    lines: &Lines,
+) {
+    for family in inherited {
+        let is_total = |index| {
+            name_of(dialect, lines.series(index)).strip_suffix("_total") == Some(&*family.name)
+        };
+        let gives_way = family.kind == FamilyKind::Counter
+            && all
+                .iter()
+                .any(|own| own.name == family.name && own.kind != family.kind)
+            && (0..lines.ends.len() as u32).any(is_total);
+        all.insert(if gives_way { 0 } else { all.len() }, family.clone());
     }
 }
 

@@ -9,12 +9,13 @@
 //! A smaller body is reordered if its objects have very long names, as cAdvisor's containers do.
 //! Otherwise the block of each family would hold all of those names.
 
+use super::derive::SeriesRules;
 use super::derived_block::DerivedBlock;
 use super::families::SharedFamilies;
 use super::template::{BlockBuilder, Label, constant_labels};
 use super::text_block::TextBlock;
 use ahash::{AHashMap, AHashSet};
-use ringscrape_wal::definition::Block;
+use ringscrape_wal::definition::{Block, FamilyKind};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -72,7 +73,7 @@ impl Regrouping {
         self,
         texts: &[&Rc<TextBlock>],
         derived: &mut [DerivedBlock],
-        (families, types_each_block): (Option<&SharedFamilies>, bool),
+        (families, rules): (Option<&SharedFamilies>, &SeriesRules),
     ) {
         let sources: Vec<_> = derived
             .iter()
@@ -108,7 +109,13 @@ impl Regrouping {
 
         for ((text, own), places) in texts.iter().zip(&*derived).zip(&places) {
             copy_families(text, own, places, &mut blocks);
-            if types_each_block {
+        }
+        // Of two families with one name, a series with the bare name belongs to the last.
+        for block in blocks.iter_mut().filter(|_| rules.feeds_otlp) {
+            (block.families).sort_by_key(|own| own.kind != FamilyKind::Counter);
+        }
+        if rules.types_each_block {
+            for (own, places) in derived.iter().zip(&places) {
                 copy_types(&own.blocks[0], places, &mut blocks);
             }
         }
@@ -196,8 +203,16 @@ fn copy_types(source: &Block, places: &[(usize, u16)], blocks: &mut [Block]) {
         {
             let mut all = std::mem::take(&mut blocks[block].families).into_vec();
             for family in source.all_families() {
-                if name.starts_with(family.name.as_bytes()) && !all.contains(family) {
+                if name == family.name.as_bytes() {
+                    all.retain(|own| own != family);
                     all.push(family.clone());
+                } else if name.starts_with(family.name.as_bytes()) && !all.contains(family) {
+                    let at = if family.kind == FamilyKind::Counter {
+                        0
+                    } else {
+                        all.len()
+                    };
+                    all.insert(at, family.clone());
                 }
             }
             blocks[block].families = all.into();

@@ -272,7 +272,7 @@ impl Tables {
         });
         let (keys, texts, mut derived): (Vec<_>, Vec<_>, Vec<_>) = new.collect();
         if self.regrouping.takes(&texts) {
-            let families = (self.families.as_deref(), derivation.rules.types_each_block);
+            let families = (self.families.as_deref(), &derivation.rules);
             self.regrouping.apply(&texts, &mut derived, families);
         }
         for ((key, text), derived) in keys.into_iter().zip(texts).zip(derived) {

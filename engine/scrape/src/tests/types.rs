@@ -225,3 +225,20 @@ fn the_comments_of_refused_families_take_little_memory_and_stay_out_of_the_log()
     let block = &h.last.as_ref().unwrap().layout.runs[0].block;
     assert_eq!(block.all_families().count(), 1);
 }
+
+#[test]
+fn a_gauge_keeps_the_name_that_it_shares_with_a_counter_when_series_are_regrouped() {
+    let lines = |name| String::from_iter((1..40).map(|n| format!("{name}{{id=\"{n:040}\"}} 1\n")));
+    let (gauge, counter) = (lines("x"), lines("x_total"));
+    for types_each_block in [false, true] {
+        let mut h =
+            Harness::new(rules(true).with_settings(|own| own.types_each_block = types_each_block));
+        regroup_everything(&mut h.tables);
+        h.scrape(&format!(
+            "# TYPE x gauge\n{gauge}# TYPE x counter\n{counter}"
+        ));
+        let block = &h.last.as_ref().unwrap().layout.runs[0].block;
+        let kinds = Vec::from_iter(block.all_families().map(|own| own.kind));
+        assert_eq!(kinds, [Counter, Gauge], "the last one has the bare name");
+    }
+}
