@@ -8,6 +8,7 @@ pub use crate::basic_auth::{basic, user_of};
 use crate::files::Files;
 use crate::tls::{Tls, TlsSource};
 use crate::tokens::Tokens;
+use crate::tokens::renewal::Refusals;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret};
 use ringscrape_model::networks::Networks;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,6 +32,7 @@ pub struct Credentials {
     tls: TlsSource,
     pub(crate) tokens: Option<Box<Tokens>>,
     fields: Mutex<Arc<[Field]>>,
+    refusals: Mutex<Refusals>,
 }
 
 impl Credentials {
@@ -45,6 +47,7 @@ impl Credentials {
                 .and_then(|auth| Tokens::new(auth, networks, crate::aws::sign_for_google)),
             files: Files::default(),
             fields: Mutex::default(),
+            refusals: Mutex::default(),
             config,
         }
     }
@@ -55,6 +58,16 @@ impl Credentials {
         let mut credentials = Self::new(config, networks);
         credentials.tls.allows_http2 = credentials.config.enable_http2;
         credentials
+    }
+
+    /// Notes that a scrape got status 401, which may mean that the token is revoked.
+    #[doc(hidden)]
+    pub fn note_refusal(&self) {
+        let Some(tokens) = &self.tokens else { return };
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refusals.renews(tokio::time::Instant::now()) {
+            tokens.renew();
+        }
     }
 
     /// Returns the `Authorization` header and the `http_headers`. May wait up to 20 s for a token.

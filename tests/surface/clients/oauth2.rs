@@ -2,9 +2,11 @@
 //! renewed.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ringscrape_tests::engine::Running;
 use ringscrape_tests::files::write_file;
 use ringscrape_tests::server::Request;
 use ringscrape_tests::wait;
@@ -12,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::servers::{Mock, TRUSTING, authority, nginx, run};
 use super::{Setup, folder, write};
-use crate::LIMIT;
+use crate::{LIMIT, ringscrape};
 
 /// The command that creates `rsa.key` and `rsa.pem`.
 pub(super) const RSA: &str =
@@ -130,4 +132,26 @@ fn tokens_are_fetched_by_each_grant_type_and_renewed() {
         [1, 3]
     );
     agent.finish();
+}
+
+#[test]
+fn a_scrape_that_gets_401_renews_its_token() {
+    let Some(engine) = ringscrape() else { return };
+    static ISSUED: AtomicU32 = AtomicU32::new(0);
+    let mock = Mock::start(|request| match request.header("authorization") {
+        _ if request.path() == "/token" => {
+            Some(token(&ISSUED.fetch_add(1, SeqCst).to_string(), 3600))
+        }
+        Some("Bearer hush-0") => Some((401, String::new())),
+        _ => None,
+    });
+    let config = format!(
+        "scrape_configs:\n- job_name: a\n  scrape_interval: 500ms\n  \
+         oauth2: {{client_id: me, client_secret: hush, token_url: '{}/token'}}\n  \
+         static_configs: [{{targets: ['{}']}}]",
+        mock.url,
+        mock.url.trim_start_matches("http://")
+    );
+    let _running = Running::start_temp(engine, &config, &[]).ready();
+    mock.gets("metrics", "authorization", "Bearer hush-1");
 }

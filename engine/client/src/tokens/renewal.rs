@@ -15,6 +15,9 @@ const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The shortest delay between two fetches. It doubles with each failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// The bounds of the delay between renewals for refused scrapes. One target may refuse every token.
+const REFUSED_MIN: Duration = Duration::from_secs(5);
+const REFUSED_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// A value, and for how long it is valid.
 pub(crate) type Lease<T> = (T, Duration);
@@ -85,6 +88,23 @@ impl<T: Clone> Renewal<T> {
     }
 }
 
+/// When a refusal last caused a renewal, and how long the next must wait.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(Option<(Instant, Duration)>);
+
+impl Refusals {
+    /// Notes a refusal, and returns whether to renew. The delay doubles while refusals go on.
+    pub(crate) fn renews(&mut self, now: Instant) -> bool {
+        let pause = match self.0 {
+            Some((at, pause)) if now < at + pause => return false,
+            Some((at, pause)) if now < at + pause + REFUSED_MAX => (pause * 2).min(REFUSED_MAX),
+            _ => REFUSED_MIN,
+        };
+        self.0 = Some((now, pause));
+        true
+    }
+}
+
 impl<T> State<T> {
     fn record(&mut self, fetched: Result<Lease<T>, String>, now: Instant) {
         match fetched {
@@ -138,5 +158,16 @@ mod tests {
                 (is_usable, next_s)
             );
         }
+    }
+
+    #[test]
+    fn lasting_refusals_renew_ever_less_often() {
+        let (start, mut refusals) = (Instant::now(), Refusals::default());
+        let times_s = (0..1_000).chain(2_000..2_010);
+        let renewals = times_s.filter(|at_s| refusals.renews(start + Duration::from_secs(*at_s)));
+        assert_eq!(
+            Vec::from_iter(renewals),
+            [0, 5, 15, 35, 75, 155, 315, 615, 915, 2_000, 2_005]
+        );
     }
 }

@@ -359,6 +359,10 @@ impl Scrapes {
             // A target that has gone is expected to fail, and is not reported as down.
             return;
         }
+        if let (Err(FetchError::Unauthorized { .. }), Some(client)) = (&result, &entry.link.client)
+        {
+            client.borrow().note_refusal();
+        }
         // A scrape that ends while it waits for a lookup has tried no address.
         if let (Err(_), Some(name), None) = (&result, &running.name.own, &running.name.awaited) {
             let now_ms = self.now.monotonic_ns / 1_000_000;

@@ -37,6 +37,13 @@ pub(crate) struct ClientState {
     waiting: Vec<usize>,
 }
 
+impl ClientState {
+    /// Lets the next refresh fetch a new token, because a target has answered 401.
+    pub(crate) fn note_refusal(&self) {
+        self.answer.iter().for_each(|it| it.source.note_refusal());
+    }
+}
+
 /// A shard's cached credentials and TLS settings, for each distinct HTTP client configuration.
 #[derive(Default)]
 pub(crate) struct Clients {
