@@ -81,7 +81,6 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     task::block_on(&runtime, catch_up_rules(&options.storage_path, shard_count));
     let storage = Storage::lock(&options.storage_path)?;
     crate::storage::warn_of_agent_beside(storage.path());
-    destinations::resume(storage.path(), &mut config.remote_write);
     let implied = options.implied_cluster.take();
     let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
     let (ring, link) = ring.unzip();
@@ -108,6 +107,8 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             }
             None => None,
         };
+        // The service knows the file's endpoints as they are configured, as after a reload.
+        let known = destinations::resume(storage.path(), &mut config.remote_write);
         let is_holding = options.cluster.is_some() && has_saved_fences(storage.path());
         let former = storage.former_logs(shard_count, is_holding)?;
         let former: Arc<[OldShardLog]> = former.into();
@@ -171,7 +172,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             gossip,
             folder: folder.clone(),
         };
-        Control::new(Arc::new(options), config, sites, threads, service)
+        Control::new(Arc::new(options), (config, known), sites, threads, service)
             .run(listeners)
             .await?;
         match folder.samples_unwritten() {

@@ -1,14 +1,16 @@
 //! Adds, removes and changes remote-write endpoints with a backlog, and checks that each resumes at
 //! its saved position in the write-ahead log.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringscrape_tests::command::{assert_contains, cli, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::files::{temp_dir, write_file};
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Answer, Recorder, decode};
 use ringscrape_tests::{net, wait};
 use tempfile::TempDir;
 
@@ -211,4 +213,95 @@ fn wal_send_keeps_what_is_refused_as_out_of_order_for_another_run() {
     send(&setup.recorder).expect(0);
     let arrived = setup.arrived("w");
     assert!(arrived.len() >= 8 && arrived[0] <= 2, "{arrived:?}");
+}
+
+/// The numbers of the scrapes that were accepted, by the value of a header.
+type Accepted = Arc<Mutex<BTreeMap<String, BTreeSet<u64>>>>;
+
+/// A receiver that is down for the requests whose `header` has the value `down`.
+fn sorting_by(header: &'static str, down: &'static str) -> (Recorder, Accepted) {
+    let accepted = Accepted::default();
+    let shared = accepted.clone();
+    let recorder = Recorder::judging(move |request| {
+        let owner = request.header(header).unwrap_or_default();
+        if owner == down {
+            return Answer::status(503);
+        }
+        let mut series = decode(request).unwrap();
+        series.retain(|one| one.labels.iter().any(|(_, value)| value == "x"));
+        let samples = series.iter().flat_map(|one| &one.samples);
+        let numbers = samples
+            .map(|one| f64::from_bits(one.0))
+            .filter(|it| !it.is_nan());
+        shared
+            .lock()
+            .unwrap()
+            .entry(owner.to_owned())
+            .or_default()
+            .extend(numbers.map(|it| it as u64));
+        Answer::status(204)
+    });
+    (recorder, accepted)
+}
+
+/// Waits until `owner` is up to date, and returns the first scrape that it has got.
+fn first_of(setup: &Setup, accepted: &Accepted, owner: &str) -> u64 {
+    let newest = setup.exporter.scrapes() + 1;
+    let state = || format!("{accepted:?}");
+    wait::until("a new scrape arrives", LIMIT, state, || {
+        let numbers = accepted.lock().unwrap().get(owner)?.clone();
+        (*numbers.last()? > newest).then_some(*numbers.first()?)
+    })
+}
+
+const PROMPT: &str = "queue_config: {batch_send_deadline: 100ms}";
+
+#[test]
+fn a_new_tenant_gets_the_backlog_only_by_former_names() {
+    let setup = Setup::new();
+    let (recorder, accepted) = sorting_by("thanos-tenant", "a");
+    let url = recorder.url("w");
+    let entry = |id: &str, more: &str| {
+        format!("- {{url: '{url}', headers: {{Thanos-Tenant: {id}}}, {PROMPT}, {more}}}\n")
+    };
+    let mut running = setup.start(&entry("a", ""));
+    setup.log_more(&running, 5.0);
+    let changed_at = setup.exporter.scrapes();
+    setup.reload(&running, &entry("b", ""));
+    assert!(first_of(&setup, &accepted, "b") >= changed_at);
+    running.wait_for_metric(
+        "prometheus_remote_storage_samples_total",
+        &[&format!("remote_name=\"{url}\"")],
+        1.0,
+    );
+    assert!(running.process.terminate(LIMIT).success());
+
+    write_file(
+        setup.dir.path().join("send.yml"),
+        setup.config(&entry("c", "")),
+    );
+    let sent = run(cli(&["wal", "send", "data", "--config.file=send.yml"]).current_dir(&setup.dir));
+    assert_contains(&sent.expect(1).text(), "is not configured");
+    let stopped_at = setup.exporter.scrapes();
+    let running = setup.start(&entry("c", ""));
+    assert!(first_of(&setup, &accepted, "c") > stopped_at);
+    setup.reload(&running, &entry("c", &format!("former_names: ['{url}']")));
+    assert!(first_of(&setup, &accepted, "c") < changed_at);
+}
+
+#[test]
+fn two_unnamed_endpoints_with_one_url_keep_their_backlogs_in_a_new_order() {
+    let setup = Setup::new();
+    let (recorder, accepted) = sorting_by("authorization", "Bearer expired");
+    let url = recorder.url("w");
+    let entry = |token: &str| format!("- {{url: '{url}', bearer_token: {token}, {PROMPT}}}\n");
+    let mut running = setup.start(&entry("expired"));
+    setup.log_more(&running, 5.0);
+    let added_at = setup.exporter.scrapes();
+    setup.reload(&running, &["other", "expired"].map(entry).concat());
+    first_of(&setup, &accepted, "Bearer other");
+    assert!(running.process.terminate(LIMIT).success());
+    let _running = setup.start(&["renewed", "other"].map(entry).concat());
+    assert!(first_of(&setup, &accepted, "Bearer renewed") < added_at);
+    assert!(first_of(&setup, &accepted, "Bearer other") >= added_at);
 }

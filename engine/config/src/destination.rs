@@ -2,10 +2,11 @@
 //!
 //! Cursors, samples that wait for another node, and adopted logs all follow this one decision.
 
-use crate::endpoint_identity::identity;
+use crate::endpoint_identity::{identity, stem};
 use crate::settings_hash::content_hash;
 use crate::{Endpoint, routing};
 use ringscrape_model::http_client::{Auth, Source, is_secret_header};
+use ringscrape_model::routing::{split_backlog, with_backlog};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,6 +15,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// How many former identities are passed on. A log's cursors remember older ones themselves.
 const FORMER_MAX: usize = 32;
+/// How many endpoints without a successor are remembered.
+const ENDED_MAX: usize = 256;
 
 /// What it takes to recognise an endpoint's successor. It is saved and sent to other nodes, so
 /// settings that may be secret are hashed.
@@ -22,12 +25,19 @@ const FORMER_MAX: usize = 32;
 pub struct Destination {
     identity: String,
     former: Vec<String>,
+    #[serde(skip)]
+    former_names: Vec<String>,
+    /// It is no longer configured, but the log may still have its backlog.
+    is_ended: bool,
     /// The `name` of its entry in `remote_write`.
     name: Option<String>,
     is_one_of_urls: bool,
     url: u64,
     /// The parts of the URL and the headers by which receivers choose a tenant.
     tenant: u64,
+    /// The same in any order: of the URL, and of the headers unless a label chooses the tenant.
+    /// `66294411` has only `tenant`.
+    tenant_parts: Option<(u64, Option<u64>)>,
     /// The user name or OAuth 2.0 client.
     user: Option<u64>,
     /// All credentials and headers.
@@ -47,17 +57,21 @@ impl Destination {
         let (url, client) = (Url::parse(&endpoint.url).ok(), &endpoint.http_client);
         let in_url = url.as_ref().map(|url| (url.username(), url.password()));
         let unnamed = identity(&endpoint.url, &endpoint.headers);
-        let is_named = endpoint.identity != unnamed;
+        let is_named = stem(&endpoint.identity) != unnamed;
+        let (tenant, tenant_parts) = tenant(endpoint, url.as_ref());
         let mut former = endpoint.former_identities.clone();
         // A name keeps the URL's query, which may hold a token, out of files and messages.
         former.retain(|one| *one != unnamed || !one.contains('?'));
         Self {
             identity: endpoint.identity.clone(),
             former,
-            name: is_named.then(|| routing::name(endpoint).to_owned()),
+            former_names: endpoint.settings().former_names.clone(),
+            is_ended: false,
+            name: is_named.then(|| stem(routing::name(endpoint))),
             is_one_of_urls: endpoint.routing().spread.is_some(),
             url: hash([&*identity(&endpoint.url, &[])]),
-            tenant: tenant(endpoint, url.as_ref()),
+            tenant,
+            tenant_parts: Some(tenant_parts),
             user: match &client.auth {
                 Some(Auth::Basic { username, .. }) => {
                     (*username != Source::default()).then(|| hash([text(username)]))
@@ -87,6 +101,7 @@ impl Destination {
     pub fn is_sent_alike_by(&self, other: &Endpoint) -> bool {
         let other = Self::of(other);
         (self.tenant, self.user, self.content) == (other.tenant, other.user, other.content)
+            && self.keeps_tenant_in(&other)
     }
 
     /// Whether the endpoint belongs to stored configurations. These have different owners, so only
@@ -107,11 +122,31 @@ impl Destination {
         !self.is_stored() || !self.former.is_empty()
     }
 
+    /// With `tenant.label`, each sample goes to its own target's tenant.
+    fn keeps_tenant_in(&self, new: &Self) -> bool {
+        match (self.tenant_parts, new.tenant_parts) {
+            (Some(old), Some(new)) => old.0 == new.0 && (new.1.is_none() || old.1 == new.1),
+            (None, Some((_, None))) if self.url == new.url => true,
+            _ => self.tenant == new.tenant,
+        }
+    }
+
+    /// Whether the user says that `new` continues it. Its backlog's number may be left out only
+    /// while it is in force.
+    fn is_listed_by(&self, new: &Self) -> bool {
+        let (configured, number) = split_backlog(&self.identity);
+        let is_name = |name: &String| *name == configured || Some(name) == self.name.as_ref();
+        (new.former_names.iter())
+            .any(|name| *name == self.identity || is_name(name) && (number == 1 || !self.is_ended))
+    }
+
     /// A token can choose the tenant, so without a user name only equal credentials show that two
     /// endpoints have one owner.
     fn has_same_owner(&self, other: &Self) -> bool {
         let kept = |one: &Self| (one.tenant, one.user, one.is_one_of_urls);
-        kept(self) == kept(other) && (self.user.is_some() || self.credentials == other.credentials)
+        kept(self) == kept(other)
+            && self.keeps_tenant_in(other)
+            && (self.user.is_some() || self.credentials == other.credentials)
     }
 
     fn differs_in_name(&self, other: &Self) -> bool {
@@ -149,32 +184,89 @@ impl Destination {
         found
     }
 
+    /// Pairs endpoints that have the same name or URL, and the same tenant. Also says of each one
+    /// in `before` whether several have these, so that only their other settings tell them apart.
+    fn namesakes(before: &[Self], now: &[Self]) -> (Vec<Option<usize>>, Vec<bool>) {
+        let mut by_stem = HashMap::<String, [Vec<usize>; 2]>::new();
+        for (side, all) in [before, now].into_iter().enumerate() {
+            for (at, one) in all.iter().enumerate() {
+                by_stem.entry(stem(&one.identity)).or_default()[side].push(at);
+            }
+        }
+        let (mut found, mut is_shared) = (vec![None; before.len()], vec![false; before.len()]);
+        let likenesses: [fn(&Self, &Self) -> bool; 4] = [
+            |a, b| (a.url, a.credentials, a.content) == (b.url, b.credentials, b.content),
+            |a, b| (a.url, a.credentials) == (b.url, b.credentials),
+            |a, b| (a.user, a.content) == (b.user, b.content) && (a.user.is_some() || !a.is_ended),
+            |a, b| a.user == b.user && (a.user.is_some() || !a.is_ended),
+        ];
+        for [olds, mut news] in by_stem.into_values() {
+            let alike = |old: &Self, among: &[usize], all: &[Self]| {
+                Vec::from_iter((among.iter().copied()).filter(|at| old.keeps_tenant_in(&all[*at])))
+            };
+            for (at, old) in olds.iter().map(|at| (*at, &before[*at])) {
+                is_shared[at] =
+                    alike(old, &olds, before).len() > 1 || alike(old, &news, now).len() > 1;
+            }
+            for (step, is_alike) in likenesses.into_iter().enumerate() {
+                for (at, old) in olds.iter().map(|at| (*at, &before[*at])) {
+                    let (mut gone, mut new) = (alike(old, &olds, before), alike(old, &news, now));
+                    gone.retain(|at| found[*at].is_none() && is_alike(old, &before[*at]));
+                    gone.retain(|at| old.is_ended || !before[*at].is_ended);
+                    new.retain(|new| !is_shared[at] || is_alike(old, &now[*new]));
+                    if found[at].is_none() && (step == 0 || (gone.len(), new.len()) == (1, 1)) {
+                        found[at] = new.first().copied();
+                        news.retain(|new| Some(*new) != found[at]);
+                    }
+                }
+            }
+        }
+        (found, is_shared)
+    }
+
     /// For each endpoint of `before`, the index of the one in `now` that continues it.
     pub fn successors(before: &[Self], now: &[Self]) -> Vec<Option<usize>> {
         let present: HashMap<&str, usize> = now.iter().map(Self::identity).zip(0..).collect();
         let index_of = |identity: &String| present.get(identity.as_str()).copied();
-        let mut found = Vec::from_iter(before.iter().map(|one| index_of(&one.identity)));
+        let (mut found, is_shared) = Self::namesakes(before, now);
         let mut taken: HashSet<usize> = found.iter().flatten().copied().collect();
-        for (old, found) in before.iter().zip(&mut found) {
-            let claims = || (now.iter()).position(|new| new.former.contains(&old.identity));
-            let mut earlier = old.former.iter().filter_map(index_of);
+        for ((old, found), is_shared) in before.iter().zip(&mut found).zip(is_shared) {
+            let lists = || {
+                let all = (0..now.len()).filter(|at| old.is_listed_by(&now[*at]));
+                all.min_by_key(|at| now[*at].url != old.url)
+            };
+            let fits = |at: &usize| {
+                let new = &now[*at];
+                old.keeps_tenant_in(new)
+                    && (!is_shared || old.has_same_owner(new) && old.content == new.content)
+            };
+            let configured = split_backlog(&old.identity).0.into_owned();
             // A named endpoint has its URL as a former identity without the user saying so.
+            let claims = |at: &usize| match old.name.is_none() && old.url == now[*at].url {
+                true => now[*at].name.is_some() && !taken.contains(at),
+                false => now[*at].former.contains(&configured),
+            };
             let is_free = |at: &usize| {
                 !taken.contains(at) && (now[*at].name.is_some() || old.has_same_owner(&now[*at]))
             };
-            *found = found.or_else(claims).or_else(|| earlier.find(is_free));
+            let earlier = old.former.iter().filter_map(index_of).filter(is_free);
+            let mut heirs = (0..now.len()).filter(claims).chain(earlier);
+            *found = found.or_else(lists).or_else(|| heirs.find(fits));
             taken.extend(*found);
         }
         // Several new URLs replace as many old ones in order.
         let guesses = [Self::differs_in_name, Self::differs_in_url];
         for (is_alike, count_max) in guesses.into_iter().zip([1, usize::MAX]) {
-            for old in before.iter().filter(|old| !old.is_stored()) {
+            for old in before
+                .iter()
+                .filter(|old| !old.is_stored() && !old.is_ended)
+            {
                 let alike = |all: &[Self]| {
                     let fits = |at: &usize| is_alike(old, &all[*at]) && !all[*at].is_stored();
                     Vec::from_iter((0..all.len()).filter(fits))
                 };
                 let (mut gone, mut new) = (alike(before), alike(now));
-                gone.retain(|at| found[*at].is_none());
+                gone.retain(|at| found[*at].is_none() && !before[*at].is_ended);
                 new.retain(|at| !taken.contains(at));
                 if gone.len() == new.len() && gone.len() <= count_max {
                     taken.extend(&new);
@@ -185,21 +277,87 @@ impl Destination {
         // The series of a removed URL go to the rest of its entry, so one of those gets its
         // backlog.
         for (at, old) in before.iter().enumerate() {
-            if found[at].is_none() && old.is_one_of_urls {
+            if found[at].is_none() && old.is_one_of_urls && !old.is_ended {
+                let fits = |at: &usize| old.keeps_tenant_in(&now[*at]);
                 let siblings = (before.iter().zip(&found)).filter(|(one, _)| one.name == old.name);
-                let sibling = siblings.filter_map(|(_, found)| *found).min();
-                found[at] = sibling.or_else(|| now.iter().position(|new| new.name == old.name));
+                let sibling = siblings.filter_map(|(_, found)| *found).filter(fits).min();
+                found[at] = sibling.or_else(|| {
+                    (0..now.len())
+                        .filter(fits)
+                        .find(|at| now[*at].name == old.name)
+                });
             }
         }
         found
     }
 
-    /// Gives each endpoint of `now` the identities of the one in `before` that it continues.
-    /// Returns the identities that none continues.
+    /// Records name their endpoints, so one must not run under an identity that someone else's
+    /// records have. Returns the number for each entry's backlog, which its `urls` share.
+    fn backlog_numbers(before: &[Self], now: &[Self], found: &[Option<usize>]) -> Vec<u32> {
+        let used = before.iter().flat_map(Self::identities);
+        let unused = used.fold(2, |next, it| {
+            split_backlog(it).1.saturating_add(1).max(next)
+        });
+        let number = |(at, new): (usize, &Self)| {
+            let is_its =
+                |identity: &str| split_backlog(identity).0 == split_backlog(&new.identity).0;
+            let mut is_used = false;
+            for (old, found) in before.iter().zip(found) {
+                let is_other =
+                    old.url == new.url && (old.name == new.name || !old.has_same_owner(new));
+                if *found == Some(at) && is_its(&old.identity) {
+                    return split_backlog(&old.identity).1;
+                } else if *found != Some(at)
+                    && (is_other || !old.keeps_tenant_in(new) || is_its(&old.identity))
+                {
+                    is_used |= old.identities().any(is_its);
+                }
+            }
+            if is_used { unused } else { 1 }
+        };
+        let mut numbers = Vec::from_iter(now.iter().enumerate().map(number));
+        for (at, new) in now.iter().enumerate().filter(|(_, it)| it.is_one_of_urls) {
+            let entry = now
+                .iter()
+                .zip(&numbers)
+                .filter(|(it, _)| it.name == new.name);
+            numbers[at] = entry.fold(1, |max, (_, number)| max.max(*number));
+        }
+        numbers
+    }
+
+    /// Like `pass_on`, but returns what the next change needs as `before`.
+    pub fn remember(before: &[Self], now: &mut [Arc<Endpoint>]) -> Vec<Self> {
+        let ended = Self::pass_on(before, now);
+        let ended = before.iter().filter(|old| ended.contains(&old.identity()));
+        let ended = ended.take(ENDED_MAX).map(|old| Self {
+            is_ended: true,
+            ..old.clone()
+        });
+        Self::of_all(now).into_iter().chain(ended).collect()
+    }
+
+    /// Whether it is no longer configured.
+    pub fn is_ended(&self) -> bool {
+        self.is_ended
+    }
+
+    /// Gives each endpoint of `now` its identity in the log that `before` have written, and the
+    /// identities of those that it continues. Returns the identities that none continues.
     pub fn pass_on<'a>(before: &'a [Self], now: &mut [Arc<Endpoint>]) -> Vec<&'a str> {
         let (described, mut ended) = (Self::of_all(now), Vec::new());
-        let present: HashSet<&str> = described.iter().map(Self::identity).collect();
-        for (old, successor) in before.iter().zip(Self::successors(before, &described)) {
+        let found = Self::successors(before, &described);
+        for (new, number) in now
+            .iter_mut()
+            .zip(Self::backlog_numbers(before, &described, &found))
+        {
+            let name = with_backlog(&split_backlog(routing::name(new)).0, number);
+            if name != routing::name(new) {
+                *new = Arc::new(routing::rename(new, &name));
+            }
+        }
+        let present: HashSet<String> = now.iter().map(|one| one.identity.clone()).collect();
+        for (old, successor) in before.iter().zip(&found) {
             let Some(heir) = successor.map(|at| &mut now[at]) else {
                 ended.push(old.identity());
                 continue;
@@ -210,6 +368,14 @@ impl Destination {
             {
                 if !present.contains(former.as_str()) && !heir.former_identities.contains(former) {
                     Arc::make_mut(heir).former_identities.push(former.clone());
+                }
+            }
+        }
+        // A log gives a cursor to the first endpoint that has it as a former identity.
+        for (old, successor) in before.iter().zip(found) {
+            for (at, new) in now.iter_mut().enumerate() {
+                if successor != Some(at) && new.former_identities.contains(&old.identity) {
+                    (Arc::make_mut(new).former_identities).retain(|one| *one != old.identity);
                 }
             }
         }
@@ -257,7 +423,7 @@ fn credentials(endpoint: &Endpoint, (user, password): (&str, Option<&str>)) -> u
     hash(all.chain(headers).chain(more).flatten())
 }
 
-fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> u64 {
+fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> (u64, (u64, Option<u64>)) {
     let chooses = |name: &str| {
         let (name, words) = (
             name.to_ascii_lowercase(),
@@ -273,8 +439,24 @@ fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> u64 {
     let mut path = path.skip_while(|part| !matches!(*part, "insert" | "workspaces"));
     let query = Vec::from_iter(query.filter(|(name, _)| chooses(name)));
     let mut texts = vec![path.nth(1).unwrap_or("0")];
-    texts.extend(headers.map(|(_, value)| &**value));
-    texts.extend(more.map(|one| text(&one.value)));
+    let headers = headers.map(|(name, value)| (&**name, &**value));
+    let headers = Vec::from_iter(headers.chain(more.map(|one| (&*one.name, text(&one.value)))));
+    // Observatorium's path is `/api/metrics/v1/TENANT/api/v1/receive`.
+    let rest = url.and_then(|url| url.path().split_once("/api/metrics/v1/")?.1.split_once('/'));
+    let in_path = hash([texts[0], rest.unwrap_or_default().0]);
+    let add = |sum: u64, (name, value): (&str, &str)| {
+        sum.wrapping_add(hash([&*name.to_ascii_lowercase(), value]))
+    };
+    let in_url = query
+        .iter()
+        .map(|(name, value)| (&**name, &**value))
+        .fold(in_path, add);
+    let in_headers = Some(headers.iter().copied().fold(0, add));
+    let parts = (
+        in_url,
+        in_headers.filter(|_| endpoint.routing().tenants.is_none()),
+    );
+    texts.extend(headers.iter().map(|(_, value)| value));
     texts.extend(query.iter().flat_map(|(name, value)| [&**name, value]));
     if let Some(tenants) = &endpoint.routing().tenants {
         texts.extend([
@@ -282,7 +464,7 @@ fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> u64 {
             tenants.default.as_deref().unwrap_or_default(),
         ]);
     }
-    hash(texts)
+    (hash(texts), parts)
 }
 
 #[cfg(test)]
@@ -398,5 +580,146 @@ mod tests {
             let before = Destination::of(&before[0]);
             assert_eq!(before.is_sent_alike_by(&now[0]), is_alike, "{settings}");
         }
+    }
+
+    /// Applies configurations one after another, with the saved form between them. Returns for each
+    /// endpoint of the last the earlier ones whose records it reads, as configuration and index.
+    fn inherited(lists: &[&str]) -> Vec<Vec<(usize, usize)>> {
+        let (mut known, mut written, mut now) = (Vec::new(), Vec::new(), Vec::new());
+        for (step, list) in lists.iter().enumerate() {
+            let with_place =
+                |(at, one): (usize, &Arc<Endpoint>)| ((step - 1, at), one.identity.clone());
+            written.extend(now.iter().enumerate().map(with_place));
+            now = endpoints(list);
+            let saved = serde_json::to_string(&Destination::remember(&known, &mut now)).unwrap();
+            assert!(!saved.contains("hush"), "{saved}");
+            known = serde_json::from_str(&saved).unwrap();
+            let mut again = endpoints(list);
+            Destination::pass_on(&known, &mut again);
+            assert!(
+                now.iter()
+                    .zip(&again)
+                    .all(|(a, b)| a.identity == b.identity),
+                "{list}"
+            );
+        }
+        let read_by = |one: &Arc<Endpoint>| {
+            let is_its = |it: &String| *it == one.identity || one.former_identities.contains(it);
+            Vec::from_iter(written.iter().filter(|it| is_its(&it.1)).map(|it| it.0))
+        };
+        now.iter().map(read_by).collect()
+    }
+
+    #[test]
+    fn a_backlog_stays_with_its_tenant_unless_the_user_moves_it() {
+        for (url, keys) in [
+            ("http://r/", ", headers: {X-Scope-OrgID: t%}"),
+            ("http://r/", ", headers: {THANOS-TENANT: t%}"),
+            (
+                "http://r/",
+                ", http_headers: {X-Scope-OrgID: {secrets: [hush%]}}",
+            ),
+            ("http://r/?db=%", ""),
+            ("http://r/insert/%/prometheus", ""),
+            ("http://r/workspaces/%/write", ""),
+            ("http://r/api/metrics/v1/%/api/v1/receive", ""),
+        ] {
+            let forms = ["url: '@'", "name: n, url: '@'", "name: n, urls: ['@']"];
+            let entry = |form: &str, id| (form.replace('@', url) + keys).replace('%', id);
+            for (old, new) in forms.iter().flat_map(|old| forms.map(|new| (old, new))) {
+                let (a, b, c) = (entry(old, "1"), entry(new, "2"), entry(old, "3"));
+                for lists in [
+                    &[&*a, &b][..],
+                    &[&a, &b, &c],
+                    &[&a, "url: 'http://x/', name: x", &b],
+                ] {
+                    assert_eq!(inherited(lists), [[]], "{lists:?}");
+                }
+                assert_eq!(inherited(&[&a, &b, &a]), [[(0, 0)]], "{a} {b}");
+                let told = format!("{b}, former_names: ['{}']", endpoints(&a)[0].identity);
+                assert_eq!(inherited(&[&a, &told]), [[(0, 0)]], "{told}");
+                assert_eq!(inherited(&[&a, &b, &told]), [[(0, 0), (1, 0)]], "{told}");
+                let [a, b] = [a, b].map(|it| Destination::of_all(&endpoints(&it)));
+                assert_eq!(Destination::successors_in_stored(&a, &b), [None]);
+            }
+        }
+    }
+
+    #[test]
+    fn another_spelling_is_not_another_tenant() {
+        let [a, b, c] = [
+            "headers: {AccountID: a, ProjectID: b}",
+            "headers: {projectid: b}, http_headers: {AccountID: {values: [a]}}",
+            "tenant: {label: team}",
+        ]
+        .map(|keys| format!("url: 'http://r/', {keys}"));
+        assert_eq!(inherited(&[&a, &b, &c]), [[(0, 0), (1, 0)]]);
+    }
+
+    #[test]
+    fn another_nodes_log_is_read_by_its_own_numbers() {
+        let [a, mut b] = changed("name: n, urls: ['http://a/', 'http://b/'], headers: {Org: tN}");
+        let mut adopter = b.clone();
+        let mut of_66294411 = Destination::of_all(&a);
+        of_66294411
+            .iter_mut()
+            .for_each(|one| one.tenant_parts = None);
+        assert!(Destination::pass_on(&of_66294411, &mut a.clone()).is_empty());
+        assert_eq!(Destination::pass_on(&of_66294411, &mut b).len(), 2);
+        assert_eq!(
+            b[0].routing().spread.as_ref().unwrap().members[1],
+            b[1].identity
+        );
+        let fresh = Destination::of_all(&adopter);
+        Destination::pass_on(&Destination::of_all(&b), &mut adopter);
+        assert_eq!(adopter[1].identity, "n [backlog 2] http://b/");
+        Destination::pass_on(&fresh, &mut b);
+        assert_eq!(b[1].identity, "n http://b/");
+    }
+
+    #[test]
+    fn unnamed_endpoints_with_one_url_keep_their_own_backlogs() {
+        for keys in [
+            "basic_auth: {username: %, password: hush@}",
+            "bearer_token: hush%@",
+            "bearer_token: hush@, headers: {Thanos-Tenant: %}",
+            "bearer_token: hush@, write_relabel_configs: [{target_label: %}]",
+        ] {
+            // A letter is an owner, and a capital one has a new password.
+            for story in [
+                "ab ba ab",
+                "ab Ba BA",
+                "a ba b",
+                "ab b ab",
+                "ab a ba",
+                "abc ca bac",
+            ] {
+                let entry = |owner: char| {
+                    let keys = keys.replace('%', &owner.to_lowercase().to_string());
+                    format!(
+                        "url: 'http://r/', {}",
+                        keys.replace('@', &owner.is_uppercase().to_string())
+                    )
+                };
+                let list = |owners: &str| Vec::from_iter(owners.chars().map(entry)).join("}, {");
+                let lists = Vec::from_iter(story.split(' ').map(list));
+                let owners = story.to_lowercase();
+                let (earlier, last) = owners.rsplit_once(' ').unwrap();
+                let own = |owner: char| {
+                    let steps = earlier.split(' ').enumerate();
+                    Vec::from_iter(steps.filter_map(|(step, all)| Some((step, all.find(owner)?))))
+                };
+                let found = inherited(&Vec::from_iter(lists.iter().map(String::as_str)));
+                assert_eq!(
+                    found,
+                    Vec::from_iter(last.chars().map(own)),
+                    "{story}: {keys}"
+                );
+            }
+        }
+        let both = "url: 'http://a:p@r/'}, {url: 'http://b:p@r/'";
+        assert_eq!(inherited(&[both, "url: 'http://c:p@r/'"]), [[]]);
+        let named = "url: 'http://b:p@r/', name: b}, {url: 'http://a:p@r/', name: a";
+        assert_eq!(inherited(&[both, named]), [[(0, 1)], [(0, 0)]]);
     }
 }

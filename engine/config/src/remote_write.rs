@@ -164,7 +164,19 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
         let endpoints = routing::endpoints(&fields, entry, &urls);
         endpoints.into_iter().map(move |endpoint| (node, endpoint))
     };
-    for (node, endpoint) in file.items("remote_write").into_iter().flat_map(of_entry) {
+    let mut unnamed = Vec::<Endpoint>::new();
+    for (node, mut endpoint) in file.items("remote_write").into_iter().flat_map(of_entry) {
+        // A name at the entry's own place is not the user's, but hides a variable.
+        if node.child("name").is_none_or(|name| name.at == node.at) {
+            if unnamed.contains(&endpoint) {
+                continue;
+            }
+            unnamed.push(endpoint.clone());
+            let same = unnamed.iter().filter(|it| it.identity == endpoint.identity);
+            if let nth @ 2.. = same.count() {
+                endpoint.identity += &format!(" ({nth})");
+            }
+        }
         let is_namesake =
             |have: &Endpoint| have.identity == endpoint.identity || routing::clash(have, &endpoint);
         match endpoints.iter().find(|(have, _)| is_namesake(have)) {
@@ -193,7 +205,8 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
     metadata.count("max_samples_per_send");
     let name = fields.non_empty("name");
     let unnamed = identity(&url, &headers);
-    let mut former_identities = fields.texts("former_names").unwrap_or_default();
+    let former_names = fields.texts("former_names").unwrap_or_default();
+    let mut former_identities = former_names.clone();
     former_identities.extend(name.map(|_| unnamed.clone()));
     let identity = name.map_or(unnamed, str::to_owned);
     former_identities.retain(|former| *former != identity);
@@ -235,6 +248,7 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
     }
     .with_settings(|own| {
         own.otlp = otlp;
+        own.former_names = former_names;
         let shaping = super::shaping::read(fields, global, folder);
         own.shaping = (shaping != Default::default()).then(|| Arc::new(shaping));
     })

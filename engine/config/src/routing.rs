@@ -181,6 +181,17 @@ pub(crate) fn name(endpoint: &Endpoint) -> &str {
     member.map_or(&endpoint.identity, |(name, _)| name)
 }
 
+/// Gives the endpoint's entry another name.
+pub(crate) fn rename(endpoint: &Endpoint, to: &str) -> Endpoint {
+    let renamed = |identity: &str| identity.replacen(name(endpoint), to, 1);
+    let mut endpoint = endpoint.clone();
+    endpoint.identity = renamed(&endpoint.identity);
+    endpoint.with_settings(|own| {
+        let members = own.routing.spread.iter_mut().flat_map(|it| &mut it.members);
+        members.for_each(|member| *member = renamed(member));
+    })
+}
+
 /// Whether two endpoints come from different entries with one name. Their URLs would share series.
 pub(crate) fn clash(a: &Endpoint, b: &Endpoint) -> bool {
     a.routing().spread != b.routing().spread && name(a) == name(b)

@@ -2,6 +2,7 @@
 
 use crate::table::*;
 use crate::{EndpointFigures, Exposition, ShardFigures};
+use ringscrape_model::routing::split_backlog;
 use ringscrape_remote_write::internal::{Books, Cause, Dropped, LATENCY_BUCKETS_S, seconds_left};
 use ringscrape_remote_write::{Compression, LastAnswer, Message};
 use ringscrape_shard::internal::routing::Figures;
@@ -114,7 +115,8 @@ pub fn write_all<'a>(
         .retain(|name, _| endpoints.contains_key(name.as_str()));
     let otlp = BTreeMap::from_iter(queues.iter().flatten().filter_map(Figures::otlp));
     for (name, parts) in endpoints {
-        let labels = [("remote_name", name), ("url", &*parts.0[0].url)];
+        let configured = split_backlog(name).0;
+        let labels = [("remote_name", &*configured), ("url", &*parts.0[0].url)];
         totals(out, &labels, &parts);
         let (books, resent) = books.get(name).copied().unwrap_or_default();
         for (account, samples) in books.each() {

@@ -5,12 +5,14 @@ use crate::table::{
     RW_DEDUPLICATED, RW_DROPPED, RW_FRESH_FIRST, RW_PLAIN, RW_RATE_LIMIT, RW_RATE_LIMIT_REACHED,
     RW_TENANT_LAG, RW_TENANTS, RW_TENANTS_LATE, RW_WINDOW_TOO_SMALL,
 };
+use ringscrape_model::routing::split_backlog;
 use ringscrape_shard::internal::routing::{Figures, summarize};
 
 /// Adds the sums over all shards.
 pub fn write(out: &mut Exposition, shards: &[Vec<Figures>]) {
     for one in summarize(shards) {
-        let (name, url) = (("remote_name", &*one.name), ("url", &*one.url));
+        let configured = split_backlog(&one.name).0;
+        let (name, url) = (("remote_name", &*configured), ("url", &*one.url));
         if one.deduplicated > 0 {
             out.sample(&RW_DEDUPLICATED, &[name, url], one.deduplicated as f64);
         }

@@ -29,4 +29,6 @@ pub struct EndpointSettings {
     pub shaping: Option<Arc<Shaping>>,
     /// Set if the endpoint takes OTLP instead of remote write.
     pub otlp: Option<Otlp>,
+    /// The former identities that the user has listed. Only these may be another tenant's.
+    pub former_names: Vec<String>,
 }

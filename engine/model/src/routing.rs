@@ -1,5 +1,7 @@
 //! Defines the settings that decide where an endpoint's samples go, and how fast.
 
+use std::borrow::Cow;
+
 /// The longest tenant id, as in Mimir and Cortex.
 const TENANT_BYTES_MAX: usize = 150;
 /// What [`is_tenant_id`] accepts, for messages.
@@ -73,6 +75,23 @@ pub fn member_identity(name: &str, url: &str) -> String {
 pub fn split_member(identity: &str) -> Option<(&str, &str)> {
     let is_url = |url: &str| url.starts_with("http://") || url.starts_with("https://");
     identity.rsplit_once(' ').filter(|(_, url)| is_url(url))
+}
+
+/// What an endpoint is called in a log in which `name` has been used for someone else's samples.
+pub fn with_backlog(name: &str, number: u32) -> String {
+    match number {
+        1 => name.to_owned(),
+        _ => format!("{name} [backlog {number}]"),
+    }
+}
+
+/// Undoes [`with_backlog`]. The result is the configured identity, which is equal on all nodes.
+pub fn split_backlog(identity: &str) -> (Cow<'_, str>, u32) {
+    let parts = identity.split_once(" [backlog ").and_then(|(name, rest)| {
+        let (number, url) = rest.split_once(']')?;
+        Some(([name, url].concat().into(), number.parse().ok()?))
+    });
+    parts.unwrap_or((identity.into(), 1))
 }
 
 /// Whether `id` may be sent as a tenant's id. Above all it has no `|`, which names several tenants.

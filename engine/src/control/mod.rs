@@ -30,7 +30,7 @@ use jobs::{Jobs, Origin, Relabelling, Update};
 use reconcile::Changed;
 use reports::{Readings, Reporter};
 use ringscrape_api::{MoreQuery, Query};
-use ringscrape_config::{Config, ScrapeConfig};
+use ringscrape_config::{Config, Destination, ScrapeConfig};
 use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
 use ringscrape_runtime::clock;
@@ -145,7 +145,7 @@ impl Event {
 impl Control {
     pub(crate) fn new(
         options: Arc<Options>,
-        config: Config,
+        (config, known): (Config, Vec<Destination>),
         sites: Arc<Sites>,
         threads: Threads,
         service: Option<Service>,
@@ -182,7 +182,7 @@ impl Control {
             });
             clustering
         });
-        let sources = Sources::new(config, service, options.clone(), sites.clone());
+        let sources = Sources::new(config, known, service, options.clone(), sites.clone());
         let (started_ms, _) = sources.last_reload();
         let (web, (asked, asked_more)) = Web::new(network, sites);
         Self {

@@ -105,6 +105,7 @@ impl Control {
         let applied = match former {
             Ok(former) => self.apply_all().await.map_err(|error| {
                 self.sources.undo_reload(former);
+                (self.routes.of_file).clone_from(&self.sources.config().remote_write);
                 error.to_string()
             }),
             Err(reason) => Err(reason),

@@ -11,10 +11,25 @@ const FILE: &str = "destinations.json";
 /// The file has hashes of credentials.
 const MODE: u32 = 0o600;
 
-/// Lets `endpoints` continue those that last used the storage directory. Blocks on the disk.
-pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) {
-    let before: Vec<Destination> = read_json(&storage_path.join(FILE));
-    for endpoint in Destination::pass_on(&before, endpoints) {
+/// What an adopted log has instead of the file.
+#[derive(Default, serde::Deserialize)]
+struct Manifest {
+    #[serde(default)]
+    destinations: Vec<Destination>,
+}
+
+/// Lets `endpoints` continue those that last used the storage directory, and returns the file's new
+/// content. Blocks on the disk.
+pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) -> Vec<Destination> {
+    let mut before: Vec<Destination> = read_json(&storage_path.join(FILE));
+    if before.is_empty() {
+        before = read_json::<Manifest>(&storage_path.join("manifest.json")).destinations;
+    }
+    let known = Destination::remember(&before, endpoints);
+    let ended = known
+        .iter()
+        .filter(|it| it.is_ended() && !before.contains(it));
+    for endpoint in ended.map(Destination::identity) {
         warn!(
             endpoint,
             "no endpoint continues this one of the previous run; its unsent samples, if any, are \
@@ -22,15 +37,16 @@ pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) {
             remedy(endpoint)
         );
     }
-    if Destination::of_all(endpoints) != before {
-        save(storage_path, endpoints);
+    if known != before {
+        save(storage_path, &known);
     }
+    known
 }
 
-/// Records the endpoints in force. Blocks on the disk.
-pub(crate) fn save(storage_path: &Path, endpoints: &[Arc<Endpoint>]) {
+/// Records the endpoints in force, and those that have ended. Blocks on the disk.
+pub(crate) fn save(storage_path: &Path, known: &[Destination]) {
     // Serialising strings and numbers cannot fail.
-    let text = serde_json::to_vec(&Destination::of_all(endpoints)).unwrap_or_default();
+    let text = serde_json::to_vec(known).unwrap_or_default();
     if let Err(error) = write_synced(&storage_path.join(FILE), &text, MODE) {
         warn!(
             %error,

@@ -1,7 +1,7 @@
 remote_write:
+- {url: http://h/w, name: h, remote_timeout: 5s}
 - url: http://h/w
-- url: http://h/w
-  remote_timeout: 5s
+  name: h
 - url: ftp://h/w
 - name: x
 - url: 'http://'

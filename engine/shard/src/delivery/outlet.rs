@@ -8,6 +8,7 @@ use super::{Site, notices, routing, totals};
 use crate::interface::Channel;
 use crate::log::ledger::{Ledger, Standing};
 use ringscrape_config::Endpoint;
+use ringscrape_model::routing::split_backlog;
 use ringscrape_remote_write::internal::{
     Asker, Books, Cause, EndpointQueue, Form, Left, Outgoing, Progress, RoutingStats, left,
 };
@@ -459,7 +460,8 @@ impl Outlet {
     /// The endpoint's tenants in a list of what is lacking, or `None` if it is there as a whole.
     pub(super) fn tenants_in<'a>(&self, lacking: &'a [String]) -> Option<Vec<&'a str>> {
         let is_its = |identity: &str| {
-            identity == self.endpoint.identity || self.former.iter().any(|one| **one == *identity)
+            split_backlog(identity).0 == split_backlog(&self.endpoint.identity).0
+                || self.former.iter().any(|one| **one == *identity)
         };
         routing::lacking_tenants(is_its, lacking)
     }

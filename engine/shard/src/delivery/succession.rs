@@ -10,7 +10,7 @@ use tracing::info;
 pub(super) struct Identities {
     pub(super) identity: String,
     pub(super) former: Vec<Box<str>>,
-    /// What its identity would be without a name. It is among `former` although nobody said so.
+    /// What its identity would be without a name, if that is among `former` although nobody said so.
     pub(super) unnamed: String,
 }
 
@@ -33,7 +33,9 @@ pub(super) fn identities<'a>(all: impl Iterator<Item = &'a Endpoint> + Clone) ->
         Identities {
             identity: endpoint.identity.clone(),
             former: free.map(Box::from).collect(),
-            unnamed: unnamed_identity(&endpoint.url, &endpoint.headers),
+            unnamed: Some(unnamed_identity(&endpoint.url, &endpoint.headers))
+                .filter(|it| !endpoint.settings().former_names.contains(it))
+                .unwrap_or_default(),
         }
     };
     all.map(of).collect()

@@ -7,6 +7,7 @@ use super::requests::{self, Relayed, Request};
 use bytes::Bytes;
 use ringscrape_api::cluster::peers::Peers;
 use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_model::routing::split_backlog;
 use ringscrape_remote_write::internal::{Action, Form, Outgoing, Posting, Route, Written, decide};
 use ringscrape_remote_write::post::Poster;
 use ringscrape_remote_write::{Compression, Message, RequestId, SendResult};
@@ -131,7 +132,7 @@ impl Links {
     /// Creates the endpoint's `Link`, and makes its new `Poster`, which sends its requests, use it.
     pub(in crate::control) fn attach(&self, endpoint: &Endpoint, poster: &mut Poster) {
         let link = Arc::new(Link {
-            identity: endpoint.identity.clone(),
+            identity: split_backlog(&endpoint.identity).0.into(),
             hash: endpoint_hash(endpoint),
             has_tenants: endpoint.routing().tenants.is_some(),
             empty: endpoint.otlp().map_or(EMPTY_REQUEST, |_| &[]),
@@ -146,7 +147,10 @@ impl Links {
     /// Makes the `Poster` that sends an adopted log's requests use the same `Link` as this node's
     /// own requests.
     pub(in crate::control) fn share(&self, endpoint: &Endpoint, poster: &mut Poster) {
-        if let Some(link) = self.find(&endpoint.identity, endpoint_hash(endpoint)) {
+        if let Some(link) = self.find(
+            &split_backlog(&endpoint.identity).0,
+            endpoint_hash(endpoint),
+        ) {
             poster.set_route(link);
         }
     }
@@ -156,7 +160,7 @@ impl Links {
         let mut links = lock(&self.by_identity);
         let kept = endpoints
             .iter()
-            .map(|one| links.remove_entry(&one.identity));
+            .map(|one| links.remove_entry(&*split_backlog(&one.identity).0));
         *links = kept.flatten().collect();
     }
 

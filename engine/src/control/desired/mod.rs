@@ -30,6 +30,7 @@ impl Desired {
     /// The jobs of the file and of all running stored configurations.
     pub(super) fn of(config: &Config, catalog: Option<&Catalog>, routes: &mut Routes) -> Self {
         let mut desired = Self::default();
+        routes.of_file.clone_from(&config.remote_write);
         let route = routes.of(&config.remote_write);
         desired.add(None, &config.scrape_configs, route);
         for (name, known) in catalog.iter().flat_map(|catalog| catalog.known()) {
@@ -93,7 +94,7 @@ impl Desired {
     fn add_stored(&mut self, name: &Arc<str>, known: &CatalogEntry, routes: &mut Routes) {
         if let Some(instance) = known.running() {
             let endpoints = instance.endpoints.iter();
-            let endpoints = Vec::from_iter(endpoints.map(|one| routes.succession.resolve(one)));
+            let endpoints = Vec::from_iter(endpoints.map(|one| routes.resolve(one)));
             let route = routes.of(&endpoints);
             self.endpoints.extend(endpoints);
             self.add(Some(name), &instance.scrape_configs, route);
@@ -194,6 +195,26 @@ mod tests {
         let view = view_of(nodes, jobs);
         let views = vec![(now_ms - 1_000, Arc::default()), (now_ms + 1_000, view)];
         (nodes > 0).then(|| Arc::new(Timeline::new("node-0".into(), views)))
+    }
+
+    #[test]
+    fn a_stored_configuration_follows_the_files_endpoint_to_its_new_tenant() {
+        let [before, mut config] = ["a", "b"].map(|tenant| {
+            let file = format!(
+                "scraping_service: {{enabled: true, kvstore: {{store: local}}}}\n\
+                 remote_write: [{{url: 'http://f/', name: n, headers: {{Tenant: {tenant}}}}}]"
+            );
+            Config::parse(Path::new("/r.yml"), &file, &|_| None).unwrap()
+        });
+        let settings = config.scraping_service.clone().unwrap();
+        let mut catalog = Catalog::new(InstanceRules::new(&config, &settings, BTreeMap::new()));
+        let mut configs = Configs::default();
+        let one = StoredConfig::new("c", "scrape_configs: [{job_name: j}]", 1);
+        configs.by_name.insert(one.name.clone(), one.into());
+        catalog.take(&configs);
+        ringscrape_config::remote_write::succeed(&before.remote_write, &mut config.remote_write);
+        let desired = Desired::of(&config, Some(&catalog), &mut Routes::default());
+        assert_eq!(*desired.jobs[0].route.endpoints, ["n [backlog 2]".into()]);
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 use super::succession::{Stored, Succession};
 use ringscrape_config::Endpoint;
 use ringscrape_model::division::Division;
+use ringscrape_model::routing::split_backlog;
 use ringscrape_service::apply::{Catalog, CatalogEntry};
 use ringscrape_wal::definition::{Id, Route, next_id};
 use std::collections::{HashMap, HashSet};
@@ -18,6 +19,8 @@ pub(in crate::control) struct Routes {
     linked: HashSet<Id>,
     /// Decides the identities of stored endpoints that have changed.
     pub(super) succession: Succession,
+    /// The file's endpoints, which stored configurations know by their configured identities.
+    pub(in crate::control) of_file: Vec<Arc<Endpoint>>,
 }
 
 impl Routes {
@@ -27,6 +30,13 @@ impl Routes {
             succession: Succession::open(storage_path),
             ..Self::default()
         }
+    }
+
+    /// An endpoint of a stored configuration as it must run.
+    pub(super) fn resolve(&self, endpoint: &Arc<Endpoint>) -> Arc<Endpoint> {
+        let same =
+            (self.of_file.iter()).find(|it| split_backlog(&it.identity).0 == endpoint.identity);
+        same.map_or_else(|| self.succession.resolve(endpoint), Arc::clone)
     }
 
     /// The route to these endpoints: the same `Arc` as long as it is in use.

@@ -5,7 +5,7 @@ mod service;
 use crate::options::Options;
 use crate::server::Sites;
 use crate::storage::destinations;
-use ringscrape_config::{Config, Endpoint, ScrapeConfig, remote_write};
+use ringscrape_config::{Config, Destination, ScrapeConfig};
 use ringscrape_runtime::clock;
 use ringscrape_service::apply::Catalog;
 pub(crate) use service::Service;
@@ -60,8 +60,9 @@ pub(super) struct Sources {
     loaded: mpsc::Receiver<Loaded>,
     /// The stored configurations; `None` if all jobs are in the file.
     service: Option<Service>,
-    /// The file's endpoints, for the task that saves them.
-    to_save: watch::Sender<Vec<Arc<Endpoint>>>,
+    /// The file's present and ended endpoints: after the last reload, and the last that succeeded.
+    known: Vec<Destination>,
+    to_save: watch::Sender<Vec<Destination>>,
     loaded_ms: i64,
     reload_error: Option<String>,
 }
@@ -78,13 +79,14 @@ pub(super) struct Former(Config, Option<ReloadedService>);
 impl Sources {
     pub(super) fn new(
         config: Config,
+        known: Vec<Destination>,
         service: Option<Service>,
         options: Arc<Options>,
         sites: Arc<Sites>,
     ) -> Self {
         let (requests, asked) = mpsc::unbounded_channel();
         let (results, loaded) = mpsc::channel(1);
-        let (to_save, changes) = watch::channel(config.remote_write.clone());
+        let (to_save, changes) = watch::channel(known.clone());
         crate::task::spawn(save_endpoints(options.clone(), changes));
         crate::task::spawn(read_all(options, sites, asked, results));
         Self {
@@ -92,6 +94,7 @@ impl Sources {
             requests,
             loaded,
             service,
+            known,
             to_save,
             loaded_ms: clock::now_ms(),
             reload_error: None,
@@ -128,7 +131,7 @@ impl Sources {
     /// Puts the reloaded file in force, unless it is invalid or needs a restart.
     pub(super) fn begin_reload(&mut self, loaded: Loaded) -> (Result<Former, String>, Reply) {
         let former = loaded.config.and_then(|(mut config, fresh)| {
-            remote_write::succeed(&self.config.remote_write, &mut config.remote_write);
+            self.known = Destination::remember(&self.to_save.borrow(), &mut config.remote_write);
             let service = ReloadedService::apply(fresh, self.service.as_mut())?;
             Ok(Former(std::mem::replace(&mut self.config, config), service))
         });
@@ -146,8 +149,8 @@ impl Sources {
         self.reload_error = applied.clone().err();
         if applied.is_ok() {
             self.loaded_ms = clock::now_ms();
-            if *self.to_save.borrow() != self.config.remote_write {
-                self.to_save.send_replace(self.config.remote_write.clone());
+            if *self.to_save.borrow() != self.known {
+                self.to_save.send_replace(self.known.clone());
             }
         }
         match &applied {
@@ -194,7 +197,7 @@ impl Sources {
     }
 }
 
-async fn save_endpoints(options: Arc<Options>, mut changes: watch::Receiver<Vec<Arc<Endpoint>>>) {
+async fn save_endpoints(options: Arc<Options>, mut changes: watch::Receiver<Vec<Destination>>) {
     while changes.changed().await.is_ok() {
         let (path, endpoints) = (
             options.storage_path.clone(),
