@@ -44,7 +44,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
         Some(THREAD.get_or_init(|| started))
     });
     let _there = thread.map(Background::enter);
-    task::spawn(task);
+    task::spawn(task::as_request(task));
 }
 
 /// Runs `handler` to its end on the thread of requests. Its caller goes by dropping this future.

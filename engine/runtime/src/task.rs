@@ -3,7 +3,8 @@
 //! tokio's task code is large and is compiled for each type of task in each crate that starts one.
 //! These functions erase the type, so that it is compiled once, here.
 
-use std::future::Future;
+use std::cell::Cell;
+use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
@@ -14,6 +15,34 @@ const NICENESS: i32 = 6;
 
 /// A task that stays on its thread.
 pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
+
+thread_local! {
+    static IS_IN_REQUEST: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this thread is working for a web request, so that a panic would fail only that.
+#[doc(hidden)]
+pub fn is_in_request() -> bool {
+    IS_IN_REQUEST.get()
+}
+
+/// Marks `task` and its blocking work as a web request. The tasks that it spawns are not marked.
+#[doc(hidden)]
+pub fn as_request(task: impl Future<Output = ()> + Send) -> impl Future<Output = ()> + Send {
+    let mut task = Box::pin(task);
+    poll_fn(move |context| marked(true, || task.as_mut().poll(context)))
+}
+
+fn marked<T>(is_request: bool, work: impl FnOnce() -> T) -> T {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_IN_REQUEST.set(self.0);
+        }
+    }
+    let _restore = Restore(IS_IN_REQUEST.replace(is_request));
+    work()
+}
 
 /// Like `tokio::spawn`, for a task that returns no value.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
@@ -36,7 +65,8 @@ pub fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> oneshot::Receiver<T> {
     fn erased(work: Box<dyn FnOnce() + Send>) {
-        tokio::task::spawn_blocking(work);
+        let is_request = is_in_request();
+        tokio::task::spawn_blocking(move || marked(is_request, work));
     }
     let (answer, result) = oneshot::channel();
     erased(Box::new(move || {

@@ -45,7 +45,9 @@ pub async fn serve(listener: TcpListener, router: Router, sites: Arc<Sites>) {
         connections.make_room(&sites.figures).await;
         let (router, sites) = (router.clone(), sites.clone());
         connections.add(address.ip(), |activity| {
-            task::spawn(connection(socket, address, router, sites, activity))
+            task::spawn(task::as_request(connection(
+                socket, address, router, sites, activity,
+            )))
         });
         // Let the new connection read its request before further ones can evict it.
         tokio::task::yield_now().await;

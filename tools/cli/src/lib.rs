@@ -62,6 +62,7 @@ pub fn main() -> ExitCode {
     }
     match cli.command {
         Command::Run(arguments) => {
+            panics::end_the_process();
             logging::start(arguments.log_level, arguments.log_format);
             for note in filtered.notes.iter().map(String::as_str).chain(warning) {
                 tracing::warn!("{note}");

@@ -1,6 +1,12 @@
-//! Makes every panic print its backtrace, because a crash in production may never repeat.
+//! Makes a panic print its backtrace, since it may never repeat, and end the running scraper.
 
 use std::backtrace::Backtrace;
+use std::time::Duration;
+
+/// The exit code of a Rust program whose main thread panics.
+const EXIT_PANIC: i32 = 101;
+/// If a shard has panicked, the others get this long to close their logs.
+const GRACE: Duration = Duration::from_secs(5);
 
 /// Adds a backtrace to the usual panic message, unless the user has set `RUST_BACKTRACE`.
 pub(crate) fn print_backtraces() {
@@ -15,9 +21,28 @@ pub(crate) fn print_backtraces() {
     }));
 }
 
+/// Lets any panic outside a web request end the process, which would else go on without a task.
+/// Aborting would do that too, but interrupted requests need to unwind.
+pub(crate) fn end_the_process() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        let end = || {
+            std::thread::sleep(GRACE);
+            std::process::exit(EXIT_PANIC)
+        };
+        if !ringscrape_runtime::task::is_in_request()
+            && std::thread::Builder::new().spawn(end).is_err()
+        {
+            std::process::exit(EXIT_PANIC);
+        }
+    }));
+}
+
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use ringscrape_runtime::{background::Background, task};
+    use std::process::{Command, Stdio};
 
     const IS_CHILD: &str = "RINGSCRAPE_TEST_PANICS";
 
@@ -43,5 +68,38 @@ mod tests {
         for part in ["on purpose", "panics::tests::the_function_that_fails"] {
             assert!(text.contains(part), "{text}");
         }
+    }
+
+    fn panic_in(place: &str) {
+        super::end_the_process();
+        let thread = Background::start("test").unwrap();
+        let _there = thread.enter();
+        task::spawn(task::as_request(async {
+            drop(task::blocking(the_function_that_fails));
+            the_function_that_fails();
+        }));
+        match place {
+            "task" => drop(task::spawn(async { the_function_that_fails() })),
+            "blocking" => drop(task::blocking(the_function_that_fails)),
+            "thread" => drop(std::thread::spawn(the_function_that_fails)),
+            _ => return std::thread::sleep(super::GRACE * 6 / 5),
+        }
+        std::thread::sleep(super::GRACE * 30);
+    }
+
+    #[test]
+    fn only_a_panic_in_a_request_leaves_the_process_running() {
+        if let Ok(place) = std::env::var(IS_CHILD) {
+            return panic_in(&place);
+        }
+        let children = ["request", "task", "blocking", "thread"].map(|place| {
+            let mut command = Command::new(std::env::current_exe().unwrap());
+            command
+                .arg("only_a_panic_in_a_request")
+                .env(IS_CHILD, place);
+            command.stdout(Stdio::null()).spawn().unwrap()
+        });
+        let codes = children.map(|mut child| child.wait().unwrap().code());
+        assert_eq!(codes, [0, 101, 101, 101].map(Some));
     }
 }
