@@ -1,24 +1,25 @@
-//! Notices that a shard has stopped answering, and makes the probes fail meanwhile.
+//! Notices that a shard or a loop has stopped answering, and makes the probes fail meanwhile.
 
 use axum::http::StatusCode;
 use ringscrape_shard::internal::questions::Shards;
+use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{error, info};
 
-/// A shard gets many short waits to answer, so a pause of the whole process uses up only one.
+/// A part gets many short waits to answer, so a pause of the whole process uses up only one.
 const WAIT: Duration = Duration::from_secs(1);
 const WAITS_MAX: u32 = 30;
 const STUCK: &str = "a shard does not answer, so its targets are not scraped; check the disk, and \
                      restart the process";
 
-/// Whether all shards answer.
+/// Whether all shards and loops answer.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Liveness {
-    is_stuck: Arc<AtomicBool>,
+    /// A message for each part that does not.
+    stuck: Arc<Mutex<BTreeSet<&'static str>>>,
 }
 
 impl Liveness {
@@ -29,30 +30,35 @@ impl Liveness {
         loop {
             match timeout(WAIT, &mut answers).await {
                 Ok(answers) => return answers,
-                Err(_) => self.ping(shards).await,
+                Err(_) => self.expect(STUCK, shards.ping()).await,
             }
         }
     }
 
-    async fn ping(&self, shards: &Shards) {
-        let mut answered = pin!(shards.ping());
+    fn stuck(&self) -> MutexGuard<'_, BTreeSet<&'static str>> {
+        self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the probes fail with `problem` while `answer` is overdue.
+    pub(crate) async fn expect(&self, problem: &'static str, answer: impl Future) {
+        let mut answered = pin!(answer);
         for _ in 0..WAITS_MAX {
             if timeout(WAIT, &mut answered).await.is_ok() {
                 return;
             }
         }
-        self.is_stuck.store(true, Relaxed);
-        error!("{STUCK}");
+        self.stuck().insert(problem);
+        error!("{problem}");
         answered.await;
-        self.is_stuck.store(false, Relaxed);
-        info!("no shard is stuck any more");
+        self.stuck().remove(problem);
+        info!(problem, "this problem has ended");
     }
 
-    /// Fails with the response to a probe if a shard is stuck.
+    /// Fails with the response to a probe if a part is stuck.
     pub(crate) fn check(&self) -> Result<(), (StatusCode, String)> {
-        match self.is_stuck.load(Relaxed) {
-            true => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{STUCK}\n"))),
-            false => Ok(()),
+        match self.stuck().first() {
+            Some(problem) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n"))),
+            None => Ok(()),
         }
     }
 }

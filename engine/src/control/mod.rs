@@ -163,6 +163,7 @@ impl Control {
                 .map_or_else(name_without_cluster, |one| one.thread.name.to_string()),
             is_clustered: gossip.is_some(),
         };
+        let to_gossip = gossip.as_ref().map(|one| one.thread.mailbox.downgrade());
         let aggregation = Aggregation::new(&options.storage_path, node, shards.for_aggregation());
         let clustering = gossip.map(|gossip| {
             let on_network = network.enter();
@@ -184,7 +185,7 @@ impl Control {
         });
         let sources = Sources::new(config, known, service, options.clone(), sites.clone());
         let (started_ms, _) = sources.last_reload();
-        let (web, (asked, asked_more)) = Web::new(network, sites);
+        let (web, (asked, asked_more)) = Web::new(network, sites, to_gossip);
         Self {
             sources,
             discovery: Discovery::with_settings(discovered),

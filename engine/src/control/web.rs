@@ -5,19 +5,25 @@ use crate::options::Options;
 use crate::server::{self, FiguresNow, Sites};
 use crate::task;
 use ringscrape_api::{ApiOptions, MoreQuery, Query, configs, monitoring_router};
+use ringscrape_gossip::ToGossip;
 use ringscrape_runtime::background::Background;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of the channel for API queries.
 const QUERIES_MAX: usize = 64;
+const CONTROL_STUCK: &str =
+    "the control loop does not answer, so no change takes effect; restart the process";
+const GOSSIP_STUCK: &str =
+    "the gossip loop does not answer, so peers take this node for dead; restart the process";
 
 /// The API's side of the control loop.
 pub(super) struct Web {
     network: Background,
     queries: mpsc::Sender<Query>,
     more_queries: mpsc::Sender<MoreQuery>,
+    gossip: Option<mpsc::WeakSender<ToGossip>>,
     sites: Arc<Sites>,
     config_changes: Arc<configs::Shared>,
 }
@@ -33,13 +39,18 @@ pub(crate) struct Listeners {
 pub(super) type Asked = (mpsc::Receiver<Query>, mpsc::Receiver<MoreQuery>);
 
 impl Web {
-    pub(super) fn new(network: Background, sites: Arc<Sites>) -> (Self, Asked) {
+    pub(super) fn new(
+        network: Background,
+        sites: Arc<Sites>,
+        gossip: Option<mpsc::WeakSender<ToGossip>>,
+    ) -> (Self, Asked) {
         let (queries, asked) = mpsc::channel(QUERIES_MAX);
         let (more_queries, asked_more) = mpsc::channel(QUERIES_MAX);
         let web = Self {
             network,
             queries,
             more_queries,
+            gossip,
             sites,
             config_changes: Arc::default(),
         };
@@ -69,7 +80,16 @@ impl Web {
         let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
         let followed = task::spawn(self.sites.clone().follow());
         let graphs = task::spawn(shards.inspector().record_history());
-        let mut tasks = vec![followed, graphs];
+        let control = self.queries.downgrade();
+        let ask = move || ping(control.upgrade(), Query::Ready);
+        let watched = task::spawn(shards.inspector().watch_loop(CONTROL_STUCK, ask));
+        let mut tasks = vec![followed, graphs, watched];
+        if let Some(gossip) = self.gossip.clone() {
+            let ask = move || ping(gossip.upgrade(), ToGossip::Status);
+            tasks.push(task::spawn(
+                shards.inspector().watch_loop(GOSSIP_STUCK, ask),
+            ));
+        }
         tasks.extend(listeners.api.into_iter().map(serve));
         if let Some((listener, sites)) = listeners.monitoring {
             let routes = monitoring_router(self.queries.clone(), sites.clone(), shards.inspector());
@@ -91,4 +111,12 @@ impl Web {
     pub(super) fn config_changes(&self) -> [u64; 3] {
         self.config_changes.counters.read()
     }
+}
+
+/// Waits until a loop has answered a question, or has ended.
+async fn ping<M, T>(mailbox: Option<mpsc::Sender<M>>, question: fn(oneshot::Sender<T>) -> M) {
+    let Some(mailbox) = mailbox else { return };
+    let (answer, answered) = oneshot::channel();
+    let _ = mailbox.send(question(answer)).await;
+    let _ = answered.await;
 }

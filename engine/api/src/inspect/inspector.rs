@@ -231,6 +231,17 @@ impl Inspector {
         }
     }
 
+    /// Asks a loop again and again, and makes the probes fail with `problem` while it is silent.
+    #[doc(hidden)]
+    pub async fn watch_loop<F: Future>(self, problem: &'static str, ask: impl Fn() -> F) {
+        // A start may take any time.
+        ask().await;
+        loop {
+            tokio::time::sleep(Duration::from_millis(STEP_MS.unsigned_abs())).await;
+            self.liveness.expect(problem, ask()).await;
+        }
+    }
+
     /// How this node's endpoints route their samples.
     pub(super) async fn routing(&self) -> Result<Vec<Summary>, InspectError> {
         self.shards.routing().await
