@@ -2,12 +2,18 @@
 
 use super::options::{ClusterOptions, GOSSIP_PORT, GossipError};
 use nix::net::if_::InterfaceFlags;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
-/// The configured listen address, or [`GOSSIP_PORT`] on the API's host.
+/// The configured listen address, or [`GOSSIP_PORT`] on the API's host. `0.0.0.0` becomes `[::]` if
+/// an IPv6 address is advertised, since peers send to that.
 pub(super) fn listen_address(options: &ClusterOptions, api_address: SocketAddr) -> SocketAddr {
     let default = || SocketAddr::new(api_address.ip(), GOSSIP_PORT);
-    options.listen_address.unwrap_or_else(default)
+    let mut address = options.listen_address.unwrap_or_else(default);
+    let is_ipv6 = |text: &str| resolve(text, GOSSIP_PORT).is_ok_and(|it| it.is_ipv6());
+    if address.ip().is_unspecified() && options.advertise_address.as_deref().is_some_and(is_ipv6) {
+        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    address
 }
 
 /// The address to advertise. `bound` is the listen address with its real port.
@@ -233,6 +239,22 @@ mod tests {
         assert!(advertise("no such host", ANY).is_err());
         let specific = advertise_address(&ClusterOptions::default(), bound("10.0.0.1:5"));
         assert_eq!(specific.unwrap(), bound("10.0.0.1:5"));
+    }
+
+    #[test]
+    fn all_addresses_include_the_advertised_family() {
+        for (listen, advertise, expected) in [
+            (ANY, "fd00::1", "[::]:7946"),
+            (ANY, "10.0.0.1", ANY),
+            ("10.0.0.1:5", "fd00::1", "10.0.0.1:5"),
+        ] {
+            let options = ClusterOptions {
+                listen_address: Some(bound(listen)),
+                advertise_address: Some(advertise.to_owned()),
+                ..ClusterOptions::default()
+            };
+            assert_eq!(listen_address(&options, bound(ANY)), bound(expected));
+        }
     }
 
     #[test]

@@ -87,6 +87,11 @@ impl GossipThread {
             true => guess_advertise_address(&options, sockets.address)?,
             false => advertise_address(&options, sockets.address)?,
         };
+        if sockets.address.is_ipv4() && gossip_address.is_ipv6() {
+            tracing::warn!(
+                "this node advertises an IPv6 address but listens on IPv4, so peers cannot reach it; set --cluster.listen-address=:PORT"
+            );
+        }
         let secrecy = check_secrecy(&options, sockets.address, gossip_address);
         let wants_key = (is_implied || secrecy.is_err()) && !options.insecure;
         let stored_key = link.as_ref().map(|link| link.first_key);

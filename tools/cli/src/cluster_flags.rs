@@ -2,6 +2,7 @@
 //!
 //! Names and defaults are Alloy's where the meaning is the same.
 
+use crate::flag_parsers::listen_address;
 use clap::Args;
 use ringscrape_config::parse_duration_ms;
 use ringscrape_engine::ClusterOptions;
@@ -31,8 +32,8 @@ pub(crate) struct ClusterFlags {
     node_name: Option<String>,
     /// Address to listen on for cluster traffic (UDP and TCP).
     ///
-    /// Default: port 7946 on the host of --web.listen-address.
-    #[arg(long = "cluster.listen-address", value_name = "HOST:PORT")]
+    /// `:PORT` listens on all addresses. Default: port 7946 on the host of --web.listen-address.
+    #[arg(long = "cluster.listen-address", value_name = "HOST:PORT", value_parser = listen_address)]
     gossip_address: Option<SocketAddr>,
     /// Address at which other nodes reach this node.
     ///

@@ -99,7 +99,7 @@ cluster:
   # installation. Set it if you use `helm template`, which would make another key each time.
   keySecret: ""
   domain: cluster.local
-  # "[::]" where pods have IPv6 addresses.
+  # A pod whose address is IPv6 takes 0.0.0.0 as "[::]".
   listenHost: 0.0.0.0
   # A new pod scrapes nothing until it has met another one, or this time has passed. Alone it would
   # scrape every target.
