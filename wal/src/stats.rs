@@ -58,7 +58,7 @@ pub struct LogStats {
     pub failures_sync: u64,
     /// File operations that failed with an I/O error other than a full disk or a failed fsync.
     pub failures_io: u64,
-    /// How often writing was suspended because the disk did not keep up.
+    /// How often the disk did not keep up, or did not answer for long.
     pub failures_slow: u64,
     /// The number of fsync calls.
     pub syncs: u64,

@@ -45,6 +45,8 @@ pub struct ShardLog {
     /// While writing is suspended after a disk failure, the position from which records must be
     /// written again when it resumes.
     rewrite_from: Option<Position>,
+    /// See `set_stalled`.
+    is_stalled: bool,
     /// The range of old positions whose records were written again after a disk failure, and the
     /// end position of the new copies. New segment headers record the range until the log is synced
     /// up to that end.
@@ -100,6 +102,7 @@ impl ShardLog {
             next_segment,
             memory_only: None,
             rewrite_from: None,
+            is_stalled: false,
             replaces: None,
             rewriting_bytes: 0,
             outbox: VecDeque::new(),
@@ -177,6 +180,7 @@ impl ShardLog {
         if self.memory_only.is_none() && is_slow {
             self.write_failed(WriteFailure::Slow);
         }
+        self.stats.records_not_durable += u64::from(self.is_stalled && !self.suspended());
         let entry = self.place_record(scrape, now_ms);
         let position = entry.position;
         self.tail.push(entry);
@@ -369,6 +373,20 @@ impl ShardLog {
         self.taken.clear();
         self.taken_bytes = 0;
         self.enter_memory_only();
+    }
+
+    /// Notes whether the disk has not answered for long. That is reported as a failure, but the
+    /// segment goes on, because the disk may only be busy.
+    #[doc(hidden)]
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        self.stats.failures_slow += u64::from(is_stalled && !self.is_stalled);
+        self.is_stalled = is_stalled;
+    }
+
+    /// See `set_stalled`.
+    #[doc(hidden)]
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     /// Whether writing is suspended after a disk failure: from `write_failed` until `resume`.

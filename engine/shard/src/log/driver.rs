@@ -11,6 +11,7 @@
 mod housekeeping;
 mod recover;
 mod retry;
+mod stall;
 mod thinning;
 mod watch;
 
@@ -25,6 +26,7 @@ use futures_util::future::join4;
 use ringscrape_wal::caps::CapAlarms;
 use ringscrape_wal::log::{ShardLog, Write};
 use ringscrape_wal::scrape::Position;
+use stall::Waiting;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -71,6 +73,8 @@ struct Shared<D: Disk> {
     is_restoring: Cell<bool>,
     writing: Gate,
     syncing: Gate,
+    write_wait: Waiting,
+    sync_wait: Waiting,
     /// The number of running operations, including recovery.
     active: Cell<u32>,
     pace: RefCell<Pace>,
@@ -140,6 +144,8 @@ impl<D: Disk> Driver<D> {
             is_restoring: Cell::new(false),
             writing: Gate::default(),
             syncing: Gate::default(),
+            write_wait: Waiting::default(),
+            sync_wait: Waiting::default(),
             // Start at 1: `run` begins by recovering the log, which counts as a running operation.
             active: Cell::new(1),
             pace: RefCell::new(pace),
@@ -247,7 +253,10 @@ impl<D: Disk> Shared<D> {
         if due.sync {
             self.syncing.open();
         }
-        [due.next, self.thin.poll(now)].into_iter().flatten().min()
+        [due.next, self.thin.poll(now), self.check_stall(now)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn is_unsynced(&self) -> bool {
@@ -258,6 +267,7 @@ impl<D: Disk> Shared<D> {
     async fn write_loop(&self) {
         while !self.stop.get() {
             self.writing.passed().await;
+            self.write_wait.begin(self.disk.now());
             self.active.update(|active| active + 1);
             let before = self.log.borrow().written_end();
             self.write().await;
@@ -271,6 +281,7 @@ impl<D: Disk> Shared<D> {
             if is_due {
                 self.housekeep().await;
             }
+            self.write_wait.end();
             self.active.update(|active| active - 1);
         }
         self.write_last().await;
@@ -293,7 +304,9 @@ impl<D: Disk> Shared<D> {
         while !self.stop.get() {
             self.syncing.passed().await;
             self.active.update(|active| active + 1);
+            self.sync_wait.begin(self.disk.now());
             self.sync_all().await;
+            self.sync_wait.end();
             self.active.update(|active| active - 1);
         }
     }

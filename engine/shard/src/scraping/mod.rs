@@ -232,7 +232,7 @@ impl Scrapes {
                 + stats.failures_sync
                 + stats.failures_io
                 + stats.failures_slow,
-            is_log_suspended: log.suspended(),
+            is_log_suspended: log.suspended() || log.is_stalled(),
             ..Condition::default()
         };
         for (_, entry) in self.targets.iter() {

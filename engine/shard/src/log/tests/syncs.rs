@@ -130,3 +130,31 @@ fn cursors_are_synced_while_the_log_cannot_be_written() {
         log.suspended() && !log.cursors().dirty()
     });
 }
+
+#[test]
+fn a_write_that_hangs_is_reported_and_loses_nothing() {
+    let (disk, mut model, mut run) = acknowledged_for(2, 5);
+    let (second, is_stalled) = (Duration::from_secs(1), |run: &Run| {
+        run.log.borrow().is_stalled()
+    });
+    // The disk completes an operation only while the driver is polled.
+    while run.log.borrow().written_end() == run.log.borrow().end()
+        || run.log.borrow().pending_bytes() > 0
+    {
+        run.append(&mut model, 1);
+        run.turn(second, 1);
+    }
+    run.turn(600 * second, 0);
+    assert!(!is_stalled(&run), "the process was only paused");
+    for _ in 0..11 {
+        run.append(&mut model, 1);
+        run.turn(second, 0);
+    }
+    assert!(is_stalled(&run) && run.stats().records_not_durable > 0);
+    let required = model.appended;
+    scrape(&mut run, &mut model, 2, false);
+    assert!(!is_stalled(&run) && run.stats().failures_slow == 1);
+    run.crash(&mut model);
+    drain(&disk.after_kill(), &mut model, SyncPolicy::default());
+    assert!((0..required).all(|number| model.received.contains(&number)));
+}
