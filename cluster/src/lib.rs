@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod absences;
 mod compat;
 pub mod exchange;
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 //! Crash detection: decides whether silent members are dead or this node is isolated.
 //!
-//! A node declares others dead only if it has a quorum: it reaches at least half of the nodes that
-//! were members during the last hour, itself included. Only answers received after the silence
+//! A node declares others dead only if it has a quorum: it reaches at least half of the members,
+//! itself included. `absences` says which dead ones count. Only answers received after the silence
 //! began count. Without a quorum it keeps its own targets until an operator or a timeout declares
 //! the silent members dead (see `forget`). A node whose process was paused (see `pause`) declares
 //! nobody dead and scrapes nothing until a peer has answered.
@@ -12,6 +12,7 @@ pub use forget::ForgetError;
 
 use super::messages::{Crash, Side};
 use super::{Event, State};
+use crate::absences;
 use crate::member::Member;
 use crate::now::Now;
 use core::net::SocketAddr;
@@ -19,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Dead members still count towards the quorum for this long.
+/// Members that were declared dead without a quorum still count towards it for this long.
 const MEMORY_MS: i64 = 60 * 60 * 1_000;
 /// To check the quorum, a cluster with more members than this polls only a random sample of this
 /// size. If between a quarter and three quarters of the sample answer, the result is too close and
@@ -273,17 +274,24 @@ impl State {
     }
 
     /// The members that count towards the quorum: the active ones, those that died within the last
-    /// hour, and this node.
+    /// hour and are not voted out, and this node.
     fn counted(&self, now: Now) -> BTreeSet<Arc<str>> {
-        let is_counted = |member: &&Arc<Member>| {
-            let dead_ms = self
-                .derived
-                .dead()
-                .until_ms(&member.name, member.incarnation);
+        let dead = self.derived.dead();
+        let dead_ms = |member: &Member| dead.until_ms(&member.name, member.incarnation);
+        let is_recent = |member: &&Arc<Member>| {
             member.stage_at(now.unix_ms).is_active
-                && dead_ms.is_none_or(|ms| ms.saturating_add(MEMORY_MS) > now.unix_ms)
+                && dead_ms(member).is_none_or(|ms| ms.saturating_add(MEMORY_MS) > now.unix_ms)
         };
-        let counted = self.table.members().filter(is_counted);
+        let recent = Vec::from_iter(self.table.members().filter(is_recent));
+        let absent_ms = (recent.iter())
+            .filter_map(|one| dead_ms(one).or_else(|| Some(self.silence(one, now)?.until_ms)));
+        let crashes = recent
+            .iter()
+            .flat_map(|one| dead.of(&one.name, one.incarnation));
+        let declarations = crashes.map(|crash| (crash.made_ms, crash.side.members));
+        let verdict = absences::judge(absent_ms.collect(), declarations.collect(), now.unix_ms);
+        let counted = (recent.iter())
+            .filter(|one| dead_ms(one).is_none_or(|ms| Some(ms) > verdict.out_until_ms));
         let me = std::iter::once(&self.own.name);
         counted
             .map(|member| &member.name)

@@ -1,6 +1,7 @@
 //! Derives from the membership table which members count towards the store's write quorum (the
 //! voters), and counts their acknowledgements.
 
+use crate::absences;
 use crate::state::{MemberState, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ pub struct Members {
     pub others: Vec<Arc<str>>,
     /// The voters that have not been declared dead.
     pub living: BTreeSet<Arc<str>>,
-    /// The members that have left gracefully.
+    /// The members that have left gracefully, or are dead and replaced.
     pub left: BTreeSet<Arc<str>>,
 }
 
@@ -58,7 +59,37 @@ impl Members {
                 members.others.push(member.name.clone());
             }
         }
+        members.drop_replaced(snapshot, now_ms);
         Some(members)
+    }
+
+    /// Gives the seats of members that are voted out to those that have joined since. Seats are
+    /// never given up, or a cluster that splits twice could have two majorities.
+    fn drop_replaced(&mut self, snapshot: &Snapshot, now_ms: i64) {
+        let (mut dead, mut absent_ms, mut declarations) = (Vec::new(), Vec::new(), Vec::new());
+        for status in (snapshot.members.iter()).filter(|it| self.counted.contains(&it.member.name))
+        {
+            let (name, incarnation) = (&status.member.name, status.member.incarnation);
+            let valid = snapshot
+                .crashes
+                .iter()
+                .filter(|it| it.is_valid)
+                .map(|it| &it.crash);
+            let own = valid.filter(|it| it.name == *name && it.incarnation == incarnation);
+            declarations.extend(own.clone().map(|it| (it.made_ms, it.side.members)));
+            let dead_ms = own.map(|it| it.until_ms).min();
+            dead.extend(dead_ms.map(|ms| (ms, name)));
+            let is_suspect = status.state == MemberState::Suspect;
+            absent_ms.extend(dead_ms.or(is_suspect.then_some(status.last_contact_ms.unwrap_or(0))));
+        }
+        let verdict = absences::judge(absent_ms, declarations, now_ms);
+        dead.retain(|(ms, name)| Some(*ms) <= verdict.out_until_ms && **name != snapshot.me);
+        dead.sort_unstable();
+        dead.truncate(self.counted.len().saturating_sub(verdict.voters_max));
+        for (_, name) in dead {
+            self.counted.remove(name);
+            self.left.insert(name.clone());
+        }
     }
 
     /// The number of voters that make a majority.

@@ -15,8 +15,8 @@
 //!   peers detect this by revisions ([`Past`]), and it must discard its replica. The same applies
 //!   to a new member that sends an unknown entry no newer than the expired tombstones.
 //! - **Majority.** The voters are the members that scrape, or did within the last hour and have not
-//!   left gracefully. The list is on disk. So at most one side of a partition accepts writes, and a
-//!   node that restarts alone accepts none.
+//!   left gracefully or been replaced. The list is on disk. So at most one side of a partition
+//!   accepts writes, and a node that restarts alone accepts none.
 //!
 //! The modules in reading order: `entry` (one entry), `replica` (a member's set of entries),
 //! `message` (requests and replies), `members` (the voters).

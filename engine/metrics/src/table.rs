@@ -402,7 +402,7 @@ metrics! {
     CLUSTER_MOVED = Counter "ringscrape_cluster_targets_moved_total" ["cause"]
         "Targets in the cluster that changed owner, by cause: join, leave, crash, weight, jobs, heavy (target costs changed).";
     CLUSTER_ISOLATED = Gauge "ringscrape_cluster_isolated" []
-        "1 while this node reaches fewer than half of the members seen in the last hour. It takes over no targets until the unreachable members are forgotten.";
+        "1 while this node reaches fewer than half of the members. It takes over no targets until the unreachable members are forgotten.";
     CLUSTER_STANDING_STILL = Gauge "ringscrape_cluster_standing_still" []
         "1 while this node has stopped scraping because it stalled and no peer has responded since.";
     CLUSTER_STANDSTILLS = Counter "ringscrape_cluster_standstills_total" []

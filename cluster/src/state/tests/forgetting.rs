@@ -3,6 +3,7 @@
 
 use super::network::{Network, desired};
 use crate::state::{Event, ForgetError};
+use crate::store::Members;
 
 fn cluster(seed: u64, nodes: usize) -> Network {
     let mut network = Network::cluster(seed, nodes);
@@ -106,4 +107,42 @@ fn a_node_that_restarts_in_a_minority_does_not_evict_the_majority() {
     network.cut.clear();
     network.run(40_000);
     assert!((2..5).all(|index| network.deaths(index).is_empty()));
+}
+
+/// How many members vote in the store, as a node sees it.
+fn voters(network: &mut Network, index: usize) -> usize {
+    let now = network.now(index);
+    let members = Members::of(&network.state(index).snapshot(now), now.unix_ms);
+    members.unwrap().counted.len()
+}
+
+#[test]
+fn nodes_that_are_replaced_under_new_names_do_not_vote() {
+    for size in [2, 3] {
+        let mut network = Network::cluster(6, size);
+        for (old, new) in (0..7).zip(size..) {
+            network.kill(old);
+            network.run(4_000);
+            assert_eq!(network.active(), Vec::from_iter(old + 1..new));
+            network.run(8_000);
+            assert_eq!(voters(&mut network, new - 1), size);
+            network.start(&format!("n{new}"), 0, &[new - 1]);
+            network.run(100);
+            network.join_round_over(new);
+            network.set_desired(new, desired(1, 7));
+            network.run(10_000);
+            assert_eq!(voters(&mut network, new), size);
+        }
+    }
+}
+
+#[test]
+fn a_minority_gains_no_quorum_by_forgetting() {
+    let mut network = Network::cluster(7, 5);
+    (2..5).for_each(|index| network.kill(index));
+    network.run(10_000);
+    assert_eq!(forget(&mut network, "n2"), Ok(()));
+    network.run(20_000);
+    assert_eq!(network.active(), [0, 1, 3, 4]);
+    assert_eq!(voters(&mut network, 0), 5);
 }
