@@ -47,6 +47,8 @@ pub struct Stream {
     sent_ms: u64,
     /// When the first frame was sent, in monotonic ms.
     opened_ms: Option<u64>,
+    /// The member with which tables are to be compared, unless the address is a join address.
+    meant: Option<Arc<str>>,
 }
 
 /// Why a node opens a stream.
@@ -182,7 +184,15 @@ impl Stream {
             answerer: 0,
             sent_ms: 0,
             opened_ms: None,
+            meant: None,
         }
+    }
+
+    /// Takes the name that `Outbox::exchanges` gives. If that member's address has passed to a node
+    /// of another cluster, the exchange then fails instead of merging the clusters.
+    #[doc(hidden)]
+    pub fn set_meant(&mut self, name: &str) {
+        self.meant = (!name.is_empty()).then(|| name.into());
     }
 
     /// The random numbers that the opening and the accepting node chose to prevent replays; 0 if
@@ -280,6 +290,9 @@ impl Conversation<'_> {
                 failed(stream, None, Failure::Own)
             }
             (Step::Answer, Body::Answer(theirs, delta, part)) => {
+                if self.state.is_stranger(&theirs, stream.meant.as_deref()) {
+                    return failed(stream, None, Failure::Another(theirs.name));
+                }
                 self.merge(delta);
                 self.heard(&theirs, round_trip_ms);
                 let (delta, wants) = self.state.counter(&theirs, &part);
@@ -324,10 +337,10 @@ impl Conversation<'_> {
                 self.send(stream, welcome, Step::Request(speaker))
             }
             (Step::Welcome(to, request), Body::Welcome(speaker)) => {
-                self.contact(&speaker);
                 if to != speaker.name {
                     return failed(stream, None, Failure::Another(speaker.name));
                 }
+                self.contact(&speaker);
                 self.send(stream, *request, Step::Reply)
             }
             (Step::Request(speaker), Body::Handover(bytes)) => {

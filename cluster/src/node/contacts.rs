@@ -110,6 +110,10 @@ impl Contacts {
         }
     }
 
+    pub(super) fn knows(&self, name: &str) -> bool {
+        self.peers.contains_key(name)
+    }
+
     pub(super) fn address_of(&self, name: &str) -> Option<SocketAddr> {
         self.peers.get(name)?.address
     }

@@ -167,13 +167,19 @@ impl Node {
     pub fn receive(&mut self, from: SocketAddr, datagram: &[u8], now: Now, out: &mut Outbox) {
         self.counters.datagrams_received += 1;
         self.counters.bytes_received += datagram.len() as u64;
-        if let Err(cause) = self.take_datagram(from, datagram, now) {
+        if let Err(cause) = self.take_datagram(from, datagram, now, out) {
             self.counters.refused(cause);
         }
         self.settle_after(false, now, out);
     }
 
-    fn take_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Now) -> Result<(), Cause> {
+    fn take_datagram(
+        &mut self,
+        from: SocketAddr,
+        bytes: &[u8],
+        now: Now,
+        out: &mut Outbox,
+    ) -> Result<(), Cause> {
         let plain = Datagram::open(&self.keys, bytes)?;
         let datagram = Datagram::read(&plain)?;
         if *datagram.name == *self.state.own().name {
@@ -194,6 +200,14 @@ impl Node {
             return Err(Cause::Stale);
         }
         if !self.state.may_gossip() {
+            return Ok(());
+        }
+        // A stranger may be greeting the former holder of this address. It gets only this node's
+        // name, and opens an exchange if it knows that.
+        if !is_to_me && !self.contacts.knows(&sender) {
+            if !datagram.payload.is_empty() {
+                self.send(&Identity::unknown(from), &[], now, out);
+            }
             return Ok(());
         }
         // A datagram that names no recipient may be a replay of one sent to another node, so it

@@ -9,10 +9,11 @@ use super::crashes::{DeathTimes, INTERIM_MS};
 use super::messages::{Cluster, Delta, Summary};
 use super::table::{Put, is_outdated};
 use super::{Death, Event, Refusal, State};
-use crate::limits::is_incarnation;
+use crate::limits::{MEMBERS_MAX, is_incarnation};
 use crate::member::{Founder, Member, Planned, Stage};
 use crate::now::Now;
 use core::net::SocketAddr;
+use std::collections::HashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -45,9 +46,17 @@ pub(super) struct Start {
     waits_since_ms: Option<u64>,
     /// The times at which another process's entry under this node's name was seen.
     clashes_ms: Vec<u64>,
+    /// The addresses that members have had.
+    addresses: HashSet<SocketAddr>,
 }
 
 impl Start {
+    pub(super) fn note_address(&mut self, address: SocketAddr) {
+        if self.addresses.len() < MEMBERS_MAX {
+            self.addresses.insert(address);
+        }
+    }
+
     pub(super) fn size_class(&self) -> u8 {
         self.size_class
     }
@@ -123,6 +132,21 @@ impl State {
         let count = self.table.members().filter(is_active).count();
         let size_class = count.max(1).ilog2() as u8;
         self.start.raise_size_class(size_class);
+    }
+
+    /// Whether a node outside this cluster has only inherited the address at which it was asked:
+    /// that of the member `meant`, or else a join address.
+    pub(crate) fn is_stranger(&self, theirs: &Summary, meant: Option<&str>) -> bool {
+        let founder = theirs.cluster.map(|it| it.founder);
+        if founder == self.founder() || self.peers.get(&theirs.name).is_some() {
+            return false;
+        }
+        // A member's replacement founds a cluster if it has no join addresses of its own.
+        let has_founded = founder.is_some_and(|it| it.founded_ms >= theirs.incarnation as i64);
+        match meant {
+            Some(name) => *name != *theirs.name,
+            None => !has_founded && self.start.addresses.contains(&theirs.gossip_address),
+        }
     }
 
     /// Joins the cluster that `delta` comes from if this node has none, or if that one takes

@@ -128,6 +128,7 @@ impl State {
             if put != Put::Known && member.name != self.own.name {
                 // A newly learned incarnation counts as silent only from now on.
                 self.peers.present(&member.name, member.incarnation, now);
+                self.start.note_address(member.gossip_address);
                 self.note_lateness(&member, now);
             }
         }

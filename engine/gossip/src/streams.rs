@@ -134,7 +134,13 @@ impl Permit {
 pub(super) fn exchange(shared: &Shared, name: Arc<str>, address: SocketAddr) {
     let shared = shared.clone();
     task::spawn_local(async move {
-        let result = ask(&shared, address, Purpose::Exchange, pin!(pending())).await;
+        let result = ask(
+            &shared,
+            (&name, address),
+            Purpose::Exchange,
+            pin!(pending()),
+        )
+        .await;
         if let Err(error) = &result {
             debug!(%name, %address, %error, "a state exchange with a peer failed");
         }
@@ -154,12 +160,12 @@ type Withdrawn<'a> = Pin<&'a mut dyn Future<Output = ()>>;
 /// peer's reply if the connection carries a request (`Question`).
 pub(super) async fn ask(
     shared: &Shared,
-    address: SocketAddr,
+    peer: (&str, SocketAddr),
     purpose: Purpose,
     withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, StreamError> {
     let result = match Permit::find(shared, None) {
-        Some(_permit) => run_outgoing(shared, address, purpose, withdrawn).await,
+        Some(_permit) => run_outgoing(shared, peer, purpose, withdrawn).await,
         None => Err(StreamError::TooMany),
     };
     count(shared, &result);
@@ -168,7 +174,7 @@ pub(super) async fn ask(
 
 async fn run_outgoing(
     shared: &Shared,
-    address: SocketAddr,
+    (name, address): (&str, SocketAddr),
     purpose: Purpose,
     mut withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, StreamError> {
@@ -178,6 +184,7 @@ async fn run_outgoing(
     // Without this option the exchange is only slower.
     let _ = socket.set_nodelay(true);
     let (mut stream, first) = shared.core.borrow_mut().node.ask(purpose, now());
+    stream.set_meant(name);
     write_frame(&mut socket, &first).await?;
     loop {
         let frame = tokio::select! {
@@ -382,7 +389,7 @@ pub(super) async fn ask_node(
     withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, String> {
     let address = address.ok_or_else(|| format!("the node {to} is not known"))?;
-    let answer = ask(shared, address, purpose, withdrawn).await;
+    let answer = ask(shared, (to, address), purpose, withdrawn).await;
     answer.map_err(|error| format!("{to} ({address}): {error}"))
 }
 

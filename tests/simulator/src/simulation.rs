@@ -216,8 +216,8 @@ impl Simulation {
         for (address, bytes) in out.datagrams {
             self.send(id, address, bytes);
         }
-        for (_, address) in out.exchanges {
-            self.open(id, address, false);
+        for (name, address) in out.exchanges {
+            self.open(id, address, &name);
         }
         for event in events {
             self.event(id, event);

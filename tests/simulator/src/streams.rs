@@ -27,6 +27,8 @@ struct Line {
     /// If set, the stream breaks after this many more frames.
     frames_left: Option<u32>,
     is_join: bool,
+    /// The member that the asker expects, unless it asks a join address.
+    meant: String,
     /// Whether the exchange has completed.
     is_done: bool,
 }
@@ -44,7 +46,7 @@ const JOIN_ADDRESSES: usize = 4;
 
 impl Simulation {
     /// A node opens a stream.
-    pub(crate) fn open(&mut self, asker: NodeId, to: SocketAddr, is_join: bool) {
+    pub(crate) fn open(&mut self, asker: NodeId, to: SocketAddr, meant: &str) {
         let count = self.processes.len();
         let Some(answerer) = node_at(to).filter(|to| *to < count) else {
             return;
@@ -60,7 +62,8 @@ impl Simulation {
             asking: None,
             answering: None,
             frames_left: self.network.stream_fails_after(),
-            is_join,
+            is_join: meant.is_empty(),
+            meant: meant.to_owned(),
             is_done: false,
         };
         self.streams.open.insert(id, line);
@@ -92,8 +95,9 @@ impl Simulation {
             return;
         }
         let asked = self.drive(asker, |node, now, _| node.ask(Purpose::Exchange, now));
-        if let Some((stream, frame)) = asked {
+        if let Some((mut stream, frame)) = asked {
             if let Some(line) = self.streams.open.get_mut(&id) {
+                stream.set_meant(&line.meant);
                 line.asking = Some(stream);
             }
             self.send_frame(id, true, frame);
@@ -221,7 +225,7 @@ impl Simulation {
     /// A process tries a join address again.
     pub(crate) fn retry_join(&mut self, id: NodeId, life: u32, to: NodeId) {
         if self.processes[id].life == life && self.processes[id].is_up() {
-            self.open(id, address(to), true);
+            self.open(id, address(to), "");
         }
     }
 
@@ -266,7 +270,7 @@ impl Simulation {
             std::mem::take(&mut out.exchanges)
         });
         for (name, to) in exchanges.unwrap_or_default() {
-            self.open(id, to, name.is_empty());
+            self.open(id, to, &name);
         }
     }
 

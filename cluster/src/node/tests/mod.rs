@@ -206,3 +206,43 @@ fn a_planned_leave_kills_nobody() {
         assert!(!host.has_seen(|e| matches!(e, Event::Accused { .. })));
     }
 }
+
+#[test]
+fn clusters_merge_through_a_join_address_but_not_through_a_reused_one() {
+    for unused_ms in [0, 1_500, 10_000] {
+        let mut network = Network::joined(3, unused_ms);
+        let other = network.add("m0", &[KEY]);
+        network.start(other, &[]);
+        network.run_for(1_000);
+        network.kill(2);
+        network.run_for(unused_ms);
+        network.rename(2, "m1");
+        network.start(2, &[other]);
+        network.join(0, &[1, 2]);
+        network.run_for(1_000);
+        network.join(0, &[1, 2]);
+        network.run_for(30_000);
+        for (index, names) in [(0, ["n0", "n1"]), (2, ["m0", "m1"])] {
+            assert_eq!(network.hosts[index].active(network.unix_ms()), names);
+            assert_eq!(network.hosts[index].node.as_ref().unwrap().alive_count(), 1);
+        }
+        network.join(other, &[0]);
+        network.run_until_active(4, 60_000);
+    }
+}
+
+#[test]
+fn a_node_that_restarts_without_join_addresses_is_found_by_its_peers() {
+    let mut network = Network::joined(3, 1);
+    network.kill(0);
+    network.run_for(20_000);
+    // Under a new name, it must be at one of their join addresses.
+    network.rename(0, "new");
+    network.start(0, &[]);
+    network.join(1, &[0]);
+    network.run_until_active(3, 60_000);
+    network.kill(0);
+    network.run_for(20_000);
+    network.start(0, &[]);
+    network.run_until_active(3, 60_000);
+}

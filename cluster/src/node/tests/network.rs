@@ -182,6 +182,11 @@ impl Network {
         self.collect(index, out);
     }
 
+    /// Gives the next process at this address another name.
+    pub(super) fn rename(&mut self, index: usize, name: &str) {
+        self.hosts[index].settings.own.name = name.into();
+    }
+
     pub(super) fn kill(&mut self, index: usize) {
         self.hosts[index].node = None;
     }
@@ -425,7 +430,8 @@ impl Network {
         let Some(node) = &mut self.hosts[asker].node else {
             return;
         };
-        let (asking, first) = node.ask(Purpose::Exchange, now);
+        let (mut asking, first) = node.ask(Purpose::Exchange, now);
+        asking.set_meant(name);
         self.serial += 1;
         let stream = self.serial;
         let lives = (self.lives(Some(asker)), self.lives(answerer));
