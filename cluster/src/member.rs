@@ -149,6 +149,11 @@ impl HeavyTarget {
     /// The reserved job ID that marks the node's budget: the most samples per second that it
     /// accepts.
     pub const BUDGET: JobId = JobId(u64::MAX);
+    /// The reserved job ID of an entry whose `key` is a hash of the settings that decide which
+    /// targets the node's jobs have. Releases up to `66294411` take it for a target without cost.
+    /// A `DesiredState` gives the hash as its last job.
+    #[doc(hidden)]
+    pub const LAYOUT: JobId = JobId(u64::MAX - 1);
 
     /// An estimate of the total cost of a zone's targets that are not reported individually, for
     /// one replica index. Those targets are balanced by cost only once some node reports such an
@@ -186,7 +191,7 @@ impl HeavyTarget {
 
     /// Whether this describes a real target rather than a load estimate or a load limit.
     pub fn is_target(&self) -> bool {
-        self.job != Self::REST && self.job != Self::BUDGET
+        ![Self::REST, Self::BUDGET, Self::LAYOUT].contains(&self.job)
     }
 }
 

@@ -95,11 +95,14 @@ impl Timeline {
         let mut steps = Vec::with_capacity(self.views.len());
         for (from_ms, view) in &self.views {
             let ring = view.job(job);
+            let me = view.index_of(&self.me);
+            let own = me.and_then(|me| view.members()[me as usize].stage.job(job));
             steps.push(JobStep {
                 from_ms: *from_ms,
                 view,
                 ring,
-                me: view.index_of(&self.me),
+                me,
+                own_hash: own.map(|version| version.config_hash),
             });
         }
         JobTimeline { steps }
@@ -119,6 +122,7 @@ struct JobStep<'a> {
     ring: Option<&'a JobRing>,
     /// This node's index among the members of `view`.
     me: Option<u32>,
+    own_hash: Option<u64>,
 }
 
 impl JobStep<'_> {
@@ -126,8 +130,8 @@ impl JobStep<'_> {
     fn owner(&self, config_hash: u64, placement: &PlacementKey) -> Option<u32> {
         let ring = self.ring?;
         let owner = ring.owner_of(placement)?;
-        // This node owns the target only under the settings that the cluster agreed on.
-        let is_same = ring.config_hash == config_hash;
+        // This node owns the target only under the settings that it has announced.
+        let is_same = self.own_hash == Some(config_hash);
         (is_same || Some(owner) != self.me).then_some(owner)
     }
 

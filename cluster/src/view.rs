@@ -32,8 +32,10 @@ pub struct View {
 pub struct JobRing {
     /// The hash of the job settings that the members scraping the job agree on.
     pub config_hash: u64,
-    /// The number of members that have other settings, and so own none of the job's targets.
+    /// The number of members whose settings are not in force, and that own none of the job's targets.
     pub others: u32,
+    /// The hashes of other settings that give the same targets, and so are in force too.
+    alike: Vec<u64>,
     group: Arc<Group>,
     /// For each target so expensive that its owner is chosen by load rather than by the hash ring:
     /// the owner, by target key. `NOBODY` if no member has room.
@@ -73,6 +75,12 @@ pub enum PlacedBy {
 }
 
 impl JobRing {
+    /// Whether members with these settings scrape the job.
+    #[doc(hidden)]
+    pub fn is_in_force(&self, config_hash: u64) -> bool {
+        self.config_hash == config_hash || self.alike.contains(&config_hash)
+    }
+
     /// The owner of a target that has no zone, as an index into [`View::members`]. `None` if no
     /// member with the job has both a non-zero weight and room for the target.
     pub fn owner_index(&self, key: TargetKey) -> Option<u32> {
@@ -319,6 +327,17 @@ pub(crate) fn jobs_of(
     let mut groups = HashMap::<Vec<u32>, usize>::new();
     let mut all_groups = Vec::<Group>::new();
     let mut agreed = Vec::new();
+    // A member without a layout is of an earlier release, and all must find the owners as it does.
+    let layout = |one: &Active| {
+        Some(
+            one.stage
+                .heavy
+                .iter()
+                .find(|it| it.job == HeavyTarget::LAYOUT)?
+                .key,
+        )
+    };
+    let layouts: Option<Vec<u64>> = members.iter().map(layout).collect();
     let (mut votes, mut indexes) = (Vec::new(), Vec::new());
     while let Some(job) = lists
         .iter()
@@ -336,9 +355,17 @@ pub(crate) fn jobs_of(
         let Some((config_hash, most)) = elected(&mut votes, kept(job)) else {
             continue;
         };
-        let others = (votes.len() - most.len()) as u32;
+        let alike = (layouts.as_ref()).map_or_else(Vec::new, |all| alike(&votes, most, all));
+        let is_in_force = |hash| hash == config_hash || alike.contains(&hash);
         indexes.clear();
-        indexes.extend(votes[most].iter().map(|(_, index)| *index));
+        indexes.extend(
+            votes
+                .iter()
+                .filter(|it| is_in_force(it.0.config_hash))
+                .map(|it| it.1),
+        );
+        indexes.sort_unstable();
+        let others = (votes.len() - indexes.len()) as u32;
         let group = match groups.get(&indexes) {
             Some(group) => *group,
             None => {
@@ -347,7 +374,7 @@ pub(crate) fn jobs_of(
                 all_groups.len() - 1
             }
         };
-        agreed.push((job, config_hash, others, group));
+        agreed.push((job, (config_hash, alike), others, group));
     }
     let mut heavy = HashMap::new();
     if let Some(costs) = Costs::new(members) {
@@ -363,10 +390,11 @@ pub(crate) fn jobs_of(
         }
     }
     let groups: Vec<Arc<Group>> = all_groups.into_iter().map(Arc::new).collect();
-    let job_ring = |(job, config_hash, others, group): (JobId, u64, u32, usize)| {
+    let job_ring = |(job, (config_hash, alike), others, group): (JobId, _, u32, usize)| {
         let of_job = JobRing {
             config_hash,
             others,
+            alike,
             group: groups[group].clone(),
             heavy: heavy.remove(&job).unwrap_or_default().into(),
             former: None,
@@ -374,6 +402,20 @@ pub(crate) fn jobs_of(
         (job, of_job)
     };
     agreed.into_iter().map(job_ring).collect()
+}
+
+/// The settings hashes outside the range `most` of those members whose layout occurs within it.
+fn alike(votes: &[(JobVersion, u32)], most: Range<usize>, layouts: &[u64]) -> Vec<u64> {
+    let layout = |vote: &(JobVersion, u32)| layouts[vote.1 as usize];
+    let others = votes[..most.start].iter().chain(&votes[most.end..]);
+    let alike = others.filter(|one| {
+        votes[most.clone()]
+            .iter()
+            .any(|it| layout(it) == layout(one))
+    });
+    let mut hashes = Vec::from_iter(alike.map(|(version, _)| version.config_hash));
+    hashes.dedup();
+    hashes
 }
 
 /// Sorts `votes` stably by settings hash, and returns the hash that most members have and its range

@@ -36,6 +36,8 @@ const ROUND_MS_PER_NODE: u64 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     desired: Option<DesiredState>,
+    /// See `HeavyTarget::LAYOUT`.
+    layout: Option<HeavyTarget>,
     proposal: Option<Proposal>,
     /// When the engine became ready to scrape; monotonic.
     ready_since_ms: Option<u64>,
@@ -64,6 +66,18 @@ impl Plan {
     }
 
     pub(super) fn set_desired(&mut self, mut desired: DesiredState) {
+        let layout = desired
+            .jobs
+            .last()
+            .filter(|it| it.job == HeavyTarget::LAYOUT);
+        self.layout = layout.map(|it| HeavyTarget {
+            key: it.config_hash,
+            job: it.job,
+            ..HeavyTarget::budget(0)
+        });
+        if self.layout.is_some() {
+            desired.jobs = desired.jobs[..desired.jobs.len() - 1].into();
+        }
         // Truncate the lists, because peers would reject a member entry that exceeds the limits.
         if desired.jobs.len() > JOBS_MAX {
             desired.jobs = desired.jobs[..JOBS_MAX].into();
@@ -76,6 +90,16 @@ impl Plan {
             *heavy = heavy[..HEAVY_MAX].into();
         }
         self.desired = Some(desired);
+    }
+
+    /// `costs_to_publish`, with the present layout.
+    fn heavy(&self, desired: &DesiredState, before: &Stage) -> Arc<[HeavyTarget]> {
+        let costs = costs_to_publish(desired, before);
+        let mut all = Vec::from_iter(without_layout(&costs).copied());
+        if let Some(layout) = self.layout.filter(|_| all.len() < HEAVY_MAX) {
+            all.insert(all.partition_point(|one| *one < layout), layout);
+        }
+        all.into()
     }
 
     /// Whether a change is waiting to be proposed or confirmed.
@@ -118,6 +142,10 @@ pub(super) fn is_in_time(member: &Member, now: Now) -> bool {
         let left_ms = lead::agreement_ms(lead_ms) + IN_TIME_MS.min(lead_ms / 5);
         now.unix_ms <= next.stage.from_ms.saturating_sub(left_ms)
     })
+}
+
+fn without_layout(all: &[HeavyTarget]) -> impl Iterator<Item = &HeavyTarget> {
+    all.iter().filter(|one| one.job != HeavyTarget::LAYOUT)
 }
 
 fn same_settings(a: &[JobVersion], b: &[JobVersion]) -> bool {
@@ -229,7 +257,7 @@ impl State {
             stage.is_active
                 && stage.weight == desired.weight
                 && same_settings(&stage.jobs, &desired.jobs)
-                && stage.heavy == costs_to_publish(&desired, stage)
+                && stage.heavy == self.plan.heavy(&desired, stage)
         } else {
             !stage.is_active
         };
@@ -293,7 +321,7 @@ impl State {
             is_active: desired.is_active,
             weight: desired.weight,
             jobs: self.backdate_jobs(&desired.jobs),
-            heavy: costs_to_publish(&desired, &before),
+            heavy: self.plan.heavy(&desired, &before),
         };
         self.plan.wanted_ms = None;
         let proposed_ms = now.unix_ms;
@@ -317,7 +345,7 @@ impl State {
         let is_of_jobs = before.is_active
             && stage.is_active
             && before.weight == stage.weight
-            && before.heavy == stage.heavy
+            && without_layout(&before.heavy).eq(without_layout(&stage.heavy))
             && !self.is_large()
             && !self.has_heavy_target(&changed_jobs(&before.jobs, &stage.jobs));
         let lead = match is_of_jobs {

@@ -47,7 +47,7 @@ impl CrashInterim {
         let has_budgets = self.anew.has_budgets();
         for (job, ring) in &mut jobs {
             let former = before.get(job);
-            let former = former.filter(|former| former.config_hash == ring.config_hash);
+            let former = former.filter(|former| former.is_in_force(ring.config_hash));
             ring.former = former.map(|former| {
                 Arc::new(OwnersBeforeCrash {
                     ring: former.clone(),

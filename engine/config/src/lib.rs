@@ -80,7 +80,7 @@ pub use {
     reference::key_paths,
     ring::RingSettings,
     rule_list::read_rules,
-    settings_hash::series_hash,
+    settings_hash::{series_hash, targets_hash},
     shaping::read_aggregation_rule,
     variables::{has_references, of_process as environment_variable, parse_with_references},
 };

@@ -67,6 +67,30 @@ pub fn settings_hash(job: &ScrapeConfig) -> u64 {
     hash.0.digest()
 }
 
+/// Hashes the settings that decide which targets a job has, and their keys. Nodes that differ only
+/// in the others can still divide the targets among themselves.
+pub fn targets_hash(job: &ScrapeConfig) -> u64 {
+    let if_read = |label, ms| {
+        if job.relabel_configs.reads(label) {
+            ms
+        } else {
+            0
+        }
+    };
+    let options = job.rules.options().clone();
+    settings_hash(&ScrapeConfig {
+        scrape_interval_ms: if_read("__scrape_interval__", job.scrape_interval_ms),
+        scrape_timeout_ms: if_read("__scrape_timeout__", job.scrape_timeout_ms),
+        rules: ScrapeRules::default()
+            .with_settings(|own| own.options = options)
+            .into(),
+        http_client: Default::default(),
+        target_limit: 0,
+        unit_version: 0,
+        ..job.clone()
+    })
+}
+
 /// Hashes the settings that can rename or reveal the series of a target whose labels and URL stay
 /// the same. It must never change, since aggregation saves it and hands it over.
 pub fn series_hash(job: &ScrapeConfig) -> u64 {
@@ -517,5 +541,34 @@ mod tests {
             "  file_sd_configs: [{files: [a.json]}]\n",
             "  file_sd_configs: [{files: [/b/c.json], refresh_interval: 1s}]\n",
         );
+    }
+
+    #[test]
+    fn only_what_decides_the_targets_changes_their_hash() {
+        for (settings, is_same) in [
+            (
+                "sample_limit: N, target_limit: N, scrape_interval: Nm, scrape_timeout: Ns",
+                true,
+            ),
+            (
+                "bearer_token: tN, metric_relabel_configs: [{target_label: lN}]",
+                true,
+            ),
+            ("metrics_path: /N", false),
+            ("static_configs: [{targets: [hN]}]", false),
+            ("relabel_configs: [{target_label: lN}]", false),
+            (
+                "scrape_interval: Nm, relabel_configs: [{source_labels: [__scrape_interval__], target_label: l}]",
+                false,
+            ),
+        ] {
+            let [a, b] = ["1", "2"].map(|number| {
+                let text =
+                    format!("scrape_configs: [{{job_name: j, {settings}}}]").replace('N', number);
+                let config = crate::Config::parse("/r.yml".as_ref(), &text, &|_| None).unwrap();
+                targets_hash(&config.scrape_configs[0])
+            });
+            assert_eq!(a == b, is_same, "{settings}");
+        }
     }
 }

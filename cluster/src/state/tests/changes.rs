@@ -3,7 +3,8 @@
 
 use super::network::{JOB, Network, desired};
 use crate::fixtures::START_MS;
-use crate::member::JobVersion;
+use crate::key::TargetKey;
+use crate::member::{HeavyTarget, JobVersion};
 use crate::state::Event;
 use proptest::prelude::*;
 
@@ -248,4 +249,38 @@ proptest! {
         let took_ms = change_of_a_job_ms(seed, held_up_after_ms, held_up_ms);
         prop_assert!(took_ms <= 1_600, "{took_ms} ms");
     }
+}
+
+#[test]
+fn settings_with_the_same_layout_move_no_target() {
+    let mut network = Network::cluster(1, 4);
+    let from_ms = network.time_ms;
+    // Returns the targets that the node owns under its new settings.
+    let mut change = |index: usize, config_hash: u64, layout: Option<u64>| {
+        let mut desired = desired(1, config_hash);
+        let layout = layout.map(|config_hash| JobVersion {
+            job: HeavyTarget::LAYOUT,
+            config_hash,
+            since_ms: 0,
+        });
+        desired.jobs = desired.jobs.iter().copied().chain(layout).collect();
+        network.set_desired(index, desired);
+        network.run(2_000);
+        let now_ms = network.now(index).unix_ms;
+        let timeline = network.state(index).timeline();
+        let keys = (0..100).map(|nth| TargetKey(nth * (u64::MAX / 100)));
+        Vec::from_iter(keys.filter(|key| timeline.window(JOB, config_hash, *key, now_ms).is_some()))
+    };
+    let shares = [0, 1, 2, 3].map(|index| change(index, 7, None));
+    assert_eq!(shares.concat().len(), 100);
+    for config_hash in [7, 8] {
+        assert_eq!(
+            [0, 1, 2, 3].map(|index| change(index, config_hash, Some(1))),
+            shares
+        );
+    }
+    assert_eq!(change(0, 9, Some(2)), [], "it has other targets");
+    change(3, 8, None);
+    assert_eq!(change(0, 9, Some(1)), [], "an earlier release is a member");
+    assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }

@@ -78,7 +78,7 @@ fn why(fleet: &Fleet, target: &CompactTarget) -> String {
     };
     let with = |member: &&Active| {
         let version = member.stage.job(job);
-        version.is_some_and(|version| version.config_hash == agreed.config_hash)
+        version.is_some_and(|version| agreed.is_in_force(version.config_hash))
     };
     let count = view.members().iter().filter(with).count();
     let place = match count {

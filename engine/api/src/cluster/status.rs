@@ -169,7 +169,8 @@ pub(super) fn causes(before: &Stage, after: &Stage) -> Vec<&'static str> {
     if before.jobs != after.jobs {
         causes.push("jobs");
     }
-    if before.heavy != after.heavy {
+    let is_cost = |one: &&HeavyTarget| one.job != HeavyTarget::LAYOUT;
+    if (before.heavy.iter().filter(is_cost)).ne(after.heavy.iter().filter(is_cost)) {
         causes.push("heavy");
     }
     causes
@@ -193,11 +194,11 @@ fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
         if nodes.len() < 2 {
             continue;
         }
-        let in_force = view.job(job).map(|agreed| agreed.config_hash);
+        let is_in_force = |hash| view.job(job).is_some_and(|ring| ring.is_in_force(hash));
         let mut versions: Vec<DriftVersion> = (nodes.into_iter())
             .map(|(hash, nodes)| DriftVersion {
                 config_hash: hash.map_or(String::new(), |hash| format!("{hash:016x}")),
-                is_in_force: hash.is_some() && hash == in_force,
+                is_in_force: hash.is_some_and(is_in_force),
                 nodes,
             })
             .collect();

@@ -438,7 +438,7 @@ impl Clustering {
         let desired = DesiredState {
             is_active: self.fitness.is_active(is_willing),
             weight: self.gossip.options.weight,
-            jobs: self.fitness.fit_jobs(jobs.job_versions()),
+            jobs: self.fitness.fit_jobs(jobs.announced()),
             heavy: self.costs.to_publish(),
         };
         if self.proposed.as_ref() != Some(&desired) {

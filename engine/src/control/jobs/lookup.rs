@@ -139,7 +139,7 @@ impl Jobs {
                     Owner::Undecided
                 };
             };
-            let agreed = job.versions.iter().find(|one| one.hash == ring.config_hash);
+            let agreed = job.versions.iter().find(|one| ring.is_in_force(one.hash));
             let Some(version) = agreed.filter(|_| job.has_answered) else {
                 return Owner::Undecided;
             };

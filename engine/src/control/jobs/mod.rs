@@ -21,6 +21,7 @@ pub(super) use lookup::{JobFigures, discovered};
 pub(super) use relabelling::Relabelling;
 use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
+use ringscrape_cluster::member::HeavyTarget;
 use ringscrape_cluster::member::{JobId, JobVersion, ZoneId};
 use ringscrape_config::ScrapeConfig;
 use ringscrape_shard::internal::ForcedError;
@@ -54,6 +55,7 @@ pub(super) struct Jobs {
     /// The cached result of `job_versions`: the id and settings hash of each job that the cluster
     /// shares.
     versions: Arc<[JobVersion]>,
+    announced: Arc<[JobVersion]>,
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     awaits_monitors: bool,
     yielding: Yielding,
@@ -100,6 +102,7 @@ impl Jobs {
             targets_max: 0,
             timeline: None,
             versions: Arc::from([]),
+            announced: Arc::from([]),
             awaits_monitors: false,
             yielding: Yielding::default(),
             undecided: BTreeSet::new(),
@@ -353,6 +356,11 @@ impl Jobs {
         self.versions.clone()
     }
 
+    /// `job_versions`, followed by the entry for `HeavyTarget::LAYOUT`.
+    pub(super) fn announced(&self) -> Arc<[JobVersion]> {
+        self.announced.clone()
+    }
+
     /// Updates the settings hashes that this node announces to the cluster for the `touched` jobs.
     fn note_versions(&mut self, touched: &[usize]) {
         let jobs = || touched.iter().map(|index| &self.jobs[*index]);
@@ -362,6 +370,17 @@ impl Jobs {
         versions.extend(jobs().filter_map(Job::shared_version));
         // The stable sort is fast on nearly sorted input.
         versions.sort();
+        let shared = self
+            .jobs
+            .iter()
+            .filter(|job| job.shared_version().is_some());
+        let layouts = shared.filter_map(|job| Some(job.versions.last()?.layout));
+        let layout = JobVersion {
+            job: HeavyTarget::LAYOUT,
+            config_hash: layouts.fold(0, u64::wrapping_add),
+            since_ms: 0,
+        };
+        self.announced = versions.iter().copied().chain([layout]).collect();
         self.versions = versions.into();
     }
 

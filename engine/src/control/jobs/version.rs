@@ -4,7 +4,7 @@ use super::unstable::Unstable;
 use crate::task;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
-use ringscrape_config::{ScrapeConfig, settings_hash};
+use ringscrape_config::{ScrapeConfig, settings_hash, targets_hash};
 use ringscrape_discovery::TargetGroup;
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::ForcedError;
@@ -103,6 +103,8 @@ pub(super) struct Version {
     identity: Identity,
     /// The hash of the settings. Nodes with equal hashes share the job's targets.
     pub(super) hash: u64,
+    /// Its part of `HeavyTarget::LAYOUT`.
+    pub(super) layout: u64,
     /// When this node got these settings, Unix ms.
     pub(super) since_ms: i64,
     /// All discovered targets, whoever scrapes them.
@@ -139,6 +141,7 @@ impl Version {
         let identity = identity_of(&config, identity);
         Self {
             hash: shared_hash(&config, identity),
+            layout: targets_hash(&config) ^ u64::from(identity == Identity::UrlAndLabels),
             borrowed_with: config.clone(),
             config,
             identity,

@@ -158,6 +158,13 @@ pub(super) fn faults(view: &ClusterView, fitness: &FitnessView) -> Vec<String> {
             .flat_map(|version| &version.nodes)
             .map(String::as_str)
             .collect();
+        if nodes.is_empty() {
+            faults.push(format!(
+                "job {} differs between nodes: each scrapes its share with its own settings",
+                job.job
+            ));
+            continue;
+        }
         faults.push(format!(
             "job {} differs or is missing on {}: those nodes do not scrape it",
             job.job,
