@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// A node is forgotten after this long without any news of it.
 const FORGET_AFTER_MS: u64 = 3_600_000;
+/// How long a restarted node may wait for its discovery before it resumes its targets.
+const RESUME_MS: u64 = 60_000;
 /// The minimum time between two comparisons of membership tables with the same node.
 const COMPARE_EVERY_MS: u64 = 200;
 /// The longest random delay before a comparison of membership tables. The delay keeps two nodes
@@ -241,7 +243,7 @@ impl Contacts {
     }
 
     /// Records that the failure detector reports a node as down, and starts verifying it.
-    pub(super) fn down(&mut self, identity: &Identity, now_ms: u64) {
+    pub(super) fn down(&mut self, identity: &Identity, has_targets: bool, now_ms: u64) {
         if let Some(known) = self.known(&identity.name, identity.incarnation, now_ms) {
             known.is_alive = false;
             let doubt = Doubt {
@@ -251,6 +253,18 @@ impl Contacts {
             };
             self.doubted.insert(identity.name.clone(), doubt);
             self.greet_ms.get_or_insert(now_ms + GREET_EVERY_MS);
+        } else if self
+            .peers
+            .get(&identity.name)
+            .is_some_and(|it| !it.is_alive)
+        {
+            // Its next run has spoken, but may end before it publishes an entry. Without this
+            // report, the earlier run would then count as up for ever.
+            self.doubted.entry(identity.name.clone()).or_insert(Doubt {
+                incarnation: identity.incarnation,
+                since_ms: now_ms + if has_targets { RESUME_MS } else { 0 },
+                ask_ms: u64::MAX,
+            });
         }
     }
 

@@ -405,7 +405,11 @@ impl Node {
                     self.contacts.up(&identity, now.monotonic_ms);
                     self.state.up(&identity.name, identity.incarnation, now);
                 }
-                Finding::Down(identity) => self.contacts.down(&identity, now.monotonic_ms),
+                Finding::Down(identity) => {
+                    let view = self.state.timeline().view_at(now.unix_ms);
+                    let has_targets = view.index_of(&identity.name).is_some();
+                    self.contacts.down(&identity, has_targets, now.monotonic_ms);
+                }
             }
         }
         for (name, incarnation) in self.contacts.believed_dead(now.monotonic_ms) {

@@ -413,6 +413,11 @@ impl State {
             self.write_own(own.now.clone(), None, now);
             return;
         };
+        // A node that has no targets stops at once, so its join must not take effect afterwards.
+        if !own.now.is_active && self.plan.desired().is_some_and(|it| !it.is_active) {
+            self.plan.drop_proposal();
+            return self.write_own(own.now.clone(), None, now);
+        }
         let from_ms = asked.stage.from_ms;
         let is_late = now.unix_ms > from_ms.saturating_sub(lead::agreement_ms(lead_ms));
         let entry = (own.incarnation, own.version);

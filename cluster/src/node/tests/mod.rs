@@ -246,3 +246,28 @@ fn a_node_that_restarts_without_join_addresses_is_found_by_its_peers() {
     network.start(0, &[]);
     network.run_until_active(3, 60_000);
 }
+
+#[test]
+fn a_run_that_ends_before_it_joins_does_not_keep_the_one_before_it_alive() {
+    for (has_left, patience_ms) in [(true, 15_000), (false, 90_000)] {
+        let mut network = Network::joined(3, 1);
+        let leave = |network: &mut Network, index| {
+            network.with(index, |node, now, out| {
+                node.set_desired(network::desired(false), now, out)
+            });
+        };
+        if has_left {
+            leave(&mut network, 2);
+        }
+        network.run_for(10_000);
+        network.kill(2);
+        let again = network.add("n2", &[KEY]);
+        network.start(again, &[0, 1]);
+        network.run_for(500);
+        network.kill(again);
+        leave(&mut network, 1);
+        network.run_until("the leave is over", patience_ms, |network| {
+            network.hosts[0].active(network.unix_ms()) == ["n0"]
+        });
+    }
+}

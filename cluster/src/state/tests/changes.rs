@@ -49,6 +49,18 @@ fn changes(seed: u64, lost_percent: u32, skew_ms: i64) -> (usize, usize) {
 /// One run in 40 may miss or duplicate scrapes: the news that a change is agreed must reach all
 /// nodes in time, which no protocol can guarantee on a lossy network.
 #[test]
+fn a_join_that_is_no_longer_wanted_is_withdrawn() {
+    let mut network = Network::cluster(1, 2);
+    let new = network.start("n2", 0, &[0]);
+    network.run(1_000);
+    network.set_desired(new, desired(1, 7));
+    network.leave(new);
+    network.run(10_000);
+    assert!(network.has_event(new, |event| matches!(event, Event::Proposed { .. })));
+    assert!(!network.has_event(new, |event| matches!(event, Event::Agreed { .. })));
+}
+
+#[test]
 fn where_a_third_gets_lost_hardly_a_change_is_late_anywhere() {
     let are_late = |seed: &u64| changes(*seed, 33, 0) != (0, 0);
     assert!((0..40).filter(are_late).count() <= 1);
