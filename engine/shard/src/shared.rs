@@ -4,6 +4,7 @@ use crate::delivery::{Commons, Orphans};
 use crate::memory::budget::Budget;
 use crate::scraping::appended::Appended;
 use crate::scraping::malformed::MalformedLines;
+use ringscrape_remote_write::internal::Fronts;
 use std::sync::{Arc, LazyLock};
 
 /// The state that shards share. Clones refer to the same state.
@@ -22,6 +23,11 @@ impl Shared {
     /// The backlogs without a successor, as of the last question for the shards' figures.
     pub fn orphans(&self) -> &Orphans {
         &self.delivery.orphans
+    }
+
+    /// How far the backlogs of this process and its peers have been sent.
+    pub fn fronts(&self) -> &Fronts {
+        &self.delivery.fronts
     }
 
     /// The value for entry points whose released signatures cannot take one. They pass it on.

@@ -182,6 +182,12 @@ impl Lanes {
         lanes.filter_map(|lane| lane.timestamp_ms).min()
     }
 
+    /// Whether the last of the free lanes has yet to meet its first record.
+    pub(super) fn has_unknown_time(&self) -> bool {
+        let free = self.0.iter().filter(|lane| lane.fence.is_none());
+        (free.min_by_key(|lane| lane.next)).is_some_and(|lane| lane.timestamp_ms.is_none())
+    }
+
     /// Whether a lane selects all targets, so that the head would take nothing.
     pub(super) fn select_all(&self) -> bool {
         self.0.iter().any(|lane| lane.targets.is_none())

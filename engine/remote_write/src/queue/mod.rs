@@ -13,6 +13,7 @@
 //!
 //! `lanes` say which records the reader takes, and `fences` which have to wait. A `stream` has the
 //! lanes and batches of one tenant in one range of the log, and `endpoint` runs all streams.
+//! `fronts` and `step` keep a backlog from running ahead of those of other queues.
 //!
 //! A batch is full at `samples_per_send_max` samples or near 4 MB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
@@ -30,6 +31,7 @@ pub(crate) mod cut;
 pub(crate) mod endpoint;
 mod evidence;
 mod fences;
+mod fronts;
 mod inbox;
 mod lanes;
 mod notice;
@@ -45,6 +47,7 @@ mod routing_reports;
 mod sender;
 mod shard_queue;
 pub(crate) mod stats;
+mod step;
 mod stream;
 
 pub use notice::Notice;

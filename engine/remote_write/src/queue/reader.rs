@@ -12,6 +12,7 @@ use super::fences::Gate;
 use super::lanes::{Lanes, Record, Section};
 use super::read_point::ReadPoint;
 use super::sender::{Outbox, Sender};
+use super::step::Step;
 use crate::compress::request::Message;
 use crate::read::ahead::ReadAhead;
 use crate::read::source::{LogSource, Next};
@@ -42,6 +43,8 @@ pub(super) enum Filled {
     More,
     /// The log has more records, but they cannot be read yet.
     Pending,
+    /// The next record has to wait for slower queues.
+    Ahead,
 }
 
 /// Where the records of one poll go.
@@ -49,6 +52,7 @@ pub(super) struct Downstream<'a, 'b> {
     pub(super) batcher: &'a mut Batcher,
     pub(super) sender: &'a mut Sender,
     pub(super) out: &'a mut Outbox<'b>,
+    pub(super) step: &'a mut Step,
     pub(super) now: Now,
 }
 
@@ -71,6 +75,8 @@ pub(super) struct Reader {
     ahead: ReadAhead,
     /// The records that lanes behind the head have put into batches only in part.
     begun: Vec<ReadPoint>,
+    /// The time of the record at `read`, if that has met the limit. It saves reading it again.
+    stopped_ms: Option<i64>,
 }
 
 impl Reader {
@@ -79,6 +85,7 @@ impl Reader {
             read: ReadPoint::at(start),
             ahead: ReadAhead::default(),
             begun: Vec::new(),
+            stopped_ms: None,
         }
     }
 
@@ -92,7 +99,11 @@ impl Reader {
     ) -> Filled {
         let behind = self.fill_behind(source, lanes, gate, to);
         match self.fill_new(source, lanes, gate, to) {
-            Filled::AtEnd => behind,
+            Filled::AtEnd => {
+                to.step.head_ms = Some(i64::MAX);
+                behind
+            }
+            Filled::Ahead if behind != Filled::AtEnd => behind,
             filled => filled,
         }
     }
@@ -113,8 +124,13 @@ impl Reader {
             if samples_left == 0 {
                 return Filled::More;
             }
-            let is_due =
-                !self.ahead.is_empty() && (self.ahead.is_due() || !may_read_ahead(lanes, to));
+            self.stopped_ms.take_if(|at_ms| !to.step.stops(*at_ms));
+            let is_stopped = self.stopped_ms.is_some();
+            if is_stopped && self.ahead.is_empty() {
+                return Filled::Ahead;
+            }
+            let is_due = !self.ahead.is_empty()
+                && (is_stopped || self.ahead.is_due() || !may_read_ahead(lanes, to));
             if !is_due
                 && !self.ahead.is_empty()
                 && let Some(outline) = source.outline(None, self.read.position())
@@ -127,6 +143,7 @@ impl Reader {
                     timestamp_ms: outline.timestamp_ms,
                 };
                 match lanes.head_takes(record, gate) {
+                    true if self.stops_at(record, to.step) => {}
                     true => self.read_ahead(outline, None, to),
                     false => self.read = ReadPoint::at(outline.end),
                 }
@@ -160,6 +177,7 @@ impl Reader {
                 {
                     self.read = ReadPoint::at(entry.end);
                 }
+                Next::Record(entry) if self.stops_at(Record::of(&entry), to.step) => {}
                 Next::Record(entry) if self.is_backlog(&entry, lanes, to) => {
                     // Reading a sample takes a fraction of the time of encoding it.
                     samples_left = samples_left.saturating_sub(entry.scrape.layout.len / 8);
@@ -176,6 +194,18 @@ impl Reader {
             }
         }
         Filled::More
+    }
+
+    /// Whether the head has to wait at this record for slower queues.
+    fn stops_at(&mut self, record: Record, step: &mut Step) -> bool {
+        step.head_ms = Some(record.timestamp_ms);
+        let stops = !self.is_within_record() && !step.admits(record.timestamp_ms);
+        if stops {
+            // A slower queue may wait for a mark just before this record.
+            self.read = ReadPoint::at(record.position);
+            self.stopped_ms = step.head_ms;
+        }
+        stops
     }
 
     /// Moves the free lanes behind the head on.
@@ -204,6 +234,10 @@ impl Reader {
             if samples_left == 0 || !self.ahead.is_empty() {
                 return Filled::More;
             }
+            let at_ms = lanes.oldest_ms(false).filter(|_| !lanes.has_unknown_time());
+            if at_ms.is_some_and(|at_ms| to.step.stops(at_ms)) {
+                return Filled::Ahead;
+            }
             let entry = match section.next(from) {
                 Next::Record(entry) => entry,
                 Next::Skip { next } => {
@@ -214,6 +248,10 @@ impl Reader {
             };
             let (mut read, mut work) = (ReadPoint::at(entry.end), 1);
             if lanes.free_take(Record::of(&entry), gate) {
+                if !to.step.admits(entry.scrape.timestamp_ms) {
+                    lanes.move_to(entry.position, Some(entry.scrape.timestamp_ms));
+                    return Filled::Ahead;
+                }
                 let is_its = |begun: &mut ReadPoint| begun.position() == entry.position;
                 let begun = self.begun.extract_if(.., is_its).next();
                 let taken = begun.map_or(0, |begun| begun.samples_taken_of(entry.position));
@@ -292,6 +330,7 @@ impl Reader {
         sender: &mut Sender,
     ) {
         self.begun.retain(|begun| begun.position() >= until);
+        self.stopped_ms = None;
         let (samples_max, exemplars) = (sender.size().batch_samples(), batcher.sends_exemplars());
         for (position, samples) in self.ahead.lose(until, samples_max, exemplars) {
             // The log counts a loss only from the latest record that was put in a request, so

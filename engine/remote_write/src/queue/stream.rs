@@ -7,10 +7,12 @@
 use super::batcher::{Batcher, OpenBatch};
 use super::causes::Cause;
 use super::fences::Gate;
+use super::fronts::Limit;
 use super::inbox::Inbox;
 use super::lanes::{Lanes, NO_END, Record, Section};
 use super::reader::{Downstream, Filled, PENDING_MS, Reader};
 use super::sender::{Lane, Outbox, Sender};
+use super::step::Step;
 use super::{Now, Polled, QueueOptions, Request};
 use crate::read::source::LogSource;
 use ringscrape_wal::scrape::Position;
@@ -30,18 +32,21 @@ impl Pipeline {
         &mut self,
         now: Now,
         (free, out): (u32, &mut Vec<Request>),
+        step: &mut Step,
         fill: impl FnOnce(&mut Downstream<'_, '_>) -> Filled,
     ) -> Polled {
         let (batcher, sender) = (&mut self.batcher, &mut self.sender);
-        let mut out = Outbox::new(out, free);
+        let mut out = Outbox::new(out, if step.is_ahead { 0 } else { free });
         sender.begin_poll(batcher.metadata(), now, &mut out);
         let filled = fill(&mut Downstream {
             batcher,
             sender,
             out: &mut out,
+            step,
             now,
         });
-        if batcher.is_due(filled == Filled::AtEnd, now) {
+        let is_complete = filled == Filled::Ahead && !batcher.open().is_empty();
+        if is_complete || batcher.is_due(filled == Filled::AtEnd, now) {
             batcher.close(sender, now, &mut out);
         }
         let due_ms = [
@@ -54,7 +59,11 @@ impl Pipeline {
         Polled {
             more: filled == Filled::More,
             at_end: filled == Filled::AtEnd,
-            wake_at_ms: due_ms.into_iter().flatten().min(),
+            wake_at_ms: due_ms
+                .into_iter()
+                .flatten()
+                .min()
+                .filter(|_| !step.is_ahead),
         }
     }
 }
@@ -99,6 +108,7 @@ pub(super) struct Stream {
     pub(super) reader: Option<Box<Reader>>,
     pub(super) inbox: Inbox,
     pub(super) batches: Batches,
+    pub(super) step: Step,
     /// Whether it sends nothing, for the sake of an older stream.
     pub(super) is_paused: bool,
     /// Records before this position may have passed fences, while the window allowed that.
@@ -126,6 +136,7 @@ impl Stream {
                 closed: Box::new(Lane::new(options, now)),
                 open: (!is_dealt).then(Box::default),
             },
+            step: Step::default(),
             is_paused: false,
             unfenced_until: Position::default(),
             wake_at_ms: 0,
@@ -185,6 +196,7 @@ impl Stream {
             self.reader.as_ref().and_then(|own| own.ahead().oldest_ms()),
             self.inbox.oldest().map(|entry| entry.scrape.timestamp_ms),
             self.lanes.oldest_ms(false),
+            self.step.waits_at_ms,
         ];
         all.into_iter().flatten().min()
     }
@@ -192,6 +204,36 @@ impl Stream {
     pub(super) fn oldest_ms(&self) -> Option<i64> {
         let held = self.lanes.oldest_ms(true).into_iter();
         held.chain(self.oldest_unheld_ms()).min()
+    }
+
+    /// The time of the oldest record for which other queues are to wait. Those at fences count,
+    /// because a fence opens only some time after the older samples have been sent.
+    pub(super) fn front_ms(&self) -> Option<i64> {
+        let all = self.oldest_ms().into_iter().chain(self.step.head_ms);
+        all.min()
+    }
+
+    /// Sets how far the stream may go for now.
+    pub(super) fn set_limit(&mut self, limit: Option<Limit>) {
+        let is_beyond = |at_ms: &i64| limit.is_some_and(|limit| *at_ms > limit.until_ms);
+        let beyond_ms = self.oldest_unheld_ms().filter(is_beyond);
+        let tried_ms = beyond_ms.filter(|_| limit.is_some_and(|limit| limit.may_try));
+        let limit_ms = tried_ms.or(limit.map(|limit| limit.until_ms));
+        self.step.is_ahead = beyond_ms != tried_ms && !self.lanes.has_unknown_time();
+        if std::mem::replace(&mut self.step.limit_ms, limit_ms) != limit_ms {
+            self.step.waits_at_ms = None;
+            self.wake();
+        }
+        // A record that waits must not be in the way of the older ones that a fence has let go.
+        if let Some(first) = self.inbox.first()
+            && self.step.stops(first.scrape.timestamp_ms)
+            && self.inbox.read.samples_taken_of(first.position) == 0
+            && let oldest = self.inbox.oldest().map(|entry| entry.position)
+            && (oldest.into_iter().chain(self.lanes.behind())).any(|at| at < first.position)
+        {
+            self.put_back();
+            self.wake();
+        }
     }
 
     /// The position before which everything is acknowledged, and the end of what was ever sent.
@@ -238,7 +280,9 @@ impl Stream {
             };
             own.fill(section, lanes, gate, to)
         };
-        (self.batches).enter(pipeline, |pipeline| pipeline.poll(now, out, fill))
+        (self.batches).enter(pipeline, |pipeline| {
+            pipeline.poll(now, out, &mut self.step, fill)
+        })
     }
 
     /// Sends what is due, and then one batch from the inbox, if its records `are_due` and it may be
@@ -250,10 +294,10 @@ impl Stream {
         now: Now,
         (free, out): (u32, &mut Vec<Request>),
     ) -> Polled {
-        let inbox = &mut self.inbox;
+        let (inbox, step) = (&mut self.inbox, &mut self.step);
         let polled = self.batches.enter(pipeline, |pipeline| {
             let before = out.len();
-            let polled = pipeline.poll(now, (free, out), |_| Filled::AtEnd);
+            let polled = pipeline.poll(now, (free, out), step, |_| Filled::AtEnd);
             let free = free.saturating_sub((out.len() - before) as u32);
             let Pipeline { batcher, sender } = pipeline;
             if !are_due || free == 0 || !sender.takes_batches(now) || !batcher.open().is_empty() {
@@ -261,8 +305,9 @@ impl Stream {
             }
             while let Some(entry) = inbox.first()
                 && batcher.could_send(entry, sender)
+                && let taken = inbox.read.samples_taken_of(entry.position)
+                && (taken > 0 || step.admits(entry.scrape.timestamp_ms))
             {
-                let taken = inbox.read.samples_taken_of(entry.position);
                 let (read, _) = batcher.add(entry, taken, sender, now);
                 if read.position() == entry.end {
                     inbox.pop();
@@ -301,6 +346,7 @@ impl Stream {
             self.put_back();
         }
         self.lanes.map_positions(|position| position.max(until));
+        self.step.waits_at_ms = None;
         self.wake();
     }
 

@@ -4,7 +4,7 @@ use super::filter::Filter;
 use super::old_logs::UNREADABLE_WAIT_MS;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::internal::{
-    Asker, EVERY_TARGET, EndpointQueue, EndpointReader, Outgoing,
+    Asker, EVERY_TARGET, EndpointQueue, EndpointReader, Fronts, Outgoing,
 };
 use ringscrape_remote_write::{Now, Polled};
 use ringscrape_wal::error::{Damage, ReadError};
@@ -59,6 +59,15 @@ impl Feeder {
             read_error_quiet_until_ms: 0,
             stuck: None,
         }
+    }
+
+    /// Keeps the queue in step with the others in `fronts`, even before it reads its log.
+    pub(super) fn join(&mut self, fronts: &Fronts, segments: &Segments, now: Now) {
+        let from = self.queue.cursor().0;
+        let first =
+            (segments.iter()).find(|info| Position::new(info.segment, info.data_end) > from);
+        let begin_ms = first.map_or(now.unix_ms, |info| info.created_ms);
+        self.queue.join(fronts, begin_ms, now);
     }
 
     /// Says which records belong to the endpoint: those for its `identity` and its `former` ones,
@@ -116,7 +125,10 @@ impl Feeder {
         out: &mut Vec<Outgoing>,
     ) -> Polled {
         let polled = match source {
-            _ if self.waiting == Waiting::All => return Polled::default(),
+            _ if self.waiting == Waiting::All => {
+                self.queue.keep_step(now);
+                return Polled::default();
+            }
             Source::Live(log) => {
                 let source = &mut self.filter.over(endpoint, self.reader.over(log));
                 self.queue.poll(source, now, free, out)

@@ -32,7 +32,7 @@ use old_logs::OldShardLogs;
 use outlet::Outlet;
 use ringscrape_config::{Endpoint, StartAt};
 use ringscrape_remote_write::internal::{
-    Books, EndpointQueue, EndpointReader, EqualEndpoints, Form,
+    Books, EndpointQueue, EndpointReader, EqualEndpoints, Form, Fronts, Member,
 };
 use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::cursor::CursorSet;
@@ -57,6 +57,7 @@ const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 pub struct Commons {
     quotas: Arc<Quotas>,
     notices: Arc<Notices>,
+    pub(crate) fronts: Fronts,
     pub(crate) orphans: Arc<Orphans>,
     /// By storage path.
     boards: Arc<routing::Registry<PathBuf, old_logs::Board>>,
@@ -86,6 +87,8 @@ pub struct Delivery {
     /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
     /// positions.
     links: Option<Vec<Link>>,
+    /// Keeps other backlogs waiting until all logs of this shard have queues.
+    opening: Option<Member>,
 }
 
 /// What applies to all queues of a shard.
@@ -153,6 +156,7 @@ impl Delivery {
     ) -> Self {
         let board = routing::shared(&commons.boards, options.storage_path.clone());
         Self {
+            opening: Some(commons.fronts.expect_more()),
             old_logs: OldShardLogs::new(options, storage.clone(), board, reports),
             site: Site {
                 shard: options.shard,
@@ -252,6 +256,7 @@ impl Delivery {
                     else {
                         continue;
                     };
+                    live.join(&self.site.commons.fronts, log.segments(), now);
                     live.queue.share_with(&self.equal_endpoints);
                     let mut outlet = Outlet::new(link.endpoint.clone(), live, channel, link.form);
                     (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
@@ -332,6 +337,10 @@ impl Delivery {
             let logs = (&mut *log, &mut self.old_logs);
             wake_at_ms = wake_at_ms.min(outlet.poll(&self.site, logs, next_record_ms, now));
         }
+        self.opening.take_if(|_| {
+            let is_open = |outlet: &Outlet| !outlet.awaits_opening(&self.old_logs);
+            self.old_logs.has_endpoints && self.outlets.iter().all(is_open)
+        });
         wake_at_ms
     }
 

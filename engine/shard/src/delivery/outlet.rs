@@ -219,7 +219,7 @@ impl Outlet {
         let endpoint = self.endpoint.clone();
         let identity = endpoint.identity.as_str();
         let mut wake_at_ms = u64::MAX;
-        // A log is begun once those before it are read, so that few at a time take memory.
+        // A log is begun once those before it are read or wait, so that few at a time take memory.
         let mut may_read = true;
         for index in 0..old_logs.dirs.len() {
             if self.sent.contains(&index) {
@@ -237,7 +237,8 @@ impl Outlet {
                 wake_at_ms = wake_at_ms.min(self.feed_sealed(index, site, log, old_logs, now));
             }
             let (dir, sealed) = (&old_logs.dirs[index], self.sealed.get(&index));
-            may_read &= dir.is_skipped || sealed.is_none_or(|one| one.feeder.has_reached_end);
+            let rests = |one: &Feeder| one.has_reached_end || one.queue.waits_for_others();
+            may_read &= dir.is_skipped || sealed.is_none_or(|one| rests(&one.feeder));
             let lacking = self.lacking_in(index, old_logs, |_| BEYOND, Asker::FOR_ALL);
             let is_sent = self.sent.contains(&index) && !dir.lacks_segments;
             old_logs.publish(index, identity, lacking, is_sent);
@@ -312,6 +313,7 @@ impl Outlet {
         let Some(mut feeder) = site.feeder(&self.endpoint, self.form, place, now) else {
             return;
         };
+        feeder.join(&site.commons.fronts, log.segments(), now);
         // No record will come for which a batch could wait.
         feeder.queue.expect_none_before(u64::MAX);
         if site.is_flushing {
@@ -508,7 +510,7 @@ impl Outlet {
         (!self.awaits_opening(old_logs)).then(|| Vec::from_iter(all))
     }
 
-    fn awaits_opening(&self, old_logs: &OldShardLogs) -> bool {
+    pub(super) fn awaits_opening(&self, old_logs: &OldShardLogs) -> bool {
         let is_known = |index| self.sent.contains(&index) || self.sealed.contains_key(&index);
         (old_logs.dirs.iter().enumerate()).any(|(index, dir)| !dir.is_skipped && !is_known(index))
     }

@@ -117,7 +117,7 @@ impl Node {
         std::fs::create_dir_all(&dir).unwrap();
         let mut log = ShardLog::new(LogOptions::default(), segment);
         let append = |record: &Arc<Scrape>| {
-            log.append(record.clone(), 0);
+            log.append(record.clone(), record.timestamp_ms);
             log.end()
         };
         let ends = records.iter().map(append).collect();
@@ -509,4 +509,87 @@ fn a_segment_that_fails_after_it_was_opened_is_given_up() {
             .symlink_metadata()
             .is_ok()
     );
+}
+
+impl Node {
+    /// Logs one sample a minute for each target, given with its shard, job and first minute, and
+    /// lets the ten hours pass that this takes.
+    fn log_backlog(&mut self, targets: &[(usize, u64, &str, i64)]) {
+        for minute in 0..600 {
+            for &(shard, key, job, _) in targets.iter().filter(|one| one.3 <= minute) {
+                let timestamp_ms = START_MS + minute * 60_000;
+                let scrape = Scrape {
+                    timestamp_ms,
+                    ..Scrape::clone(&record(key, job, 1))
+                };
+                self.shards[shard]
+                    .log
+                    .append(Arc::new(scrape), timestamp_ms);
+            }
+        }
+        self.now_ms += 600 * 60_000;
+    }
+
+    fn samples_in(&mut self, ms: u64) -> u32 {
+        self.run(ms).iter().sum()
+    }
+
+    /// Two shards with backlogs: one for two targets of job `a`, of which one waits at a fence,
+    /// and one for a target of `job`.
+    fn with_fenced_backlog(keys: &str, job: &str) -> Self {
+        let mut node = Self::new();
+        node.start(2, keys);
+        node.hold_back(&[[7].into(), [].into()], &[Position::default(); 2]);
+        node.log_backlog(&[(0, 7, "a", 0), (0, 8, "a", 0), (1, 9, job, 0)]);
+        node
+    }
+}
+
+#[test]
+fn backlogs_wait_for_one_at_a_fence_and_then_go_with_it() {
+    for keys in ["", TENANTS] {
+        let mut node = Node::with_fenced_backlog(keys, "a");
+        let early = node.samples_in(30_000);
+        assert!((20..=32).contains(&early), "{early} {keys}");
+        let now = node.now();
+        node.shards[0].delivery.release(1, &[], now);
+        let soon = node.samples_in(500);
+        assert!(soon < 300, "{soon} {keys}");
+        assert_eq!(early + soon + node.samples_in(40_000), 1_800, "{keys}");
+    }
+}
+
+#[test]
+fn a_backlog_that_stands_still_is_left_behind() {
+    for keys in ["", TENANTS] {
+        let mut node = Node::with_fenced_backlog(keys, "a");
+        assert_eq!(node.samples_in(120_000), 1_200, "{keys}");
+    }
+}
+
+#[test]
+fn neither_other_tenants_nor_fresh_first_wait_for_a_backlog() {
+    for keys in [TENANTS, WINDOWS[0].0] {
+        let mut node = Node::with_fenced_backlog(keys, "b");
+        assert!(node.samples_in(30_000) >= 600, "{keys}");
+    }
+}
+
+#[test]
+fn a_shard_with_only_new_samples_waits_when_the_receiver_returns() {
+    for (keys, failing) in [("", ""), (TENANTS, "a")] {
+        let mut node = Node::new();
+        node.start(2, keys);
+        node.log_backlog(&[(0, 7, "a", 0), (1, 8, "a", 599)]);
+        node.failing = Some(failing);
+        node.run(200_000);
+        node.failing = None;
+        let mut all = 0;
+        for _ in 0..400 {
+            all += node.samples_in(100);
+            let young = node.shards[1].delivery.outlets[0].stats().samples_sent;
+            assert!(young == 0 || all > 580, "{all} {keys}");
+        }
+        assert_eq!(all, 601, "{keys}");
+    }
 }

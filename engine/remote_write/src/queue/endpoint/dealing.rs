@@ -42,6 +42,8 @@ pub(super) struct Dealer {
     pub(super) seats: Arc<Seats>,
     pub(super) indexes: AHashMap<Arc<str>, usize>,
     pub(super) head: Position,
+    /// Like `Step::head_ms`.
+    pub(super) head_ms: Option<i64>,
     /// Whether the head is in a backlog.
     pub(super) is_behind: bool,
     /// Whether the head waits at a fence that holds back everything.
@@ -72,7 +74,7 @@ fn class(stream: &Stream) -> usize {
 }
 
 fn is_stalled(stream: &Stream, is_hanging: bool) -> bool {
-    is_hanging || stream.is_failing || stream.is_paused
+    is_hanging || stream.is_failing || stream.is_paused || stream.step.is_ahead
 }
 
 /// Where to read the log again, if the stream is behind and can use more records.
@@ -155,7 +157,7 @@ impl EndpointQueue {
             }
             let entry = match source.next(self.dealer.head) {
                 Next::End => {
-                    self.dealer.is_behind = false;
+                    (self.dealer.is_behind, self.dealer.head_ms) = (false, Some(i64::MAX));
                     return Filled::AtEnd;
                 }
                 Next::Pending => return Filled::Pending,
@@ -174,7 +176,7 @@ impl EndpointQueue {
                 }
                 Err(cause) => self.drop_unroutable(cause, &entry, now),
             }
-            self.dealer.head = entry.end;
+            (self.dealer.head, self.dealer.head_ms) = (entry.end, Some(entry.scrape.timestamp_ms));
             let lag_ms = now.unix_ms.saturating_sub(entry.scrape.timestamp_ms);
             self.dealer.is_behind = lag_ms > HEAD_LAG_MS_MAX;
         }
@@ -298,6 +300,7 @@ impl EndpointQueue {
         let tenant = Tenant::new(seat, self.new_stream(cursor, now), now.monotonic_ms);
         (self.dealer.indexes).insert(tenant.id.clone(), self.tenants.len());
         self.tenants.push(tenant);
+        self.in_step.look_at_ms = 0;
         self.tenants.len() - 1
     }
 

@@ -6,6 +6,7 @@
 
 mod dealing;
 mod fresh_first;
+mod in_step;
 mod reporting;
 mod saved;
 mod seats;
@@ -15,6 +16,7 @@ mod turns;
 pub use super::EVERY_TARGET;
 pub use super::batcher::EqualEndpoints;
 pub use super::fences::Asker;
+pub use super::fronts::{Fronts, Member, Standing};
 pub use super::rate::Rate;
 pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
 pub use crate::encode::spread::is_for;
@@ -32,6 +34,7 @@ use super::{Notice, Now, Polled, QueueOptions, Request, RequestId};
 use crate::compress::request::Form;
 use crate::read::source::LogSource;
 use dealing::Dealer;
+use in_step::InStep;
 use ringscrape_model::routing::Routing;
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use ringscrape_wal::cursor::Part;
@@ -55,6 +58,7 @@ pub struct EndpointQueue {
     dealer: Dealer,
     turns: Turns,
     saved: Saved,
+    in_step: InStep,
     /// Whether a tenant has several streams.
     is_split: bool,
     sent_beside: u64,
@@ -113,6 +117,7 @@ impl EndpointQueue {
             dealer: Dealer::new(seats),
             turns: Turns::new(shard_count),
             saved: Saved::default(),
+            in_step: InStep::default(),
             is_split: false,
             sent_beside: 0,
             is_flushing: false,
@@ -198,6 +203,7 @@ impl EndpointQueue {
             }
         }
         self.options.endpoint = endpoint;
+        self.follow_receiver(now);
     }
 
     /// Reads and encodes records, and appends about `free` requests to `out`, at most.
@@ -231,6 +237,11 @@ impl EndpointQueue {
             false => self.poll_streams(source, now, free, out),
         };
         polled.more |= self.guard_backlogs(now);
+        polled.wake_at_ms = polled
+            .wake_at_ms
+            .into_iter()
+            .chain(self.step_due_ms())
+            .min();
         self.thaw(source);
         if self.has_tenants() {
             self.checkpoint_if_due(out.len() > before, now);
@@ -249,6 +260,7 @@ impl EndpointQueue {
         free: u32,
         out: &mut Vec<Request>,
     ) -> Polled {
+        self.keep_step(now);
         let head = self.tenants[0].newest().head(Position::default());
         if source.place_of(head) != head {
             self.freeze(head);
@@ -283,6 +295,7 @@ impl EndpointQueue {
             return;
         };
         for stream in &mut self.tenants[index].streams {
+            let sent = self.pipeline.sender.counted().samples_sent;
             (stream.batches).enter(&mut self.pipeline, |Pipeline { batcher, sender }| {
                 sender.on_result(id, result, elapsed_us, now);
                 if let Some(target) = sender.take_newly_refused() {
@@ -290,6 +303,10 @@ impl EndpointQueue {
                     batcher.mark_unfiltered(target);
                 }
             });
+            if self.pipeline.sender.counted().samples_sent > sent {
+                let step = &mut stream.step;
+                step.newest_taken_ms = step.newest_taken_ms.max(step.admitted_ms);
+            }
             stream.wake();
         }
         self.collect_answer(index, now);

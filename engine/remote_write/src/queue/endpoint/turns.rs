@@ -68,6 +68,7 @@ impl EndpointQueue {
             }
         }
         let (head, again) = self.deal(source, now);
+        self.keep_step(now);
         let (has_worked, mut wake_at_ms) = self.take_turns(hanging, now, free, out);
         if [head, again].contains(&Filled::Pending) {
             wake_at_ms = wake_at_ms.min(now.monotonic_ms + PENDING_MS);
@@ -111,7 +112,8 @@ impl EndpointQueue {
                 for number in 0..self.tenants[index].streams.len() {
                     let tenant = &self.tenants[index];
                     let stream = &tenant.streams[number];
-                    if stream.is_paused || self.rank(tenant, number) != rank {
+                    if stream.is_paused || stream.step.is_ahead || self.rank(tenant, number) != rank
+                    {
                         continue;
                     }
                     let records_ms = self.records_due_ms(stream, now);
@@ -147,7 +149,9 @@ impl EndpointQueue {
             return u64::MAX;
         }
         let is_full = inbox.samples() >= self.options.endpoint.queue.samples_per_send_max.into();
-        let is_urgent = self.is_flushing || self.pipeline.batcher.is_hurried(now);
+        let is_urgent = self.is_flushing
+            || stream.step.limit_ms.is_some()
+            || self.pipeline.batcher.is_hurried(now);
         match is_full || inbox.is_half_full() || self.dealer.is_crowded(stream) || is_urgent {
             true => 0,
             false => inbox.due_ms,

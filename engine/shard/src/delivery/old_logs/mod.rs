@@ -66,7 +66,7 @@ pub(crate) struct OldShardLogs {
     pub(super) dirs: Vec<Dir>,
     /// The configured endpoints. Until they are known, nothing may be deleted.
     endpoints: Vec<Identities>,
-    has_endpoints: bool,
+    pub(super) has_endpoints: bool,
     /// The (endpoint, generation) pairs that this shard has reported as sent.
     reported: BTreeSet<(String, u64)>,
     /// The last scrapes of targets, waiting to be forwarded to the targets' new shards.

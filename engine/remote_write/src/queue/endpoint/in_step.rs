@@ -1,0 +1,120 @@
+//! Tells the other queues of a receiver how far this one has got, and gives its streams their limits.
+
+use super::EndpointQueue;
+use crate::queue::Now;
+use crate::queue::fronts::{CURRENT_MS, Fronts, Member};
+use crate::queue::retry::CONFIG_FAULT_PAUSE_MS;
+use ringscrape_model::settings::Endpoint;
+use std::hash::Hash;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+/// The time between two looks at the fronts: while they move, while they stand, and without a limit.
+const MOVING_MS: u64 = 5;
+const STANDING_MS: u64 = 250;
+const FREE_MS: u64 = 1_000;
+/// A look takes longer with more tenants, so this many make the pause a millisecond longer.
+const TENANTS_PER_MS: usize = 8;
+/// The time that a queue gets for its first request after its pause has ended.
+const MARGIN_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct InStep {
+    member: Option<Member>,
+    receiver: u64,
+    /// No unsent record was older than this when the queue was made.
+    begin_ms: i64,
+    pub(super) look_at_ms: u64,
+    /// Whether the queue has a front to tell, or a limit to follow.
+    is_involved: bool,
+}
+
+/// Headers and credentials count, because they may choose a tenant.
+fn receiver_of(endpoint: &Endpoint) -> u64 {
+    let (mut hasher, client) = (Xxh3::new(), &endpoint.http_client);
+    (
+        &endpoint.url,
+        &endpoint.headers,
+        &client.auth,
+        &client.headers,
+    )
+        .hash(&mut hasher);
+    hasher.digest()
+}
+
+impl EndpointQueue {
+    /// Keeps the queue in step with the others in `fronts`, unless it has `fresh_first`. Its log
+    /// has no unsent record from before `begin_ms`.
+    pub fn join(&mut self, fronts: &Fronts, begin_ms: i64, now: Now) {
+        self.in_step = InStep {
+            member: self.window_ms().is_none().then(|| fronts.join()),
+            receiver: receiver_of(&self.options.endpoint),
+            begin_ms,
+            ..InStep::default()
+        };
+        self.keep_step(now);
+    }
+
+    /// Moves to the fronts of another receiver, if new settings name one.
+    pub(super) fn follow_receiver(&mut self, now: Now) {
+        let has_moved = self.in_step.receiver != receiver_of(&self.options.endpoint);
+        if let Some(member) = self.in_step.member.take_if(|_| has_moved) {
+            (self.tenants.iter_mut()).for_each(|one| one.streams[0].step.newest_taken_ms = 0);
+            self.join(&member.fronts, self.in_step.begin_ms, now);
+        }
+    }
+
+    /// Whether a record waits for slower queues.
+    pub fn waits_for_others(&self) -> bool {
+        self.streams().any(|one| one.step.waits_at_ms.is_some())
+    }
+
+    /// When the queue has to be polled for the sake of `keep_step`.
+    pub(super) fn step_due_ms(&self) -> Option<u64> {
+        self.in_step.is_involved.then_some(self.in_step.look_at_ms)
+    }
+
+    /// Tells the fronts and learns the limits, if that is due. Each poll does it.
+    pub fn keep_step(&mut self, now: Now) {
+        let is_due = now.monotonic_ms >= self.in_step.look_at_ms || self.is_flushing;
+        let Some(member) = self.in_step.member.as_ref().filter(|_| is_due) else {
+            return;
+        };
+        let (endpoint, receiver) = (&self.options.endpoint, self.in_step.receiver);
+        let retry_ms = (endpoint.remote_timeout_ms).saturating_add(endpoint.queue.backoff_max_ms);
+        let patience_ms = retry_ms
+            .max(CONFIG_FAULT_PAUSE_MS)
+            .saturating_add(MARGIN_MS);
+        let is_old = |at_ms: &i64| now.unix_ms.saturating_sub(*at_ms) > CURRENT_MS;
+        let unread_ms = Some(self.unread_ms()).filter(is_old);
+        let (mut stores, own) = (member.fronts.lock(), (member.id, self.is_flushing));
+        stores.tell(own, receiver, unread_ms, now);
+        let mut pause_ms = unread_ms.map(|_| STANDING_MS);
+        for tenant in &mut self.tenants {
+            let key = xxh3_64_with_seed(tenant.id.as_bytes(), receiver);
+            let stream = &mut tenant.streams[0];
+            let front_ms = stream.front_ms().filter(is_old);
+            stores.tell(own, key, front_ms, now);
+            stream.step.newest_taken_ms = stores.note_taken(key, stream.step.newest_taken_ms, now);
+            let limit = stores.limit((receiver, key), patience_ms, now);
+            stream.set_limit(limit);
+            let own_ms = limit.map(|one| [STANDING_MS, MOVING_MS][usize::from(one.is_moving)]);
+            let all = [pause_ms, own_ms, front_ms.map(|_| FREE_MS)];
+            pause_ms = all.into_iter().flatten().min();
+        }
+        let work_ms = (self.tenants.len() / TENANTS_PER_MS) as u64;
+        self.in_step.is_involved = pause_ms.is_some();
+        self.in_step.look_at_ms = now.monotonic_ms + pause_ms.unwrap_or(FREE_MS) + work_ms;
+    }
+
+    /// A time before which there is no record that the streams do not know of yet.
+    fn unread_ms(&self) -> i64 {
+        let head_ms = match self.has_tenants() {
+            true => self.dealer.head_ms,
+            false => (self.tenants[0].streams[0].step.head_ms).and(Some(i64::MAX)),
+        };
+        let is_known = !self.streams().any(|one| one.lanes.has_unknown_time());
+        head_ms
+            .filter(|_| is_known)
+            .unwrap_or(self.in_step.begin_ms)
+    }
+}
