@@ -27,7 +27,10 @@ impl ClusterEvent {
                 !requests::is_tagged(bytes)
                     || matches!(
                         requests::decode(bytes),
-                        Some((Request::Lend { .. } | Request::Inputs, _))
+                        Some((
+                            Request::Lend { .. } | Request::Inputs | Request::Fronts(..),
+                            _
+                        ))
                     )
             }
             _ => false,

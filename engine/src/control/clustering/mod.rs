@@ -9,6 +9,7 @@ mod condition;
 mod cost_watch;
 mod custodian;
 mod fitness;
+mod fronts;
 mod gossip;
 mod handover;
 mod history;
@@ -151,6 +152,7 @@ impl Clustering {
             upgrade: Upgrade::new(peers.clone()),
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
             serving: Serving {
+                fronts: shards.shared().fronts().clone(),
                 adopted,
                 links,
                 custodian,
@@ -191,6 +193,7 @@ impl Clustering {
         (self.runs).record(self.links(), move || custodian.with(runs::others));
         self.serving.custodian.start(shards.mailboxes()).await;
         crate::task::spawn(inquiries::carry(self.inquirer.clone(), self.gossip.peers()));
+        fronts::exchange(self.serving.fronts.clone(), self.gossip.peers());
         self.serving.adopted.resume().await;
         self.serving.adopted.clone()
     }

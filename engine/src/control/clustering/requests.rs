@@ -8,6 +8,7 @@ use ringscrape_api::cluster::peers::{AskError, Peers, Question};
 use ringscrape_cluster::fitness::witness::Backlog;
 use ringscrape_config::Destination;
 use ringscrape_custody::Source;
+use ringscrape_remote_write::internal::Standing;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +75,8 @@ pub(super) enum Request {
     /// The payload is a question for the node's aggregation rules. The reply is `()`, with their
     /// answer as its payload.
     Inputs,
+    /// Tells how far the named node has sent its backlogs. The reply is a `Vec<Standing>`.
+    Fronts(String, Vec<Standing>),
 }
 
 /// Describes a log that moves to another node. The adopter also keeps it on disk.

@@ -6,6 +6,7 @@ use super::relay::Links;
 use super::requests::{Request, encode};
 use bytes::Bytes;
 use ringscrape_custody::{Notice, Question, Reply};
+use ringscrape_remote_write::internal::Fronts;
 
 /// The components of this node that answer other nodes' requests.
 #[derive(Clone)]
@@ -13,6 +14,7 @@ pub(super) struct Serving {
     pub(super) links: Links,
     pub(super) adopted: Adopted,
     pub(super) custodian: Custodian,
+    pub(super) fronts: Fronts,
 }
 
 impl Serving {
@@ -26,6 +28,9 @@ impl Serving {
         let question = match request {
             Request::Post(head) => {
                 return Ok(encode(&self.links.post_for_peer(head, payload).await, &[]));
+            }
+            Request::Fronts(node, all) => {
+                return Ok(super::fronts::answer(&self.fronts, &node, &all));
             }
             Request::OfferLog(manifest) => return Ok(encode(&adopted.offer(manifest).await, &[])),
             Request::LogPart { log, file, offset } => {
