@@ -2,6 +2,7 @@
 //! Membership changes must not miss or double a scrape, or lose a sample.
 
 mod aggregation;
+mod backlog;
 mod cardinality;
 mod clock_steps;
 mod clocks;
