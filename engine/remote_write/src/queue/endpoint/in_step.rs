@@ -1,4 +1,4 @@
-//! Tells the other queues of a receiver how far this one has got, and gives its streams their limits.
+//! Tells the other queues of a receiver how far this one has got, and limits its streams.
 
 use super::EndpointQueue;
 use crate::queue::Now;
@@ -8,7 +8,7 @@ use ringscrape_model::settings::Endpoint;
 use std::hash::Hash;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-/// The time between two looks at the fronts: while they move, while they stand, and without a limit.
+/// The time between two looks at the fronts: while they move or stand, and without a limit.
 const MOVING_MS: u64 = 5;
 const STANDING_MS: u64 = 250;
 const FREE_MS: u64 = 1_000;
