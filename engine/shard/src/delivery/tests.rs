@@ -9,9 +9,9 @@ use crate::log::SyncPolicy;
 use crate::{OldShardLog, ShardOptions};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_remote_write::internal::{Outgoing, Written};
 use ringscrape_remote_write::post::PosterReply;
-use ringscrape_remote_write::{DropCause, Now, SendResult};
+use ringscrape_remote_write::{DropCause, Message, Now, SendResult};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Layout, Route, Run, Target};
 use ringscrape_wal::log::{LogOptions, ShardLog, Write};
 use ringscrape_wal::recovery::segment_path;
@@ -211,7 +211,11 @@ impl Node {
                         code: if fails { 503 } else { 204 },
                         retry_after_ms: None,
                         reason: String::new(),
-                        written: None,
+                        written: (request.form.message == Message::V2).then(|| Written {
+                            samples: request.samples.into(),
+                            histograms: 0,
+                            exemplars: 0,
+                        }),
                     };
                     let answer = PosterReply::Ended {
                         id: request.id,
@@ -547,7 +551,8 @@ impl Node {
 
 #[test]
 fn backlogs_wait_for_one_at_a_fence_and_then_go_with_it() {
-    for keys in ["", TENANTS] {
+    let version_2 = "protobuf_message: io.prometheus.write.v2.Request";
+    for keys in ["", TENANTS, version_2, "protocol: otlp/http"] {
         let mut node = Node::with_fenced_backlog(keys, "a");
         let early = node.samples_in(30_000);
         assert!((20..=32).contains(&early), "{early} {keys}");
