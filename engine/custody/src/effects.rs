@@ -3,7 +3,7 @@
 use crate::fences::{SavedFences, Targets};
 use crate::protocol::{LogId, Mark, MovedLog, Notice, Question};
 use ringscrape_config::Destination;
-use ringscrape_shard::figures::EndpointFigures;
+use ringscrape_remote_write::{LastAnswer, QueueStats};
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,8 +77,23 @@ pub enum ShardQuestion {
 pub struct ShardState {
     /// The endpoints and tenants that are behind.
     pub behind: Vec<String>,
-    /// The figures of all endpoints.
-    pub endpoints: Vec<EndpointFigures>,
+    /// The queues of all endpoints.
+    pub endpoints: Vec<QueueState>,
+}
+
+/// How one shard gets on with one endpoint.
+#[derive(Debug, Clone, Default)]
+pub struct QueueState {
+    /// The endpoint's identity.
+    pub identity: String,
+    /// The queue's counters.
+    pub stats: QueueStats,
+    /// Whether everything logged is acknowledged.
+    pub is_drained: bool,
+    /// The receiver's latest response.
+    pub answer: Option<LastAnswer>,
+    /// The receiver's latest error response.
+    pub error: Option<LastAnswer>,
 }
 
 /// Another member of the cluster.

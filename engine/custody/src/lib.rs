@@ -19,7 +19,7 @@ mod receivers;
 mod whereabouts;
 
 pub use arrivals::{Assigned, Peers};
-pub use effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState, Ticket};
+pub use effects::{Effect, Member, Note, QueueState, Reply, ShardQuestion, ShardState, Ticket};
 pub use fences::{SavedFences, Targets};
 pub use leaving::Leaving;
 pub use node::{Custody, Earlier, OwnLog};

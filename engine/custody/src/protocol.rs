@@ -81,3 +81,9 @@ pub enum Question {
     /// Stop waiting for this node. `Done`.
     Forget(String),
 }
+
+/// Splits an entry of `Reply::Lacking` after the endpoint's identity. The rest names a part of the
+/// endpoint's samples, such as a tenant's, and only the shards read it.
+pub(crate) fn split_lacking(entry: &str) -> (&str, &str) {
+    entry.split_at(entry.find('\0').unwrap_or(entry.len()))
+}

@@ -1,10 +1,9 @@
 //! Tells which receivers are down or behind, here or on another node.
 
-use crate::effects::ShardState;
+use crate::effects::{QueueState, ShardState};
+use crate::protocol::split_lacking;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::LastAnswer;
-use ringscrape_shard::figures::EndpointFigures;
-use ringscrape_shard::internal::routing::split_lacking;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
@@ -29,8 +28,8 @@ pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
 
 /// The latest response on any shard, for each endpoint that has a shard with `is_chosen`.
 fn latest<'a>(
-    parts: impl Iterator<Item = &'a EndpointFigures> + Clone,
-    is_chosen: impl Fn(&EndpointFigures) -> bool,
+    parts: impl Iterator<Item = &'a QueueState> + Clone,
+    is_chosen: impl Fn(&QueueState) -> bool,
 ) -> BTreeMap<&'a str, Option<&'a LastAnswer>> {
     let chosen = parts.clone().filter(|part| is_chosen(part));
     let mut latest = BTreeMap::from_iter(chosen.map(|part| (part.identity.as_str(), None)));
@@ -45,7 +44,7 @@ fn latest<'a>(
 
 /// Whether there are unsent samples, and all are for receivers that are down. `parts` has each
 /// shard's figures of each endpoint.
-pub fn is_waiting_futile(parts: &[EndpointFigures], now_ms: i64) -> bool {
+pub fn is_waiting_futile(parts: &[QueueState], now_ms: i64) -> bool {
     let is_down = |one: &LastAnswer| is_outage(one) && now_ms - one.since_ms >= DOWN_AFTER_MS;
     let lacking = latest(parts.iter(), |part| !part.is_drained);
     !lacking.is_empty() && lacking.values().all(|answer| answer.is_some_and(is_down))
@@ -104,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_success_of_one_tenant_does_not_end_the_wait_of_another() {
-        let mut endpoint = EndpointFigures {
+        let mut endpoint = QueueState {
             identity: "e".to_owned(),
             answer: Some(LastAnswer {
                 status: 204,
@@ -112,7 +111,7 @@ mod tests {
                 since_ms: 0,
                 at_ms: 0,
             }),
-            ..EndpointFigures::default()
+            ..QueueState::default()
         };
         endpoint.stats.batches_pending = 1;
         let failing = vec!["e\0failing".to_owned()];
@@ -125,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_receiver_that_works_or_has_only_just_failed_is_waited_for() {
-        let endpoint = |status: u16, since_ms, is_drained| EndpointFigures {
+        let endpoint = |status: u16, since_ms, is_drained| QueueState {
             identity: status.to_string(),
             is_drained,
             answer: Some(LastAnswer {
@@ -134,7 +133,7 @@ mod tests {
                 since_ms,
                 at_ms: since_ms,
             }),
-            ..EndpointFigures::default()
+            ..QueueState::default()
         };
         for (other, is_futile) in [
             (endpoint(204, 0, true), true),

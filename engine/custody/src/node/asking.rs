@@ -8,11 +8,10 @@
 use super::Custody;
 use crate::effects::{Effect, Member, Note, Reply, ShardQuestion};
 use crate::fences::{Fence, PATIENCE_MS};
-use crate::protocol::{LogId, Mark, Notice, Question, Source};
+use crate::protocol::{LogId, Mark, Notice, Question, Source, split_lacking};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
-use ringscrape_shard::internal::routing::split_lacking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@
 use super::Custody;
 use crate::effects::{Effect, Reply};
 use crate::protocol::{Notice, Question, Source};
+use ringscrape_aggregation::Takeovers;
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{Now, PlacementKey, Timeline};
-use ringscrape_shard::internal::aggregating::Takeovers;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For how long a node's last results may be visible, and its targets may come to this one.

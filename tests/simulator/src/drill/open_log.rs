@@ -11,7 +11,7 @@ use super::{Ms, SECOND, START_MS, STEP_MS};
 use ringscrape_aggregation::{Input, Intake, Scraped, Settings, Takeovers, is_own};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Endpoint;
-use ringscrape_custody::{Reply, ShardQuestion, ShardState};
+use ringscrape_custody::{QueueState, Reply, ShardQuestion, ShardState};
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::post::PosterReply;
@@ -108,6 +108,18 @@ fn now(unix_ms: Ms) -> Now {
         unix_ms,
         monotonic_ms: unix_ms.abs_diff(START_MS),
     }
+}
+
+/// What custody needs of the shards' figures.
+pub(super) fn queue_states(figures: Vec<EndpointFigures>) -> Vec<QueueState> {
+    let state = |one: EndpointFigures| QueueState {
+        identity: one.identity,
+        stats: one.stats,
+        is_drained: one.is_drained,
+        answer: one.answer,
+        error: one.error,
+    };
+    figures.into_iter().map(state).collect()
 }
 
 fn live_dirs(folder: &Folder) -> impl Iterator<Item = PathBuf> + use<> {
@@ -431,8 +443,8 @@ impl OpenLog {
             )?),
             ShardQuestion::Behind(before_ms) => {
                 Reply::ShardStates(Option::from_iter(parts.map(|(it, log)| {
-                    let (behind, endpoints) =
-                        (it.behind(*before_ms)?, it.endpoint_figures(&log, now_ms));
+                    let behind = it.behind(*before_ms)?;
+                    let endpoints = queue_states(it.endpoint_figures(&log, now_ms));
                     Some(ShardState { behind, endpoints })
                 }))?)
             }

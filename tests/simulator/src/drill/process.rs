@@ -4,7 +4,7 @@
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
 use super::node::{DETECTION_MS, Node, Phase, Runs};
-use super::open_log::{OpenLog, set_shard_count};
+use super::open_log::{OpenLog, queue_states, set_shard_count};
 use super::plan::Kind;
 use super::shaping::Aggregation;
 use super::shard::{Last, Shard};
@@ -243,7 +243,9 @@ impl Drill {
     /// Advances a planned leave.
     pub(super) fn leave(&mut self, id: NodeId) {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
-        let is_futile = |node: &Node| is_waiting_futile(&node.logs[&None].figures(now_ms), now_ms);
+        let is_futile = |node: &Node| {
+            is_waiting_futile(&queue_states(node.logs[&None].figures(now_ms)), now_ms)
+        };
         match node.phase {
             Phase::Leaving(mut leaving) => {
                 let rules = node.own_log().aggregation.as_ref();

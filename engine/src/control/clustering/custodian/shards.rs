@@ -1,6 +1,7 @@
 //! Passes custody's messages to the shards of one log, in order, and collects their answers.
 
 use super::Finishing;
+use crate::control::shards::outage::queue_states;
 use crate::control::shards::{ask_each, collect};
 use crate::task;
 use ringscrape_custody::{Reply, ShardQuestion, ShardState};
@@ -86,7 +87,7 @@ async fn send(shards: &[Mailbox], question: ShardQuestion) -> Finishing {
                 else {
                     return Reply::Failed;
                 };
-                let endpoints = figures.into_iter().map(|shard| shard.endpoints);
+                let endpoints = figures.into_iter().map(|it| queue_states(it.endpoints));
                 let state = |(behind, endpoints)| ShardState { behind, endpoints };
                 Reply::ShardStates(behind.into_iter().zip(endpoints).map(state).collect())
             })
