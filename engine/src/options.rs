@@ -72,6 +72,8 @@ pub struct Options {
     /// How long a minority of a cluster waits before it takes over the targets of unresponsive
     /// members. 0 waits for an operator's command; `None` means 45 s.
     pub forget_after_ms: Option<u64>,
+    /// Whether the samples of a dead node's targets are sent without waiting for it to restart.
+    pub skips_crash_wait: bool,
     /// Whether shutdown skips the rest of the flush if all unsent samples are for receivers that
     /// are down.
     pub stops_early: bool,

@@ -1,11 +1,11 @@
 //! Defines what [`Custody`](crate::Custody) has its caller do, and the outcomes that it gets back.
 
 use crate::fences::{SavedFences, Targets};
-use crate::protocol::{LogId, Mark, MovedLog, Notice, Question};
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Progress, Question};
 use ringscrape_config::Destination;
 use ringscrape_remote_write::{LastAnswer, QueueStats};
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Ties a reply to what it answers.
@@ -128,6 +128,8 @@ pub enum Reply {
     Marks(Vec<Mark>),
     /// By mark.
     Lacking(Vec<Vec<String>>),
+    /// By the identities of the endpoints that have unsent samples.
+    Progress(BTreeMap<String, Progress>),
     /// The adopted log is not on the node: it has been sent, or it has moved on.
     Sent,
     MovedLogs(Vec<MovedLog>),

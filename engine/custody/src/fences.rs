@@ -12,6 +12,8 @@ use std::sync::Arc;
 /// How long a holder that has crashed is waited for in any case. A supervisor restarts a process in
 /// less, and it then sends the last seconds of its log.
 pub(crate) const PATIENCE_MS: u64 = 30_000;
+/// A holder that has not answered for this long is given up even during an outage.
+pub(crate) const GONE_MS: i64 = 7 * 24 * 3_600_000;
 /// How long a holder that runs may take to answer.
 const ANSWER_MS: u64 = 2_000;
 /// After a start, how long this node needs to find its peers and to try its receivers.

@@ -23,5 +23,5 @@ pub use effects::{Effect, Member, Note, QueueState, Reply, ShardQuestion, ShardS
 pub use fences::{SavedFences, Targets};
 pub use leaving::Leaving;
 pub use node::{Custody, Earlier, OwnLog};
-pub use protocol::{LogId, Mark, MovedLog, Notice, Question, Source};
+pub use protocol::{LogId, Mark, MovedLog, Notice, Progress, Question, Source};
 pub use receivers::is_waiting_futile;

@@ -63,6 +63,18 @@ pub struct MovedLog {
     pub(crate) at_ms: i64,
 }
 
+/// How the holder of a log gets on with one endpoint.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// The time of the oldest unsent sample.
+    pub(crate) oldest_ms: Option<i64>,
+    /// Whether the receiver answers with 429 or 5xx.
+    pub(crate) is_put_off: bool,
+    /// The time of the log's earliest fence that is closed for the endpoint.
+    pub(crate) fence_ms: Option<u64>,
+}
+
 /// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Question {
@@ -70,6 +82,8 @@ pub enum Question {
     Marks(LogId, Vec<u64>),
     /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
     Lacking(LogId, Vec<Mark>),
+    /// Is the log being sent, and if not, why? `Progress`.
+    Progress(LogId),
     /// Which logs has the node given away? `MovedLogs`.
     MovedLogs,
     /// Which of its endpoints may have other identities on other nodes? `Destinations`.

@@ -19,6 +19,13 @@ fn is_retried(answer: &LastAnswer) -> bool {
     is_outage(answer) || answer.status == 429
 }
 
+/// Whether the receiver has told the queue to try again later: in its latest response, or since
+/// `since_ms` in one for some tenant.
+pub(crate) fn is_put_off(queue: &QueueState, since_ms: i64) -> bool {
+    let recent = queue.error.iter().filter(|one| one.at_ms > since_ms);
+    (recent.chain(&queue.answer)).any(|one| matches!(one.status, 429 | 500..))
+}
+
 /// Whether an endpoint is behind, or its receiver has been down since `since_ms`.
 pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
     let mut errors = (shards.iter().flat_map(|one| &one.endpoints)).flat_map(|it| &it.error);
@@ -51,15 +58,15 @@ pub fn is_waiting_futile(parts: &[QueueState], now_ms: i64) -> bool {
 }
 
 /// The endpoints and tenants to which new samples cannot be sent yet, because requests fail or
-/// older samples go first.
-pub(crate) fn behind(shards: &[ShardState], are_all_held: bool) -> Vec<String> {
+/// older samples go first. Unless it `goes_by_tenant`, one tenant's failure counts for all.
+pub(crate) fn behind(shards: &[ShardState], goes_by_tenant: bool) -> Vec<String> {
     let mut behind = Vec::from_iter(shards.iter().flat_map(|one| one.behind.iter().cloned()));
     // The latest response also speaks for the tenants that have had no request from this node. But
     // if all new samples are held back, only those that are behind make requests.
     let parts = shards.iter().flat_map(|one| &one.endpoints);
     let mut failing = latest(parts, |part| part.stats.batches_pending > 0);
     failing.retain(|_, answer| answer.is_some_and(is_retried));
-    for entry in behind.iter().filter(|_| are_all_held) {
+    for entry in behind.iter().filter(|_| goes_by_tenant) {
         failing.remove(split_lacking(entry).0);
     }
     behind.extend(failing.into_keys().map(str::to_owned));

@@ -1,11 +1,10 @@
 //! Remembers where logs have gone, for the nodes that were paused or down when that was announced.
 
+use crate::fences::GONE_MS;
 use crate::protocol::{MovedLog, Notice};
 use std::collections::VecDeque;
 
 const HEARD_MAX: usize = 256;
-/// How long a node tells of a log that it gave away: as long as a fence can stay closed.
-const GIVEN_KEPT_MS: i64 = 3_600_000;
 
 /// What this node has heard from stopping nodes, and what it has given away itself.
 #[derive(Debug)]
@@ -17,7 +16,8 @@ pub(crate) struct Whereabouts {
 
 impl Whereabouts {
     pub(crate) fn new(mut given: Vec<MovedLog>, now_ms: i64) -> Self {
-        given.retain(|one| one.at_ms >= now_ms - GIVEN_KEPT_MS);
+        given.retain(|one| one.at_ms >= now_ms - GONE_MS);
+        given.drain(..given.len().saturating_sub(HEARD_MAX));
         let heard = VecDeque::new();
         Self { heard, given }
     }

@@ -117,6 +117,7 @@ pub fn run_or_join_ring(
         features: more.features,
         reload_interval_ms: more.reload_interval_ms,
         forget_after_ms: more.forget_after_ms,
+        skips_crash_wait: false,
         stops_early: more.stops_early,
         flags: more.flags,
     })

@@ -295,7 +295,7 @@ impl Control {
         self.sources.start().await;
         let (options, shards) = (&self.options, &self.shards);
         self.adopted = match &mut self.clustering {
-            Some(clustering) => Some(clustering.start(options.forget_after_ms, shards).await),
+            Some(clustering) => Some(clustering.start(options, shards).await),
             None => {
                 shards.broadcast(|| Message::ShareTimestamps(true)).await;
                 Adopted::resume_alone(&options.storage_path, shards).await

@@ -85,6 +85,12 @@ pub(crate) struct ClusterFlags {
     /// remains. With 0, the remaining nodes wait for `ringscrape cluster forget`.
     #[arg(long = "cluster.forget-after", value_name = "DURATION", value_parser = duration_ms)]
     pub(crate) forget_after_ms: Option<u64>,
+    /// Do not hold new samples back for 30s after a peer has died.
+    ///
+    /// Use this if dead nodes never return with their disks. If one does return, the receiver may
+    /// refuse its unsent samples as out of order.
+    #[arg(long = "cluster.skip-crash-wait")]
+    pub(crate) skips_crash_wait: bool,
     /// Share of the load that this node takes, relative to other nodes (1 to 100). Default: 1.
     #[arg(
         long = "cluster.weight", value_name = "N",

@@ -444,6 +444,7 @@ impl RunArguments {
     ) -> Result<Options, String> {
         let mount = Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?;
         let forget_after_ms = self.cluster.forget_after_ms;
+        let skips_crash_wait = self.cluster.skips_crash_wait;
         let has_ring = || self.reading.has_ring(&self.config_file);
         let Clustering { enabled, implied } = self.cluster.into_options(given_flags, has_ring)?;
         Ok(Options {
@@ -472,6 +473,7 @@ impl RunArguments {
             io: self.io.io(),
             strict: self.strict,
             forget_after_ms,
+            skips_crash_wait,
             features: filtered.features.expanding_env(self.reading.expands_env),
             flags,
             stops_early: self.flush_deadline_ms.is_none(),

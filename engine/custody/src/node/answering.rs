@@ -22,6 +22,7 @@ impl Custody {
             Question::Marks(log, _) if self.logs[&log].gates_for_all > 0 => Reply::Failed,
             Question::Marks(log, ids) => return self.answer_marks(ticket, log, ids),
             Question::Lacking(log, marks) => return self.answer_lacking(ticket, log, marks),
+            Question::Progress(log) => return self.answer_progress(ticket, log),
             Question::MovedLogs => {
                 self.inherit_notices(move |this| {
                     this.finish(

@@ -1,23 +1,24 @@
 //! Opens fences: asks the holders of the logs that they wait for how far those are sent.
 //!
-//! A crashed holder is waited for `PATIENCE_MS`, and then while this node is behind with the
-//! receiver too, since waiting then delays nothing. Any fence opens if the cluster forgets the
-//! holder, if that is silent for `SILENCE_MS_MAX`, or after `CLOSED_MS_MAX`, when receivers would
-//! refuse the samples as too old.
+//! A silent holder is waited for `PATIENCE_MS` after a crash, and otherwise for `SILENCE_MS_MAX`.
+//! After that it is waited for while this node cannot send either, since that delays nothing.
 
-use super::Custody;
-use crate::effects::{Effect, Member, Note, Reply, ShardQuestion};
-use crate::fences::{Fence, PATIENCE_MS};
+use super::stalls::{self, REVIEW_MS, Stalls};
+use super::{Custody, OWN, Pair};
+use crate::effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState};
+use crate::fences::{Fence, GONE_MS, PATIENCE_MS};
 use crate::protocol::{LogId, Mark, Notice, Question, Source, split_lacking};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::Now;
-use ringscrape_config::Destination;
+use ringscrape_config::{Destination, Endpoint};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// About the time that a machine needs to restart.
 const SILENCE_MS_MAX: u64 = 5 * 60_000;
-const CLOSED_MS_MAX: u64 = 3_600_000;
+/// For this long, the failure of one tenant keeps a silent holder's fences closed for the tenants
+/// that have made no request. They may be healthy, and only a request can show that.
+const UNTRIED_MS_MAX: u64 = 3_600_000;
 /// The pause between two questions doubles from the first value to the second.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
 const NOTE_AFTER_MS: u64 = 3_000;
@@ -32,19 +33,14 @@ pub(super) struct Inquiry {
     is_running: bool,
     pause_ms: u64,
     note_at_ms: Option<u64>,
+    review_at_ms: u64,
+    pub(super) stalls: Stalls,
 }
 
 impl Inquiry {
     pub(super) fn due_ms(&self) -> Option<u64> {
         (!self.is_running).then_some(self.due_ms)
     }
-}
-
-/// A log on this node, and another that it waits for.
-#[derive(Clone)]
-struct Pair {
-    log: LogId,
-    source: Source,
 }
 
 /// For each mark, the endpoints and tenants that lack records before it.
@@ -64,6 +60,8 @@ impl Custody {
             is_running: false,
             pause_ms: 0,
             note_at_ms: Some(self.now.monotonic_ms + NOTE_AFTER_MS),
+            review_at_ms: self.now.monotonic_ms + REVIEW_MS,
+            stalls: Stalls::new(),
         });
         (inquiry.due_ms, inquiry.pause_ms) = (0, 0);
     }
@@ -90,7 +88,14 @@ impl Custody {
                 }
             }
         }
-        due.into_iter().for_each(|pair| self.ask_marks(pair));
+        for pair in due {
+            self.release_early(&pair.log, &pair.source.node);
+            self.ask_marks(pair);
+        }
+    }
+
+    pub(super) fn inquiry(&mut self, pair: &Pair) -> Option<&mut Inquiry> {
+        (self.logs.get_mut(&pair.log)?.inquiries).get_mut(&pair.source)
     }
 
     fn fences(&mut self, log: &LogId) -> impl Iterator<Item = &mut Fence> + use<'_> {
@@ -101,7 +106,7 @@ impl Custody {
         (self.fences(&pair.log)).filter(|one| one.source == pair.source)
     }
 
-    fn ask(
+    pub(super) fn ask(
         &mut self,
         pair: Pair,
         question: Question,
@@ -118,7 +123,10 @@ impl Custody {
                 this.release_working(&pair.log);
                 this.conclude(pair);
             }
-            reply => then(this, pair, reply),
+            reply => {
+                this.deaths_ms.remove(&pair.source.node);
+                then(this, pair, reply)
+            }
         });
     }
 
@@ -147,6 +155,9 @@ impl Custody {
         let mut marks = Vec::from_iter(self.fences_of(&pair).filter_map(|one| one.mark.clone()));
         marks.dedup();
         if marks.is_empty() {
+            if self.fences_of(&pair).next().is_some() {
+                self.release_working(&pair.log);
+            }
             return self.conclude(pair);
         }
         let question = Question::Lacking(pair.source.log.clone(), marks.clone());
@@ -197,9 +208,19 @@ impl Custody {
     }
 
     fn take_answer(&mut self, pair: Pair, mut lacking: Lacking, theirs: &[Destination]) {
-        let entries = lacking.iter_mut().map(|(_, entries)| entries);
-        receivers::add_own_identities(entries, theirs, &self.destinations);
         let now = self.now;
+        let log = self.logs.get_mut(&pair.log);
+        let Some(inquiry) = log.and_then(|log| log.inquiries.get_mut(&pair.source)) else {
+            return;
+        };
+        stalls::update(&mut inquiry.stalls, &mut lacking);
+        let entries = lacking.iter_mut().map(|(_, entries)| entries);
+        let entries = entries.chain(inquiry.stalls.values_mut().map(|one| &mut one.entries));
+        receivers::add_own_identities(entries, theirs, &self.destinations);
+        let is_review_due = inquiry.review_at_ms <= now.monotonic_ms;
+        if is_review_due {
+            inquiry.review_at_ms = now.monotonic_ms + REVIEW_MS;
+        }
         let marked = self.fences_of(&pair).filter(|one| one.mark.is_some());
         marked.for_each(|one| one.note_answer(now));
         for (mark, lacking) in lacking {
@@ -207,22 +228,19 @@ impl Custody {
                 |one: &Fence| one.source == pair.source && one.mark.as_ref() == Some(&mark);
             self.release(&pair.log, is_its, &lacking);
         }
-        self.conclude(pair);
+        match is_review_due {
+            true => self.review(pair),
+            false => self.conclude(pair),
+        }
     }
 
     /// Ends a round of questions, and plans the next if a fence is still closed.
-    fn conclude(&mut self, Pair { log: id, source }: Pair) {
+    pub(super) fn conclude(&mut self, Pair { log: id, source }: Pair) {
         let now = self.now;
-        let is_old = |one: &Fence| one.source == source && one.age_ms(now) > CLOSED_MS_MAX;
-        self.give_up(
-            &id,
-            is_old,
-            "the node has not sent its samples after an hour",
-        );
-        let is_silent = |one: &Fence| {
-            one.source == source && one.silent_ms(now) > SILENCE_MS_MAX && !one.is_after_crash
+        let is_gone = |one: &Fence| {
+            (one.unanswered_since_ms).is_some_and(|at_ms| at_ms < now.unix_ms - GONE_MS)
         };
-        self.give_up(&id, is_silent, "the node has been silent for too long");
+        self.give_up(&id, is_gone, "the node has been silent for a week");
         self.save(&id);
         let Some(log) = self.logs.get_mut(&id) else {
             return;
@@ -271,28 +289,92 @@ impl Custody {
         }
     }
 
-    /// Opens the fences for crashed holders, except for the endpoints and tenants that are behind.
+    /// Opens the fences whose holders have been silent for long enough.
     fn release_working(&mut self, log: &LogId) {
+        let now = self.now;
+        let is_due = |one: &Fence| match one.is_after_crash {
+            true => one.patient_until_ms <= now.monotonic_ms,
+            false => one.silent_ms(now) > SILENCE_MS_MAX,
+        };
+        self.release_unless_behind(log, is_due, Vec::new());
+    }
+
+    /// If `node` has just been declared dead, opens its fences for the endpoints that need not wait
+    /// for a restart. An out-of-order window takes the node's samples after newer ones too.
+    fn release_early(&mut self, log: &LogId, node: &str) {
         let now_ms = self.now.monotonic_ms;
+        (self.deaths_ms).retain(|_, at_ms| now_ms < *at_ms + PATIENCE_MS);
+        let waits = |one: &Endpoint| {
+            !self.skips_crash_wait && one.routing().fresh_first_window_ms < Some(2 * PATIENCE_MS)
+        };
+        if self.deaths_ms.contains_key(node) && !self.endpoints.iter().all(|one| waits(one)) {
+            let waiting = self.endpoints.iter().filter(|one| waits(one));
+            let waiting = waiting.map(|one| one.identity.clone()).collect();
+            let is_due = |one: &Fence| one.is_after_crash && one.source.node == node;
+            self.release_unless_behind(log, is_due, waiting);
+        }
+    }
+
+    /// Opens the chosen fences, except for the `kept` endpoints, and for the endpoints and tenants
+    /// to which this node cannot send new samples anyway.
+    fn release_unless_behind(
+        &mut self,
+        log: &LogId,
+        is_chosen: impl Fn(&Fence) -> bool,
+        kept: Vec<String>,
+    ) {
         for are_all_held in [false, true] {
-            let due = self.fences(log).filter(|one| {
-                one.is_after_crash
-                    && one.patient_until_ms <= now_ms
-                    && one.is_for_all() == are_all_held
-            });
+            let due =
+                (self.fences(log)).filter(|it| is_chosen(it) && it.is_for_all() == are_all_held);
             let due = BTreeMap::from_iter(due.map(|one| (one.number, one.source_since_ms)));
             let Some(since_ms) = due.values().max() else {
                 continue;
             };
-            let (id, question) = (log.clone(), ShardQuestion::Behind(since_ms - USUAL_LAG_MS));
-            self.ask_shards(log, question, move |this, reply| {
-                if let Reply::ShardStates(shards) = reply {
-                    let is_due = |one: &Fence| one.is_after_crash && due.contains_key(&one.number);
-                    this.release(&id, is_due, &receivers::behind(&shards, are_all_held));
-                    this.save(&id);
-                }
+            let (id, since_ms) = (log.clone(), *since_ms);
+            let mut kept = [&kept[..], &self.unreached].concat();
+            receivers::add_own_identities([&mut kept].into_iter(), &[], &self.destinations);
+            self.with_states(log, since_ms - USUAL_LAG_MS, move |this, shards| {
+                let now = this.now;
+                let own = this.fences(&id).filter(|one| due.contains_key(&one.number));
+                let silent_ms = own.filter_map(|one| one.unanswered_since_ms).max();
+                let is_long = silent_ms.is_some_and(|at| now.unix_ms.abs_diff(at) > UNTRIED_MS_MAX);
+                kept.extend(receivers::behind(&shards, are_all_held || is_long));
+                // The holder may have answered meanwhile.
+                let is_due = |one: &Fence| {
+                    due.contains_key(&one.number)
+                        && (one.is_after_crash || one.silent_ms(now) > SILENCE_MS_MAX)
+                };
+                let is_over = |one: &Fence| is_due(one) && !one.is_after_crash && kept.is_empty();
+                this.give_up(&id, is_over, "the node has been silent for too long");
+                this.release(&id, is_due, &kept);
+                this.save(&id);
             });
         }
+    }
+
+    /// Goes on with the states of a log's shards, if they answer. An adopted log makes no requests
+    /// for the tenants that it has sent or holds back, so the node's own shards speak for it too.
+    fn with_states(
+        &mut self,
+        log: &LogId,
+        before_ms: i64,
+        then: impl FnOnce(&mut Self, Vec<ShardState>) + Send + 'static,
+    ) {
+        let is_own = *log == OWN;
+        self.ask_shards(log, ShardQuestion::Behind(before_ms), move |this, reply| {
+            let Reply::ShardStates(mut shards) = reply else {
+                return;
+            };
+            if is_own {
+                return then(this, shards);
+            }
+            this.ask_shards(&OWN, ShardQuestion::Behind(i64::MIN), |this, reply| {
+                if let Reply::ShardStates(own) = reply {
+                    shards.extend(own);
+                }
+                then(this, shards);
+            });
+        });
     }
 
     fn log_ids(&self) -> Vec<LogId> {
@@ -303,10 +385,12 @@ impl Custody {
     pub fn crashed(&mut self, node: &str, now: Now) {
         self.now = now;
         let crashed = node.to_owned();
+        self.deaths_ms.insert(crashed.clone(), now.monotonic_ms);
         self.wait_past(node, move |this| {
             for log in this.log_ids() {
                 let its = this.fences(&log).filter(|one| one.source.node == crashed);
                 if its.map(|one| one.is_after_crash = true).count() > 0 {
+                    this.release_early(&log, &crashed);
                     this.release_working(&log);
                 }
             }

@@ -1,7 +1,8 @@
 //! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
-//! `closing` and `unannounced` close fences, `asking` opens them, `answering` serves those of other
-//! nodes, `results` minds those of aggregation, and `departure` gives the logs away.
+//! `closing` and `unannounced` close fences, and `asking` and `stalls` open them. `answering`
+//! serves those of other nodes, and `results` minds those of aggregation. `departure` gives the
+//! logs away.
 //!
 //! Each step that needs an effect leaves a closure, which gets the reply.
 
@@ -10,6 +11,7 @@ mod asking;
 mod closing;
 mod departure;
 mod results;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod unannounced;
@@ -24,14 +26,22 @@ use crate::protocol::{LogId, MovedLog, Notice, Source};
 use crate::whereabouts::Whereabouts;
 use asking::Inquiry;
 use ringscrape_cluster::Now;
-use ringscrape_config::Destination;
+use ringscrape_config::{Destination, Endpoint};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const MUTED_AFTER_MS: u64 = 3_000;
 const OWN: LogId = None;
 
 /// What is done with the reply to an effect.
 type Then = Box<dyn FnOnce(&mut Custody, Reply) + Send>;
+
+/// A log on this node, and another that it waits for.
+#[derive(Clone)]
+struct Pair {
+    log: LogId,
+    source: Source,
+}
 
 /// What the previous run of a node has left on its disk.
 #[derive(Debug, Default)]
@@ -85,7 +95,13 @@ pub struct Custody {
     whereabouts: Whereabouts,
     /// Whether a peer has told the notices from before this run.
     has_inherited: bool,
+    endpoints: Vec<Arc<Endpoint>>,
     destinations: Vec<Destination>,
+    /// The identities of the endpoints to which this node has no way.
+    unreached: Vec<String>,
+    /// When the cluster has lately declared each of these nodes dead. They have not answered since.
+    deaths_ms: BTreeMap<String, u64>,
+    skips_crash_wait: bool,
     /// When to ask peers for the notices of silent nodes. `None` while that is being done.
     catch_up_ms: Option<u64>,
     /// When a departure that is still copying counts as slow.
@@ -123,7 +139,11 @@ impl Custody {
             logs: BTreeMap::new(),
             whereabouts: Whereabouts::new(earlier.moves, now.unix_ms),
             has_inherited: false,
+            endpoints: Vec::new(),
             destinations: Vec::new(),
+            unreached: Vec::new(),
+            deaths_ms: BTreeMap::new(),
+            skips_crash_wait: false,
             catch_up_ms: Some(0),
             slow_move_ms: None,
             last_number: 0,
@@ -189,8 +209,18 @@ impl Custody {
     }
 
     /// Sets the endpoints of this node.
-    pub fn set_destinations(&mut self, destinations: Vec<Destination>) {
-        self.destinations = destinations;
+    pub fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
+        (self.endpoints, self.destinations) = (endpoints.to_vec(), Destination::of_all(endpoints));
+    }
+
+    /// Sets the endpoints whose requests and probes all fail, and for which no peer relays.
+    pub fn set_unreached(&mut self, identities: Vec<String>) {
+        self.unreached = identities;
+    }
+
+    /// Gives dead nodes no time to come back with their disks, as long as the receivers work.
+    pub fn skip_crash_wait(&mut self) {
+        self.skips_crash_wait = true;
     }
 
     /// Records where the log ends, for the handover `id`. Send that once the ticket is finished.
@@ -213,10 +243,12 @@ impl Custody {
     }
 
     /// Whether samples have been waiting for a while. The node may then make no requests, so it
-    /// must probe its receivers: the peer that it waits for may need it as a relay.
+    /// must probe its receivers: the peer that it waits for may need it as a relay, and fences
+    /// stay closed for as long as a receiver seems to be down.
     pub fn is_muted(&self, now: Now) -> bool {
         let is_long = |one: &Fence| !one.is_after_crash && one.age_ms(now) >= MUTED_AFTER_MS;
         self.logs[&OWN].fences.iter().any(is_long)
+            || !self.unreached.is_empty() && self.all_fences().next().is_some()
     }
 
     /// Whether another node waits until this one has sent some of its own log.

@@ -2,12 +2,12 @@
 //! simulator tests them together.
 
 use super::*;
-use crate::effects::{Member, ShardState};
+use crate::effects::{Member, QueueState, ShardState};
 use crate::protocol::Question;
 use ringscrape_config::Config;
-use ringscrape_remote_write::QueueOptions;
 use ringscrape_remote_write::internal::{Asker, EndpointQueue};
 use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::{LastAnswer, QueueOptions};
 use ringscrape_wal::scrape::Position;
 use serde_json::json;
 use std::sync::Arc;
@@ -33,6 +33,10 @@ struct Node {
     end: End,
     saved: Option<SavedFences>,
     is_discarded: bool,
+    /// What its shard says of the endpoint `receiver`. Unless that is drained, it lacks records.
+    state: Option<QueueState>,
+    /// What lacked at the latest release of a fence.
+    lacking: Vec<String>,
     /// The nodes that wait for the answers with these tickets, and their own tickets.
     askers: BTreeMap<Ticket, (&'static str, Ticket)>,
 }
@@ -71,6 +75,8 @@ impl Cluster {
             queue: EndpointQueue::new(options, &[], (Arc::default(), 1), Default::default()),
             end: End(Position::default()),
             is_discarded: false,
+            state: None,
+            lacking: Vec::new(),
             askers: BTreeMap::new(),
         };
         self.nodes.insert(name, node);
@@ -103,6 +109,24 @@ impl Cluster {
     fn waits_for(&self, name: &str) -> Vec<String> {
         let file = serde_json::to_value(&self.nodes[name].saved).unwrap();
         file.as_object().unwrap().keys().cloned().collect()
+    }
+
+    /// Gives a node's shard the receiver's latest response, and its oldest unsent sample.
+    fn set_state(&mut self, name: &str, status: u16, oldest_ms: Option<i64>) {
+        let (text, at_ms) = ("".into(), self.now().unix_ms);
+        let mut state = QueueState {
+            identity: "receiver".to_owned(),
+            is_drained: oldest_ms.is_none(),
+            answer: Some(LastAnswer {
+                status,
+                text,
+                since_ms: at_ms,
+                at_ms,
+            }),
+            ..QueueState::default()
+        };
+        state.stats.timestamp_ms_oldest_pending = oldest_ms;
+        self.nodes.get_mut(name).unwrap().state = Some(state);
     }
 
     fn run(&mut self, seconds: u64) {
@@ -180,7 +204,11 @@ impl Cluster {
                 node.is_discarded = true;
                 (ticket, Reply::Positions(vec![node.end.0]))
             }
-            Effect::Release { .. } | Effect::Note(_) => return None,
+            Effect::Release { lacking, .. } => {
+                node.lacking = lacking.to_vec();
+                return None;
+            }
+            Effect::Note(_) => return None,
         })
     }
 }
@@ -196,8 +224,8 @@ impl Node {
                 ..Asker::FOR_ALL
             };
             match self.queue.lacking(mark[0], true, asker) {
-                Some(_) => Vec::new(),
-                None => vec!["receiver".to_owned()],
+                Some(_) if self.state.iter().all(|it| it.is_drained) => Vec::new(),
+                _ => vec!["receiver".to_owned()],
             }
         };
         match question {
@@ -211,7 +239,7 @@ impl Node {
             }
             ShardQuestion::Behind(_) => Reply::ShardStates(vec![ShardState {
                 behind: Vec::new(),
-                endpoints: Vec::new(),
+                endpoints: Vec::from_iter(self.state.clone()),
             }]),
         }
     }
@@ -499,4 +527,107 @@ fn a_log_stays_unless_the_adopter_and_all_older_nodes_hear_of_its_move() {
         // The targets that stay wait for the adopter in the next run.
         assert_eq!(cluster.waits_for("a") == ["adopter"], is_discarded);
     }
+}
+
+/// The minute in which b stops waiting for a, if that is within three hours. `each` sets the scene
+/// twice a minute.
+fn minute_given_up(each: impl Fn(&mut Cluster, i64)) -> Option<i64> {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.hand_over("a", "b", 1);
+    (0..360).map(|half| half / 2).find(|minute| {
+        each(&mut cluster, *minute);
+        cluster.run(30);
+        cluster.waits_for("b").is_empty()
+    })
+}
+
+#[test]
+fn the_hour_of_a_holder_begins_when_it_stops_advancing() {
+    let minute = minute_given_up(|all, minute| all.set_state("a", 204, Some(minute.min(80))));
+    assert!(matches!(minute, Some(140..145)), "{minute:?}");
+}
+
+#[test]
+fn the_hour_of_a_holder_stands_still_while_this_node_cannot_send() {
+    let minute = minute_given_up(|all, minute| {
+        all.set_state("a", 0, Some(0));
+        let unreached = (30..110).contains(&minute).then(|| "receiver".to_owned());
+        all.with("b", |it, _| it.set_unreached(Vec::from_iter(unreached)));
+    });
+    assert!(matches!(minute, Some(140..145)), "{minute:?}");
+}
+
+#[test]
+fn a_holder_that_the_receiver_puts_off_is_blamed_only_once_this_node_gets_through() {
+    for status in [429, 503] {
+        let minute = minute_given_up(|all, minute| {
+            all.set_state("a", status, Some(0));
+            if minute >= 80 {
+                all.set_state("b", 204, None);
+            }
+        });
+        assert!(matches!(minute, Some(140..145)), "{minute:?}");
+    }
+}
+
+#[test]
+fn a_holder_is_not_blamed_for_waiting_but_two_cannot_excuse_each_other() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    for (from, to, target) in [("a", "b", 1), ("b", "a", 2)] {
+        cluster.set_state(from, 401, Some(0));
+        cluster.hand_over(from, to, target);
+        cluster.run(1);
+    }
+    cluster.run(115 * 60);
+    assert!(cluster.waits_for("b").is_empty());
+    assert_eq!(cluster.waits_for("a"), ["b"]);
+    cluster.run(15 * 60);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_silent_node_is_waited_for_until_an_outage_ends_or_for_a_week() {
+    for (stays, ends) in [(false, true), (true, true), (true, false)] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.hand_over("silent", "a", 1);
+        cluster.with("a", |it, now| {
+            it.set_unreached(vec!["receiver".to_owned()]);
+            let node = "silent".to_owned();
+            match stays {
+                true => it.hear(Notice::Stays { node }),
+                false => it.crashed(&node, now),
+            }
+        });
+        cluster.run(1);
+        cluster.elapsed_ms += crate::fences::GONE_MS as u64 - 20_000;
+        cluster.run(10);
+        assert_eq!(cluster.waits_for("a"), ["silent"]);
+        assert!(cluster.with("a", |it, now| it.is_muted(now)));
+        match ends {
+            true => cluster.with("a", |it, _| it.set_unreached(Vec::new())),
+            false => cluster.run(10),
+        }
+        cluster.run(2);
+        assert!(cluster.waits_for("a").is_empty());
+    }
+}
+
+#[test]
+fn the_wait_for_a_dead_node_is_skipped_on_request_and_by_fresh_first() {
+    let text = "remote_write: [{name: plain, url: 'http://127.0.0.1/'},
+        {name: fresh, url: 'http://127.0.0.1/', fresh_first: {out_of_order_time_window: 1h}}]";
+    let config = Config::parse("/r.yml".as_ref(), text, &|_| None).unwrap();
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("killed", "a", 1);
+    cluster.hand_over("slow", "a", 2);
+    cluster.with("a", |it, now| {
+        it.set_endpoints(&config.remote_write);
+        it.crashed("killed", now);
+    });
+    cluster.run(1);
+    assert_eq!(cluster.nodes["a"].lacking, ["plain"]);
+    assert_eq!(cluster.waits_for("a"), ["killed", "slow"]);
+    cluster.with("a", |it, _| it.skip_crash_wait());
+    cluster.run(1);
+    assert_eq!(cluster.waits_for("a"), ["slow"]);
 }

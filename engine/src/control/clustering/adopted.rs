@@ -132,8 +132,7 @@ impl Adopted {
     pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
         self.endpoints.send_replace(endpoints.to_vec());
         self.table().has_endpoints = true;
-        let destinations = Destination::of_all(endpoints);
-        (self.custodian).with(|custody, _| custody.set_destinations(destinations));
+        (self.custodian).with(|custody, _| custody.set_endpoints(endpoints));
     }
 
     /// Describes a log by the endpoints with which this node sends it, for the next adopter.

@@ -31,7 +31,7 @@ mod upgrade;
 use super::jobs::{Change, Jobs, Update};
 use super::shards::{ForCluster, Shards};
 use crate::gossip::{FromGossip, ToGossip};
-use crate::options::RunError;
+use crate::options::{Options, RunError};
 pub(super) use adopted::Adopted;
 use arrivals::Arrivals;
 pub(super) use condition::Condition;
@@ -184,10 +184,13 @@ impl Clustering {
     /// Configures gossip, and goes on holding back the samples that, before the restart, were
     /// waiting for their targets' previous owners to send older ones. Call it before the shards get
     /// their endpoints.
-    pub(super) async fn start(&mut self, forget_after_ms: Option<u64>, shards: &Shards) -> Adopted {
-        let after_ms = forget_after_ms.unwrap_or(FORGET_AFTER_MS);
+    pub(super) async fn start(&mut self, options: &Options, shards: &Shards) -> Adopted {
+        let after_ms = options.forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
         let custodian = self.serving.custodian.clone();
+        if options.skips_crash_wait {
+            custodian.with(|custody, _| custody.skip_crash_wait());
+        }
         (self.runs).record(self.links(), move || custodian.with(runs::others));
         self.serving.custodian.start(shards.mailboxes()).await;
         crate::task::spawn(inquiries::carry(self.inquirer.clone(), self.gossip.peers()));
@@ -267,6 +270,8 @@ impl Clustering {
             ClusterEvent::Fitness(round) => {
                 let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
                 self.fitness.conclude(round, jobs, has_budgets);
+                let unreached = self.serving.links.unreached();
+                (self.serving.custodian).with(|custody, _| custody.set_unreached(unreached));
                 let view = self.timeline.view_at(i64::MAX);
                 self.places.copy(shards, self.gossip.peers(), view);
             }

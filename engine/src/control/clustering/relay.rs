@@ -71,6 +71,8 @@ pub(super) struct Link {
 pub(super) struct LinkState {
     /// Since when every direct request has failed.
     pub(super) failing_since: Option<Instant>,
+    /// Whether the latest failure may concern only one tenant, or a probe for having none.
+    may_be_partial: bool,
     pub(super) worked_at: Option<Instant>,
     /// When a request last failed, if only for one tenant or for a rate limit.
     failed_at: Option<Instant>,
@@ -158,6 +160,15 @@ impl Links {
             .iter()
             .map(|one| links.remove_entry(&one.identity));
         *links = kept.flatten().collect();
+    }
+
+    /// See `Custody::set_unreached`.
+    pub(super) fn unreached(&self) -> Vec<String> {
+        let is_so = |it: LinkState| {
+            it.failing_since.is_some() && it.through.is_none() && !it.may_be_partial
+        };
+        let links = self.all().into_iter().filter(|link| is_so(link.state()));
+        links.map(|link| link.identity.clone()).collect()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Link>> {
@@ -285,6 +296,7 @@ impl Link {
             }
         } else if state.worked_at.is_none_or(|worked_at| worked_at < began) {
             state.failing_since.get_or_insert(began);
+            state.may_be_partial = self.has_tenants && matches!(result, SendResult::Status { .. });
         }
         result
     }

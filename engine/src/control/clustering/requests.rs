@@ -56,6 +56,8 @@ pub(super) enum Request {
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
     AboutLog { log: String, question: Question },
+    /// Asks how the node gets on with a log. The reply is a `Progress` for each endpoint.
+    Progress { log: Option<String> },
     /// Stop waiting for `node` to send its samples. The reply is `()`.
     Forget { node: String },
     /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that

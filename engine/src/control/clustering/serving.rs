@@ -46,6 +46,7 @@ impl Serving {
             Request::LogMoved { from, to } => Question::Hear(Notice::Moved { from, to }),
             Request::Left { node } => Question::Hear(Notice::Left { node }),
             Request::LogStays { node } => Question::Hear(Notice::Stays { node }),
+            Request::Progress { log } => Question::Progress(log),
             Request::Notices => Question::Notices,
             Request::Destinations => Question::Destinations,
             Request::MovedLogs => Question::MovedLogs,

@@ -16,6 +16,9 @@ impl Drill {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
         if let Some(round) = node.round.take_if(|round| round.over_ms <= now_ms) {
             self.conclude(id, &round);
+            let node = &mut self.nodes[id];
+            let unreached = node.links.iter().filter(|(_, link)| link.is_unreached());
+            (node.custody).set_unreached(unreached.map(|(name, _)| name.clone()).collect());
             return true;
         }
         if node

@@ -19,8 +19,16 @@ pub(super) struct Link {
     pub(super) failing_since_ms: Option<Ms>,
     /// When a request last had to be repeated.
     pub(super) failed_ms: Option<Ms>,
+    /// Whether the latest failure may concern only one tenant.
+    pub(super) may_be_partial: bool,
     pub(super) worked_ms: Option<Ms>,
     pub(super) through: Option<NodeId>,
+}
+
+impl Link {
+    pub(super) fn is_unreached(&self) -> bool {
+        self.failing_since_ms.is_some() && self.through.is_none() && !self.may_be_partial
+    }
 }
 
 /// A request on its way. It arrives even if its process ends meanwhile.
@@ -155,6 +163,9 @@ impl Drill {
     }
 
     fn note_result(&mut self, id: NodeId, identity: &str, failure: Option<&SendResult>) {
+        let mut endpoints = self.nodes[id].endpoints.iter();
+        let has_tenants =
+            endpoints.any(|it| it.identity == identity && it.routing().tenants.is_some());
         let Some(link) = self.nodes[id].links.get_mut(identity) else {
             return;
         };
@@ -164,6 +175,7 @@ impl Drill {
             link.worked_ms = Some(self.now_ms);
         } else {
             link.failing_since_ms.get_or_insert(self.now_ms);
+            link.may_be_partial = has_tenants && matches!(failure, Some(SendResult::Status { .. }));
         }
     }
 }

@@ -97,7 +97,7 @@ impl Drill {
         if let Some(own) = &mut node.own_log().aggregation {
             (own.jobs.all, own.jobs.clustered) = (jobs_hash, jobs_hash);
         }
-        self.on_custody(id, |custody, _| custody.set_destinations(destinations));
+        self.on_custody(id, |custody, _| custody.set_endpoints(&endpoints));
         let (requests, log) = (self.setup.requests_max, self.nodes[id].own_log());
         log.connect((&endpoints, requests), &mut self.books, self.now_ms);
         let keys = log.aggregation.as_ref().map(|own| own.rules.keys());

@@ -44,6 +44,9 @@ pub(super) async fn ask(peers: Arc<GossipPeers>, node: String, question: Questio
         Question::Destinations => {
             (request(to, Request::Destinations).await).map(Reply::Destinations)
         }
+        Question::Progress(log) => {
+            (request(to, Request::Progress { log }).await).map(Reply::Progress)
+        }
         Question::Notices => request(to, Request::Notices).await.map(Reply::Notices),
         Question::Hear(notice) => request(to, notice.into()).await.map(done),
         Question::Forget(node) => request(to, Request::Forget { node }).await.map(done),
@@ -96,6 +99,7 @@ pub(in super::super) fn encoded(reply: Reply) -> Vec<u8> {
         Reply::Lacking(lacking) => encode(&Answer::Lacking(lacking), &[]),
         Reply::MovedLogs(moves) => encode(&moves, &[]),
         Reply::Destinations(all) => encode(&all, &[]),
+        Reply::Progress(all) => encode(&all, &[]),
         Reply::Notices(heard) => encode(&heard, &[]),
         _ => encode(&Answer::Refused("the node cannot answer now".into()), &[]),
     }

@@ -1,0 +1,145 @@
+//! Decides when a holder that answers, but does not send its log, has been waited for long enough.
+//!
+//! Time counts only while this node could send and the holder does not advance. Opening a fence at
+//! any other time brings no sample sooner, and has the older ones refused.
+
+use super::{Custody, OWN, Pair};
+use crate::effects::{Effect, Note, Reply, ShardQuestion, ShardState, Ticket};
+use crate::marks::time_of;
+use crate::protocol::{LogId, Mark, Progress, Question, split_lacking};
+use crate::receivers;
+use std::collections::{BTreeMap, BTreeSet};
+
+const STALLED_MS_MAX: u64 = 3_600_000;
+/// How often the holder is asked for its progress.
+pub(super) const REVIEW_MS: u64 = 60_000;
+
+/// By the id of a mark, and the holder's identity of an endpoint that lacks records before it.
+pub(super) type Stalls = BTreeMap<(u64, String), Stall>;
+
+/// The wait for one endpoint.
+#[derive(Debug, Default)]
+pub(super) struct Stall {
+    /// What lacks, under all identities that the endpoint has on either node.
+    pub(super) entries: Vec<String>,
+    /// `Progress::oldest_ms` at the latest review.
+    oldest_ms: Option<i64>,
+    counted_ms: u64,
+}
+
+impl Stall {
+    fn is_given_up(&self) -> bool {
+        self.counted_ms > STALLED_MS_MAX
+    }
+
+    fn is_for(&self, identity: &str) -> bool {
+        (self.entries.iter()).any(|entry| split_lacking(entry).0 == identity)
+    }
+
+    fn overlaps(&self, entry: &str) -> bool {
+        let identity = split_lacking(entry).0;
+        self.is_for(entry) || (self.entries.iter()).any(|own| own == entry || own == identity)
+    }
+
+    /// Whether the receiver has taken samples of this node since then. That says nothing about a
+    /// single tenant.
+    fn is_accepted(&self, shards: &[ShardState], since_ms: i64) -> bool {
+        let queues = shards.iter().flat_map(|one| &one.endpoints);
+        let own = queues.filter(|one| self.entries.contains(&one.identity));
+        (own.flat_map(|one| &one.answer)).any(|it| it.status / 100 == 2 && it.at_ms > since_ms)
+    }
+}
+
+/// Brings the waits in line with what the holder lacks, and leaves out of that what is given up.
+pub(super) fn update(stalls: &mut Stalls, lacking: &mut [(Mark, Vec<String>)]) {
+    stalls.values_mut().for_each(|one| one.entries.clear());
+    for (mark, entries) in lacking {
+        let mut has_endpoint = false;
+        entries.retain(|entry| {
+            // An entry without an identity only says more about the others.
+            let identity = split_lacking(entry).0;
+            if identity.is_empty() {
+                return true;
+            }
+            let stall = stalls.entry((mark.id, identity.to_owned())).or_default();
+            stall.entries.push(entry.clone());
+            has_endpoint |= !stall.is_given_up();
+            !stall.is_given_up()
+        });
+        entries.retain(|_| has_endpoint);
+    }
+    stalls.retain(|_, one| !one.entries.is_empty());
+}
+
+impl Custody {
+    /// Counts the time since the last review against the holder, if it is to blame.
+    pub(super) fn review(&mut self, pair: Pair) {
+        let question = Question::Progress(pair.source.log.clone());
+        self.ask(pair, question, |this, pair, reply| {
+            let theirs = match reply {
+                Reply::Progress(all) => all,
+                _ => BTreeMap::new(),
+            };
+            this.ask_shards(&OWN, ShardQuestion::Behind(i64::MIN), move |this, reply| {
+                if let Reply::ShardStates(shards) = reply {
+                    this.count_stalls(&pair, &theirs, &shards);
+                }
+                this.conclude(pair);
+            });
+        });
+    }
+
+    fn count_stalls(&mut self, pair: &Pair, all: &BTreeMap<String, Progress>, own: &[ShardState]) {
+        let mut blocked = receivers::behind(own, true);
+        blocked.extend(self.unreached.iter().cloned());
+        let since_ms = self.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
+        let stalls = self.inquiry(pair).into_iter().flat_map(|it| &mut it.stalls);
+        let mut gives_up = false;
+        for ((id, identity), stall) in stalls.filter(|(_, one)| !one.is_given_up()) {
+            let theirs = all.get(identity).copied().unwrap_or_default();
+            // An earlier fence has a limit of its own, and cannot be waiting for this one.
+            let is_waiting = theirs.fence_ms.is_some() && theirs.fence_ms < time_of(*id);
+            // If all samples here are held back, only the holder sees that the receiver fails.
+            let is_down = theirs.is_put_off && !stall.is_accepted(own, since_ms);
+            if theirs.oldest_ms > stall.oldest_ms {
+                (stall.oldest_ms, stall.counted_ms) = (theirs.oldest_ms, 0);
+            } else if !is_waiting && !is_down && !blocked.iter().any(|it| stall.overlaps(it)) {
+                stall.counted_ms += REVIEW_MS;
+                gives_up |= stall.is_given_up();
+            }
+        }
+        if gives_up {
+            let node = pair.source.node.clone();
+            let reason = "the node has made no progress for an hour, although the receiver works";
+            (self.effects).push(Effect::Note(Note::GaveUp { node, reason }));
+        }
+    }
+
+    pub(super) fn answer_progress(&mut self, ticket: Ticket, id: LogId) -> Ticket {
+        let question = ShardQuestion::Behind(i64::MIN);
+        self.ask_shards(&id.clone(), question, move |this, reply| {
+            let (Some(log), Reply::ShardStates(shards)) = (this.logs.get(&id), reply) else {
+                return this.finish(ticket, Reply::Failed);
+            };
+            let queues = shards.iter().flat_map(|one| &one.endpoints);
+            let since_ms = this.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
+            let progress = |identity: &String| {
+                let own = queues.clone().filter(|one| one.identity == *identity);
+                let oldest = (own.clone()).filter_map(|one| one.stats.timestamp_ms_oldest_pending);
+                let stalls = log.inquiries.values().flat_map(|one| &one.stalls);
+                let waits = stalls.filter(|(_, one)| one.is_for(identity) && !one.is_given_up());
+                let progress = Progress {
+                    oldest_ms: oldest.min(),
+                    is_put_off: own.clone().any(|one| receivers::is_put_off(one, since_ms)),
+                    fence_ms: waits.map(|((id, _), _)| time_of(*id).unwrap_or(0)).min(),
+                };
+                (identity.clone(), progress)
+            };
+            let unsent = queues.clone().filter(|one| !one.is_drained);
+            let unsent = BTreeSet::from_iter(unsent.map(|one| &one.identity));
+            let all = unsent.into_iter().map(progress).collect();
+            this.finish(ticket, Reply::Progress(all));
+        });
+        ticket
+    }
+}
