@@ -32,7 +32,7 @@ pub fn send_log(
         .map_err(|error| RunError::start("the control thread", &error))?;
     let result = task::block_on(&runtime, async {
         LogSender::catch_up_rules(storage_path, true, OPEN_TIMEOUT).await?;
-        let mut sender = LogSender::open(storage_path, Shared::of_process())?;
+        let mut sender = LogSender::open(storage_path, Shared::of_process(), 0)?;
         let mut endpoints = endpoints.to_vec();
         destinations::resume(storage_path, &mut endpoints);
         sender.keep_refused().await;

@@ -35,7 +35,8 @@ pub enum Effect {
     SaveFences(Ticket, LogId, SavedFences),
     /// Replace `moved-logs.json`, durably. `Done`.
     SaveMoves(Ticket, Vec<MovedLog>),
-    /// Have `node` adopt a copy of a log under `id`. `Done` once that is on its disk.
+    /// Have `node` adopt a copy of a log under `id`. `Done` once that is on its disk, and
+    /// `Unsupported` if it refuses with `LACKS_ENDPOINT`.
     Copy {
         ticket: Ticket,
         log: LogId,
@@ -43,7 +44,11 @@ pub enum Effect {
         id: String,
         /// Its `handovers.json`, which a full disk may not have taken.
         fences: SavedFences,
+        /// Whether the node may take it without having all of its endpoints.
+        may_keep: bool,
     },
+    /// Delete what has arrived of the log with this id.
+    Abandon(String),
     /// Give up a log that has moved. Delete an adopted one: `Done`. Mark the node's own as sent:
     /// `Positions`, at which the next run begins.
     Discard(Ticket, LogId),
@@ -146,6 +151,8 @@ pub enum Note {
     Holding { node: String },
     /// A fence was opened, although the node may not have sent its samples.
     GaveUp { node: String, reason: &'static str },
+    /// An adopted log of this node is deleted with a backlog for which no endpoint was found.
+    Expired { node: String },
     /// No peer has taken the log, so it stays on this disk.
     NotAdopted(LogId),
     /// A peer has the log, but it also stays here, because not all nodes can learn of that.

@@ -107,6 +107,8 @@ pub enum Message {
     KeepRefused,
     /// See `ShardLog::share_timestamps`.
     ShareTimestamps(bool),
+    /// See `ShardLog::set_retention_bytes`.
+    RetentionBytes(u64),
     /// Asks for the shard's health: how many targets are up and down, and whether the log can be
     /// written.
     Condition(oneshot::Sender<Condition>),

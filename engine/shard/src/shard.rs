@@ -356,6 +356,7 @@ impl Shard {
             }
             Message::PassedOn(keys, at_ms) => self.scrapes.pass_on(&keys, at_ms),
             Message::ShareTimestamps(shares) => self.log.borrow_mut().share_timestamps(shares),
+            Message::RetentionBytes(max) => self.log.borrow_mut().set_retention_bytes(max),
             Message::KeepRefused => self.delivery.keep_refused(),
             Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
             Message::SharedHealth(answer) => {

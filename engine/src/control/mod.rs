@@ -298,7 +298,7 @@ impl Control {
             Some(clustering) => Some(clustering.start(options, shards).await),
             None => {
                 shards.broadcast(|| Message::ShareTimestamps(true)).await;
-                Adopted::resume_alone(&options.storage_path, shards).await
+                Adopted::resume_alone(options, shards).await
             }
         };
         let applied = self.reconcile(Changed::Everything).await;

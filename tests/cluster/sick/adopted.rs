@@ -1,5 +1,7 @@
 //! Tests what becomes of a log after a peer has adopted it.
 
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
 use ringscrape_tests::engine::sum_of_metric;
 use ringscrape_tests::files::write_file;
 use ringscrape_tests::{node, wait};
@@ -71,6 +73,67 @@ fn a_backlog_without_an_endpoint_moves_with_its_log_and_can_be_assigned_there() 
     bed.cut(&[]);
     bed.wait_arrived(0..scraped);
     wait_logs_deleted(&bed);
+}
+
+#[test]
+fn an_adopted_log_gives_way_when_the_nodes_own_reaches_the_size_limit() {
+    static SERIES: AtomicU64 = AtomicU64::new(1);
+    let page = |number| {
+        let line = |series| format!("x{{n=\"{series}\"}} 0.{number}{series}1\n");
+        (0..SERIES.load(SeqCst)).map(line).collect()
+    };
+    let Some(mut bed) = Bed::exposing(page) else {
+        return;
+    };
+    bed.set_flags(&["--storage.retention-bytes=1MB"]);
+    bed.cut(&NAMES);
+    bed.start(1);
+    bed.wait_rounds(1);
+    bed.start(0);
+    bed.nodes[1].stop();
+    assert_eq!(
+        bed.nodes[0].metric("ringscrape_cluster_adopted_logs", &[]),
+        1.0
+    );
+    SERIES.store(1_000, SeqCst);
+    wait_logs_deleted(&bed);
+    let lost = bed.nodes[0].metric("ringscrape_wal_lost_samples_total", &["retention_bytes"]);
+    assert!(lost >= TARGETS as f64, "{lost}");
+}
+
+/// The peer has a rule more, a rule less, and lacks the second endpoint.
+#[test]
+fn a_peer_with_other_settings_sends_a_log_by_the_rules_of_its_writer() {
+    let page = |number| format!("x {number}\nsecret 1\nbulk 1\n");
+    let Some(mut bed) = Bed::exposing(page) else {
+        return;
+    };
+    let [mut old, mut new] = ["secret", "bulk"].map(|name| {
+        let mut config: Value = serde_json::from_str(&bed.config(json!({}))).unwrap();
+        let rule = json!({"source_labels": ["__name__"], "regex": name, "action": "drop"});
+        config["remote_write"][0]["write_relabel_configs"] = json!([rule]);
+        config
+    });
+    let mut second = old["remote_write"][0].clone();
+    second["name"] = "second".into();
+    old["remote_write"].as_array_mut().unwrap().push(second);
+    new["scrape_configs"] = json!([]);
+    write_file(bed.file("a", "config.yml"), new.to_string());
+    write_file(bed.file("b", "config.yml"), old.to_string());
+    bed.cut(&NAMES);
+    bed.start(1);
+    // A backlog is at least 10 s old.
+    bed.wait_rounds(6);
+    let scraped = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.start(0);
+    bed.nodes[1].stop();
+    bed.cut(&[]);
+    bed.wait_arrived(0..scraped);
+    for name in ["secret[1h]", "bulk[1h]"] {
+        assert_eq!(bed.prometheus.samples(name).len(), 0, "{name}");
+    }
+    bed.wait_problem("unsent samples of a removed endpoint");
 }
 
 /// The samples of other nodes in a node's books, and those that are pending.

@@ -78,14 +78,19 @@ impl Bed {
             dir,
             _lock,
         };
-        // A node that stalls on a busy machine must not be declared dead.
-        let flags = ["--cluster.detection-time=10s"];
-        bed.nodes = node::on_loopback(bed.dir.path(), &NAMES, &bed.config(json!({})), &flags);
+        bed.set_flags(&[]);
         for name in NAMES {
             write_file(bed.file(name, "token"), name);
         }
         bed.discover(&NAMES, 0..TARGETS, "old");
         Some(bed)
+    }
+
+    /// Gives the nodes further flags, before any is started.
+    pub(super) fn set_flags(&mut self, more: &[&str]) {
+        // A node that stalls on a busy machine must not be declared dead.
+        let flags = [&["--cluster.detection-time=10s"], more].concat();
+        self.nodes = node::on_loopback(self.dir.path(), &NAMES, &self.config(json!({})), &flags);
     }
 
     /// Starts the nodes, and waits until they share the targets and their samples arrive.

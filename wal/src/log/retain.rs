@@ -87,6 +87,11 @@ impl ShardLog {
 
 #[doc(hidden)]
 impl ShardLog {
+    /// Replaces the size limit of a log that gets no more records.
+    pub fn set_retention_bytes(&mut self, bytes_max: u64) {
+        self.options.retention_bytes_max = Some(bytes_max);
+    }
+
     /// Keeps all records from a position on, for a reader without a cursor, even if the endpoints
     /// have acknowledged them. Only a size or age limit deletes them. A restart forgets it.
     pub fn keep_from(&mut self, from: Option<Position>) {

@@ -1,6 +1,7 @@
 //! Answers other nodes' questions about the logs on this node.
 
 use super::Custody;
+use super::adoption::Stage;
 use crate::effects::{Reply, ShardQuestion, Ticket};
 use crate::marks::awaited_below;
 use crate::protocol::{LogId, Mark, Notice, Question, Source};
@@ -68,9 +69,10 @@ impl Custody {
 
     /// The reply about a log whose shards cannot be asked.
     fn without_shards(&self, log: &LogId) -> Option<Reply> {
-        match self.logs.get(log) {
-            None => Some(Reply::Sent),
-            Some(log) => (!log.is_sending).then_some(Reply::Failed),
+        match self.adoptions.get(log.as_ref()?).map(|one| one.stage) {
+            None | Some(Stage::Receiving { .. } | Stage::Sent) => Some(Reply::Sent),
+            Some(Stage::Opening) => Some(Reply::Failed),
+            Some(Stage::Sending) => None,
         }
     }
 

@@ -99,6 +99,7 @@ impl Custody {
             let mut peers = Vec::from_iter(active.take(OFFERS_MAX).map(|one| one.name));
             // A rollout would otherwise often leave all logs on one node, and the others idle.
             peers.sort_by_cached_key(|node| this.room_on(node));
+            let peers = peers.into_iter().map(|node| (node, false)).collect();
             this.save_then(&moving.log.clone(), |this, _| this.offer(moving, peers));
         });
     }
@@ -118,9 +119,10 @@ impl Custody {
         (Reverse(adopted), emptied_ms)
     }
 
-    /// Copies the log to one of `peers`, which are asked from the last to the first.
-    fn offer(&mut self, moving: Move, mut peers: Vec<String>) {
-        let Some(node) = peers.pop() else {
+    /// Copies the log to one of `peers`, which are asked from the last to the first. One that
+    /// lacks an endpoint is asked again after all others, and may then keep that backlog.
+    fn offer(&mut self, moving: Move, mut peers: Vec<(String, bool)>) {
+        let Some((node, may_keep)) = peers.pop() else {
             (self.effects).push(Effect::Note(Note::NotAdopted(moving.log.clone())));
             return self.keep(moving);
         };
@@ -137,11 +139,16 @@ impl Custody {
             log,
             node,
             id,
+            may_keep,
         };
-        self.cause(effect, |this, reply| {
+        self.cause(effect, move |this, reply| {
             this.set_file_busy(&moving.log, false);
             match reply {
                 Reply::Done => this.announce(moving, to),
+                Reply::Unsupported if !may_keep => {
+                    peers.insert(0, (to.node, true));
+                    this.offer(moving, peers);
+                }
                 _ => this.offer(moving, peers),
             }
         });

@@ -2,10 +2,11 @@
 //!
 //! `closing` and `unannounced` close fences, and `asking` and `stalls` open them. `answering`
 //! serves those of other nodes, and `results` minds those of aggregation. `departure` gives the
-//! logs away.
+//! logs away, and `adoption` takes those of other nodes.
 //!
 //! Each step that needs an effect leaves a closure, which gets the reply.
 
+mod adoption;
 mod answering;
 mod asking;
 mod closing;
@@ -16,6 +17,7 @@ mod stalls;
 mod tests;
 mod unannounced;
 
+pub use adoption::{LACKS_ENDPOINT, STOPPING};
 pub use departure::OwnLog;
 
 use crate::arrivals::{Arrivals, Peers};
@@ -24,6 +26,7 @@ use crate::fences::{Fence, SavedFences};
 use crate::marks::Marks;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use crate::whereabouts::Whereabouts;
+use adoption::Adoption;
 use asking::Inquiry;
 use ringscrape_cluster::Now;
 use ringscrape_config::{Destination, Endpoint};
@@ -70,8 +73,6 @@ struct Log {
     marks: Marks,
     /// One for each log that a fence waits for.
     inquiries: BTreeMap<Source, Inquiry>,
-    /// Whether its shards have their endpoints. Before that they would report nothing as unsent.
-    is_sending: bool,
     /// How many fences for all targets are about to be closed. Marks must end before those.
     gates_for_all: u32,
     /// What its file has, if that is known.
@@ -92,6 +93,8 @@ pub struct Custody {
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
+    adoptions: BTreeMap<String, Adoption>,
+    is_adopting: bool,
     whereabouts: Whereabouts,
     /// Whether a peer has told the notices from before this run.
     has_inherited: bool,
@@ -137,6 +140,8 @@ impl Custody {
             probation: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
+            adoptions: BTreeMap::new(),
+            is_adopting: true,
             whereabouts: Whereabouts::new(earlier.moves, now.unix_ms),
             has_inherited: false,
             endpoints: Vec::new(),
@@ -151,7 +156,6 @@ impl Custody {
             effects: Vec::new(),
         };
         this.add_log(OWN, earlier.fences);
-        this.own().is_sending = true;
         this.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
             if let Reply::Positions(ends) = reply {
                 this.own().marks.record_run_start(now, ends);
@@ -161,17 +165,6 @@ impl Custody {
             this.follow_earlier_runs(&earlier.peers);
         }
         this
-    }
-
-    /// Adds an adopted log. The effects must reach its shards before their endpoints do.
-    pub fn adopt(&mut self, id: &str, fences: SavedFences, now: Now) {
-        self.now = now;
-        let log = Some(id.to_owned());
-        self.add_log(log.clone(), fences);
-        // The logs that it waits for may have moved while it was being copied.
-        for (at_ms, notice) in Vec::from_iter(self.whereabouts.heard().cloned()) {
-            self.apply_to(&log, &notice, at_ms);
-        }
     }
 
     fn add_log(&mut self, id: LogId, saved: SavedFences) {
@@ -188,24 +181,6 @@ impl Custody {
         };
         self.logs.insert(id.clone(), log);
         self.inquire_anew(&id);
-    }
-
-    /// Records that the shards of an adopted log have their endpoints.
-    pub fn set_sending(&mut self, id: &str) {
-        if let Some(log) = self.logs.get_mut(&Some(id.to_owned())) {
-            log.is_sending = true;
-        }
-    }
-
-    /// Whether an adopted log waits for others. It is then not finished, even without records:
-    /// later owners of its targets wait only for this log, and would overtake the older ones.
-    pub fn is_fenced(&self, id: &str) -> bool {
-        (self.logs.get(&Some(id.to_owned()))).is_some_and(|log| !log.fences.is_empty())
-    }
-
-    /// Removes an adopted log that is sent or deleted.
-    pub fn remove_log(&mut self, id: &str) {
-        self.logs.remove(&Some(id.to_owned()));
     }
 
     /// Sets the endpoints of this node.
@@ -275,6 +250,7 @@ impl Custody {
             arrival_ms,
             self.slow_move_ms,
             probation_ms,
+            self.adoptions.values().filter_map(Adoption::due_ms).min(),
             self.results.poll_ms,
         ];
         times.chain(others.into_iter().flatten()).min()
@@ -287,6 +263,7 @@ impl Custody {
         self.inquire_if_due();
         self.catch_up_if_due();
         self.warn_if_slow();
+        self.abandon_if_due();
         self.poll_former_if_due();
     }
 

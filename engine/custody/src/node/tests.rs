@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::effects::{Member, QueueState, ShardState};
+use crate::manifest::Manifest;
 use crate::protocol::Question;
 use ringscrape_config::Config;
 use ringscrape_remote_write::internal::{Asker, EndpointQueue};
@@ -199,6 +200,12 @@ impl Cluster {
                 node.saved = Some(fences);
                 (ticket, Reply::Done)
             }
+            Effect::Copy {
+                ticket,
+                node,
+                may_keep: false,
+                ..
+            } if node == "unlike" => (ticket, Reply::Unsupported),
             Effect::SaveMoves(ticket, _) | Effect::Copy { ticket, .. } => (ticket, Reply::Done),
             Effect::Discard(ticket, _) => {
                 node.is_discarded = true;
@@ -208,7 +215,7 @@ impl Cluster {
                 node.lacking = lacking.to_vec();
                 return None;
             }
-            Effect::Note(_) => return None,
+            Effect::Abandon(_) | Effect::Note(_) => return None,
         })
     }
 }
@@ -254,6 +261,12 @@ fn earlier(fences: serde_json::Value) -> Earlier {
 
 fn parts() -> serde_json::Value {
     json!([{"targets": [1], "segment": 0, "offset": 0}])
+}
+
+fn manifest(id: &str, bytes: u64) -> Manifest {
+    let mut manifest = Manifest::default();
+    (manifest.log, manifest.files) = (id.to_owned(), vec![("1.wal".to_owned(), bytes)]);
+    manifest
 }
 
 fn adopted_by(node: &str) -> Source {
@@ -478,7 +491,7 @@ fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
         it.answer(Question::Hear(Notice::Moved { from, to }), now)
     });
     let fences = earlier(json!({"b": [{"parts": parts(), "since_ms": START_MS - 1}]})).fences;
-    cluster.with("a", |it, now| it.adopt("1", fences, now));
+    cluster.with("a", |it, now| it.adopt(manifest("1", 0), fences, now));
     cluster.run(1);
     assert_eq!(cluster.waits_for("a"), ["c"]);
 }
@@ -486,11 +499,13 @@ fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
 #[test]
 fn an_adopted_log_is_not_called_sent_before_its_shards_send() {
     let mut cluster = Cluster::of(&["b"]);
-    cluster.with("b", |it, now| it.adopt(LOG, SavedFences::default(), now));
+    cluster.with("b", |it, now| {
+        it.adopt(manifest(LOG, 0), SavedFences::default(), now)
+    });
     cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
     cluster.run(20);
     assert_eq!(cluster.waits_for("a"), ["b"]);
-    cluster.with("b", |it, _| it.set_sending(LOG));
+    cluster.with("b", |it, now| it.note_sending(LOG, true, 0, now));
     cluster.run(2);
     assert!(cluster.waits_for("a").is_empty());
 }
@@ -630,4 +645,98 @@ fn the_wait_for_a_dead_node_is_skipped_on_request_and_by_fresh_first() {
     cluster.with("a", |it, _| it.skip_crash_wait());
     cluster.run(1);
     assert_eq!(cluster.waits_for("a"), ["slow"]);
+}
+
+#[test]
+fn nothing_waits_for_a_sent_log_that_the_disk_is_slow_to_delete() {
+    let mut cluster = Cluster::of(&["b"]);
+    cluster.set_state("b", 204, Some(0));
+    cluster.with("b", |it, now| {
+        it.adopt(manifest(LOG, 0), SavedFences::default(), now);
+        assert!(it.note_sending(LOG, false, 0, now) && it.is_sent(LOG));
+        assert!(!it.manifests("own", |_| true, now).contains_key(LOG));
+    });
+    cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
+    cluster.run(1);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn bytes_limit_adoption_and_a_copy_that_has_ceased_frees_them() {
+    let mut cluster = Cluster::of(&["a"]);
+    let takes = |cluster: &mut Cluster, id: u64, bytes| {
+        let manifest = manifest(&id.to_string(), bytes);
+        cluster.with("a", |it, now| {
+            it.consider(manifest, false, 1_000, now).is_ok()
+        })
+    };
+    assert!((0..100).all(|id| takes(&mut cluster, id, 10)));
+    cluster.run(59);
+    assert!(!takes(&mut cluster, 100, 1));
+    assert!(cluster.with("a", |it, now| it.receiving("0", now).is_ok()));
+    cluster.run(2);
+    assert!(cluster.with("a", |it, now| it.receiving("1", now).is_err()));
+    assert!(!takes(&mut cluster, 100, 991) && takes(&mut cluster, 100, 990));
+    cluster.with("a", |it, _| it.stop_adopting());
+    assert_eq!(
+        cluster.with("a", |it, now| it.receiving("0", now)),
+        Err(STOPPING)
+    );
+}
+
+#[test]
+fn retention_takes_from_the_oldest_adopted_log_first() {
+    Cluster::of(&["a"]).with("a", |it, now| {
+        let ids = ["oldest", "middle", "newest"];
+        for (id, closed_ms) in ids.into_iter().zip(0..) {
+            let mut manifest = manifest(id, 999);
+            manifest.closed_ms = closed_ms;
+            it.adopt(manifest, SavedFences::default(), now);
+            it.note_sending(id, true, 100, now);
+        }
+        assert_eq!(ids.map(|id| it.room_for(id, 150)), [0, 50, 150]);
+    });
+}
+
+#[test]
+fn a_backlog_without_an_endpoint_is_kept_for_a_day_and_takes_no_other_with_it() {
+    let mut cluster = Cluster::of(&["a"]);
+    let mut manifest = manifest(LOG, 0);
+    manifest.endpoints.insert("deleted".to_owned(), 1);
+    cluster.with("a", |it, now| {
+        assert_eq!(
+            it.consider(manifest.clone(), false, 0, now),
+            Err(LACKS_ENDPOINT)
+        );
+        assert_eq!(
+            it.consider(manifest.clone(), true, 0, now).unwrap(),
+            ["deleted"]
+        );
+        it.adopt(manifest, SavedFences::default(), now);
+        assert_eq!(it.senders(LOG, now), []);
+    });
+    for (hours, has_backlog, is_sent) in [(23, false, false), (48, true, false), (48, false, true)]
+    {
+        cluster.elapsed_ms = hours * 3_600_000;
+        assert_eq!(
+            cluster.with("a", |it, now| it.note_sending(LOG, has_backlog, 0, now)),
+            is_sent
+        );
+    }
+}
+
+#[test]
+fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
+    for (peers, adopter) in [
+        (vec!["b", "unlike"], "b"),
+        (vec!["unlike", "b"], "b"),
+        (vec!["unlike"], "unlike"),
+    ] {
+        let mut cluster = Cluster::of(&["a", "b", "unlike"]);
+        cluster.members = vec![peers];
+        let (id, kept) = (LOG.to_owned(), vec![7]);
+        cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
+        cluster.run(0);
+        assert_eq!(cluster.waits_for("a"), [adopter]);
+    }
 }

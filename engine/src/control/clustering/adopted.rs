@@ -1,38 +1,30 @@
-//! Receives (adopts) the logs of nodes that stop with a backlog, and sends them on their behalf.
+//! Stores and sends the logs that `Custody` has adopted from nodes that stop with a backlog.
 //!
 //! An adopted log is a storage directory of its own. It includes the cursors, and the list of
 //! samples held back until earlier owners have sent theirs. Nodes that hold back newer samples
 //! until this log is sent ask this node instead of the original one, so samples stay in order.
 
 use super::custodian::Custodian;
-use super::log_files::{AdoptedDir, STOPPING, on_disk, orphans};
+use super::log_files::{self, AdoptedDir, on_disk, orphans};
 use super::relay::Links;
-use super::requests::Manifest;
-use crate::control::desired::senders_of;
 use crate::control::endpoints::log_sender::{LogFigures, LogSender};
 use crate::control::shards::Shards;
-use crate::options::RunError;
+use crate::options::{Options, RunError};
 use crate::task;
 use bytes::Bytes;
-use ringscrape_config::{Destination, Endpoint, endpoint_hash};
+use ringscrape_config::{Destination, Endpoint};
+use ringscrape_custody::{Manifest, STOPPING, segment_bytes};
 use ringscrape_metrics::EndpointFigures;
-use ringscrape_shard::internal::routing::Figures;
 use ringscrape_shard::internal::{Mailbox, Shared};
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tracing::{error, info, warn};
 
-/// The maximum number of logs that a node adopts from stopping nodes. Each log needs one thread for
-/// each shard of the node that wrote it.
-const LOGS_MAX: usize = 8;
-/// An incompletely received log is deleted if no data has arrived for this long.
-const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an adopted log is kept for an endpoint that is not configured. Its shards have counted
-/// the backlog as lost after a day, as in any log.
-const MISSING_KEPT_FOR: Duration = Duration::from_mins(24 * 60 + 1);
+/// How often the node's own log is measured, if it shares a size limit with adopted ones.
+const MEASURE_PAUSE: Duration = Duration::from_secs(2);
 
 /// The logs that this node has taken over (adopted) from stopping nodes, to send them on their
 /// behalf.
@@ -43,6 +35,7 @@ pub(in crate::control) struct Adopted {
     /// `None` without a cluster.
     links: Option<Links>,
     shared: Shared,
+    storage_path: PathBuf,
     endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
     table: Arc<Mutex<Table>>,
 }
@@ -50,31 +43,21 @@ pub(in crate::control) struct Adopted {
 #[derive(Default)]
 struct Table {
     has_endpoints: bool,
-    is_closed: bool,
-    incoming: BTreeMap<String, Incoming>,
+    /// The limits of retention; 0 is none.
+    bytes_max: u64,
+    age_ms_max: u64,
+    /// What the node's own log has left of `bytes_max`, and when.
+    room: Option<(u64, Instant)>,
     logs: BTreeMap<String, Log>,
     /// The final counters of logs that are completely sent, kept so that the metrics do not fall.
     finished: LogFigures,
 }
 
-struct Incoming {
-    manifest: Arc<Manifest>,
-    heard_at: Instant,
-}
-
 struct Log {
-    manifest: Arc<Manifest>,
     figures: LogFigures,
     shards: Vec<Mailbox>,
     /// Closes when sending has stopped.
     stopped: Option<oneshot::Receiver<()>>,
-}
-
-/// The endpoints `own`, with the identities under which a log knows them.
-fn continuing(manifest: &Manifest, own: &[Arc<Endpoint>]) -> Vec<Arc<Endpoint>> {
-    let mut own = own.to_vec();
-    Destination::pass_on(&manifest.destinations, &mut own);
-    own
 }
 
 impl Adopted {
@@ -89,6 +72,7 @@ impl Adopted {
             custodian,
             links,
             shared,
+            storage_path: storage_path.to_owned(),
             endpoints: watch::Sender::default(),
             table: Arc::default(),
         }
@@ -96,14 +80,18 @@ impl Adopted {
 
     /// For a process without a cluster: sends the logs that earlier runs have adopted, if there are
     /// any, and makes new samples wait for them. Call it before the shards get their endpoints.
-    pub(in crate::control) async fn resume_alone(path: &Path, shards: &Shards) -> Option<Self> {
+    pub(in crate::control) async fn resume_alone(
+        options: &Options,
+        shards: &Shards,
+    ) -> Option<Self> {
+        let path = &options.storage_path;
         let found = AdoptedDir::new(path).recover();
         found.first()?;
         let ids = Vec::from_iter(found.iter().flatten().map(|one| one.log.as_str()));
         let custodian = Custodian::alone(path, shards.len(), &ids);
         custodian.start(shards.mailboxes()).await;
         let this = Self::new(path, custodian, None, shards.shared().clone());
-        this.resume().await;
+        this.resume(options).await;
         (this.custodian).with(|custody, now| custody.follow_adopted(now));
         this.custodian.reach_shards(None).await;
         Some(this)
@@ -114,10 +102,12 @@ impl Adopted {
     }
 
     /// Goes on sending the logs that an earlier run adopted.
-    pub(super) async fn resume(&self) {
+    pub(super) async fn resume(&self, options: &Options) {
+        self.table().bytes_max = options.retention_bytes_max;
+        self.table().age_ms_max = options.retention_age_ms_max;
         for manifest in self.dir.recover() {
             let started = match manifest {
-                Ok(manifest) => self.start(Arc::new(manifest)).await,
+                Ok(manifest) => self.start(manifest).await,
                 Err(error) => Err(error.to_string()),
             };
             if let Err(error) = started {
@@ -130,98 +120,45 @@ impl Adopted {
     }
 
     pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
+        (self.custodian).with(|custody, _| custody.set_endpoints(endpoints));
         self.endpoints.send_replace(endpoints.to_vec());
         self.table().has_endpoints = true;
-        (self.custodian).with(|custody, _| custody.set_endpoints(endpoints));
     }
 
-    /// Describes a log by the endpoints with which this node sends it, for the next adopter.
-    pub(super) fn describe(&self, mut manifest: Manifest) -> Manifest {
-        let own = continuing(&manifest, &self.endpoints.borrow());
-        // A backlog that this node has no endpoint for moves on as an orphan.
-        let senders = senders_of(&manifest.endpoints, &own).into_values();
-        let hashed = senders.map(|sender| (sender.identity.clone(), endpoint_hash(&sender)));
-        manifest.endpoints = hashed.collect();
-        manifest.destinations = Destination::of_all(&own);
-        manifest.destinations.retain(|one| !one.is_stored());
-        manifest
+    fn is_adopting(&self) -> bool {
+        self.custodian.with(|custody, _| custody.is_adopting())
     }
 
-    /// Whether this node would send all of a log as the same series, to the same tenants.
-    fn can_send(&self, manifest: &Manifest) -> bool {
-        let own = continuing(manifest, &self.endpoints.borrow());
-        let senders = senders_of(&manifest.endpoints, &own);
-        manifest.endpoints.iter().all(|(name, hash)| {
-            let mut described = (manifest.destinations.iter()).filter(|one| one.identity() == name);
-            senders.get(name.as_str()).is_some_and(|sender| {
-                endpoint_hash(sender) == *hash || described.any(|one| one.is_sent_alike_by(sender))
-            })
-        })
-    }
-
-    /// The hash of each configured endpoint's settings, by endpoint identity.
-    pub(super) fn all_hashes(&self) -> BTreeMap<String, u64> {
-        let hashed = |one: &Arc<Endpoint>| (one.identity.clone(), endpoint_hash(one));
-        self.endpoints.borrow().iter().map(hashed).collect()
-    }
-
-    /// Prepares to receive a log that another node offers. See `Request::OfferLog` for the result.
-    ///
-    /// # Errors
-    /// The reason why this node does not take the log.
-    pub(super) async fn offer(&self, manifest: Manifest) -> Result<Option<bool>, String> {
-        if self.table().is_closed {
-            return Err(STOPPING.to_owned());
+    /// The bytes that retention leaves for adopted logs. `None` if there is no limit, or if the
+    /// node's own log cannot be measured.
+    async fn room(&self) -> Option<u64> {
+        let bytes_max = Some(self.table().bytes_max).filter(|max| *max > 0)?;
+        if let Some((room, _)) = (self.table().room).filter(|it| it.1.elapsed() < MEASURE_PAUSE) {
+            return Some(room);
         }
-        if !self.can_send(&manifest) {
-            return Err("its remote_write settings differ".to_owned());
+        let path = self.storage_path.clone();
+        let files = on_disk(move || log_files::list(&path)).await.ok()?;
+        let room = bytes_max.saturating_sub(segment_bytes(&files));
+        self.table().room = Some((room, Instant::now()));
+        Some(room)
+    }
+
+    /// Prepares to receive a log that another node offers. See `Custody::consider`.
+    pub(super) async fn offer(&self, log: Manifest, may_keep: bool) -> Result<Vec<String>, String> {
+        // Each log needs threads and queues of its own.
+        if self.shared.budget.target_room_bytes() == 0 {
+            return Err("it is short of memory".to_owned());
         }
-        let (manifest, log) = (Arc::new(manifest.clone()), manifest.log);
-        {
-            let mut table = self.table();
-            if table.logs.contains_key(&log) || table.incoming.contains_key(&log) {
-                return Err("the node has this WAL already".to_owned());
-            } else if table.logs.len() + table.incoming.len() >= LOGS_MAX {
-                return Err(format!(
-                    "the node already holds {LOGS_MAX} WALs of other nodes"
-                ));
-            }
-            let incoming = Incoming {
-                manifest: manifest.clone(),
-                heard_at: Instant::now(),
-            };
-            table.incoming.insert(log.clone(), incoming);
-        }
-        let (dir, has_orphans) = (self.dir.clone(), !manifest.orphans.is_empty());
+        let (id, room) = (log.log.clone(), self.room().await.unwrap_or(u64::MAX));
+        let kept = (self.custodian).with(|it, now| it.consider(log, may_keep, room, now))?;
+        let (manifest, dir) = (self.incoming(&id)?, self.dir.clone());
         let prepared = on_disk(move || dir.prepare(&manifest)).await;
-        match &prepared {
-            Ok(()) => drop(task::spawn(self.clone().expire(log))),
-            Err(_) => drop(self.table().incoming.remove(&log)),
-        }
-        prepared.map(|()| has_orphans.then_some(true))
+        prepared.inspect_err(|_| self.custodian.remove_log(&id))?;
+        Ok(kept)
     }
 
-    /// Deletes an incompletely received log once its data has stopped arriving.
-    async fn expire(self, log: String) {
-        let heard_at = || self.table().incoming.get(&log).map(|one| one.heard_at);
-        while let Some(at) = heard_at() {
-            if at.elapsed() >= INCOMING_TIMEOUT {
-                self.table().incoming.remove(&log);
-                let (dir, log) = (self.dir.clone(), log.clone());
-                let _cancelled = task::blocking(move || dir.abandon(&log)).await;
-            }
-            tokio::time::sleep_until((at + INCOMING_TIMEOUT).into()).await;
-        }
-    }
-
-    fn incoming(&self, log: &str) -> Result<Arc<Manifest>, String> {
-        let mut table = self.table();
-        let incoming = table
-            .incoming
-            .get_mut(log)
-            .ok_or("the node is not receiving a WAL with this id")?;
-        incoming.heard_at = Instant::now();
-        Ok(incoming.manifest.clone())
+    fn incoming(&self, log: &str) -> Result<Arc<Manifest>, &'static str> {
+        self.custodian.with(|it, now| it.receiving(log, now))
     }
 
     /// Stores a chunk of an incoming log. `at` is the file's index in the manifest and the offset
@@ -238,17 +175,13 @@ impl Adopted {
 
     /// Takes over a completely received log. From now on the node that sent it may delete its copy.
     pub(super) async fn commit(&self, log: &str) -> Result<(), String> {
-        if self.table().is_closed {
-            return Err(STOPPING.to_owned());
-        }
         let (manifest, dir) = (self.incoming(log)?, self.dir.clone());
         let complete = manifest.clone();
         on_disk(move || dir.commit(&complete)).await?;
-        let started = self.start(manifest.clone()).await;
-        self.table().incoming.remove(log);
+        let started = self.start(Manifest::clone(&manifest)).await;
         // If this node began to stop meanwhile, nobody may pass the log on. Refuse it, or it would
         // stay on a disk that is thrown away.
-        if started.is_err() || self.table().is_closed {
+        if started.is_err() || !self.is_adopting() {
             self.table().logs.remove(log);
             self.custodian.remove_log(log);
             started.inspect_err(|_| drop(self.dir.delete(log)))?;
@@ -262,36 +195,48 @@ impl Adopted {
     }
 
     /// Takes a log into custody, even if it cannot be opened, and starts to send it.
-    async fn start(&self, manifest: Arc<Manifest>) -> Result<(), String> {
+    async fn start(&self, mut manifest: Manifest) -> Result<(), String> {
         let path = self.dir.path_of(&manifest.log);
         // The manifest's list is outdated once an endpoint has taken one over.
-        let (dir, mut manifest) = (path.clone(), Manifest::clone(&manifest));
+        let dir = path.clone();
         let counting = on_disk(move || {
             manifest.orphans = orphans(&dir, &manifest);
-            Ok(Arc::new(manifest))
+            Ok(manifest)
         });
         let manifest = counting.await?;
-        let sender = LogSender::open(&path, &self.shared);
+        let age_ms_max = self.table().age_ms_max;
+        let sender = LogSender::open(&path, &self.shared, age_ms_max);
         let (stops, stopped) = oneshot::channel();
         let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
         let log = Log {
-            manifest: manifest.clone(),
             figures: LogFigures::default(),
             shards: shards.clone().unwrap_or_default(),
             stopped: Some(stopped),
         };
         self.table().logs.insert(manifest.log.clone(), log);
-        self.custodian.adopt(&manifest.log, shards).await;
+        self.custodian.adopt(manifest.clone(), shards).await;
         let mut sender = sender.map_err(|error| error.to_string())?;
         if let Some(links) = self.links.clone() {
-            (sender.endpoints).prepare_with(move |endpoint, poster| links.share(endpoint, poster));
+            let own = self.endpoints.subscribe();
+            sender.endpoints.prepare_with(move |endpoint, poster| {
+                // The rules that a log carries do not change the way to the receiver.
+                let (own, name) = (own.borrow(), &endpoint.identity);
+                let is_same = |it: &&Arc<Endpoint>| {
+                    it.identity == *name && !Destination::is_stored_identity(name)
+                };
+                links.share(
+                    own.iter().find(is_same).map_or(endpoint, Arc::as_ref),
+                    poster,
+                );
+            });
         }
         let this = self.clone();
         task::spawn(async move {
             let (node, log) = (&manifest.origin, &manifest.log);
-            let is_sent = this.send(&mut sender, &manifest).await;
+            let is_sent = this.send(&mut sender, log).await;
             match (is_sent, sender.stop().await) {
-                (Ok(true), Ok(figures)) => this.finish(&manifest, figures).await,
+                // Shards that a slow disk keeps from stopping have only their cursors left to save.
+                (Ok(true), figures) => this.finish(&manifest, figures.ok()).await,
                 (Ok(false), Ok(_)) => {}
                 (Err(error), _) | (_, Err(error)) => {
                     error!(node, log, %error, "cannot send an adopted WAL; it stays on disk");
@@ -303,87 +248,60 @@ impl Adopted {
     }
 
     /// Returns true once the log is sent, and false if this node stops first.
-    async fn send(&self, sender: &mut LogSender, manifest: &Manifest) -> Result<bool, RunError> {
+    async fn send(&self, sender: &mut LogSender, id: &str) -> Result<bool, RunError> {
         let mut endpoints = self.endpoints.subscribe();
         endpoints.mark_changed();
-        // Set while an endpoint for which the log has unsent samples is not configured on this
-        // node: the time when that began.
-        let mut missing_since = None;
-        while !self.table().is_closed {
+        while self.is_adopting() {
             if !self.table().has_endpoints {
                 sender.poll().await?;
                 continue;
             } else if endpoints.has_changed().unwrap_or(false) {
-                let own = continuing(manifest, &endpoints.borrow_and_update());
-                let mut senders = senders_of(&manifest.endpoints, &own);
-                senders.extend(manifest.orphans.iter().filter_map(|name| {
-                    let named = own.iter().find(|one| one.identity == *name);
-                    let heir = || own.iter().find(|one| one.former_identities.contains(name));
-                    Some((name.as_str(), named.or_else(heir)?.clone()))
-                }));
-                let has_all = senders.len() == manifest.endpoints.len() + manifest.orphans.len();
-                let mut wanted = Vec::from_iter(senders.into_values());
-                wanted.sort_by(|a, b| a.identity.cmp(&b.identity));
-                wanted.dedup();
-                missing_since = (!has_all).then(|| missing_since.unwrap_or_else(Instant::now));
-                sender.connect(&wanted).await?;
-            }
-            if missing_since.is_some_and(|since| since.elapsed() > MISSING_KEPT_FOR) {
-                warn!(
-                    node = manifest.origin,
-                    "deleting an adopted WAL with samples for an endpoint that was removed a day ago"
-                );
-                return Ok(true);
+                endpoints.mark_unchanged();
+                let senders = self.custodian.with(|it, now| it.senders(id, now));
+                sender.connect(&senders).await?;
             }
             let Some(figures) = sender.poll().await? else {
                 continue;
             };
-            let is_fenced = self.custodian.with(|custody, _| {
-                custody.set_sending(&manifest.log);
-                custody.is_fenced(&manifest.log)
-            });
-            if figures.lacking().is_empty() && !is_fenced && missing_since.is_none() {
-                return Ok(true);
-            }
-            if let Some(log) = self.table().logs.get_mut(&manifest.log) {
+            let (has_backlog, sizes) = (figures.has_backlog(), figures.shard_bytes.clone());
+            if let Some(log) = self.table().logs.get_mut(id) {
                 log.figures = figures;
+            }
+            let bytes = sizes.iter().sum();
+            if (self.custodian).with(|it, now| it.note_sending(id, has_backlog, bytes, now)) {
+                return Ok(true);
+            } else if let Some(room) = self.room().await {
+                let room = self.custodian.with(|it, _| it.room_for(id, room));
+                sender.limit(room, &sizes).await;
             }
         }
         Ok(false)
     }
 
-    async fn finish(&self, manifest: &Manifest, mut figures: LogFigures) {
+    async fn finish(&self, manifest: &Manifest, last: Option<LogFigures>) {
         let (node, log) = (&manifest.origin, &manifest.log);
-        let samples: u64 = (figures.endpoints.iter().map(|one| one.stats.samples_sent)).sum();
-        figures.queues.iter_mut().for_each(Figures::close);
-        self.custodian.remove_log(log);
-        {
+        let samples: u64 = {
             let mut table = self.table();
-            table.logs.remove(log);
-            table.finished.endpoints.extend(figures.endpoints);
-            table.finished.queues.extend(figures.queues);
-        }
+            let polled = table.logs.remove(log).map(|log| log.figures);
+            let figures = last.or(polled).unwrap_or_default();
+            let samples = (figures.endpoints.iter().map(|one| one.stats.samples_sent)).sum();
+            table.finished.add_closed(figures);
+            samples
+        };
         let (dir, name) = (self.dir.clone(), log.clone());
-        match on_disk(move || dir.delete(&name)).await {
-            Ok(()) => info!(node, log, samples, "finished sending an adopted WAL"),
-            Err(error) => error!(
+        if let Err(error) = on_disk(move || dir.delete(&name)).await {
+            return error!(
                 node,
                 log, error, "cannot delete an adopted WAL after sending it"
-            ),
+            );
         }
-    }
-
-    /// Describes the unsent logs for their next adopter, by id.
-    pub(super) fn manifests(&self) -> BTreeMap<String, Manifest> {
-        let table = self.table();
-        let described = |log: &Log| self.describe(Manifest::clone(&log.manifest));
-        BTreeMap::from_iter((table.logs.iter()).map(|(id, log)| (id.clone(), described(log))))
+        self.custodian.remove_log(log);
+        info!(node, log, samples, "finished sending an adopted WAL");
     }
 
     /// The names of the nodes that wrote the adopted logs.
     pub(in crate::control) fn origins(&self) -> Vec<String> {
-        let table = self.table();
-        Vec::from_iter(table.logs.values().map(|log| log.manifest.origin.clone()))
+        self.custodian.with(|custody, _| custody.origins())
     }
 
     /// The logs' counters and backlogs, to be added to those of this node's own endpoints.
@@ -402,6 +320,8 @@ impl Adopted {
             }));
             let queues = log.queues.iter().filter(|one| is_used(one.books().0));
             all.queues.extend(queues.cloned());
+            all.caps.extend(log.caps.iter().cloned());
+            all.add_deleted(log.deleted);
         }
         all
     }
@@ -418,7 +338,7 @@ impl Adopted {
 
     /// Refuses further logs, and stops sending.
     pub(super) async fn close(&self) {
-        self.table().is_closed = true;
+        self.custodian.with(|custody, _| custody.stop_adopting());
         let take = |log: &mut Log| log.stopped.take();
         let all = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
         futures_util::future::join_all(all).await;

@@ -1,8 +1,8 @@
 //! Lists, reads and writes the files of a log that moves between nodes. All of it blocks on the
 //! disk.
 
-use super::requests::Manifest;
 use crate::task;
+use ringscrape_custody::{Manifest, STOPPING};
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::segments::DiskRead;
 use ringscrape_wal::storage::FsStorage;
@@ -20,8 +20,6 @@ pub(super) const FENCES_FILE: &str = "handovers.json";
 const MANIFEST: &str = "manifest.json";
 /// The extension of a directory that is incomplete, or is being deleted.
 const PARTIAL: &str = "part";
-
-pub(super) const STOPPING: &str = "it is stopping";
 
 /// Runs file operations on a blocking thread. The error is a string, so that another node can log
 /// it.
@@ -236,14 +234,9 @@ mod tests {
     use super::*;
 
     fn manifest(log: &str, name: &str, len: u64) -> Manifest {
-        Manifest {
-            log: log.to_owned(),
-            origin: "a".to_owned(),
-            endpoints: [].into(),
-            destinations: Vec::new(),
-            orphans: [].into(),
-            files: vec![(name.to_owned(), len)],
-        }
+        let mut manifest = Manifest::default();
+        (manifest.log, manifest.files) = (log.to_owned(), vec![(name.to_owned(), len)]);
+        manifest
     }
 
     const ID: &str = "0123456789abcdef";

@@ -2,17 +2,17 @@
 
 use super::gossip::GossipPeers;
 use super::log_files::{self, AdoptedDir, FENCES_FILE, on_disk};
-use super::requests::{self, Manifest, Request};
+use super::requests::{self, Request};
 use super::upgrade;
 use crate::storage::Storage;
-use ringscrape_custody::{LogId, Reply};
+use ringscrape_custody::{LACKS_ENDPOINT, LogId, Manifest, Reply};
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::FsStorage;
-use std::collections::BTreeMap;
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tracing::{error, info};
@@ -28,10 +28,8 @@ pub(super) struct LogMover {
     pub(super) storage_path: PathBuf,
     /// All unsent logs, by the ids under which they are offered.
     pub(super) manifests: BTreeMap<String, Manifest>,
-    /// The id of the node's own log among them.
-    pub(super) own: Option<String>,
-    /// Whether the latest adopter keeps the orphans of its log. The node's own log moves last.
-    pub(super) have_orphans_moved: AtomicBool,
+    /// The endpoints whose backlogs the latest adopter answers for. The node's own log moves last.
+    pub(super) moved: Mutex<Vec<String>>,
     /// What `check_release` has found in the log at each path.
     pub(super) shares_timestamps: Mutex<BTreeMap<PathBuf, bool>>,
 }
@@ -43,6 +41,7 @@ impl LogMover {
         (path, fences): (PathBuf, Vec<u8>),
         log: String,
         node: String,
+        may_keep: bool,
     ) -> Reply {
         let copying = async {
             let listed = self.manifests.get(&log).ok_or("the WAL has just arrived")?;
@@ -51,7 +50,16 @@ impl LogMover {
             manifest.files = on_disk(move || log_files::list(&listed)).await?;
             manifest.files.retain(|(name, _)| name != FENCES_FILE);
             (manifest.files).push((FENCES_FILE.to_owned(), fences.len() as u64));
-            self.send_files((&path, &fences), &manifest, &node).await
+            let moved = self.offer(&manifest, &node, may_keep).await?;
+            self.send_files((&path, &fences), &manifest, &node).await?;
+            for endpoint in manifest.orphans.iter().filter(|it| !moved.contains(it)) {
+                error!(
+                    node,
+                    endpoint, "the adopter's release will delete a backlog without an endpoint"
+                );
+            }
+            *self.moved.lock().await = moved;
+            Ok::<(), String>(())
         };
         match copying.await {
             Ok(()) => {
@@ -60,23 +68,23 @@ impl LogMover {
             }
             Err(reason) => {
                 info!(node, reason, "a node did not adopt the unsent WAL");
-                Reply::Failed
+                match reason == LACKS_ENDPOINT {
+                    true => Reply::Unsupported,
+                    false => Reply::Failed,
+                }
             }
         }
     }
 
     /// Deletes an adopted log, or marks the node's own as sent.
     pub(super) async fn discard(self: Arc<Self>, log: LogId) -> Reply {
+        let moved = self.moved.lock().await.clone();
         let discarding = on_disk(move || match log {
             Some(id) => AdoptedDir::new(&self.storage_path)
                 .delete(&id)
                 .map(|()| Reply::Done),
             None => {
-                let own = self.own.iter().map(|id| &self.manifests[id]);
-                let orphans = own.clone().flat_map(|one| &one.orphans);
-                let orphans = orphans.filter(|_| self.have_orphans_moved.load(Relaxed));
-                let endpoints = own.flat_map(|one| one.endpoints.keys()).chain(orphans);
-                let endpoints = endpoints.map(String::as_str);
+                let endpoints = moved.iter().map(String::as_str);
                 mark_sent(&self.storage_path, &Vec::from_iter(endpoints)).map(Reply::Positions)
             }
         });
@@ -107,25 +115,54 @@ impl LogMover {
         }
     }
 
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        request: Request,
+        payload: &[u8],
+    ) -> Result<T, String> {
+        let timeout = match request {
+            Request::OfferLog(_) | Request::OfferLogToKeep(_) => OFFER_TIMEOUT,
+            _ => PART_TIMEOUT,
+        };
+        let reply = requests::ask(&*self.peers, node, (&request, payload), timeout).await;
+        reply.map_err(|error| error.to_string())?
+    }
+
+    /// Returns the endpoints whose backlogs `node` will answer for. Those that it lacks are not
+    /// among them, because this node may come back with its disk and with those endpoints.
+    async fn offer(
+        &self,
+        log: &Manifest,
+        node: &str,
+        may_keep: bool,
+    ) -> Result<Vec<String>, String> {
+        let mut moved = Vec::from_iter(log.endpoints.keys().chain(&log.orphans).cloned());
+        if may_keep {
+            let request = Request::OfferLogToKeep(log.clone());
+            let kept: BTreeSet<String> = self.ask(node, request, &[]).await?;
+            moved.retain(|name| !kept.contains(name));
+        } else if Some(true)
+            != self
+                .ask::<Option<bool>>(node, Request::OfferLog(log.clone()), &[])
+                .await?
+        {
+            moved.truncate(log.endpoints.len());
+            if moved.is_empty() && !log.orphans.is_empty() {
+                return Err("its release keeps no backlog without an endpoint".to_owned());
+            }
+        }
+        Ok(moved)
+    }
+
     async fn send_files(
         &self,
         (path, fences): (&Path, &[u8]),
         manifest: &Manifest,
         node: &str,
     ) -> Result<(), String> {
-        let send = async |request: Request, payload: &[u8]| -> Result<Option<bool>, String> {
-            let timeout = match request {
-                Request::OfferLog(_) => OFFER_TIMEOUT,
-                _ => PART_TIMEOUT,
-            };
-            let reply = requests::ask(&*self.peers, node, (&request, payload), timeout).await;
-            reply.map_err(|error| error.to_string())?
-        };
+        let send = async |request, payload: &[u8]| self.ask::<()>(node, request, payload).await;
         let log = || manifest.log.clone();
-        let keeps_orphans = send(Request::OfferLog(manifest.clone()), &[]).await? == Some(true);
-        if !keeps_orphans && manifest.endpoints.is_empty() && !manifest.orphans.is_empty() {
-            return Err("its release keeps no backlog without an endpoint".to_owned());
-        }
         for (file, (name, len)) in manifest.files.iter().enumerate() {
             for offset in (0..*len).step_by(PART_BYTES as usize) {
                 let (path, part_len) = (path.join(name), PART_BYTES.min(len - offset) as usize);
@@ -137,15 +174,7 @@ impl LogMover {
                 send(Request::LogPart { log, file, offset }, &part).await?;
             }
         }
-        send(Request::CommitLog { log: log() }, &[]).await?;
-        self.have_orphans_moved.store(keeps_orphans, Relaxed);
-        for endpoint in manifest.orphans.iter().filter(|_| !keeps_orphans) {
-            error!(
-                node,
-                endpoint, "the adopter's release will delete a backlog without an endpoint"
-            );
-        }
-        Ok(())
+        send(Request::CommitLog { log: log() }, &[]).await
     }
 }
 

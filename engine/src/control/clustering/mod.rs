@@ -194,7 +194,7 @@ impl Clustering {
         (self.runs).record(self.links(), move || custodian.with(runs::others));
         self.serving.custodian.start(shards.mailboxes()).await;
         crate::task::spawn(inquiries::carry(self.inquirer.clone(), self.gossip.peers()));
-        self.serving.adopted.resume().await;
+        self.serving.adopted.resume(options).await;
         self.serving.adopted.clone()
     }
 

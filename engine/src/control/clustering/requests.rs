@@ -6,11 +6,9 @@
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
 use ringscrape_cluster::fitness::witness::Backlog;
-use ringscrape_config::Destination;
-use ringscrape_custody::Source;
+use ringscrape_custody::{Manifest, Source};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The first byte. It starts no JSON text, and differs from the tag of the configuration store.
@@ -29,6 +27,9 @@ pub(super) enum Request {
     /// Asks the node to prepare to adopt a log. The reply is a `Result<Option<bool>, String>`,
     /// with `true` if the log has orphans. `f3ba5ddf` would delete those, and never says so.
     OfferLog(Manifest),
+    /// The same for a node that has refused with `LACKS_ENDPOINT`. The reply is a
+    /// `Result<Vec<String>, String>`, with the endpoints whose backlogs it can only keep.
+    OfferLogToKeep(Manifest),
     /// The payload is a chunk of the file with this index in the manifest. The reply is a
     /// `Result<(), String>`.
     LogPart {
@@ -76,25 +77,6 @@ pub(super) enum Request {
     /// The payload is a question for the node's aggregation rules. The reply is `()`, with their
     /// answer as its payload.
     Inputs,
-}
-
-/// Describes a log that moves to another node. The adopter also keeps it on disk.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Manifest {
-    /// The log's id: 16 hexadecimal digits.
-    pub(super) log: String,
-    /// The node that wrote the log.
-    pub(super) origin: String,
-    /// The endpoints for which the log has unsent records, each with the hash of its settings.
-    pub(super) endpoints: BTreeMap<String, u64>,
-    /// The endpoints in the file of the node that gives the log. Older releases leave them out.
-    #[serde(default)]
-    pub(super) destinations: Vec<Destination>,
-    /// The other endpoints for which it has a backlog. Nobody has been found to continue them.
-    #[serde(default)]
-    pub(super) orphans: BTreeSet<String>,
-    /// The relative path and the length of each file.
-    pub(super) files: Vec<(String, u64)>,
 }
 
 /// The head of a remote write request that another node is to post.

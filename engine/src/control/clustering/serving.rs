@@ -27,7 +27,14 @@ impl Serving {
             Request::Post(head) => {
                 return Ok(encode(&self.links.post_for_peer(head, payload).await, &[]));
             }
-            Request::OfferLog(manifest) => return Ok(encode(&adopted.offer(manifest).await, &[])),
+            Request::OfferLog(manifest) => {
+                let keeps_orphans = (!manifest.orphans.is_empty()).then_some(true);
+                let taken = adopted.offer(manifest, false).await;
+                return Ok(encode(&taken.map(|_| keeps_orphans), &[]));
+            }
+            Request::OfferLogToKeep(log) => {
+                return Ok(encode(&adopted.offer(log, true).await, &[]));
+            }
             Request::LogPart { log, file, offset } => {
                 let stored = adopted.store(&log, (file, offset), payload).await;
                 return Ok(encode(&stored, &[]));
@@ -36,11 +43,13 @@ impl Serving {
             Request::AboutLog { log, question } => {
                 // A log whose manifest cannot be read is on the disk, but not in custody.
                 let path = adopted.dir.path_of(&log);
+                let is_sent = self.custodian.with(|custody, _| custody.is_sent(&log));
                 let reply = match custodian::about_log(log, question) {
                     Some(question) => Some(ask(question).await),
                     None => None,
                 };
-                let reply = reply.filter(|reply| !(matches!(reply, Reply::Sent) && path.exists()));
+                let reply =
+                    reply.filter(|it| is_sent || !matches!(it, Reply::Sent) || !path.exists());
                 return Ok(custodian::encoded(reply.unwrap_or(Reply::Failed)));
             }
             Request::LogMoved { from, to } => Question::Hear(Notice::Moved { from, to }),

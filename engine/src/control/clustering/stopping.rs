@@ -1,12 +1,11 @@
 //! Stops the shards of a cluster node, and after a planned leave gives its backlog to its peers.
 
-use super::adopted::Adopted;
 use super::gossip::Gossip;
 use super::log_files::{on_disk, orphans};
 use super::log_move::LogMover;
-use super::requests::{self, Manifest};
+use super::requests;
 use super::serving::Serving;
-use crate::control::endpoints::log_sender::{LogFigures, stop_with_figures};
+use crate::control::endpoints::log_sender::stop_with_figures;
 use crate::control::shards::Shards;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
@@ -58,9 +57,17 @@ pub(super) async fn stop_after_leave(
         let shard_count = shards.len();
         let stopping = stop_with_figures(shards, left_ms, flush.stops_early);
         let (figures, ()) = join(stopping, serving.adopted.close()).await;
-        let own = own_manifest(&peers.me, &serving.adopted, &figures?, shard_count);
-        let (id, mut manifests) = (own.log.clone(), serving.adopted.manifests());
-        manifests.insert(id.clone(), own);
+        let figures = figures?;
+        let lacking = figures.lacking();
+        // A shard that was still recovering its log reports nothing, and may have unsent samples
+        // for any endpoint.
+        let lacks = |name: &str| {
+            let parts = figures.endpoints.iter().filter(|one| one.identity == name);
+            lacking.contains(name) || parts.count() < shard_count
+        };
+        let id = ahash::RandomState::new().hash_one(clock::now_us());
+        let id = format!("{id:016x}");
+        let mut manifests = (serving.custodian).with(|it, now| it.manifests(&id, lacks, now));
         for manifest in manifests.values_mut() {
             let (path, listed) = match manifest.log == id {
                 true => (storage_path.clone(), manifest.clone()),
@@ -75,8 +82,7 @@ pub(super) async fn stop_after_leave(
             peers,
             storage_path,
             manifests,
-            own: id.clone(),
-            have_orphans_moved: false.into(),
+            moved: Default::default(),
             shares_timestamps: Default::default(),
         });
         let own = id.map(|id| OwnLog { id, kept });
@@ -99,31 +105,6 @@ pub(super) async fn stop_after_leave(
     }
     gossip.send(ToGossip::Stop).await;
     result
-}
-
-/// Describes the node's own log. `figures` has the final state of each
-/// endpoint on each shard.
-fn own_manifest(me: &str, adopted: &Adopted, figures: &LogFigures, shard_count: usize) -> Manifest {
-    // A shard that was still recovering its log reports nothing, and may have unsent samples for
-    // any endpoint.
-    let (mut endpoints, lacking) = (adopted.all_hashes(), figures.lacking());
-    endpoints.retain(|name, _| {
-        let shards = figures
-            .endpoints
-            .iter()
-            .filter(|one| one.identity == *name)
-            .count();
-        lacking.contains(name.as_str()) || shards < shard_count
-    });
-    let id = ahash::RandomState::new().hash_one(clock::now_us());
-    adopted.describe(Manifest {
-        log: format!("{id:016x}"),
-        origin: me.to_owned(),
-        endpoints,
-        destinations: Vec::new(),
-        orphans: [].into(),
-        files: Vec::new(),
-    })
 }
 
 /// Tells the peers that unsent samples stay on this disk, so that they do not take the stop for a

@@ -13,7 +13,6 @@ use ringscrape_wal::definition::Route;
 pub(super) use routes::Routes;
 use std::collections::HashSet;
 use std::sync::Arc;
-pub(super) use succession::senders_of;
 
 /// The jobs and endpoints of all configurations, or of some stored ones.
 #[derive(Default)]

@@ -13,6 +13,7 @@ use ringscrape_shard::internal::routing::Figures;
 use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle, Shared, aggregating};
 use ringscrape_shard::log::SyncPolicy;
 use ringscrape_shard::{OldShardLog, ShardOptions};
+use ringscrape_wal::caps::CapUse;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,6 +27,11 @@ const POLL: Duration = Duration::from_millis(250);
 pub(crate) struct LogFigures {
     pub(crate) endpoints: Vec<EndpointFigures>,
     pub(crate) queues: Vec<Figures>,
+    pub(crate) caps: Vec<CapUse>,
+    /// The size of each shard's segments, in a single log.
+    pub(crate) shard_bytes: Vec<u64>,
+    /// The samples that retention has deleted, by size and by age.
+    pub(crate) deleted: (u64, u64),
 }
 
 impl LogFigures {
@@ -34,8 +40,32 @@ impl LogFigures {
         for (shard, queues) in shards {
             all.endpoints.extend(shard.endpoints);
             all.queues.extend(queues);
+            all.caps.extend(shard.caps);
+            all.shard_bytes.push(shard.log.segment_bytes);
+            all.add_deleted((
+                shard.log.samples_dropped_bytes,
+                shard.log.samples_dropped_age,
+            ));
         }
         all
+    }
+
+    pub(crate) fn add_deleted(&mut self, (by_size, by_age): (u64, u64)) {
+        self.deleted = (self.deleted.0 + by_size, self.deleted.1 + by_age);
+    }
+
+    /// Adds the counters of a log that has nothing left to send.
+    pub(crate) fn add_closed(&mut self, mut log: Self) {
+        log.queues.iter_mut().for_each(Figures::close);
+        for one in &mut log.endpoints {
+            (one.is_drained, one.lag_ms, one.answer) = (true, 0, None);
+            let stats = &mut one.stats;
+            (stats.samples_pending, stats.batches_pending) = (0, 0);
+            (stats.requests_in_flight, stats.timestamp_ms_oldest_pending) = (0, None);
+        }
+        self.add_deleted(log.deleted);
+        self.endpoints.extend(log.endpoints);
+        self.queues.extend(log.queues);
     }
 
     /// Adds them to the answers of the node's own shards to `Message::Metrics`.
@@ -46,9 +76,20 @@ impl LogFigures {
         let (mut shards, mut queues): (Vec<_>, Vec<_>) = own.into_iter().unzip();
         if let Some(last) = shards.last_mut() {
             last.endpoints.extend(self.endpoints);
+            last.caps.extend(self.caps);
+            last.log.samples_dropped_bytes += self.deleted.0;
+            last.log.samples_dropped_age += self.deleted.1;
         }
         queues.push(self.queues);
         (shards, queues)
+    }
+
+    /// Whether samples are unsent. Once retention has deleted all of a log and counted it as lost,
+    /// the requests that a dead endpoint's queues keep repeating do not count.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let is_deleted =
+            self.deleted != (0, 0) && self.endpoints.iter().all(|one| one.left.bytes == 0);
+        !is_deleted && !self.lacking().is_empty()
     }
 
     /// The identities of the endpoints that have unsent or held-back samples.
@@ -70,11 +111,12 @@ impl LogSender {
     pub(crate) const UNREADABLE: &str =
         "the WAL cannot be read; `ringscrape wal verify` names the files";
 
-    /// Locks the directory and opens its log.
+    /// Locks the directory and opens its log. Samples above `age_ms_max` are deleted, unless it
+    /// is 0.
     ///
     /// # Errors
     /// It holds no log or is in use, or a thread cannot be started.
-    pub(crate) fn open(path: &Path, shared: &Shared) -> Result<Self, RunError> {
+    pub(crate) fn open(path: &Path, shared: &Shared, age_ms_max: u64) -> Result<Self, RunError> {
         let shard_count = Storage::shard_count(path)?;
         let storage = Storage::lock(path)?;
         let former: Arc<[OldShardLog]> = storage.former_logs(shard_count, true)?.into();
@@ -90,7 +132,7 @@ impl LogSender {
                 storage_path: path.to_owned(),
                 sync: SyncPolicy::Never,
                 retention_bytes_max: 0,
-                retention_age_ms_max: 0,
+                retention_age_ms_max: age_ms_max,
                 connections_max: 1,
                 standstill_ms: 0,
             };
@@ -119,7 +161,7 @@ impl LogSender {
         if earlier.is_empty() {
             return Ok(());
         }
-        let mut this = Self::open(path, &Shared::default())?;
+        let mut this = Self::open(path, &Shared::default(), 0)?;
         let shards = this.shards.for_aggregation();
         let serving = async {
             while let Some(event) = this.shards.next().await {
@@ -142,6 +184,16 @@ impl LogSender {
     /// Keeps samples in the log that a receiver refuses as out of order or too old.
     pub(crate) async fn keep_refused(&self) {
         self.shards.broadcast(|| Message::KeepRefused).await;
+    }
+
+    /// Has the log's oldest segments deleted while it exceeds `bytes_max`. The shards have these
+    /// `sizes`, and give up equal shares of them.
+    pub(crate) async fn limit(&mut self, bytes_max: u64, sizes: &[u64]) {
+        let total = u128::from(sizes.iter().sum::<u64>().max(1));
+        for (shard, size) in sizes.iter().enumerate() {
+            let max = (u128::from(bytes_max) * u128::from(*size) / total) as u64;
+            self.shards.send(shard, Message::RetentionBytes(max)).await;
+        }
     }
 
     /// Sends to these endpoints from now on.

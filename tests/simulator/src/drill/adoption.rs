@@ -1,68 +1,66 @@
-//! Copies a log to a peer's disk and has it sent from there, like the engine's
-//! `clustering/{log_move,adopted}.rs`.
+//! Copies, opens and deletes the files of the logs that a node's `Custody` adopts.
 
-use super::Drill;
 use super::open_log::{self, OpenLog};
+use super::{Drill, now};
 use crate::network::NodeId;
-use ringscrape_config::{Destination, Endpoint};
-use ringscrape_custody::{LogId, Reply, SavedFences};
-use std::sync::Arc;
-
-/// The endpoints of `own` that continue the `lacking` ones of a log with these `destinations`.
-fn senders(
-    (destinations, lacking): (&[Destination], &[String]),
-    own: &[Arc<Endpoint>],
-) -> Vec<Arc<Endpoint>> {
-    let mut own = own.to_vec();
-    Destination::pass_on(destinations, &mut own);
-    own.retain(|one| {
-        let mut identities = one.former_identities.iter().chain([&one.identity]);
-        identities.any(|identity| lacking.contains(identity))
-    });
-    own
-}
+use ringscrape_config::Destination;
+use ringscrape_custody::{LACKS_ENDPOINT, LogId, Reply, SavedFences};
 
 impl Drill {
-    /// Returns whether node `to` has adopted a log of node `from`, under this `id`.
+    /// Has node `from` offer the log `id`. Returns the reply for it if node `to` refuses.
     pub(super) fn offer_log(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        id: &str,
+        may_keep: bool,
+    ) -> Option<Reply> {
+        if !self.nodes[to].is_up() || self.is_disk_full(to) {
+            return Some(Reply::Failed);
+        }
+        let manifest = self.nodes[from].manifests[id].clone();
+        match self.on_custody(to, |it, now| it.consider(manifest, may_keep, u64::MAX, now)) {
+            Ok(_) => None,
+            Err(LACKS_ENDPOINT) => Some(Reply::Unsupported),
+            Err(_) => Some(Reply::Failed),
+        }
+    }
+
+    /// Has node `to` store a log of node `from` that it has agreed to take under this `id`.
+    pub(super) fn commit_log(
         &mut self,
         (from, log, fences): (NodeId, &LogId, SavedFences),
         (to, id): (NodeId, String),
-    ) -> bool {
-        let (folder, peer) = (&self.nodes[from].volume.folders[log], &self.nodes[to]);
-        let senders = senders((&folder.destinations, &folder.lacking), &peer.endpoints);
-        let is_sent_alike = |one: &Destination| senders.iter().any(|it| one.is_sent_alike_by(it));
-        let mut lacking = folder.destinations.clone();
-        lacking.retain(|one| folder.lacking.iter().any(|it| it == one.identity()));
-        let can_send = senders.len() == lacking.len() && lacking.iter().all(is_sent_alike);
-        let is_known = peer.volume.folders.contains_key(&Some(id.clone()));
-        if !can_send || is_known || !peer.is_serving() || self.is_disk_full(to) {
-            return false;
+    ) -> Reply {
+        if !self.nodes[to].is_up() || self.is_disk_full(to) {
+            return Reply::Failed;
         }
-        let mut copy = folder.copy_to(&peer.volume, &id);
-        copy.fences = fences;
+        let Ok(manifest) = self.on_custody(to, |it, now| it.receiving(&id, now)) else {
+            return Reply::Failed;
+        };
+        let mut copy = self.nodes[from].volume.folders[log].copy_to(&self.nodes[to].volume, &id);
+        (copy.fences, copy.manifest) = (fences, (*manifest).clone());
         (self.nodes[to].volume.folders).insert(Some(id.clone()), copy);
         self.open_adopted(to, &id);
-        true
+        Reply::Done
     }
 
     /// Starts to send an adopted log that is on a node's disk.
     pub(super) fn open_adopted(&mut self, id: NodeId, log: &str) {
         let (node, key) = (&mut self.nodes[id], Some(log.to_owned()));
         let folder = &node.volume.folders[&key];
-        let fences = folder.fences.clone();
+        let (manifest, fences) = (folder.manifest.clone(), folder.fences.clone());
         let open = OpenLog::open(folder, &node.commons, self.now_ms);
         node.logs.insert(key, open);
-        self.on_custody(id, |custody, now| custody.adopt(log, fences, now));
+        self.on_custody(id, |custody, now| custody.adopt(manifest, fences, now));
         self.connect_adopted(id, log);
-        self.nodes[id].custody.set_sending(log);
+        self.on_custody(id, |custody, now| custody.note_sending(log, true, 0, now));
     }
 
     /// Gives an adopted log those of the node's endpoints that continue its own.
     pub(super) fn connect_adopted(&mut self, id: NodeId, log: &str) {
         let (node, key) = (&mut self.nodes[id], Some(log.to_owned()));
-        let folder = &node.volume.folders[&key];
-        let senders = senders((&folder.destinations, &folder.lacking), &node.endpoints);
+        let senders = node.custody.senders(log, now(self.now_ms));
         if let Some(open) = node.logs.get_mut(&key) {
             open.connect(
                 (&senders, self.setup.requests_max),
@@ -76,7 +74,8 @@ impl Drill {
     pub(super) fn finish_adopted(&mut self, id: NodeId) {
         for log in Vec::from_iter(self.nodes[id].logs.keys().flatten().cloned()) {
             let (node, key) = (&self.nodes[id], Some(log.clone()));
-            if !node.custody.is_fenced(&log) && node.logs[&key].lacking(self.now_ms).is_empty() {
+            let has_backlog = !node.logs[&key].lacking(self.now_ms).is_empty();
+            if self.on_custody(id, |it, now| it.note_sending(&log, has_backlog, 0, now)) {
                 self.close_log(id, &key);
                 self.nodes[id].volume.folders.remove(&key);
                 self.on_custody(id, |custody, _| custody.remove_log(&log));

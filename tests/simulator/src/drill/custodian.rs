@@ -99,12 +99,9 @@ impl Drill {
             Input::Reply(ticket, reply) => self.reply(id, ticket, reply),
             Input::Told(ticket, peers, notice) => self.tell(id, ticket, peers, &notice),
             Input::Copied(ticket, (log, fences), peer, new_id) => {
-                let is_adopted = self.nodes[peer.0].process() == peer
-                    && self.offer_log((id, &log, fences), (peer.0, new_id));
-                let reply = if is_adopted {
-                    Reply::Done
-                } else {
-                    Reply::Failed
+                let reply = match self.nodes[peer.0].process() == peer {
+                    true => self.commit_log((id, &log, fences), (peer.0, new_id)),
+                    false => Reply::Failed,
                 };
                 self.deliver(self.nodes[id].process(), Input::Reply(ticket, reply));
             }
@@ -193,13 +190,13 @@ impl Drill {
                 node: peer,
                 id: new_id,
                 fences,
+                may_keep,
             } => {
-                let copied = Input::Copied(
-                    ticket,
-                    (log, fences),
-                    self.nodes[id_of(&peer)].process(),
-                    new_id,
-                );
+                let peer = self.nodes[id_of(&peer)].process();
+                let copied = match self.offer_log(id, peer.0, &new_id, may_keep) {
+                    Some(refusal) => Input::Reply(ticket, refusal),
+                    None => Input::Copied(ticket, (log, fences), peer, new_id),
+                };
                 let at_ms = self.now_ms + 4 * self.delay_ms();
                 self.nodes[id].errands.inbox.push((at_ms, copied));
             }
@@ -213,7 +210,7 @@ impl Drill {
             }
             Effect::Note(Note::NotAdopted(log)) => node.not_adopted.push(log),
             Effect::Note(Note::KeptToo) => self.books.is_kept_on_full_disk |= is_full,
-            Effect::Note(_) => {}
+            Effect::Abandon(_) | Effect::Note(_) => {}
         }
         None
     }

@@ -5,7 +5,7 @@ use super::node::Runs;
 use super::shaping::CheckpointFiles;
 use super::{Ms, START_MS};
 use ringscrape_config::Destination;
-use ringscrape_custody::{LogId, MovedLog, SavedFences};
+use ringscrape_custody::{LogId, Manifest, MovedLog, SavedFences};
 use ringscrape_shard::log::disk::{Disk, Failed};
 use ringscrape_wal::storage::{FileEntry, Storage, StorageFile};
 use std::cell::Cell;
@@ -46,6 +46,8 @@ pub(super) struct Folder {
     pub(super) destinations: Vec<Destination>,
     /// The identities of the endpoints that lacked records when the log was closed.
     pub(super) lacking: Vec<String>,
+    /// That of an adopted log.
+    pub(super) manifest: Manifest,
     /// For the judge: the records that this folder answers for.
     pub(super) records: Vec<RecordId>,
 }

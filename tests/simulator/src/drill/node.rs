@@ -15,7 +15,7 @@ use ringscrape_cluster::fitness::{Asking, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
 use ringscrape_config::{Endpoint, endpoint_hash};
-use ringscrape_custody::{Custody, Earlier, Leaving, LogId, Peers, Ticket};
+use ringscrape_custody::{Custody, Earlier, Leaving, LogId, Manifest, Peers, Ticket};
 use ringscrape_shard::internal::Commons;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -137,6 +137,8 @@ pub(super) struct Node {
     pub(super) logs: BTreeMap<LogId, OpenLog>,
     pub(super) custody: Custody,
     pub(super) errands: Errands,
+    /// The logs that it offers when it departs, by id.
+    pub(super) manifests: BTreeMap<String, Manifest>,
     /// The logs of which it has warned that no peer took them.
     pub(super) not_adopted: Vec<LogId>,
 
@@ -197,6 +199,7 @@ impl Node {
             logs: BTreeMap::new(),
             custody: Custody::new(&name(id), 1, Earlier::default(), now(now_ms)),
             errands: Errands::default(),
+            manifests: BTreeMap::new(),
             not_adopted: Vec::new(),
             checks: Checks::new(false, now(now_ms).monotonic_ms),
             round: None,

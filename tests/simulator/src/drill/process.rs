@@ -288,6 +288,7 @@ impl Drill {
         self.note(id, format_args!("stops"));
         self.books.stops.push((id, self.now_ms));
         self.nodes[id].phase = Phase::Stopping(until_ms);
+        self.nodes[id].custody.stop_adopting();
         self.on_shard(id, Shard::stop);
         self.nodes[id].own_log().stop_feeding(self.now_ms);
         for log in self.nodes[id].logs.values_mut() {
@@ -309,6 +310,9 @@ impl Drill {
             id: format!("{:016x}", self.random.next()),
             kept,
         });
+        let lacks = |name: &str| folder.lacking.iter().any(|one| one == name);
+        let own_id = own.as_ref().map_or("", |own| &own.id);
+        node.manifests = node.custody.manifests(own_id, lacks, now(self.now_ms));
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});
     }

@@ -31,7 +31,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ),
     (
         "custody",
-        "wal cluster config assignment aggregation remote-write",
+        "wal cluster model config assignment aggregation remote-write",
     ),
     ("server", "runtime client config"),
     ("store", "cluster model runtime client config gossip"),

@@ -14,7 +14,7 @@ use crate::storage::{read_json, replace_file};
 use crate::task;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
-    Custody, Earlier, Effect, LogId, Note, Question, Reply, SavedFences, Ticket,
+    Custody, Earlier, Effect, LogId, Manifest, Note, Question, Reply, SavedFences, Ticket,
 };
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{Mailbox, Message};
@@ -151,11 +151,11 @@ impl Custodian {
 
     /// Closes the fences of an adopted log. Call it before its shards get their endpoints. A log
     /// that cannot be opened has no `shards`.
-    pub(super) async fn adopt(&self, id: &str, shards: Option<Vec<Mailbox>>) {
-        let log = Some(id.to_owned());
+    pub(super) async fn adopt(&self, manifest: Manifest, shards: Option<Vec<Mailbox>>) {
+        let log = Some(manifest.log.clone());
         let fences = read_fences(&self.path_of(&log));
         (self.lock().queues).extend(shards.map(|shards| (log.clone(), shards::start(shards))));
-        self.with(|custody, now| custody.adopt(id, fences, now));
+        self.with(|custody, now| custody.adopt(manifest, fences, now));
         self.reach_shards(log).await;
     }
 
@@ -255,12 +255,18 @@ impl Custodian {
                 node,
                 id,
                 fences,
+                may_keep,
             } => {
                 let files = (
                     self.path_of(&log),
                     serde_json::to_vec(&fences).unwrap_or_default(),
                 );
-                (ticket, Box::pin(mover().copy(files, id, node)))
+                (ticket, Box::pin(mover().copy(files, id, node, may_keep)))
+            }
+            Effect::Abandon(id) => {
+                let dir = AdoptedDir::new(&self.0.storage_path);
+                task::spawn(async move { drop(task::blocking(move || dir.abandon(&id)).await) });
+                return None;
             }
             Effect::Discard(ticket, log) => (ticket, Box::pin(mover().discard(log))),
             Effect::Release {
@@ -328,6 +334,10 @@ impl Custodian {
                 reason,
                 "no longer waiting for the previous owner of some targets; it may not have sent \
                  all of their samples"
+            ),
+            Note::Expired { node } => warn!(
+                node,
+                "deleting an adopted WAL with samples for an endpoint that was removed a day ago"
             ),
             Note::NotAdopted(log) => warn!(
                 path = %self.path_of(&log).display(),

@@ -6,7 +6,7 @@
 
 use crate::storage::{read_json, replace_file};
 use crate::task;
-use ringscrape_config::{Destination, Endpoint, endpoint_hash};
+use ringscrape_config::{Destination, Endpoint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -284,37 +284,6 @@ fn lock(known: &Mutex<Saved>) -> MutexGuard<'_, Saved> {
 
 fn retired(known: &Saved) -> HashSet<String> {
     known.values().flat_map(Known::former_identities).collect()
-}
-
-/// Whether this is the identity of a stored configuration's endpoint with a single `url`.
-fn is_stored(identity: &str) -> bool {
-    let parts = identity.trim_end_matches('+').rsplit_once(" #");
-    parts.is_some_and(|(_, hash)| hash.len() == 16 && u64::from_str_radix(hash, 16).is_ok())
-}
-
-/// For each endpoint of another node's log, given by identity with the hash of its settings, the
-/// one among `own` that may send its samples.
-///
-/// Each node has its own history of changes, so a stored endpoint's identities say nothing about
-/// that log. Only equal settings count, and the endpoint takes the identity that the log knows.
-pub(in crate::control) fn senders_of<'a>(
-    log: &'a BTreeMap<String, u64>,
-    own: &[Arc<Endpoint>],
-) -> BTreeMap<&'a str, Arc<Endpoint>> {
-    let (stored, of_file): (Vec<_>, Vec<_>) = own.iter().partition(|one| is_stored(&one.identity));
-    let hashed = stored.into_iter().map(|one| (endpoint_hash(one), one));
-    let stored: HashMap<u64, &Arc<Endpoint>> = hashed.collect();
-    let sender = |(name, hash): (&'a String, &u64)| {
-        let same = stored.get(hash).filter(|_| is_stored(name));
-        let named = || of_file.iter().find(|one| one.identity == *name);
-        let former = || (of_file.iter()).find(|one| one.former_identities.contains(name));
-        let sender = match same {
-            Some(same) => renamed(same, name, &[]),
-            None => Arc::clone(named().or_else(former)?),
-        };
-        Some((name.as_str(), sender))
-    };
-    log.iter().filter_map(sender).collect()
 }
 
 fn renamed(endpoint: &Endpoint, identity: &str, former: &[String]) -> Arc<Endpoint> {

@@ -201,23 +201,3 @@ fn former_identities_are_forgotten_after_a_week() {
     assert_eq!(*former, [&*all[1].identity]);
     assert_eq!(succession.resolve(&all[0]), all[0]);
 }
-
-#[test]
-fn the_log_of_another_node_is_sent_only_with_equal_settings() {
-    let [old, new] = ["one", "two"].map(with_password);
-    let senders = |name: &str, own: &[Arc<Endpoint>]| {
-        let log = BTreeMap::from([(name.to_owned(), endpoint_hash(&old))]);
-        Vec::from_iter(senders_of(&log, own).into_values())
-    };
-    let heir = renamed(&new, &new.identity, std::slice::from_ref(&old.identity));
-    let lent = renamed(&new, &old.identity, &[]);
-    assert_eq!(senders(&old.identity, &[heir.clone(), lent]), []);
-    let plus = renamed(&old, &format!("{}+", old.identity), &[]);
-    let returned = renamed(&old, &old.identity, std::slice::from_ref(&new.identity));
-    for (of_log, own) in [(&old, &plus), (&plus, &old), (&old, &returned)] {
-        let own = [heir.clone(), own.clone()];
-        assert_eq!(senders(&of_log.identity, &own), [Arc::clone(of_log)]);
-    }
-    let of_file = [renamed(&new, "now", &["before".to_owned()])];
-    assert_eq!(senders("before", &of_file), of_file);
-}

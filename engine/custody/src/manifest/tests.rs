@@ -1,0 +1,123 @@
+//! Tests which endpoints send the log of another node, and by which rules.
+
+use super::*;
+use ringscrape_config::Config;
+
+const SECRET: &str = "{source_labels: [__name__], regex: secret, action: drop}";
+const BULK: &str = "{if: '{job=\"bulk\"}', regex: [a, b], action: drop_metrics}";
+const RENAME: &str = "{action: graphite, match: '*', labels: {__name__: x_$1}}";
+
+fn endpoint(global: &str, settings: &str) -> [Arc<Endpoint>; 1] {
+    let text =
+        format!("global: {{{global}}}\nremote_write: [{{url: 'http://r/', name: n, {settings}}}]");
+    let config = Config::parse("/r.yml".as_ref(), &text, &|_| None);
+    [config.unwrap().remote_write.remove(0)]
+}
+
+fn with_rules(rules: &[&str]) -> [Arc<Endpoint>; 1] {
+    let rules = rules.join(", ");
+    endpoint(
+        "",
+        &format!("tenant: {{label: t}}, write_relabel_configs: [{rules}]"),
+    )
+}
+
+/// The manifest of a log with this endpoint, as it arrives at a peer.
+fn written_by(own: &[Arc<Endpoint>; 1]) -> Manifest {
+    let manifest = Manifest {
+        endpoints: [(own[0].identity.clone(), endpoint_hash(&own[0]))].into(),
+        ..Manifest::default()
+    };
+    serde_json::from_value(serde_json::json!(manifest.passed_on(own))).unwrap()
+}
+
+fn senders(manifest: &Manifest, own: &[Arc<Endpoint>]) -> Vec<Arc<Endpoint>> {
+    manifest.senders(own).into_values().collect()
+}
+
+#[test]
+fn new_rules_apply_only_where_they_cannot_let_a_series_out() {
+    let cases: [[&[&str]; 3]; 5] = [
+        [&[SECRET], &[SECRET, RENAME], &[SECRET, RENAME]],
+        [&[SECRET], &[RENAME, SECRET], &[SECRET]],
+        [&[SECRET], &[BULK], &[BULK, SECRET]],
+        [&[SECRET], &[RENAME, BULK], &[SECRET]],
+        [&[BULK, RENAME], &[], &[BULK, RENAME]],
+    ];
+    for [writer, adopter, expected] in cases.map(|case| case.map(with_rules)) {
+        let mut manifest = written_by(&writer);
+        assert!(manifest.check(&adopter));
+        assert_eq!(senders(&manifest, &adopter), expected);
+        let next = manifest.passed_on(&adopter);
+        assert_eq!(senders(&next, &with_rules(&[])), writer);
+        assert!(next.destinations[0].is_sent_alike_by(&expected[0]));
+    }
+}
+
+#[test]
+fn a_log_keeps_its_external_labels() {
+    let [a, b] = ["a", "b"].map(|it| endpoint(&format!("external_labels: {{pod: {it}}}"), ""));
+    let mut manifest = written_by(&a);
+    assert!(manifest.check(&b));
+    assert_eq!(senders(&manifest, &b), a);
+}
+
+#[test]
+fn a_log_is_not_sent_for_another_tenant_or_user() {
+    for (settings, expected) in [
+        ("bearer_token: tN", true),
+        ("downsampling_interval: Nm", true),
+        ("headers: {X-Scope-OrgID: tN}", false),
+        ("basic_auth: {username: uN}", false),
+        ("tenant: {label: lN}", false),
+    ] {
+        let [old, new] = ["1", "2"].map(|it| endpoint("", &settings.replace('N', it)));
+        let mut manifest = written_by(&old);
+        let is_sent = manifest.check(&new) && !senders(&manifest, &new).is_empty();
+        assert_eq!(is_sent, expected, "{settings}");
+    }
+}
+
+#[test]
+fn the_rules_of_an_older_release_are_recognised_at_the_start_of_the_new_ones() {
+    let writer = with_rules(&[SECRET]);
+    let mut manifest = written_by(&writer);
+    manifest.rules.clear();
+    assert!(!manifest.check(&with_rules(&[BULK])));
+    assert!(manifest.check(&with_rules(&[SECRET, BULK])));
+    assert_eq!(senders(&manifest, &with_rules(&[])), writer);
+}
+
+#[test]
+fn a_log_with_a_rule_of_a_newer_release_is_not_sent() {
+    let text = serde_json::to_string(&written_by(&with_rules(&[SECRET]))).unwrap();
+    let manifest = serde_json::from_str(&text.replace("drop", "hide")).unwrap();
+    assert_eq!(senders(&manifest, &with_rules(&[])), []);
+}
+
+#[test]
+fn the_log_of_a_stored_endpoint_is_sent_only_with_equal_settings() {
+    let named = |password: &str, identity: &str, former: &[&str]| {
+        let [one] = endpoint(
+            "",
+            &format!("basic_auth: {{username: u, password: {password}}}"),
+        );
+        Arc::new(Endpoint {
+            identity: identity.to_owned(),
+            former_identities: former.iter().map(|it| it.to_string()).collect(),
+            ..Endpoint::clone(&one)
+        })
+    };
+    let (first, second) = ("r #0000000000000001", "r #0000000000000002");
+    let senders = |name: &str, own: &[_]| senders(&written_by(&[named("one", name, &[])]), own);
+    let (heir, lent) = (named("two", second, &[first]), named("two", first, &[]));
+    assert_eq!(senders(first, &[heir.clone(), lent]), []);
+    let (old, returned) = (named("one", first, &[]), named("one", first, &[second]));
+    let plus = named("one", &format!("{first}+"), &[]);
+    for (of_log, own) in [(&old, &plus), (&plus, &old), (&old, &returned)] {
+        let own = [heir.clone(), own.clone()];
+        assert_eq!(senders(&of_log.identity, &own), [Arc::clone(of_log)]);
+    }
+    let of_file = [named("two", "now", &["before"])];
+    assert_eq!(senders("before", &of_file), of_file);
+}
