@@ -14,6 +14,30 @@ const FLUSH_MS_MIN: u64 = 1_000;
 /// the working receivers.
 const FUTILE_LINGER_MS: u64 = 2_500;
 
+/// How far a leave has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaveStage {
+    /// The node still has a share of the targets.
+    Sharing,
+    /// Its last scrapes and aggregation inputs are on their way to the new owners.
+    HandingOver,
+    /// The new owners wait for its backlog.
+    Sending,
+    /// The shards may stop.
+    Over,
+    /// They must stop, although others have not taken over.
+    Overdue,
+}
+
+/// What a node has left to send once it has handed everything over.
+#[derive(Debug, Clone, Copy)]
+pub struct Unsent {
+    /// See [`Custody::is_awaited`](crate::Custody::is_awaited).
+    pub is_awaited: bool,
+    /// See [`is_waiting_futile`](crate::is_waiting_futile).
+    pub is_futile: bool,
+}
+
 /// A planned leave in progress. Its times are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leaving {
@@ -37,28 +61,31 @@ impl Leaving {
         }
     }
 
-    /// Whether the node must stop, although others have not taken over.
-    pub fn is_overdue(&self, now: Now) -> bool {
-        now.monotonic_ms > self.since_ms + TIMEOUT_MS
+    /// Finds the present stage. `unsent` is `None` unless everything is known to be handed over.
+    pub fn advance(&mut self, timeline: &Timeline, unsent: Option<Unsent>, now: Now) -> LeaveStage {
+        match unsent {
+            _ if now.monotonic_ms > self.since_ms + TIMEOUT_MS => LeaveStage::Overdue,
+            _ if Self::has_share(timeline, now) => LeaveStage::Sharing,
+            None => LeaveStage::HandingOver,
+            Some(unsent) if self.is_over(unsent, now) => LeaveStage::Over,
+            Some(_) => LeaveStage::Sending,
+        }
     }
 
     /// Whether the node has a share of the targets, had one a moment ago, or is going to.
-    pub fn has_share(timeline: &Timeline, now: Now) -> bool {
+    fn has_share(timeline: &Timeline, now: Now) -> bool {
         let at_ms = now.unix_ms - LINGER_MS;
         let has_me = |view: &View| view.index_of(timeline.me()).is_some();
         let mut later = (timeline.views().iter()).filter(|(from_ms, _)| *from_ms > at_ms);
         has_me(timeline.view_at(at_ms)) || later.any(|(_, view)| has_me(view))
     }
 
-    /// Whether the new owners know that the backlog is sent, or the time for that has run out. Call
-    /// it once all targets are handed over, with
-    /// [`Custody::is_awaited`](crate::Custody::is_awaited) and
-    /// [`is_waiting_futile`](crate::is_waiting_futile).
-    pub fn is_over(&mut self, is_awaited: bool, is_futile: bool, now: Now) -> bool {
+    /// Whether the new owners know that the backlog is sent, or the time for that has run out.
+    fn is_over(&mut self, unsent: Unsent, now: Now) -> bool {
         let now_ms = now.monotonic_ms;
         let sending_since_ms = *self.sending_since_ms.get_or_insert(now_ms);
-        self.futile_since_ms = is_futile.then(|| self.futile_since_ms.unwrap_or(now_ms));
-        !is_awaited
+        self.futile_since_ms = (unsent.is_futile).then(|| self.futile_since_ms.unwrap_or(now_ms));
+        !unsent.is_awaited
             || now_ms - sending_since_ms >= self.flush_ms
             || (self.futile_since_ms).is_some_and(|since_ms| now_ms - since_ms >= FUTILE_LINGER_MS)
     }

@@ -23,7 +23,7 @@ mod whereabouts;
 pub use arrivals::{Assigned, Peers};
 pub use effects::{Effect, Member, Note, QueueState, Reply, ShardQuestion, ShardState, Ticket};
 pub use fences::{SavedFences, Targets};
-pub use leaving::Leaving;
+pub use leaving::{LeaveStage, Leaving, Unsent};
 pub use manifest::{Manifest, segment_bytes};
 pub use node::{Custody, Earlier, LACKS_ENDPOINT, OwnLog, STOPPING};
 pub use protocol::{LogId, Mark, MovedLog, Notice, Progress, Question, Source};

@@ -5,7 +5,7 @@ use super::handover::Outgoing;
 use crate::control::shards::outage::is_waiting_futile;
 use crate::control::shards::{Shards, collect};
 use ringscrape_cluster::Timeline;
-use ringscrape_custody::Leaving;
+use ringscrape_custody::{LeaveStage, Leaving, Unsent};
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::Inquirer;
 use std::time::{Duration, Instant};
@@ -47,31 +47,33 @@ impl Leave {
             return false;
         }
         self.due = Instant::now() + POLL;
-        if self.leaving.is_overdue(now()) {
+        let mut stage = self.leaving.advance(timeline, None, now());
+        if stage == LeaveStage::HandingOver
+            && !outgoing.is_busy()
+            && is_idle(shards, inquirer).await
+        {
+            let unsent = Unsent {
+                is_futile: self.stops_early && is_waiting_futile(&shards.mailboxes()).await,
+                is_awaited: custodian.with(|custody, now| custody.is_awaited(now)),
+            };
+            stage = self.leaving.advance(timeline, Some(unsent), now());
+        }
+        if stage == LeaveStage::Overdue {
             warn!("other nodes did not take over the targets in time; stopping anyway");
-            return true;
         }
-        if Leaving::has_share(timeline, now()) || outgoing.is_busy() {
-            return false;
-        }
-        let remaining = collect(shards.ask(Message::Remaining).await).await;
-        // A shard that does not answer may still have targets.
-        if remaining.is_none_or(|counts| counts.iter().any(|count| *count > 0)) {
-            return false;
-        }
-        // A busy aggregator must not hold up the control loop.
-        if tokio::time::timeout(POLL, inquirer.owes_inputs()).await != Ok(false) {
-            return false;
-        }
-        let is_futile = self.stops_early && is_waiting_futile(&shards.mailboxes()).await;
-        custodian.with(|custody, now| {
-            self.leaving
-                .is_over(custody.is_awaited(now), is_futile, now)
-        })
+        matches!(stage, LeaveStage::Over | LeaveStage::Overdue)
     }
 
     /// How much of the time for sending the backlog is left.
     pub(super) fn flush_left_ms(self) -> u64 {
         self.leaving.flush_left_ms(now())
     }
+}
+
+/// Whether the shards and the aggregator say that they have nothing left to hand over.
+async fn is_idle(shards: &Shards, inquirer: &Inquirer) -> bool {
+    let remaining = collect(shards.ask(Message::Remaining).await).await;
+    // A busy aggregator must not hold up the control loop.
+    remaining.is_some_and(|counts| counts.iter().all(|count| *count == 0))
+        && tokio::time::timeout(POLL, inquirer.owes_inputs()).await == Ok(false)
 }

@@ -12,7 +12,9 @@ use super::{Drill, Ms, SECOND, START_MS, now};
 use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_config::Destination;
-use ringscrape_custody::{Custody, Earlier, Leaving, OwnLog, is_waiting_futile};
+use ringscrape_custody::{
+    Custody, Earlier, LeaveStage, Leaving, OwnLog, Unsent, is_waiting_futile,
+};
 use ringscrape_shard::internal::{Commons, Delivery};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -251,13 +253,13 @@ impl Drill {
                 let rules = node.own_log().aggregation.as_ref();
                 let owes_inputs = rules.is_some_and(|own| own.aggregator.owes_inputs(now_ms));
                 let (now, is_busy) = (now(now_ms), !node.handovers.is_empty() || owes_inputs);
-                let is_over = leaving.is_overdue(now)
-                    || !Leaving::has_share(node.state.timeline(), now)
-                        && !is_busy
-                        && !node.shard.has_ending()
-                        && leaving.is_over(node.custody.is_awaited(now), is_futile(node), now);
+                let unsent = (!is_busy && !node.shard.has_ending()).then(|| Unsent {
+                    is_awaited: node.custody.is_awaited(now),
+                    is_futile: is_futile(node),
+                });
+                let stage = leaving.advance(node.state.timeline(), unsent, now);
                 node.phase = Phase::Leaving(leaving);
-                if is_over {
+                if let LeaveStage::Over | LeaveStage::Overdue = stage {
                     self.stop_shards(id, now_ms + leaving.flush_left_ms(now) as Ms);
                 }
             }
