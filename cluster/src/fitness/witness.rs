@@ -50,10 +50,16 @@ impl Witness {
         };
     }
 
+    /// All reports, each with its age.
+    #[doc(hidden)]
+    pub fn reports(&self, now_ms: u64) -> impl Iterator<Item = (Backlog, u64)> {
+        let all = self.reports.values();
+        all.map(move |(backlog, at_ms)| (backlog.clone(), now_ms.saturating_sub(*at_ms)))
+    }
+
     /// The reports whose nodes' [`Fate`] is to be found out, each with its age.
     pub fn overdue(&self, now_ms: u64) -> Vec<(Backlog, u64)> {
-        let aged = |(backlog, at_ms): &(Backlog, u64)| (backlog.clone(), now_ms - at_ms);
-        let all = self.reports.values().map(aged);
+        let all = self.reports(now_ms);
         all.filter(|(_, age_ms)| *age_ms >= SILENT_MS).collect()
     }
 

@@ -253,7 +253,7 @@ metrics! {
     WAL_REWRITTEN = Counter "ringscrape_wal_rewritten_records_total" []
         "Scrapes counted in ringscrape_wal_not_durable_records_total that were written after the disk recovered.";
     WAL_LOST = Counter "ringscrape_wal_lost_samples_total" ["cause"]
-        "Samples deleted from the WAL before every endpoint had acknowledged them, by cause. node_gone is the backlog that another node last reported before it stayed away for five minutes, or came back with an empty disk; one node counts it.";
+        "Samples deleted from the WAL before every endpoint had acknowledged them, by cause. node_gone is the backlog that another node last reported before it stayed away for five minutes and beyond any outage, or came back with an empty disk; one node counts it.";
     WAL_ORPHANED = Gauge "ringscrape_wal_orphaned_samples" ["remote_name"]
         "Unsent samples of an endpoint that was removed without a successor. After 24 hours they are deleted and counted in ringscrape_wal_lost_samples_total with the cause no_successor. Absent if there are none.";
     WAL_CAP_RATIO = Gauge "ringscrape_wal_cap_ratio" ["remote_name", "cause"]
@@ -425,6 +425,8 @@ metrics! {
         "Remote write requests that this node sent through another node, because it could not reach the receiver.";
     CLUSTER_LOGS_KEPT = Gauge "ringscrape_cluster_adopted_logs" []
         "WALs of stopped nodes that this node has taken over and not finished sending.";
+    CLUSTER_STRANDED = Gauge "ringscrape_cluster_stranded_samples" []
+        "Unsent samples on the disks of nodes that are down, as they last reported them. One peer shows each backlog, until the disk returns or the samples count as lost with the cause node_gone.";
     CLUSTER_CRASHES = Gauge "ringscrape_cluster_recent_crashes" []
         "Times that this node was killed or crashed in the last five minutes.";
     CLUSTER_DRIFT = Gauge "ringscrape_cluster_drifted_jobs" []

@@ -172,3 +172,24 @@ fn the_books_follow_a_log_from_node_to_node() {
     wait::until_true("they are acknowledged", LIMIT, || books().1 < left);
     assert!(books().0 >= left, "{:?} of {left}", books());
 }
+
+#[test]
+fn a_dead_nodes_backlog_outlasts_its_witness_and_is_cleared_when_the_disk_returns() {
+    let Some(mut bed) = Bed::new() else { return };
+    let stranded = |node: &node::Node| node.metric("ringscrape_cluster_stranded_samples", &[]);
+    bed.cut(&NAMES);
+    bed.start(2);
+    bed.start(1);
+    // A backlog is reported every five seconds.
+    bed.wait_rounds(6);
+    bed.nodes[2].kill();
+    wait::until_true("it is shown", LIMIT, || stranded(&bed.nodes[1]) > 0.0);
+    let samples = stranded(&bed.nodes[1]);
+    bed.start(0);
+    bed.nodes[1].stop();
+    bed.wait_problem(&format!("{samples} samples stranded on c"));
+    bed.start(2);
+    wait::until_true("it is cleared", LIMIT, || stranded(&bed.nodes[0]) == 0.0);
+    let lost = bed.nodes[0].metric("ringscrape_wal_lost_samples_total", &["node_gone"]);
+    assert_eq!(lost, 0.0);
+}

@@ -64,6 +64,7 @@ impl Condition {
         );
         out.sample(&CLUSTER_RELAYED, &[], self.relayed as f64);
         out.sample(&CLUSTER_LOGS_KEPT, &[], self.origins.len() as f64);
+        out.sample(&CLUSTER_STRANDED, &[], self.losses.stranded());
         out.sample(&CLUSTER_CRASHES, &[], self.recent_crashes as f64);
         let missed = self.slots_missed_by_restart as f64;
         out.sample(&SLOTS_MISSED, &[("cause", "restart")], missed);

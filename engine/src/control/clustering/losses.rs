@@ -37,6 +37,8 @@ struct Seen {
     damaged: Rising,
     /// The backlogs of nodes that are gone.
     abandoned: Rising,
+    /// Those of nodes that may yet return, by their names.
+    stranded: Vec<(String, u64)>,
 }
 
 /// Remembers when this node last lost something.
@@ -51,6 +53,14 @@ impl Losses {
     pub(super) fn count_abandoned(&self, samples: u64) {
         let seen = &mut self.seen().abandoned;
         *seen = Rising(seen.0 + samples, Some(clock::monotonic_ms()));
+    }
+
+    pub(super) fn set_stranded(&self, backlogs: Vec<(String, u64)>) {
+        self.seen().stranded = backlogs;
+    }
+
+    pub(super) fn stranded(&self) -> f64 {
+        (self.seen().stranded.iter()).fold(0.0, |sum, (_, samples)| sum + *samples as f64)
     }
 
     pub(super) fn abandoned(&self) -> u64 {
@@ -88,6 +98,11 @@ impl Losses {
         if seen.abandoned.is_recent(abandoned, now_ms) {
             (node.problems).push(format!(
                 "has seen other nodes go with {abandoned} unsent samples"
+            ));
+        }
+        for (name, samples) in &seen.stranded {
+            (node.problems).push(format!(
+                "knows of {samples} samples stranded on {name}: start that node with its disk"
             ));
         }
         if seen.damaged.is_recent(damaged, now_ms) {

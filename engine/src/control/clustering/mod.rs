@@ -505,6 +505,7 @@ impl Clustering {
         let custodian = self.serving.custodian.clone();
         let node = (self.gossip, self.serving);
         let result = if has_left {
+            self.fitness.backlogs.pass_on(&custodian).await;
             stopping::stop_after_leave(
                 node,
                 (shards, kept_keys),

@@ -8,10 +8,10 @@ use crate::control::clustering::requests::{self, Request};
 use crate::control::endpoints::log_sender::LogFigures;
 use crate::control::shards::{Shards, collect};
 use crate::task;
+use futures_util::future::join_all;
 use ringscrape_api::cluster::peers::AskError;
-use ringscrape_cluster::Now;
 use ringscrape_cluster::fitness::witness::{Backlog, Fate, Witness};
-use ringscrape_custody::{Custody, Notice};
+use ringscrape_custody::Notice;
 use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
@@ -23,6 +23,9 @@ const WITNESSES: usize = 2;
 /// The most peers that are asked to be one. Those of older releases refuse.
 const CANDIDATES_MAX: usize = 6;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const PASS_ON_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that is behind reports more often than this.
+const REPORT_MS_MAX: u64 = 7_000;
 /// Younger samples are a backlog only if a request has failed. Otherwise they are about to be sent.
 const BEHIND_MS: u64 = 10_000;
 /// A report may arrive this long after its samples were counted, and so after a later notice.
@@ -81,9 +84,28 @@ impl Backlogs {
                     samples += books.get(name).map_or(0, |own| own.0.pending);
                 }
             }
-            this.report(samples, &mut told).await;
-            this.inquire(&custodian).await;
+            let backlog = Backlog {
+                node: this.peers.me.to_string(),
+                disk: this.disk,
+                samples,
+                before: Vec::new(),
+            };
+            *told = this.tell(&backlog, std::mem::take(&mut *told)).await;
+            this.inquire(&custodian, samples > 0).await;
         });
+    }
+
+    /// Gives the reports that have ceased to new witnesses, because this node stops.
+    pub(in crate::control) async fn pass_on(&self, custodian: &Custodian) {
+        let passing = async {
+            for backlog in self.0.ceased(custodian).await {
+                let told = self.0.tell(&backlog, Vec::new()).await;
+                if !told.is_empty() {
+                    self.0.withdraw(backlog, &told).await;
+                }
+            }
+        };
+        let _ = tokio::time::timeout(PASS_ON_TIMEOUT, passing).await;
     }
 }
 
@@ -97,56 +119,85 @@ impl Shared {
         requests::ask(&*self.peers, node, request, ANSWER_TIMEOUT).await
     }
 
-    /// Tells the witnesses of `samples`. They stay the same for as long as they answer.
-    async fn report(&self, samples: u64, told: &mut Vec<String>) {
-        let mut candidates = std::mem::take(told);
-        if samples > 0 {
-            let running = self.peers.running().await;
-            let active = running.iter().filter(|(_, is_active)| *is_active);
-            let mut new = Vec::from_iter(active.map(|(name, _)| name.to_string()));
-            new.retain(|name| !candidates.contains(name));
+    async fn active(&self) -> Vec<String> {
+        let active = (self.peers.running().await.into_iter()).filter(|(_, is_active)| *is_active);
+        active.map(|(name, _)| name.to_string()).collect()
+    }
+
+    /// Tells witnesses of a backlog, and returns them. The former ones stay as long as they answer.
+    async fn tell(&self, backlog: &Backlog, mut candidates: Vec<String>) -> Vec<String> {
+        let (mut next, is_behind) = (backlog.clone(), backlog.samples > 0);
+        next.before.clear();
+        if is_behind {
+            let mut new = self.active().await;
+            new.retain(|name| !candidates.contains(name) && *name != backlog.node);
             candidates.extend(new);
         }
         for candidate in candidates.into_iter().take(CANDIDATES_MAX) {
-            let backlog = Backlog {
-                node: self.peers.me.to_string(),
-                disk: self.disk,
-                samples,
-                before: told.clone(),
-            };
-            if told.len() < WITNESSES
-                && self.ask(&candidate, Some(backlog)).await.is_ok()
-                && samples > 0
+            if next.before.len() < WITNESSES
+                && self.ask(&candidate, Some(next.clone())).await.is_ok()
+                && is_behind
             {
-                told.push(candidate);
+                next.before.push(candidate);
             }
         }
+        next.before
+    }
+
+    /// Has all peers but the `witnesses` drop a report, so that it is counted only once.
+    async fn withdraw(&self, mut backlog: Backlog, witnesses: &[String]) {
+        let mut others = self.active().await;
+        others.retain(|name| !witnesses.contains(name));
+        backlog.samples = 0;
+        (self.peers.tell(&others, &Request::Backlog(Some(backlog)))).await;
+    }
+
+    /// The unsettled reports of nodes that are down, or have stopped reporting on that disk.
+    async fn ceased(&self, custodian: &Custodian) -> Vec<Backlog> {
+        let mut all = Vec::from_iter(self.witness().reports(clock::monotonic_ms()));
+        all.retain(|(one, age_ms)| !is_settled(custodian, &one.node, *age_ms));
+        if !all.is_empty() {
+            let running = self.peers.running().await;
+            let is_down = |node: &str| running.iter().all(|(name, _)| **name != *node);
+            all.retain(|(one, age_ms)| *age_ms > REPORT_MS_MAX || is_down(&one.node));
+        }
+        all.into_iter().map(|(one, _)| one).collect()
+    }
+
+    /// Shows the backlogs of the nodes that are down, where this node is the first witness.
+    async fn show_stranded(&self, custodian: &Custodian) {
+        let mut all = self.ceased(custodian).await;
+        if !all.is_empty() {
+            for (name, is_active) in self.peers.running().await {
+                let name = name.to_string();
+                all.retain(|one| one.node != name && !(is_active && one.before.contains(&name)));
+            }
+        }
+        (self.losses).set_stranded(all.into_iter().map(|it| (it.node, it.samples)).collect());
+    }
+
+    /// Whether one of these nodes has the disk, which may have come back under another name.
+    async fn finds_disk(&self, disk: u64, nodes: &[String]) -> bool {
+        let some = nodes.iter().take(CANDIDATES_MAX);
+        let disks = join_all(Vec::from_iter(some.map(|node| self.ask(node, None)))).await;
+        disk == self.disk || disks.iter().flatten().any(|it| *it == disk)
     }
 
     /// Finds out what has become of the nodes whose reports have ceased.
-    async fn inquire(&self, custodian: &Custodian) {
+    async fn inquire(&self, custodian: &Custodian, is_behind: bool) {
         let overdue = self.witness().overdue(clock::monotonic_ms());
         for (backlog, age_ms) in overdue {
-            let node = &*backlog.node;
-            let is_settled = |custody: &mut Custody, now: Now| {
-                has_settled(
-                    custody.notices(),
-                    node,
-                    now.unix_ms.saturating_sub_unsigned(age_ms),
-                )
-            };
+            let (node, active) = (&*backlog.node, self.active().await);
             let fate = match self.ask(node, None).await {
-                _ if custodian.with(is_settled) => Fate::Settled,
+                _ if is_settled(custodian, node, age_ms) => Fate::Settled,
                 Ok(disk) => Fate::Runs(disk),
                 Err(AskError::Unsupported(_)) => Fate::Settled,
+                Err(_) if self.finds_disk(backlog.disk, &active).await => Fate::Settled,
+                // Nothing overtakes its samples during an outage, so they can still arrive.
+                Err(_) if is_behind => continue,
                 Err(_) => Fate::Silent,
             };
-            let running = self.peers.running().await;
-            let is_running = |name: &str| {
-                running
-                    .iter()
-                    .any(|(one, is_active)| **one == *name && *is_active)
-            };
+            let is_running = |name: &str| active.iter().any(|one| one == name);
             let samples =
                 (self.witness()).conclude((&backlog, fate), is_running, clock::monotonic_ms());
             if samples > 0 {
@@ -157,9 +208,16 @@ impl Shared {
                     "a node has not come back with its unsent samples; if its disk is left, run \
                      `ringscrape wal send`"
                 );
+                self.withdraw(backlog, &[]).await;
             }
         }
+        self.show_stranded(custodian).await;
     }
+}
+
+fn is_settled(custodian: &Custodian, node: &str, age_ms: u64) -> bool {
+    let heard_ms = clock::now_ms().saturating_sub_unsigned(age_ms);
+    custodian.with(|custody, _| has_settled(custody.notices(), node, heard_ms))
 }
 
 /// Whether the last thing that `node` has said since the report that arrived at `heard_ms` is that
