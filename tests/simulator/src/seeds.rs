@@ -23,6 +23,9 @@ pub(crate) struct Seeds {
     /// Send aggregated and downsampled series, and check those.
     #[arg(long)]
     shaped: bool,
+    /// Draw long outages with many restarts.
+    #[arg(long, conflicts_with = "shaped")]
+    long: bool,
     /// Print all that the nodes did.
     #[arg(long)]
     verbose: bool,
@@ -35,6 +38,8 @@ impl Seeds {
         let seeds = u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds);
         let run = if self.shaped {
             drill::run_shaped
+        } else if self.long {
+            drill::run_long
         } else {
             drill::run
         };
@@ -51,14 +56,15 @@ impl Seeds {
                 .collect()
         });
         outcomes.sort_by_key(|outcome| outcome.seed);
-        let written = std::io::stdout().write_all(self.summary(&outcomes).as_bytes());
-        match written.is_ok() && outcomes.iter().all(Outcome::has_passed) {
+        let (text, has_passed) = self.summary(&outcomes);
+        match std::io::stdout().write_all(text.as_bytes()).is_ok() && has_passed {
             true => ExitCode::SUCCESS,
             false => ExitCode::FAILURE,
         }
     }
 
-    fn summary(&self, outcomes: &[Outcome]) -> String {
+    /// What to print, and whether all is well.
+    fn summary(&self, outcomes: &[Outcome]) -> (String, bool) {
         let (mut text, mut limits) = (String::new(), BTreeMap::<Limit, Vec<u64>>::new());
         for outcome in outcomes {
             if self.verbose || !outcome.has_passed() {
@@ -68,7 +74,13 @@ impl Seeds {
                 limits.entry(*limit).or_default().push(outcome.seed);
             }
         }
+        let has_ceilings = !self.shaped && !self.long && outcomes.len() >= 1_000;
+        let mut is_too_often = false;
         for (limit, seeds) in limits {
+            if has_ceilings && seeds.len() * 1_000 > limit.runs_max() * outcomes.len() {
+                is_too_often = true;
+                text += "too often: ";
+            }
             let first = &seeds[..seeds.len().min(3)];
             let _ = writeln!(
                 text,
@@ -83,6 +95,6 @@ impl Seeds {
             "{} seeds, {records} records, {failed} seeds failed",
             outcomes.len()
         );
-        text
+        (text, failed == 0 && !is_too_often)
     }
 }

@@ -79,6 +79,16 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
     }
 }
 
+/// In 2 and 15, one tenant fails while an adopted log waits for a killed node. The outage of 8
+/// lasts 70 minutes.
+#[test]
+fn long_outages_with_rollouts_break_no_rule() {
+    for seed in [2, 3, 4, 8, 15] {
+        let outcome = drill::run_long(seed, false);
+        assert!(outcome.has_passed(), "{outcome}");
+    }
+}
+
 #[test]
 fn a_seed_decides_everything() {
     assert_eq!(drill::run(1, true), drill::run(1, true));

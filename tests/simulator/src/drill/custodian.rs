@@ -197,7 +197,7 @@ impl Drill {
                     Some(refusal) => Input::Reply(ticket, refusal),
                     None => Input::Copied(ticket, (log, fences), peer, new_id),
                 };
-                let at_ms = self.now_ms + 4 * self.delay_ms();
+                let at_ms = self.now_ms + 4 * self.delay_ms() + self.long.copy_ms;
                 self.nodes[id].errands.inbox.push((at_ms, copied));
             }
             Effect::Discard(ticket, log) => return Some((ticket, self.discard_log(id, &log))),
@@ -208,7 +208,10 @@ impl Drill {
                 let (asker, ticket) = node.errands.askers.remove(&ticket)?;
                 self.deliver(asker, Input::Answer(ticket, reply));
             }
-            Effect::Note(Note::NotAdopted(log)) => node.not_adopted.push(log),
+            Effect::Note(Note::NotAdopted(log)) => {
+                node.not_adopted.push(log);
+                self.check_not_adopted(id);
+            }
             Effect::Note(Note::KeptToo) => self.books.is_kept_on_full_disk |= is_full,
             Effect::Abandon(_) | Effect::Note(_) => {}
         }

@@ -3,8 +3,10 @@
 /// A case in which a rule is known not to hold. `README.md` says what each may excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// A node stops and warns that no peer has taken its log, and its disk is thrown away.
+    /// A node stops while no peer can take its log, and its disk is thrown away.
     NoAdopter,
+    /// A killed node stays away for over 30 s while its receiver works, and is overtaken.
+    LateReturn,
     /// All nodes restart at once, so none counts the missed slots or hands a last scrape over.
     AllStopped,
     /// A series ends around a kill or a pause.
@@ -51,4 +53,18 @@ pub enum Limit {
     ResultsLost,
     /// A dead node's result stays, because no target that was taken over shows its group again.
     ResultsLinger,
+}
+
+impl Limit {
+    /// In how many of 1,000 plain runs it may be met. More would mean that it hides a new fault.
+    pub fn runs_max(self) -> usize {
+        match self {
+            Self::SlotsAfterCrash => 500,
+            Self::MarkersAfterCrash => 400,
+            Self::NewTargetUnseen => 160,
+            Self::AllStopped => 100,
+            Self::NoAdopter | Self::MemoryOnFullDisk | Self::LateReturn => 20,
+            _ => 50,
+        }
+    }
 }

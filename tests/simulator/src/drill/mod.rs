@@ -3,7 +3,7 @@
 //!
 //! `README.md` says which parts are the product's code and which are modelled. In reading order:
 //!
-//! - `setup`, `plan`, `play`: the configuration and the faults.
+//! - `setup`, `plan`, `long`, `play`: the configuration and the faults.
 //! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
 //! - `shaping`, `pages`, `database`: the same for runs with aggregation and downsampling.
 //! - `node`, `job`, `shard`, `disk`, `open_log`: the parts of one node.
@@ -23,6 +23,7 @@ mod health;
 mod job;
 mod judge;
 mod limits;
+mod long;
 mod node;
 mod open_log;
 mod pages;
@@ -81,6 +82,7 @@ struct Drill {
     random: Random,
     setup: Setup,
     faults: Vec<Fault>,
+    long: long::Long,
     /// The node that a rolling restart is at, and since when.
     restarting: Option<(NodeId, Ms)>,
     /// Each killed process's node, and the time.
@@ -121,6 +123,15 @@ pub fn run_shaped(seed: u64, tells: bool) -> Outcome {
     drill.judge(seed)
 }
 
+/// The same as `run`, with an outage of up to 70 minutes and up to 45 restarts in it.
+pub fn run_long(seed: u64, tells: bool) -> Outcome {
+    let mut drill = Drill::unstarted(seed, tells);
+    drill.plan_long();
+    drill.found();
+    drill.play_all();
+    drill.judge(seed)
+}
+
 impl Drill {
     fn new(seed: u64, tells: bool) -> Self {
         let mut drill = Self::unstarted(seed, tells);
@@ -146,6 +157,7 @@ impl Drill {
             now_ms: START_MS,
             random,
             faults,
+            long: Default::default(),
             restarting: None,
             kills: Vec::new(),
             forgets: Vec::new(),
@@ -170,7 +182,7 @@ impl Drill {
         while self
             .faults
             .iter()
-            .any(|one| self.now_ms < one.to_ms + QUIET_MS)
+            .any(|one| self.now_ms < one.to_ms + QUIET_MS + self.long.catch_up_ms)
         {
             self.now_ms += STEP_MS;
             self.step();

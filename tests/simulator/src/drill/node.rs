@@ -139,6 +139,8 @@ pub(super) struct Node {
     pub(super) errands: Errands,
     /// The logs that it offers when it departs, by id.
     pub(super) manifests: BTreeMap<String, Manifest>,
+    /// For the judge: who could have adopted them when it began to depart.
+    pub(super) adopters: Vec<Process>,
     /// The logs of which it has warned that no peer took them.
     pub(super) not_adopted: Vec<LogId>,
 
@@ -200,6 +202,7 @@ impl Node {
             custody: Custody::new(&name(id), 1, Earlier::default(), now(now_ms)),
             errands: Errands::default(),
             manifests: BTreeMap::new(),
+            adopters: Vec::new(),
             not_adopted: Vec::new(),
             checks: Checks::new(false, now(now_ms).monotonic_ms),
             round: None,

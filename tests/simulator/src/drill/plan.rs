@@ -112,6 +112,12 @@ impl Fault {
         self.kind == Rollout && self.choice(0, 6) < 3
     }
 
+    pub(super) fn with_same_jobs(mut self) -> Self {
+        self.detail |= 0xff;
+        assert!(!self.changes_jobs());
+        self
+    }
+
     /// Whether it changes the targets' labels with them.
     pub(super) fn relabels(&self) -> bool {
         self.kind == Rollout && self.choice(0, 6) < 2

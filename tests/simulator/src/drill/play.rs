@@ -159,6 +159,11 @@ impl Drill {
                 return true;
             }
         }
+        let is_old = |one: &Node| one.phase != Phase::Off && !one.is_rolled;
+        if self.long.rollouts_left > 0 && !self.nodes.iter().any(is_old) {
+            self.long.rollouts_left -= 1;
+            self.nodes.iter_mut().for_each(|one| one.is_rolled = false);
+        }
         let mut nodes = self.nodes.iter();
         let next =
             nodes.position(|one| one.phase == Phase::Running && one.is_up() && !one.is_rolled);
@@ -168,8 +173,6 @@ impl Drill {
             self.nodes[id].is_disk_discarded = fault.discards_disks();
             self.terminate(id);
         }
-        self.nodes
-            .iter()
-            .any(|one| one.phase != Phase::Off && !one.is_rolled)
+        self.nodes.iter().any(is_old)
     }
 }

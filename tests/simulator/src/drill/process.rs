@@ -306,6 +306,7 @@ impl Drill {
         let aggregation = self.nodes[id].own_log().aggregation.as_ref();
         let kept = aggregation.map_or_else(Vec::new, |own| own.rules.keys().0);
         self.close_log(id, &None);
+        self.nodes[id].adopters = self.adopters();
         let node = &mut self.nodes[id];
         let folder = &node.volume.folders[&None];
         let own = (!folder.lacking.is_empty()).then(|| OwnLog {

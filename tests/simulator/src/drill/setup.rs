@@ -16,7 +16,7 @@ pub(super) struct Entry {
     pub(super) has_tenants: bool,
     pub(super) has_urls: bool,
     pub(super) is_fresh_first: bool,
-    has_rate_limit: bool,
+    pub(super) has_rate_limit: bool,
     is_named: bool,
     is_snappy: bool,
     is_otlp: bool,
@@ -29,6 +29,8 @@ pub(super) struct Setup {
     pub(super) entries: Vec<Entry>,
     /// More keys of the first entry.
     pub(super) shaping: Vec<String>,
+    /// Whether the restart replaces a relabelling rule of each entry.
+    pub(super) changes_rules: bool,
     shard_count: usize,
     /// How many requests a shard may have under way to one endpoint.
     pub(super) requests_max: u32,
@@ -54,6 +56,7 @@ impl Setup {
         Self {
             entries: (0..count).map(entry).collect(),
             shaping: Vec::new(),
+            changes_rules: false,
             shard_count: [1, 1, 2, 3][random.below(4) as usize],
             requests_max: random.between(1, 3) as u32,
         }
@@ -80,6 +83,11 @@ impl Setup {
             // New URLs would share the series anew, which one store for all cannot tell apart.
             let change = change.filter(|it| *it != Change::Url || !entry.has_urls);
             entry.write(store, change, &mut text);
+            if self.changes_rules {
+                let label = restart.map_or("old", |_| "new");
+                text +=
+                    &format!("  write_relabel_configs: [{{action: labeldrop, regex: {label}}}]\n");
+            }
             text.extend(self.shaping.iter().flat_map(|line| ["  ", line, "\n"]));
         }
         let config = Config::parse(Path::new("drill.yml"), &text, &|_| None);

@@ -43,8 +43,9 @@ impl Drill {
                     newest.map_or(life.added_ms, |one| one.timestamp_ms)
                 });
                 let newest_ms = newest[0].max(newest[1]);
+                let catch_up_ms = CATCH_UP_MS + self.long.catch_up_ms;
                 let is_down =
-                    |one: &Fault| (one.from_ms..one.to_ms + CATCH_UP_MS).contains(&now_ms);
+                    |one: &Fault| (one.from_ms..one.to_ms + catch_up_ms).contains(&now_ms);
                 if now_ms - newest_ms > AGE_MS_MAX
                     && !self.outage_of(index, instance).is_some_and(is_down)
                 {

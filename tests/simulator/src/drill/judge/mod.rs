@@ -13,6 +13,7 @@ mod tests;
 
 use super::books::{Record, RecordId};
 use super::limits::Limit;
+use super::node::{Node, Process};
 use super::plan::{Fault, Kind};
 use super::receiver::SeriesId;
 use super::targets::tenant_of;
@@ -37,6 +38,8 @@ const DRAIN_MS: Ms = 10 * SECOND;
 enum Rule {
     /// A record is neither at the receiver, nor refused, nor on a lost disk.
     Unsent,
+    /// A log stays behind, although a peer could have taken it.
+    NotAdopted,
     /// A record ended with its process, and is older than the moment before a kill.
     Unwritten,
     /// The receiver refused a sample, and has none for its slot.
@@ -126,6 +129,23 @@ impl Drill {
         self.check_share_given_up();
     }
 
+    /// The processes that could adopt a log now.
+    pub(super) fn adopters(&self) -> Vec<Process> {
+        let is_able = |(id, node): &(usize, &Node)| {
+            let is_staying = node.proposed.as_ref().is_some_and(|it| it.is_active);
+            is_staying && node.is_serving() && node.is_ready(self.now_ms) && !self.is_disk_full(*id)
+        };
+        let able = self.nodes.iter().enumerate().filter(is_able);
+        able.map(|(_, node)| node.process()).collect()
+    }
+
+    /// Checks a node's word that no peer has taken a log.
+    pub(super) fn check_not_adopted(&mut self, id: usize) {
+        if (self.adopters().iter()).any(|one| self.nodes[id].adopters.contains(one)) {
+            self.watch.add(Rule::NotAdopted, (id, self.now_ms), None);
+        }
+    }
+
     pub(super) fn judge(mut self, seed: u64) -> Outcome {
         for (id, node) in std::mem::take(&mut self.nodes).into_iter().enumerate() {
             self.note(id, format_args!("ends with the fences {:?}", node.custody));
@@ -153,7 +173,12 @@ impl Drill {
                 }
             }
             story.extend(self.database.as_ref().map(ToString::to_string));
-            *story += &format!("{:?}\n{}\n", self.setup, watch.counts.join("\n"));
+            *story += &format!(
+                "{:?}\n{:?}\n{}\n",
+                self.setup,
+                self.long,
+                watch.counts.join("\n")
+            );
         }
         Outcome {
             seed,

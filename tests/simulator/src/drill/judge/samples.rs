@@ -4,7 +4,7 @@
 use super::{DRAIN_MS, Rule, Watch};
 use crate::drill::books::{End, Record, RecordId};
 use crate::drill::limits::Limit;
-use crate::drill::plan::Kind;
+use crate::drill::plan::{Fault, Kind};
 use crate::drill::receiver::{Sample, SeriesId, Store};
 use crate::drill::{Drill, Ms, SECOND};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
@@ -46,7 +46,7 @@ impl Drill {
                     // Two nodes may scrape one slot around a takeover.
                     if stored.is_none() && record.logged_ms <= self.now_ms - DRAIN_MS {
                         given_up += u64::from(is_refused && record.end.is_none());
-                        self.check_missing(store, (id, record), sample, watch);
+                        self.check_missing(index, (id, record), sample, watch);
                     }
                 }
             }
@@ -84,12 +84,19 @@ impl Drill {
 
     fn check_missing(
         &self,
-        store: &Store,
+        index: usize,
         (id, record): (RecordId, &Record),
         sample: Sample,
         watch: &mut Watch,
     ) {
         let spot = (record.target.instance, record.timestamp_ms);
+        let store = &self.stores[index];
+        let is_late = |one: &Fault| {
+            (one.kind, one.node) == (Kind::Kill, Some(record.node))
+                && one.to_ms - one.from_ms > 30 * SECOND
+                && (0..DRAIN_MS).contains(&(one.from_ms - record.logged_ms))
+                && self.outage_of(index, record.target.instance).is_none()
+        };
         let was_full = |node: Option<usize>, from_ms: Ms| {
             let mut full = self.faults.iter().filter(|one| one.kind == Kind::FullDisk);
             full.any(|one| {
@@ -112,7 +119,10 @@ impl Drill {
             // Whether refused markers were needed is checked with the series.
             None if record.samples >> sample.0.name & 1 == 0 => {}
             None if has_slot(store, (id, record), sample) => {}
-            None => watch.add(Rule::Refused, spot, None),
+            None => {
+                let limit = self.faults.iter().any(is_late).then_some(Limit::LateReturn);
+                watch.add(Rule::Refused, spot, limit);
+            }
         }
     }
 }
