@@ -1,11 +1,11 @@
 //! Defines what [`Custody`](crate::Custody) has its caller do, and the outcomes that it gets back.
 
 use crate::fences::{SavedFences, Targets};
-use crate::protocol::{LogId, Mark, MovedLog, Notice, Question};
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Progress, Question};
 use ringscrape_config::Destination;
-use ringscrape_shard::figures::EndpointFigures;
+use ringscrape_remote_write::{LastAnswer, QueueStats};
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Ties a reply to what it answers.
@@ -35,7 +35,8 @@ pub enum Effect {
     SaveFences(Ticket, LogId, SavedFences),
     /// Replace `moved-logs.json`, durably. `Done`.
     SaveMoves(Ticket, Vec<MovedLog>),
-    /// Have `node` adopt a copy of a log under `id`. `Done` once that is on its disk.
+    /// Have `node` adopt a copy of a log under `id`. `Done` once that is on its disk, and
+    /// `Unsupported` if it refuses with `LACKS_ENDPOINT`.
     Copy {
         ticket: Ticket,
         log: LogId,
@@ -43,7 +44,11 @@ pub enum Effect {
         id: String,
         /// Its `handovers.json`, which a full disk may not have taken.
         fences: SavedFences,
+        /// Whether the node may take it without having all of its endpoints.
+        may_keep: bool,
     },
+    /// Delete what has arrived of the log with this id.
+    Abandon(String),
     /// Give up a log that has moved. Delete an adopted one: `Done`. Mark the node's own as sent:
     /// `Positions`, at which the next run begins.
     Discard(Ticket, LogId),
@@ -77,8 +82,23 @@ pub enum ShardQuestion {
 pub struct ShardState {
     /// The endpoints and tenants that are behind.
     pub behind: Vec<String>,
-    /// The figures of all endpoints.
-    pub endpoints: Vec<EndpointFigures>,
+    /// The queues of all endpoints.
+    pub endpoints: Vec<QueueState>,
+}
+
+/// How one shard gets on with one endpoint.
+#[derive(Debug, Clone, Default)]
+pub struct QueueState {
+    /// The endpoint's identity.
+    pub identity: String,
+    /// The queue's counters.
+    pub stats: QueueStats,
+    /// Whether everything logged is acknowledged.
+    pub is_drained: bool,
+    /// The receiver's latest response.
+    pub answer: Option<LastAnswer>,
+    /// The receiver's latest error response.
+    pub error: Option<LastAnswer>,
 }
 
 /// Another member of the cluster.
@@ -113,6 +133,8 @@ pub enum Reply {
     Marks(Vec<Mark>),
     /// By mark.
     Lacking(Vec<Vec<String>>),
+    /// By the identities of the endpoints that have unsent samples.
+    Progress(BTreeMap<String, Progress>),
     /// The adopted log is not on the node: it has been sent, or it has moved on.
     Sent,
     MovedLogs(Vec<MovedLog>),
@@ -129,6 +151,8 @@ pub enum Note {
     Holding { node: String },
     /// A fence was opened, although the node may not have sent its samples.
     GaveUp { node: String, reason: &'static str },
+    /// An adopted log of this node is deleted with a backlog for which no endpoint was found.
+    Expired { node: String },
     /// No peer has taken the log, so it stays on this disk.
     NotAdopted(LogId),
     /// A peer has the log, but it also stays here, because not all nodes can learn of that.

@@ -1,10 +1,9 @@
 //! Tells which receivers are down or behind, here or on another node.
 
-use crate::effects::ShardState;
+use crate::effects::{QueueState, ShardState};
+use crate::protocol::split_lacking;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::LastAnswer;
-use ringscrape_shard::figures::EndpointFigures;
-use ringscrape_shard::internal::routing::split_lacking;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
@@ -20,6 +19,13 @@ fn is_retried(answer: &LastAnswer) -> bool {
     is_outage(answer) || answer.status == 429
 }
 
+/// Whether the receiver has told the queue to try again later: in its latest response, or since
+/// `since_ms` in one for some tenant.
+pub(crate) fn is_put_off(queue: &QueueState, since_ms: i64) -> bool {
+    let recent = queue.error.iter().filter(|one| one.at_ms > since_ms);
+    (recent.chain(&queue.answer)).any(|one| matches!(one.status, 429 | 500..))
+}
+
 /// Whether an endpoint is behind, or its receiver has been down since `since_ms`.
 pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
     let mut errors = (shards.iter().flat_map(|one| &one.endpoints)).flat_map(|it| &it.error);
@@ -29,8 +35,8 @@ pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
 
 /// The latest response on any shard, for each endpoint that has a shard with `is_chosen`.
 fn latest<'a>(
-    parts: impl Iterator<Item = &'a EndpointFigures> + Clone,
-    is_chosen: impl Fn(&EndpointFigures) -> bool,
+    parts: impl Iterator<Item = &'a QueueState> + Clone,
+    is_chosen: impl Fn(&QueueState) -> bool,
 ) -> BTreeMap<&'a str, Option<&'a LastAnswer>> {
     let chosen = parts.clone().filter(|part| is_chosen(part));
     let mut latest = BTreeMap::from_iter(chosen.map(|part| (part.identity.as_str(), None)));
@@ -45,22 +51,22 @@ fn latest<'a>(
 
 /// Whether there are unsent samples, and all are for receivers that are down. `parts` has each
 /// shard's figures of each endpoint.
-pub fn is_waiting_futile(parts: &[EndpointFigures], now_ms: i64) -> bool {
+pub fn is_waiting_futile(parts: &[QueueState], now_ms: i64) -> bool {
     let is_down = |one: &LastAnswer| is_outage(one) && now_ms - one.since_ms >= DOWN_AFTER_MS;
     let lacking = latest(parts.iter(), |part| !part.is_drained);
     !lacking.is_empty() && lacking.values().all(|answer| answer.is_some_and(is_down))
 }
 
 /// The endpoints and tenants to which new samples cannot be sent yet, because requests fail or
-/// older samples go first.
-pub(crate) fn behind(shards: &[ShardState], are_all_held: bool) -> Vec<String> {
+/// older samples go first. Unless it `goes_by_tenant`, one tenant's failure counts for all.
+pub(crate) fn behind(shards: &[ShardState], goes_by_tenant: bool) -> Vec<String> {
     let mut behind = Vec::from_iter(shards.iter().flat_map(|one| one.behind.iter().cloned()));
     // The latest response also speaks for the tenants that have had no request from this node. But
     // if all new samples are held back, only those that are behind make requests.
     let parts = shards.iter().flat_map(|one| &one.endpoints);
     let mut failing = latest(parts, |part| part.stats.batches_pending > 0);
     failing.retain(|_, answer| answer.is_some_and(is_retried));
-    for entry in behind.iter().filter(|_| are_all_held) {
+    for entry in behind.iter().filter(|_| goes_by_tenant) {
         failing.remove(split_lacking(entry).0);
     }
     behind.extend(failing.into_keys().map(str::to_owned));
@@ -104,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_success_of_one_tenant_does_not_end_the_wait_of_another() {
-        let mut endpoint = EndpointFigures {
+        let mut endpoint = QueueState {
             identity: "e".to_owned(),
             answer: Some(LastAnswer {
                 status: 204,
@@ -112,7 +118,7 @@ mod tests {
                 since_ms: 0,
                 at_ms: 0,
             }),
-            ..EndpointFigures::default()
+            ..QueueState::default()
         };
         endpoint.stats.batches_pending = 1;
         let failing = vec!["e\0failing".to_owned()];
@@ -125,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_receiver_that_works_or_has_only_just_failed_is_waited_for() {
-        let endpoint = |status: u16, since_ms, is_drained| EndpointFigures {
+        let endpoint = |status: u16, since_ms, is_drained| QueueState {
             identity: status.to_string(),
             is_drained,
             answer: Some(LastAnswer {
@@ -134,7 +140,7 @@ mod tests {
                 since_ms,
                 at_ms: since_ms,
             }),
-            ..EndpointFigures::default()
+            ..QueueState::default()
         };
         for (other, is_futile) in [
             (endpoint(204, 0, true), true),

@@ -1,19 +1,23 @@
 //! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
-//! `closing` and `unannounced` close fences, `asking` opens them, `answering` serves those of other
-//! nodes, `results` minds those of aggregation, and `departure` gives the logs away.
+//! `closing` and `unannounced` close fences, and `asking` and `stalls` open them. `answering`
+//! serves those of other nodes, and `results` minds those of aggregation. `departure` gives the
+//! logs away, and `adoption` takes those of other nodes.
 //!
 //! Each step that needs an effect leaves a closure, which gets the reply.
 
+mod adoption;
 mod answering;
 mod asking;
 mod closing;
 mod departure;
 mod results;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod unannounced;
 
+pub use adoption::{LACKS_ENDPOINT, STOPPING};
 pub use departure::OwnLog;
 
 use crate::arrivals::{Arrivals, Peers};
@@ -22,16 +26,25 @@ use crate::fences::{Fence, SavedFences};
 use crate::marks::Marks;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use crate::whereabouts::Whereabouts;
+use adoption::Adoption;
 use asking::Inquiry;
 use ringscrape_cluster::Now;
-use ringscrape_config::Destination;
+use ringscrape_config::{Destination, Endpoint};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const MUTED_AFTER_MS: u64 = 3_000;
 const OWN: LogId = None;
 
 /// What is done with the reply to an effect.
 type Then = Box<dyn FnOnce(&mut Custody, Reply) + Send>;
+
+/// A log on this node, and another that it waits for.
+#[derive(Clone)]
+struct Pair {
+    log: LogId,
+    source: Source,
+}
 
 /// What the previous run of a node has left on its disk.
 #[derive(Debug, Default)]
@@ -60,8 +73,6 @@ struct Log {
     marks: Marks,
     /// One for each log that a fence waits for.
     inquiries: BTreeMap<Source, Inquiry>,
-    /// Whether its shards have their endpoints. Before that they would report nothing as unsent.
-    is_sending: bool,
     /// How many fences for all targets are about to be closed. Marks must end before those.
     gates_for_all: u32,
     /// What its file has, if that is known.
@@ -82,10 +93,18 @@ pub struct Custody {
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
+    adoptions: BTreeMap<String, Adoption>,
+    is_adopting: bool,
     whereabouts: Whereabouts,
     /// Whether a peer has told the notices from before this run.
     has_inherited: bool,
+    endpoints: Vec<Arc<Endpoint>>,
     destinations: Vec<Destination>,
+    /// The identities of the endpoints to which this node has no way.
+    unreached: Vec<String>,
+    /// When the cluster has lately declared each of these nodes dead. They have not answered since.
+    deaths_ms: BTreeMap<String, u64>,
+    skips_crash_wait: bool,
     /// When to ask peers for the notices of silent nodes. `None` while that is being done.
     catch_up_ms: Option<u64>,
     /// When a departure that is still copying counts as slow.
@@ -121,9 +140,15 @@ impl Custody {
             probation: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
+            adoptions: BTreeMap::new(),
+            is_adopting: true,
             whereabouts: Whereabouts::new(earlier.moves, now.unix_ms),
             has_inherited: false,
+            endpoints: Vec::new(),
             destinations: Vec::new(),
+            unreached: Vec::new(),
+            deaths_ms: BTreeMap::new(),
+            skips_crash_wait: false,
             catch_up_ms: Some(0),
             slow_move_ms: None,
             last_number: 0,
@@ -131,7 +156,6 @@ impl Custody {
             effects: Vec::new(),
         };
         this.add_log(OWN, earlier.fences);
-        this.own().is_sending = true;
         this.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
             if let Reply::Positions(ends) = reply {
                 this.own().marks.record_run_start(now, ends);
@@ -141,17 +165,6 @@ impl Custody {
             this.follow_earlier_runs(&earlier.peers);
         }
         this
-    }
-
-    /// Adds an adopted log. The effects must reach its shards before their endpoints do.
-    pub fn adopt(&mut self, id: &str, fences: SavedFences, now: Now) {
-        self.now = now;
-        let log = Some(id.to_owned());
-        self.add_log(log.clone(), fences);
-        // The logs that it waits for may have moved while it was being copied.
-        for (at_ms, notice) in Vec::from_iter(self.whereabouts.heard().cloned()) {
-            self.apply_to(&log, &notice, at_ms);
-        }
     }
 
     fn add_log(&mut self, id: LogId, saved: SavedFences) {
@@ -170,27 +183,19 @@ impl Custody {
         self.inquire_anew(&id);
     }
 
-    /// Records that the shards of an adopted log have their endpoints.
-    pub fn set_sending(&mut self, id: &str) {
-        if let Some(log) = self.logs.get_mut(&Some(id.to_owned())) {
-            log.is_sending = true;
-        }
-    }
-
-    /// Whether an adopted log waits for others. It is then not finished, even without records:
-    /// later owners of its targets wait only for this log, and would overtake the older ones.
-    pub fn is_fenced(&self, id: &str) -> bool {
-        (self.logs.get(&Some(id.to_owned()))).is_some_and(|log| !log.fences.is_empty())
-    }
-
-    /// Removes an adopted log that is sent or deleted.
-    pub fn remove_log(&mut self, id: &str) {
-        self.logs.remove(&Some(id.to_owned()));
-    }
-
     /// Sets the endpoints of this node.
-    pub fn set_destinations(&mut self, destinations: Vec<Destination>) {
-        self.destinations = destinations;
+    pub fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
+        (self.endpoints, self.destinations) = (endpoints.to_vec(), Destination::of_all(endpoints));
+    }
+
+    /// Sets the endpoints whose requests and probes all fail, and for which no peer relays.
+    pub fn set_unreached(&mut self, identities: Vec<String>) {
+        self.unreached = identities;
+    }
+
+    /// Gives dead nodes no time to come back with their disks, as long as the receivers work.
+    pub fn skip_crash_wait(&mut self) {
+        self.skips_crash_wait = true;
     }
 
     /// Records where the log ends, for the handover `id`. Send that once the ticket is finished.
@@ -213,10 +218,12 @@ impl Custody {
     }
 
     /// Whether samples have been waiting for a while. The node may then make no requests, so it
-    /// must probe its receivers: the peer that it waits for may need it as a relay.
+    /// must probe its receivers: the peer that it waits for may need it as a relay, and fences
+    /// stay closed for as long as a receiver seems to be down.
     pub fn is_muted(&self, now: Now) -> bool {
         let is_long = |one: &Fence| !one.is_after_crash && one.age_ms(now) >= MUTED_AFTER_MS;
         self.logs[&OWN].fences.iter().any(is_long)
+            || !self.unreached.is_empty() && self.all_fences().next().is_some()
     }
 
     /// Whether another node waits until this one has sent some of its own log.
@@ -243,6 +250,7 @@ impl Custody {
             arrival_ms,
             self.slow_move_ms,
             probation_ms,
+            self.adoptions.values().filter_map(Adoption::due_ms).min(),
             self.results.poll_ms,
         ];
         times.chain(others.into_iter().flatten()).min()
@@ -255,6 +263,7 @@ impl Custody {
         self.inquire_if_due();
         self.catch_up_if_due();
         self.warn_if_slow();
+        self.abandon_if_due();
         self.poll_former_if_due();
     }
 

@@ -2,12 +2,13 @@
 //! simulator tests them together.
 
 use super::*;
-use crate::effects::{Member, ShardState};
+use crate::effects::{Member, QueueState, ShardState};
+use crate::manifest::Manifest;
 use crate::protocol::Question;
 use ringscrape_config::Config;
-use ringscrape_remote_write::QueueOptions;
 use ringscrape_remote_write::internal::{Asker, EndpointQueue};
 use ringscrape_remote_write::source::{LogSource, Next};
+use ringscrape_remote_write::{LastAnswer, QueueOptions};
 use ringscrape_wal::scrape::Position;
 use serde_json::json;
 use std::sync::Arc;
@@ -33,6 +34,10 @@ struct Node {
     end: End,
     saved: Option<SavedFences>,
     is_discarded: bool,
+    /// What its shard says of the endpoint `receiver`. Unless that is drained, it lacks records.
+    state: Option<QueueState>,
+    /// What lacked at the latest release of a fence.
+    lacking: Vec<String>,
     /// The nodes that wait for the answers with these tickets, and their own tickets.
     askers: BTreeMap<Ticket, (&'static str, Ticket)>,
 }
@@ -71,6 +76,8 @@ impl Cluster {
             queue: EndpointQueue::new(options, &[], (Arc::default(), 1), Default::default()),
             end: End(Position::default()),
             is_discarded: false,
+            state: None,
+            lacking: Vec::new(),
             askers: BTreeMap::new(),
         };
         self.nodes.insert(name, node);
@@ -103,6 +110,24 @@ impl Cluster {
     fn waits_for(&self, name: &str) -> Vec<String> {
         let file = serde_json::to_value(&self.nodes[name].saved).unwrap();
         file.as_object().unwrap().keys().cloned().collect()
+    }
+
+    /// Gives a node's shard the receiver's latest response, and its oldest unsent sample.
+    fn set_state(&mut self, name: &str, status: u16, oldest_ms: Option<i64>) {
+        let (text, at_ms) = ("".into(), self.now().unix_ms);
+        let mut state = QueueState {
+            identity: "receiver".to_owned(),
+            is_drained: oldest_ms.is_none(),
+            answer: Some(LastAnswer {
+                status,
+                text,
+                since_ms: at_ms,
+                at_ms,
+            }),
+            ..QueueState::default()
+        };
+        state.stats.timestamp_ms_oldest_pending = oldest_ms;
+        self.nodes.get_mut(name).unwrap().state = Some(state);
     }
 
     fn run(&mut self, seconds: u64) {
@@ -175,12 +200,22 @@ impl Cluster {
                 node.saved = Some(fences);
                 (ticket, Reply::Done)
             }
+            Effect::Copy {
+                ticket,
+                node,
+                may_keep: false,
+                ..
+            } if node == "unlike" => (ticket, Reply::Unsupported),
             Effect::SaveMoves(ticket, _) | Effect::Copy { ticket, .. } => (ticket, Reply::Done),
             Effect::Discard(ticket, _) => {
                 node.is_discarded = true;
                 (ticket, Reply::Positions(vec![node.end.0]))
             }
-            Effect::Release { .. } | Effect::Note(_) => return None,
+            Effect::Release { lacking, .. } => {
+                node.lacking = lacking.to_vec();
+                return None;
+            }
+            Effect::Abandon(_) | Effect::Note(_) => return None,
         })
     }
 }
@@ -196,8 +231,8 @@ impl Node {
                 ..Asker::FOR_ALL
             };
             match self.queue.lacking(mark[0], true, asker) {
-                Some(_) => Vec::new(),
-                None => vec!["receiver".to_owned()],
+                Some(_) if self.state.iter().all(|it| it.is_drained) => Vec::new(),
+                _ => vec!["receiver".to_owned()],
             }
         };
         match question {
@@ -211,7 +246,7 @@ impl Node {
             }
             ShardQuestion::Behind(_) => Reply::ShardStates(vec![ShardState {
                 behind: Vec::new(),
-                endpoints: Vec::new(),
+                endpoints: Vec::from_iter(self.state.clone()),
             }]),
         }
     }
@@ -226,6 +261,12 @@ fn earlier(fences: serde_json::Value) -> Earlier {
 
 fn parts() -> serde_json::Value {
     json!([{"targets": [1], "segment": 0, "offset": 0}])
+}
+
+fn manifest(id: &str, bytes: u64) -> Manifest {
+    let mut manifest = Manifest::default();
+    (manifest.log, manifest.files) = (id.to_owned(), vec![("1.wal".to_owned(), bytes)]);
+    manifest
 }
 
 fn adopted_by(node: &str) -> Source {
@@ -450,7 +491,7 @@ fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
         it.answer(Question::Hear(Notice::Moved { from, to }), now)
     });
     let fences = earlier(json!({"b": [{"parts": parts(), "since_ms": START_MS - 1}]})).fences;
-    cluster.with("a", |it, now| it.adopt("1", fences, now));
+    cluster.with("a", |it, now| it.adopt(manifest("1", 0), fences, now));
     cluster.run(1);
     assert_eq!(cluster.waits_for("a"), ["c"]);
 }
@@ -458,11 +499,13 @@ fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
 #[test]
 fn an_adopted_log_is_not_called_sent_before_its_shards_send() {
     let mut cluster = Cluster::of(&["b"]);
-    cluster.with("b", |it, now| it.adopt(LOG, SavedFences::default(), now));
+    cluster.with("b", |it, now| {
+        it.adopt(manifest(LOG, 0), SavedFences::default(), now)
+    });
     cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
     cluster.run(20);
     assert_eq!(cluster.waits_for("a"), ["b"]);
-    cluster.with("b", |it, _| it.set_sending(LOG));
+    cluster.with("b", |it, now| it.note_sending(LOG, true, 0, now));
     cluster.run(2);
     assert!(cluster.waits_for("a").is_empty());
 }
@@ -498,5 +541,202 @@ fn a_log_stays_unless_the_adopter_and_all_older_nodes_hear_of_its_move() {
         assert_eq!(cluster.nodes["a"].is_discarded, is_discarded, "{deaf}");
         // The targets that stay wait for the adopter in the next run.
         assert_eq!(cluster.waits_for("a") == ["adopter"], is_discarded);
+    }
+}
+
+/// The minute in which b stops waiting for a, if that is within three hours. `each` sets the scene
+/// twice a minute.
+fn minute_given_up(each: impl Fn(&mut Cluster, i64)) -> Option<i64> {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.hand_over("a", "b", 1);
+    (0..360).map(|half| half / 2).find(|minute| {
+        each(&mut cluster, *minute);
+        cluster.run(30);
+        cluster.waits_for("b").is_empty()
+    })
+}
+
+#[test]
+fn the_hour_of_a_holder_begins_when_it_stops_advancing() {
+    let minute = minute_given_up(|all, minute| all.set_state("a", 204, Some(minute.min(80))));
+    assert!(matches!(minute, Some(140..145)), "{minute:?}");
+}
+
+#[test]
+fn the_hour_of_a_holder_stands_still_while_this_node_cannot_send() {
+    let minute = minute_given_up(|all, minute| {
+        all.set_state("a", 0, Some(0));
+        let unreached = (30..110).contains(&minute).then(|| "receiver".to_owned());
+        all.with("b", |it, _| it.set_unreached(Vec::from_iter(unreached)));
+    });
+    assert!(matches!(minute, Some(140..145)), "{minute:?}");
+}
+
+#[test]
+fn a_holder_that_the_receiver_puts_off_is_blamed_only_once_this_node_gets_through() {
+    for status in [429, 503] {
+        let minute = minute_given_up(|all, minute| {
+            all.set_state("a", status, Some(0));
+            if minute >= 80 {
+                all.set_state("b", 204, None);
+            }
+        });
+        assert!(matches!(minute, Some(140..145)), "{minute:?}");
+    }
+}
+
+#[test]
+fn a_holder_is_not_blamed_for_waiting_but_two_cannot_excuse_each_other() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    for (from, to, target) in [("a", "b", 1), ("b", "a", 2)] {
+        cluster.set_state(from, 401, Some(0));
+        cluster.hand_over(from, to, target);
+        cluster.run(1);
+    }
+    cluster.run(115 * 60);
+    assert!(cluster.waits_for("b").is_empty());
+    assert_eq!(cluster.waits_for("a"), ["b"]);
+    cluster.run(15 * 60);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_silent_node_is_waited_for_until_an_outage_ends_or_for_a_week() {
+    for (stays, ends) in [(false, true), (true, true), (true, false)] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.hand_over("silent", "a", 1);
+        cluster.with("a", |it, now| {
+            it.set_unreached(vec!["receiver".to_owned()]);
+            let node = "silent".to_owned();
+            match stays {
+                true => it.hear(Notice::Stays { node }),
+                false => it.crashed(&node, now),
+            }
+        });
+        cluster.run(1);
+        cluster.elapsed_ms += crate::fences::GONE_MS as u64 - 20_000;
+        cluster.run(10);
+        assert_eq!(cluster.waits_for("a"), ["silent"]);
+        assert!(cluster.with("a", |it, now| it.is_muted(now)));
+        match ends {
+            true => cluster.with("a", |it, _| it.set_unreached(Vec::new())),
+            false => cluster.run(10),
+        }
+        cluster.run(2);
+        assert!(cluster.waits_for("a").is_empty());
+    }
+}
+
+#[test]
+fn the_wait_for_a_dead_node_is_skipped_on_request_and_by_fresh_first() {
+    let text = "remote_write: [{name: plain, url: 'http://127.0.0.1/'},
+        {name: fresh, url: 'http://127.0.0.1/', fresh_first: {out_of_order_time_window: 1h}}]";
+    let config = Config::parse("/r.yml".as_ref(), text, &|_| None).unwrap();
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("killed", "a", 1);
+    cluster.hand_over("slow", "a", 2);
+    cluster.with("a", |it, now| {
+        it.set_endpoints(&config.remote_write);
+        it.crashed("killed", now);
+    });
+    cluster.run(1);
+    assert_eq!(cluster.nodes["a"].lacking, ["plain"]);
+    assert_eq!(cluster.waits_for("a"), ["killed", "slow"]);
+    cluster.with("a", |it, _| it.skip_crash_wait());
+    cluster.run(1);
+    assert_eq!(cluster.waits_for("a"), ["slow"]);
+}
+
+#[test]
+fn nothing_waits_for_a_sent_log_that_the_disk_is_slow_to_delete() {
+    let mut cluster = Cluster::of(&["b"]);
+    cluster.set_state("b", 204, Some(0));
+    cluster.with("b", |it, now| {
+        it.adopt(manifest(LOG, 0), SavedFences::default(), now);
+        assert!(it.note_sending(LOG, false, 0, now) && it.is_sent(LOG));
+        assert!(!it.manifests("own", |_| true, now).contains_key(LOG));
+    });
+    cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
+    cluster.run(1);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn bytes_limit_adoption_and_a_copy_that_has_ceased_frees_them() {
+    let mut cluster = Cluster::of(&["a"]);
+    let takes = |cluster: &mut Cluster, id: u64, bytes| {
+        let manifest = manifest(&id.to_string(), bytes);
+        cluster.with("a", |it, now| {
+            it.consider(manifest, false, 1_000, now).is_ok()
+        })
+    };
+    assert!((0..100).all(|id| takes(&mut cluster, id, 10)));
+    cluster.run(59);
+    assert!(!takes(&mut cluster, 100, 1));
+    assert!(cluster.with("a", |it, now| it.receiving("0", now).is_ok()));
+    cluster.run(2);
+    assert!(cluster.with("a", |it, now| it.receiving("1", now).is_err()));
+    assert!(!takes(&mut cluster, 100, 991) && takes(&mut cluster, 100, 990));
+    cluster.with("a", |it, _| it.stop_adopting());
+    assert_eq!(
+        cluster.with("a", |it, now| it.receiving("0", now)),
+        Err(STOPPING)
+    );
+}
+
+#[test]
+fn retention_takes_from_the_oldest_adopted_log_first() {
+    Cluster::of(&["a"]).with("a", |it, now| {
+        let ids = ["oldest", "middle", "newest"];
+        for (id, closed_ms) in ids.into_iter().zip(0..) {
+            let mut manifest = manifest(id, 999);
+            manifest.closed_ms = closed_ms;
+            it.adopt(manifest, SavedFences::default(), now);
+            it.note_sending(id, true, 100, now);
+        }
+        assert_eq!(ids.map(|id| it.room_for(id, 150)), [0, 50, 150]);
+    });
+}
+
+#[test]
+fn a_backlog_without_an_endpoint_is_kept_for_a_day_and_takes_no_other_with_it() {
+    let mut cluster = Cluster::of(&["a"]);
+    let mut manifest = manifest(LOG, 0);
+    manifest.endpoints.insert("deleted".to_owned(), 1);
+    cluster.with("a", |it, now| {
+        assert_eq!(
+            it.consider(manifest.clone(), false, 0, now),
+            Err(LACKS_ENDPOINT)
+        );
+        assert_eq!(
+            it.consider(manifest.clone(), true, 0, now).unwrap(),
+            ["deleted"]
+        );
+        it.adopt(manifest, SavedFences::default(), now);
+        assert_eq!(it.senders(LOG, now), []);
+    });
+    for (hours, has_backlog, is_sent) in [(23, false, false), (48, true, false), (48, false, true)]
+    {
+        cluster.elapsed_ms = hours * 3_600_000;
+        assert_eq!(
+            cluster.with("a", |it, now| it.note_sending(LOG, has_backlog, 0, now)),
+            is_sent
+        );
+    }
+}
+
+#[test]
+fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
+    for (peers, adopter) in [
+        (vec!["b", "unlike"], "b"),
+        (vec!["unlike", "b"], "b"),
+        (vec!["unlike"], "unlike"),
+    ] {
+        let mut cluster = Cluster::of(&["a", "b", "unlike"]);
+        cluster.members = vec![peers];
+        let (id, kept) = (LOG.to_owned(), vec![7]);
+        cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
+        cluster.run(0);
+        assert_eq!(cluster.waits_for("a"), [adopter]);
     }
 }

@@ -6,12 +6,10 @@
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
 use ringscrape_cluster::fitness::witness::Backlog;
-use ringscrape_config::Destination;
-use ringscrape_custody::Source;
+use ringscrape_custody::{Manifest, Source};
 use ringscrape_remote_write::internal::Standing;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The first byte. It starts no JSON text, and differs from the tag of the configuration store.
@@ -30,6 +28,9 @@ pub(super) enum Request {
     /// Asks the node to prepare to adopt a log. The reply is a `Result<Option<bool>, String>`,
     /// with `true` if the log has orphans. `f3ba5ddf` would delete those, and never says so.
     OfferLog(Manifest),
+    /// The same for a node that has refused with `LACKS_ENDPOINT`. The reply is a
+    /// `Result<Vec<String>, String>`, with the endpoints whose backlogs it can only keep.
+    OfferLogToKeep(Manifest),
     /// The payload is a chunk of the file with this index in the manifest. The reply is a
     /// `Result<(), String>`.
     LogPart {
@@ -57,6 +58,8 @@ pub(super) enum Request {
     /// Asks how far a log that the node has adopted has been sent. The reply is an
     /// `Option<Answer>`: `None` if the whole log is sent.
     AboutLog { log: String, question: Question },
+    /// Asks how the node gets on with a log. The reply is a `Progress` for each endpoint.
+    Progress { log: Option<String> },
     /// Stop waiting for `node` to send its samples. The reply is `()`.
     Forget { node: String },
     /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that
@@ -77,25 +80,6 @@ pub(super) enum Request {
     Inputs,
     /// Tells how far the named node has sent its backlogs. The reply is a `Vec<Standing>`.
     Fronts(String, Vec<Standing>),
-}
-
-/// Describes a log that moves to another node. The adopter also keeps it on disk.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Manifest {
-    /// The log's id: 16 hexadecimal digits.
-    pub(super) log: String,
-    /// The node that wrote the log.
-    pub(super) origin: String,
-    /// The endpoints for which the log has unsent records, each with the hash of its settings.
-    pub(super) endpoints: BTreeMap<String, u64>,
-    /// The endpoints in the file of the node that gives the log. Older releases leave them out.
-    #[serde(default)]
-    pub(super) destinations: Vec<Destination>,
-    /// The other endpoints for which it has a backlog. Nobody has been found to continue them.
-    #[serde(default)]
-    pub(super) orphans: BTreeSet<String>,
-    /// The relative path and the length of each file.
-    pub(super) files: Vec<(String, u64)>,
 }
 
 /// The head of a remote write request that another node is to post.

@@ -99,12 +99,9 @@ impl Drill {
             Input::Reply(ticket, reply) => self.reply(id, ticket, reply),
             Input::Told(ticket, peers, notice) => self.tell(id, ticket, peers, &notice),
             Input::Copied(ticket, (log, fences), peer, new_id) => {
-                let is_adopted = self.nodes[peer.0].process() == peer
-                    && self.offer_log((id, &log, fences), (peer.0, new_id));
-                let reply = if is_adopted {
-                    Reply::Done
-                } else {
-                    Reply::Failed
+                let reply = match self.nodes[peer.0].process() == peer {
+                    true => self.commit_log((id, &log, fences), (peer.0, new_id)),
+                    false => Reply::Failed,
                 };
                 self.deliver(self.nodes[id].process(), Input::Reply(ticket, reply));
             }
@@ -193,14 +190,14 @@ impl Drill {
                 node: peer,
                 id: new_id,
                 fences,
+                may_keep,
             } => {
-                let copied = Input::Copied(
-                    ticket,
-                    (log, fences),
-                    self.nodes[id_of(&peer)].process(),
-                    new_id,
-                );
-                let at_ms = self.now_ms + 4 * self.delay_ms();
+                let peer = self.nodes[id_of(&peer)].process();
+                let copied = match self.offer_log(id, peer.0, &new_id, may_keep) {
+                    Some(refusal) => Input::Reply(ticket, refusal),
+                    None => Input::Copied(ticket, (log, fences), peer, new_id),
+                };
+                let at_ms = self.now_ms + 4 * self.delay_ms() + self.long.copy_ms;
                 self.nodes[id].errands.inbox.push((at_ms, copied));
             }
             Effect::Discard(ticket, log) => return Some((ticket, self.discard_log(id, &log))),
@@ -211,9 +208,12 @@ impl Drill {
                 let (asker, ticket) = node.errands.askers.remove(&ticket)?;
                 self.deliver(asker, Input::Answer(ticket, reply));
             }
-            Effect::Note(Note::NotAdopted(log)) => node.not_adopted.push(log),
+            Effect::Note(Note::NotAdopted(log)) => {
+                node.not_adopted.push(log);
+                self.check_not_adopted(id);
+            }
             Effect::Note(Note::KeptToo) => self.books.is_kept_on_full_disk |= is_full,
-            Effect::Note(_) => {}
+            Effect::Abandon(_) | Effect::Note(_) => {}
         }
         None
     }

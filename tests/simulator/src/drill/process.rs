@@ -4,7 +4,7 @@
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
 use super::node::{DETECTION_MS, Node, Phase, Runs};
-use super::open_log::{OpenLog, set_shard_count};
+use super::open_log::{OpenLog, queue_states, set_shard_count};
 use super::plan::Kind;
 use super::shaping::Aggregation;
 use super::shard::{Last, Shard};
@@ -12,7 +12,9 @@ use super::{Drill, Ms, SECOND, START_MS, now};
 use crate::network::NodeId;
 use crate::process::name;
 use ringscrape_config::Destination;
-use ringscrape_custody::{Custody, Earlier, Leaving, OwnLog, is_waiting_futile};
+use ringscrape_custody::{
+    Custody, Earlier, LeaveStage, Leaving, OwnLog, Unsent, is_waiting_futile,
+};
 use ringscrape_shard::internal::{Commons, Delivery};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -97,7 +99,7 @@ impl Drill {
         if let Some(own) = &mut node.own_log().aggregation {
             (own.jobs.all, own.jobs.clustered) = (jobs_hash, jobs_hash);
         }
-        self.on_custody(id, |custody, _| custody.set_destinations(destinations));
+        self.on_custody(id, |custody, _| custody.set_endpoints(&endpoints));
         let (requests, log) = (self.setup.requests_max, self.nodes[id].own_log());
         log.connect((&endpoints, requests), &mut self.books, self.now_ms);
         let keys = log.aggregation.as_ref().map(|own| own.rules.keys());
@@ -243,19 +245,21 @@ impl Drill {
     /// Advances a planned leave.
     pub(super) fn leave(&mut self, id: NodeId) {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
-        let is_futile = |node: &Node| is_waiting_futile(&node.logs[&None].figures(now_ms), now_ms);
+        let is_futile = |node: &Node| {
+            is_waiting_futile(&queue_states(node.logs[&None].figures(now_ms)), now_ms)
+        };
         match node.phase {
             Phase::Leaving(mut leaving) => {
                 let rules = node.own_log().aggregation.as_ref();
                 let owes_inputs = rules.is_some_and(|own| own.aggregator.owes_inputs(now_ms));
                 let (now, is_busy) = (now(now_ms), !node.handovers.is_empty() || owes_inputs);
-                let is_over = leaving.is_overdue(now)
-                    || !Leaving::has_share(node.state.timeline(), now)
-                        && !is_busy
-                        && !node.shard.has_ending()
-                        && leaving.is_over(node.custody.is_awaited(now), is_futile(node), now);
+                let unsent = (!is_busy && !node.shard.has_ending()).then(|| Unsent {
+                    is_awaited: node.custody.is_awaited(now),
+                    is_futile: is_futile(node),
+                });
+                let stage = leaving.advance(node.state.timeline(), unsent, now);
                 node.phase = Phase::Leaving(leaving);
-                if is_over {
+                if let LeaveStage::Over | LeaveStage::Overdue = stage {
                     self.stop_shards(id, now_ms + leaving.flush_left_ms(now) as Ms);
                 }
             }
@@ -286,6 +290,7 @@ impl Drill {
         self.note(id, format_args!("stops"));
         self.books.stops.push((id, self.now_ms));
         self.nodes[id].phase = Phase::Stopping(until_ms);
+        self.nodes[id].custody.stop_adopting();
         self.on_shard(id, Shard::stop);
         self.nodes[id].own_log().stop_feeding(self.now_ms);
         for log in self.nodes[id].logs.values_mut() {
@@ -301,12 +306,16 @@ impl Drill {
         let aggregation = self.nodes[id].own_log().aggregation.as_ref();
         let kept = aggregation.map_or_else(Vec::new, |own| own.rules.keys().0);
         self.close_log(id, &None);
+        self.nodes[id].adopters = self.adopters();
         let node = &mut self.nodes[id];
         let folder = &node.volume.folders[&None];
         let own = (!folder.lacking.is_empty()).then(|| OwnLog {
             id: format!("{:016x}", self.random.next()),
             kept,
         });
+        let lacks = |name: &str| folder.lacking.iter().any(|one| one == name);
+        let own_id = own.as_ref().map_or("", |own| &own.id);
+        node.manifests = node.custody.manifests(own_id, lacks, now(self.now_ms));
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});
     }
