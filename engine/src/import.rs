@@ -107,6 +107,7 @@ async fn send_all(
         for request in polled_requests.drain(..) {
             let request = Outgoing {
                 tenant: None,
+                is_deferred: false,
                 request,
             };
             requests

@@ -86,18 +86,18 @@ impl Iterator for SeriesWalk<'_> {
     }
 }
 
-/// The timestamp of the first sample or histogram in an encoded `WriteRequest`.
-pub(crate) fn first_timestamp_ms(request: &[u8]) -> Option<i64> {
+/// Whether an encoded `TimeSeries` has a histogram in the field with this number, and the timestamp
+/// of that or of its sample.
+pub(crate) fn kind_and_time(series: &[u8], histograms: u64) -> Option<(bool, i64)> {
     fn field(message: &[u8], number: u64) -> Option<Value<'_>> {
         let mut fields = Fields::new(message).map_while(Result::ok);
         fields.find_map(|(own, value)| (own == number).then_some(value))
     }
-    let series = field(request, 1)?.bytes().ok()?;
-    let timestamp = match field(series, 2) {
-        Some(sample) => field(sample.bytes().ok()?, 2),
-        None => field(field(series, 4)?.bytes().ok()?, 15),
+    let (is_histogram, timestamp) = match field(series, 2) {
+        Some(sample) => (false, field(sample.bytes().ok()?, 2)),
+        None => (true, field(field(series, histograms)?.bytes().ok()?, 15)),
     };
-    Some(timestamp?.varint().ok()? as i64)
+    Some((is_histogram, timestamp?.varint().ok()? as i64))
 }
 
 /// Formats label fields for logs as `{a="b", c="d"}`, truncated to about `len_max` bytes.
@@ -160,11 +160,10 @@ mod tests {
     #[test]
     fn samples_and_histograms_have_their_timestamps_read() {
         for (tag, content) in [(TAG_SAMPLES, [0x10, 7]), (TAG_HISTOGRAMS, [0x78, 7])] {
-            let (mut series, mut request) = (Vec::new(), Vec::new());
+            let mut series = Vec::new();
             put_label(&mut series, "job", "node");
             put_bytes(&mut series, tag, &content);
-            put_bytes(&mut request, TAG_FIELD_1, &series);
-            assert_eq!(first_timestamp_ms(&request), Some(7));
+            assert_eq!(kind_and_time(&series, 4), Some((tag == TAG_HISTOGRAMS, 7)));
         }
     }
 

@@ -83,11 +83,6 @@ fn points(raw: &[u8]) -> impl Iterator<Item = (Path<'_>, &[u8])> {
     })
 }
 
-/// The time of a request's first point.
-pub(crate) fn first_timestamp_ms(raw: &[u8]) -> Option<i64> {
-    Some((number(points(raw).next()?.1, 3) / 1_000_000) as i64)
-}
-
 /// A request with the staleness marker of one gauge.
 pub(crate) fn marker(labels: &[(&str, &str)], timestamp_ms: i64) -> Vec<u8> {
     let (shape, mut metric, mut point) = (Shape::Gauge, Vec::new(), Vec::new());
@@ -148,6 +143,15 @@ impl<'a> Cut<'a> {
             put_label(&mut self.labels, name, value);
         }
         Some(&self.labels)
+    }
+
+    /// The current point's type, which is 0 for a gauge, and its timestamp.
+    pub(crate) fn kind_and_time(&self) -> (u8, i64) {
+        let (path, point) = self.current;
+        (
+            path.data_field.saturating_sub(Shape::Gauge.field()),
+            (number(point, 3) / 1_000_000) as i64,
+        )
     }
 
     pub(crate) fn put(&mut self, part: usize) {

@@ -217,7 +217,12 @@ impl Poster {
 }
 
 impl Call {
-    async fn post(&self, Outgoing { tenant, request }: Outgoing) -> SendResult {
+    async fn post(
+        &self,
+        Outgoing {
+            tenant, request, ..
+        }: Outgoing,
+    ) -> SendResult {
         let mut headers = self.headers.clone();
         // Only the empty request that tests the connection has no tenant.
         if let Some(name) = &self.tenant_header

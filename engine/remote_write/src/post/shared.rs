@@ -98,7 +98,7 @@ async fn post(
     (shard, next): (usize, Outgoing),
     mut is_replaced: watch::Receiver<bool>,
 ) {
-    let request = &next.request;
+    let (request, is_deferred) = (&next.request, next.is_deferred);
     let mut reply = Reply {
         to: shared.shards.get(shard),
         id: request.id,
@@ -133,7 +133,7 @@ async fn post(
     };
     let started = Instant::now();
     let result = shared.route.clone().post(next).await;
-    let load = load(&result);
+    let load = load(&result, is_deferred);
     if let Some(permit) = permit {
         permit.end(bytes, load, asked_pause_us(load, &result));
     }
@@ -172,12 +172,13 @@ impl Drop for Reply<'_> {
 }
 
 /// Classifies a response by what it indicates about the receiver's load.
-pub(crate) fn load(result: &SendResult) -> Load {
+pub(crate) fn load(result: &SendResult, is_deferred: bool) -> Load {
     match result {
         SendResult::Status { code, .. } => match code {
             200..=299 => Load::Fine,
             // A limit on series says nothing about the load, even if it comes as a 429.
             _ if decide(result, true) == Action::PartlyStored => Load::Fine,
+            _ if is_deferred => Load::Unknown,
             429 => Load::Limited,
             408 | 425 | 500.. => Load::Failing,
             _ => Load::Unknown,

@@ -7,22 +7,19 @@
 //! In OTLP a point takes the place of a series. So nothing divides a point, and limits count
 //! points, while the books count the samples in them.
 
-use super::Now;
 use super::cut::Cut;
 use super::evidence::History;
 use super::retry::SendResult;
 use crate::compress::request::{Compressor, Form, Message, uncompress};
 use crate::compress::v2::rewrite::{as_first_version, as_second_version};
 use crate::encode::merged::unmerge;
-use crate::encode::wire::first_timestamp_ms;
+use crate::encode::wire::get_label;
 use crate::otlp::{self, request::Points};
-use ahash::AHashSet;
+use ahash::{AHashMap, AHashSet};
 use bytes::Bytes;
 use ringscrape_model::otlp::Encoding;
 use ringscrape_wal::scrape::Position;
-
-/// No receiver refuses younger samples for their age.
-pub(crate) const OLD_MS: i64 = 10 * 60_000;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A record slice: those samples of one log record (a scrape) that are in one request body. They
 /// reach the receiver together or not at all.
@@ -30,12 +27,29 @@ pub(crate) const OLD_MS: i64 = 10 * 60_000;
 pub(crate) struct RecordSlice {
     /// The record's position in the log.
     pub(crate) position: Position,
+    pub(crate) end: Position,
+    /// The time of the scrape.
+    pub(crate) timestamp_ms: i64,
     /// The number of the record's `timeseries` fields or points in this payload.
     pub(crate) series: u32,
     /// The number of samples in these.
     pub(crate) samples: u32,
     /// Key of the record's target.
     pub(crate) target: u64,
+}
+
+/// One sample or point of a payload.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Series {
+    pub(crate) record: RecordSlice,
+    /// The hashes of its labels as sent, and of its metric's name.
+    pub(crate) hash: u64,
+    pub(crate) name: u64,
+    /// 0 for a float or a gauge. Histograms and the other types of OTLP each have a number.
+    pub(crate) kind: u8,
+    /// Its own timestamp, which need not be that of its scrape.
+    pub(crate) timestamp_ms: i64,
+    pub(crate) samples: u32,
 }
 
 /// The log positions of one target's first and last record in a batch.
@@ -93,17 +107,6 @@ pub(crate) struct OfPoints {
     pub(crate) encoding: Encoding,
     /// The number of samples in each point.
     pub(crate) samples: Box<[u32]>,
-    /// Since when the points have got nothing but 500, in monotonic milliseconds.
-    pub(crate) first_error_ms: Option<u64>,
-}
-
-impl OfPoints {
-    /// Notes an attempt's status. For a 500, returns since when there has been no other result.
-    pub(crate) fn note_status(&mut self, status: Option<u16>, now_ms: u64) -> Option<u64> {
-        let since_ms = self.first_error_ms.unwrap_or(now_ms);
-        self.first_error_ms = (status == Some(500)).then_some(since_ms);
-        self.first_error_ms
-    }
 }
 
 /// The compressed body of one request. A batch has several once it is split.
@@ -114,7 +117,7 @@ pub(crate) struct Payload {
     pub(crate) otlp: Option<Box<OfPoints>>,
     /// The uncompressed size of the body.
     pub(crate) raw_len: usize,
-    /// The time of the oldest record in the batch that the payload comes from, Unix ms.
+    /// The time of the oldest record, Unix ms.
     pub(crate) timestamp_ms: i64,
     pub(crate) series: u32,
     /// The parts of log records that the payload contains, those of each target in log order. Their
@@ -130,8 +133,10 @@ pub(crate) struct Payload {
     pub(crate) test: Option<ArrivalTest>,
     /// Whether the receiver has accepted a test from the payload's only record.
     pub(crate) has_passed_test: bool,
-    /// Whether series that the receiver is known to reject have already been split off.
-    pub(crate) is_filtered: bool,
+    /// The status with which it has failed, as it is now.
+    pub(crate) failed_with: Option<u16>,
+    /// Whether one of its samples has gone ahead, to show whether they are too old.
+    pub(crate) awaits_age_test: bool,
     /// Whether the samples have been in a refused request before.
     pub(crate) repeat: Repeat,
     pub(crate) history: History,
@@ -148,15 +153,21 @@ impl Payload {
             otlp: None,
             series: slices.iter().map(|slice| slice.series).sum(),
             first: slices.iter().map(|slice| slice.position).min(),
+            timestamp_ms: slices
+                .iter()
+                .map(|slice| slice.timestamp_ms)
+                .min()
+                .unwrap_or(0),
             is_merged: false,
             slices,
             may_have_arrived: false,
             test: None,
             has_passed_test: false,
-            is_filtered: false,
+            failed_with: None,
+            awaits_age_test: false,
+
             repeat: Repeat::No,
             raw_len: 0,
-            timestamp_ms: 0,
             history: History::default(),
             is_plain: false,
             has_tried_other_form: false,
@@ -174,7 +185,6 @@ impl Payload {
             otlp: Some(Box::new(OfPoints {
                 encoding,
                 samples: points.samples[..].into(),
-                first_error_ms: None,
             })),
             raw_len: points.raw.len(),
             ..Self::new(body, otlp::body::FORM, slices)
@@ -224,22 +234,57 @@ impl Payload {
             _ => self.raw(),
         };
         (self.form, self.raw_len, self.is_merged) = (form, raw.len(), false);
-        self.body = compressor.compress_message(&raw, form);
+        (self.body, self.failed_with) = (compressor.compress_message(&raw, form), None);
     }
 
-    /// Whether a receiver could refuse some of the samples for their age.
-    pub(crate) fn is_old(&self, now: Now) -> bool {
-        now.unix_ms.saturating_sub(self.timestamp_ms) >= OLD_MS
+    /// Describes each series, in payload order.
+    pub(crate) fn list(&self) -> Vec<Series> {
+        let (raw, mut all) = (self.raw(), Vec::with_capacity(self.series as usize));
+        let mut cut = self.cut(&raw);
+        let of_slice = |slice: &RecordSlice| std::iter::repeat_n(*slice, slice.series as usize);
+        for record in self.slices.iter().flat_map(of_slice) {
+            let (labels, mut at) = (cut.next().unwrap_or_default(), 0);
+            let mut pairs = std::iter::from_fn(|| get_label(labels, &mut at).ok());
+            let (_, name) = pairs
+                .find(|(name, _)| *name == "__name__")
+                .unwrap_or_default();
+            let (hash, name) = (xxh3_64(labels), xxh3_64(name.as_bytes()));
+            let (kind, timestamp_ms) = cut.kind_and_time();
+            let samples = self.otlp.as_ref().map_or(1, |own| own.samples[all.len()]);
+            all.push(Series {
+                record,
+                hash,
+                name,
+                kind,
+                timestamp_ms,
+                samples,
+            });
+        }
+        all
     }
 
-    /// The age of the first sample by its own timestamp, which need not be that of its scrape.
-    pub(crate) fn first_age_ms(&self, now: Now) -> i64 {
-        let timestamp_ms = match self.form.message {
-            _ if self.otlp.is_some() => otlp::request::first_timestamp_ms(&self.raw()),
-            Message::V1 => first_timestamp_ms(&self.raw()),
-            Message::V2 => first_timestamp_ms(&as_first_version(&self.raw())),
-        };
-        now.unix_ms.saturating_sub(timestamp_ms.unwrap_or(0))
+    /// Like `split`, but does no work if one part is empty.
+    pub(crate) fn divide(
+        self,
+        compressor: &mut Compressor,
+        are_first: &[bool],
+    ) -> [Option<Self>; 2] {
+        match (are_first.contains(&true), are_first.contains(&false)) {
+            (false, _) => [None, Some(self)],
+            (_, false) => [Some(self), None],
+            _ => self.split(compressor, |index, _| are_first[index as usize]),
+        }
+    }
+
+    /// The part with the series for which `is_kept` returns true.
+    pub(crate) fn retain(
+        self,
+        compressor: &mut Compressor,
+        is_kept: impl FnMut(&Series) -> bool,
+    ) -> Option<Self> {
+        let are_kept = Vec::from_iter(self.list().iter().map(is_kept));
+        let [kept, _] = self.divide(compressor, &are_kept);
+        kept
     }
 
     /// What the samples are to a receiver that has stored them.
@@ -329,10 +374,10 @@ impl Payload {
                     }),
                     may_have_arrived: self.may_have_arrived,
                     has_passed_test: self.has_passed_test,
-                    is_filtered: self.is_filtered,
+                    awaits_age_test: self.awaits_age_test,
+
                     repeat: self.repeat,
                     raw_len: raw.len(),
-                    timestamp_ms: self.timestamp_ms,
                     history: self.history.clone(),
                     is_plain: self.is_plain,
                     ..Self::new(body, self.form, slices)
@@ -360,6 +405,12 @@ impl Payload {
         firsts.map(|one| one.position).collect()
     }
 
+    /// Whether it has a later record of some target than `other` has.
+    pub(crate) fn overtakes(&self, other: &Self) -> bool {
+        let latest = AHashMap::from_iter(self.slices.iter().map(|one| (one.target, one.position)));
+        (other.slices.iter()).any(|one| latest.get(&one.target) > Some(&one.position))
+    }
+
     /// Whether the payload has several records of one target.
     pub(crate) fn has_a_target_twice(&self) -> bool {
         self.targets().len() < self.slices.len()
@@ -378,14 +429,8 @@ impl Payload {
         compressor: &mut Compressor,
         in_first: impl Fn(u64) -> bool,
     ) -> [Option<Self>; 2] {
-        let firsts = self.slices.iter().filter(|slice| in_first(slice.target));
-        match firsts.count() {
-            0 => return [None, Some(self)],
-            all if all == self.slices.len() => return [Some(self), None],
-            _ => {}
-        }
-        let targets = self.target_of_each();
-        self.split(compressor, |index, _| in_first(targets[index as usize]))
+        let are_first = Vec::from_iter(self.target_of_each().into_iter().map(in_first));
+        self.divide(compressor, &are_first)
     }
 
     /// Splits the payload between log records: the record parts for which `in_first` returns true,
@@ -443,6 +488,7 @@ mod tests {
             series,
             samples: series,
             target: offset.into(),
+            ..RecordSlice::default()
         };
         let mut compressor = Compressor::new();
         let body = compressor.compress(&raw, Compression::Snappy);

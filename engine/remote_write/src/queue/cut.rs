@@ -2,7 +2,7 @@
 
 use crate::compress::request::Message;
 use crate::compress::v2::rewrite::{Part, Reader};
-use crate::encode::wire::SeriesWalk;
+use crate::encode::wire::{SeriesWalk, get_content, kind_and_time};
 use crate::otlp;
 
 /// Iterates over the series of a request and copies each to one of two output requests.
@@ -66,6 +66,18 @@ impl<'a> Cut<'a> {
             }
             Self::Points(cut) => cut.next(),
         }
+    }
+
+    /// A number for the current sample's type, and its timestamp.
+    pub(crate) fn kind_and_time(&self) -> (u8, i64) {
+        let found = match self {
+            Self::First { field, .. } => {
+                kind_and_time(&field[get_content(field, &mut 1).unwrap_or_default()], 4)
+            }
+            Self::Second { series, .. } => kind_and_time(series, 3),
+            Self::Points(cut) => return cut.kind_and_time(),
+        };
+        found.map_or((0, 0), |(is_histogram, at_ms)| (is_histogram.into(), at_ms))
     }
 
     /// Appends the current series to output request `part` (0 or 1).

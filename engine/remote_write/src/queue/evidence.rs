@@ -71,6 +71,10 @@ impl History {
         self.first_at.get_or_insert(at);
     }
 
+    pub(crate) fn latest_kind(&self) -> Option<&ErrorKind> {
+        self.latest.as_ref().map(|one| &one.kind)
+    }
+
     pub(crate) fn is_refused(&self) -> bool {
         self.latest.is_some()
     }

@@ -2,10 +2,25 @@
 //!
 //! Samples must arrive in order, and a target's previous owner may still have unsent ones. So a
 //! fence closes the log for some targets from a position on, until it is opened tenant by tenant.
+//! It stays closed for single targets that the other log has deferred.
 
 use super::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
+
+/// Begins the entry in a list of lacking tenants that has the keys of single targets instead. No
+/// tenant's id has this character.
+const TARGETS: char = '#';
+
+/// The entry for these targets, unless there are none.
+pub(super) fn targets_entry(keys: &[u64]) -> Option<String> {
+    (!keys.is_empty())
+        .then(|| String::from_iter(keys.iter().map(|key| format!("{TARGETS}{key:x}"))))
+}
+
+pub(super) fn is_tenant(entry: &str) -> bool {
+    !entry.starts_with(TARGETS)
+}
 
 /// The closed fences of one queue.
 #[derive(Debug, Default)]
@@ -25,6 +40,8 @@ pub(super) struct Fence {
     pub(super) tenants: Option<BTreeSet<Box<str>>>,
     /// The time of the oldest sample that it waits for, if known.
     pub(super) awaited_ms: Option<i64>,
+    /// Set if it is what remains of a fence for deferred targets: their `targets_entry`.
+    pub(super) entry: Option<String>,
 }
 
 /// The fences as one tenant meets them. An endpoint without tenants has one with an empty id.
@@ -58,17 +75,45 @@ impl Fences {
             from,
             tenants: None,
             awaited_ms: None,
+            entry: None,
         }));
     }
 
-    /// Opens a fence for all tenants but the `lacking` ones. What was opened is not closed again.
-    pub(super) fn open(&mut self, id: u64, lacking: &[&str]) {
-        self.all.retain(|one| one.id != id || !lacking.is_empty());
+    /// Opens a fence for all tenants and targets but the `lacking` ones. What was opened is not closed
+    /// again. Returns whether that has changed its targets.
+    pub(super) fn open(&mut self, id: u64, lacking: &[&str]) -> bool {
+        let (lacking, entries): (Vec<&str>, Vec<&str>) =
+            lacking.iter().partition(|one| is_tenant(one));
+        let own = || self.all.iter().filter(|one| one.id == id);
+        let keys = entries
+            .iter()
+            .flat_map(|entry| entry.split(TARGETS))
+            .flat_map(|key| u64::from_str_radix(key, 16));
+        let keys = Vec::from_iter(BTreeSet::from_iter(
+            keys.filter(|key| own().any(|one| one.is_for(*key))),
+        ));
+        let has_changed = own().any(|one| match one.entry {
+            Some(_) => *one.targets != keys,
+            None => !keys.is_empty(),
+        });
+        let rest = own()
+            .next()
+            .zip(targets_entry(&keys))
+            .map(|(whole, entry)| Fence {
+                targets: keys.into(),
+                tenants: None,
+                entry: Some(entry),
+                ..*whole
+            });
+        self.all
+            .retain(|one| one.id != id || (one.entry.is_none() && !lacking.is_empty()));
         for Fence { tenants, .. } in self.with_id(id) {
             let mut lacking = BTreeSet::from_iter(lacking.iter().map(|id| Box::from(*id)));
             lacking.retain(|id| tenants.as_ref().is_none_or(|all| all.contains(id)));
             *tenants = Some(lacking);
         }
+        self.all.extend(rest);
+        has_changed
     }
 
     pub(super) fn with_id(&mut self, id: u64) -> impl Iterator<Item = &mut Fence> {

@@ -42,6 +42,7 @@ mod read_point;
 mod reader;
 pub(crate) mod receivers;
 mod replicas;
+mod resume;
 pub(crate) mod retry;
 mod routing_reports;
 mod sender;

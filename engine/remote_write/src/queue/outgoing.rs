@@ -8,6 +8,8 @@ use ringscrape_model::routing::is_tenant_id;
 pub struct Outgoing {
     /// The value of the tenant header, if the endpoint has `tenant`.
     pub tenant: Option<Box<str>>,
+    /// Whether its series have failed while others passed, so that a failure says nothing of load.
+    pub is_deferred: bool,
     /// What is posted.
     pub request: Request,
 }
@@ -37,7 +39,11 @@ impl Outgoing {
         if tenant.is_some() {
             request.body = request.body.slice(end..);
         }
-        Self { tenant, request }
+        Self {
+            tenant,
+            is_deferred: false,
+            request,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Defines what the queues for `tenant` and `fresh_first` tell the operator.
+//! Defines what a queue tells the operator about `tenant`, `fresh_first` and deferred series.
 
 use super::stats::LastAnswer;
 use ringscrape_model::routing::TENANT_ID_RULE;
@@ -58,6 +58,8 @@ pub enum Event {
         /// One of their targets.
         target: Arc<Target>,
     },
+    /// This series keeps failing while other requests pass.
+    Deferred(super::RefusedSeries),
     /// New samples now go first.
     FreshFirst {
         /// The backlog's age.

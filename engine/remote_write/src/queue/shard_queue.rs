@@ -157,6 +157,18 @@ impl ShardQueue {
         self.0.batch_bytes()
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_deferred(&self, id: RequestId) -> bool {
+        self.0.is_deferred(id)
+    }
+
+    /// Lets it defer series, as the engine's queues do.
+    #[cfg(test)]
+    pub(crate) fn deferring(mut self) -> Self {
+        self.0.allow_deferring();
+        self
+    }
+
     /// Returns the queue's counters and gauges.
     pub fn stats(&self) -> QueueStats {
         self.0.stats()

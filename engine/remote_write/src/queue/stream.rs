@@ -185,8 +185,20 @@ impl Stream {
     }
 
     pub(super) fn oldest(&self) -> Option<Position> {
-        let held = self.lanes.oldest().into_iter();
-        held.chain(self.oldest_unheld()).min()
+        let all = [
+            self.oldest_unheld(),
+            self.lanes.oldest(),
+            self.sending().deferred.oldest(),
+        ];
+        all.into_iter().flatten().min()
+    }
+
+    /// The position before which all but deferred series are acknowledged.
+    pub(super) fn low_water_of_head(&self, dealt: Position) -> Position {
+        let all = [self.oldest_unheld(), self.lanes.oldest()];
+        all.into_iter()
+            .flatten()
+            .fold(self.head(dealt), Position::min)
     }
 
     pub(super) fn oldest_unheld_ms(&self) -> Option<i64> {
@@ -196,14 +208,24 @@ impl Stream {
             self.reader.as_ref().and_then(|own| own.ahead().oldest_ms()),
             self.inbox.oldest().map(|entry| entry.scrape.timestamp_ms),
             self.lanes.oldest_ms(false),
+            self.sending().deferred.front_ms(),
             self.step.waits_at_ms,
         ];
         all.into_iter().flatten().min()
     }
 
+    /// The time of the oldest record that is worth waiting for.
     pub(super) fn oldest_ms(&self) -> Option<i64> {
         let held = self.lanes.oldest_ms(true).into_iter();
         held.chain(self.oldest_unheld_ms()).min()
+    }
+
+    /// Like `oldest_ms`, with all deferred series.
+    pub(super) fn oldest_pending_ms(&self) -> Option<i64> {
+        self.oldest_ms()
+            .into_iter()
+            .chain(self.sending().deferred.oldest_ms())
+            .min()
     }
 
     /// The time of the oldest record for which other queues are to wait. Those at fences count,

@@ -161,7 +161,7 @@ impl Bench {
         let mut options = queue_options(endpoint, (log.end(), log.end()), log.end());
         options.isolation_requests_per_s = requests_per_s;
         Self {
-            queue: ShardQueue::new(options, now_of(START_MS)),
+            queue: ShardQueue::new(options, now_of(START_MS)).deferring(),
             log,
             now_ms: START_MS,
             polled: Polled::default(),

@@ -259,6 +259,16 @@ proptest! {
 }
 
 #[test]
+fn a_crash_during_a_search_costs_no_series_like_the_refused_one() {
+    simulate(16_402_668_375_951_365_559, true).expect("everything arrives");
+}
+
+#[test]
+fn a_queue_that_saves_no_parts_lets_no_series_fall_behind() {
+    simulate(14_596_872_199_809_798_279, true).expect("everything arrives");
+}
+
+#[test]
 fn scrapes_share_labels_although_their_series_change() {
     let mut world = World::new(Rng(1), [6; 5].into_iter(), 1 << 20);
     world.scrape_all(40, 5);
@@ -344,4 +354,10 @@ fn outlined_records_wait_for_a_file_that_is_away() {
 #[test]
 fn a_witness_does_not_make_older_records_seem_stored() {
     simulate(6_414_964_133_392_228_411, false).expect("everything arrives");
+}
+
+#[test]
+fn neither_age_nor_the_length_of_a_search_costs_valid_samples() {
+    simulate(14_260_117_010_163_983_018, false).expect("everything arrives");
+    simulate(16_029_908_073_419_508_935, true).expect("everything arrives");
 }

@@ -11,6 +11,7 @@ mod catch_up;
 mod compress;
 mod compress_choice;
 mod decode;
+mod deferred;
 mod derive;
 mod encode;
 mod end_to_end;

@@ -95,15 +95,15 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(answer, "400: label value too long");
 
     // The refused series is now left out of normal requests. It is retried in a request of its own:
-    // first with the next scrape, then after a minute.
-    for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 1)] {
+    // first with the next scrape, then once a minute.
+    for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 2)] {
         bench.now_ms += pause_ms;
         bench.scrape(&big);
         assert_eq!(bench.run(receiver), requests, "{pause_ms}");
     }
     assert_eq!(bench.queue.stats().samples_sent, 6 * 999);
     assert_eq!(bench.dropped(DropCause::Refused), 6);
-    assert_eq!(bench.queue.refused_series()[0].times, 3);
+    assert_eq!(bench.queue.refused_series()[0].times, 4);
 
     // Once the series is accepted, it is sent with the others again.
     bench.now_ms += 15 * 60_000;
@@ -147,11 +147,13 @@ fn neither_time_nor_a_reload_lets_a_sample_overtake_a_probe() {
             bench.queue.reconfigure(Arc::new(small()), bench.now());
         }
         bench.scrape(&large);
-        for request in bench.poll() {
-            let series = decode_body(&request.body).series;
-            match series.iter().any(|one| name(one) == "m3") {
-                true => unanswered += 1,
-                false => bench.answer(&request, &status(200, "")),
+        for _ in 0..10 {
+            for request in bench.poll() {
+                let series = decode_body(&request.body).series;
+                match series.iter().any(|one| name(one) == "m3") {
+                    true => unanswered += 1,
+                    false => bench.answer(&request, &status(200, "")),
+                }
             }
         }
         assert_eq!(unanswered, 1, "round {round}");

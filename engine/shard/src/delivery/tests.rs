@@ -203,7 +203,10 @@ impl Node {
                 while let Some(job) = shard.delivery.take_job(&shard.log, now) {
                     shard.delivery.finish_job(job.run(), &mut shard.log, now);
                 }
-                while let Ok(Outgoing { tenant, request }) = shard.requests.try_recv() {
+                while let Ok(Outgoing {
+                    tenant, request, ..
+                }) = shard.requests.try_recv()
+                {
                     let fails = self.failing == Some(tenant.as_deref().unwrap_or(""));
                     self.received
                         .extend(Some(request.samples).filter(|count| !fails && *count > 0));

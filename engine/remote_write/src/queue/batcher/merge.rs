@@ -48,8 +48,6 @@ impl Batcher {
         if samples > self.endpoint.queue.samples_per_send_max
             || Some(scrape.timestamp_ms) < sender.timestamp_ms_min(now)
             || !deriver.shares_alike(first.position, last.position)
-            || self.is_aside(key, sender)
-            || sender.refusals_of(key).is_some()
             || !(group.iter()).all(|one| is_mergeable(&Outline::of(one), exemplars))
         {
             return Err(Unmerged::Unfit);

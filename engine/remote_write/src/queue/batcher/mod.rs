@@ -12,11 +12,12 @@ pub(super) use open_batch::OpenBatch;
 pub use sharing::EqualEndpoints;
 
 use super::Now;
-use super::batch::{Payload, RecordSlice, Span};
+use super::batch::{Payload, Span};
 use super::causes::Cause;
 use super::read_point::ReadPoint;
+use super::replicas;
 use super::sender::{Outbox, Sender};
-use crate::compress::request::{OpenRequest, Stop};
+use crate::compress::request::Stop;
 use crate::compress::template::Template;
 use crate::encode::derive::{Deriver, KnownTarget};
 use crate::encode::metadata::Metadata;
@@ -28,6 +29,7 @@ use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use sharing::{Sharing, are_equal};
+use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use timing::Timing;
@@ -162,44 +164,25 @@ impl Batcher {
             timestamp_ms_min: sender.timestamp_ms_min(now),
             bytes_max: room.max(1),
         };
-        let (key, piece) = (scrape.target.key, Piece::new(entry, from..to, options));
+        let piece = Piece::new(entry, from..to, options);
         if !self.choose_body(scrape, &piece, sender, now) {
             self.open.mark_full();
             return (ReadPoint::within(position, from), 0);
         }
-        let is_aside = self.is_aside(key, sender);
-        let asked = match is_aside {
-            // Do not start a separate batch to retry this target's refused series. Its samples will
-            // go through `drop_refused_series`, which splits those series off before sending.
-            true => 0,
-            false => self.start_probe(entry, (deriver, &target), from..to, sender, now),
-        };
         let known = self.endpoint.send_metadata.then_some(&self.metadata);
-        let mut refused = sender.refusals_of(key).filter(|_| !is_aside);
-        let leaves_out = refused.is_some();
-        let mut counts = self.open.encode(piece, now.monotonic_ms, |request| {
+        let counts = self.open.encode(piece, now.monotonic_ms, |request| {
             let uses = request.uses();
             let limits = (options, Stop::MaybeBefore);
             request.encode_runs(scrape, &target.labels, from..to, limits, &mut |block| {
                 let references = || deriver.references(block, &target, known);
                 let references = uses.references.then(references).flatten();
-                let own = Template {
+                Template {
                     references,
                     block: deriver.block(block, &target),
                     ..Template::default()
-                };
-                match &mut refused {
-                    None => own,
-                    Some(refused) => refused.leave_out(block, own, &target.labels, known),
                 }
             })
         });
-        let mut left_out = 0;
-        if leaves_out {
-            let kept = deriver.kept(scrape, &target, from..counts.end);
-            let relabelled = (counts.end - from) - kept;
-            left_out = counts.relabel_dropped.saturating_sub(relabelled);
-        }
         if counts.samples > 0 {
             self.open.add(Added {
                 target_key: scrape.target.key,
@@ -213,26 +196,12 @@ impl Batcher {
                 timestamp_ms_newest: counts.timestamp_ms_newest,
                 now_ms: now.monotonic_ms,
             });
-            if is_aside {
-                self.open.mark_unfiltered(key);
-            }
             self.open.check_full(sender.size());
         }
         if counts.end < to && !self.open.is_empty() {
             self.open.mark_full();
         }
-        counts.relabel_dropped -= left_out;
-        let refused = left_out.saturating_sub(asked);
-        sender
-            .counters()
-            .drop_samples(Cause::Refused, refused.into());
-        self.count(
-            (scrape, from),
-            (deriver, &target),
-            (counts, left_out),
-            sender,
-            now,
-        );
+        self.count((scrape, from), (deriver, &target), (counts, 0), sender, now);
         let next = match counts.end >= total {
             true => ReadPoint::at(end),
             false => ReadPoint::within(position, counts.end),
@@ -284,13 +253,9 @@ impl Batcher {
         now: Now,
     ) -> bool {
         let (form, now_ms) = (sender.form(), now.monotonic_ms);
-        let is_usual = sender.refusals_of(scrape.target.key).is_none();
         let is_current = now.unix_ms.saturating_sub(scrape.timestamp_ms) < BEHIND_MS;
-        if !is_usual {
-            self.sharing.pause(now_ms);
-        }
         match self.open.shared() {
-            Some(body) => is_usual && self.sharing.owns(body) && body.takes(piece),
+            Some(body) => self.sharing.owns(body) && body.takes(piece),
             None if !is_current => true,
             None if self.open.is_empty() => {
                 (self.open).share(
@@ -337,60 +302,38 @@ impl Batcher {
         samples
     }
 
-    /// Whether the sender will filter the target's samples, so that all can be encoded.
-    fn is_aside(&self, key: u64, sender: &Sender) -> bool {
-        sender.is_aside(key) || self.open.unfiltered().contains(&key)
-    }
-
-    /// Has the sender retry those of the record's refused series that are due. Returns their
-    /// number.
-    fn start_probe(
+    /// Encodes records whose samples have been counted before, apart from the open batch.
+    pub(super) fn encode_again(
         &mut self,
-        entry: &Entry,
-        (deriver, target): (&mut Deriver, &KnownTarget),
-        range: Range<u32>,
+        records: &[Entry],
         sender: &mut Sender,
         now: Now,
-    ) -> u32 {
-        let (scrape, key) = (&*entry.scrape, entry.scrape.target.key);
-        let Some(due) = sender.due_for_probe(key, range.end >= positions(scrape), now) else {
-            return 0;
+    ) -> Vec<Payload> {
+        let (open, counters) = (take(&mut self.open), take(sender.counters()));
+        let mut payloads = Vec::new();
+        let mut close = |open: &mut OpenBatch, sender: &mut Sender| {
+            let (payload, closed) = open.close(sender.compressor());
+            payloads.extend(
+                replicas::separate(payload, &closed.replicas, sender.compressor())
+                    .into_iter()
+                    .flatten(),
+            );
         };
-        let options = Options {
-            timestamp_ms_min: sender.timestamp_ms_min(now),
-            ..Options::default()
-        };
-        let known = self.endpoint.send_metadata.then_some(&self.metadata);
-        let mut request = OpenRequest::new(sender.form());
-        let uses = request.uses();
-        let counts = request.encode(scrape, &target.labels, range, options, |block| Template {
-            references: match uses.references {
-                true => deriver.references(block, target, known),
-                false => None,
-            },
-            block: deriver.block(block, target),
-            ..Template::default()
-        });
-        if counts.samples == 0 {
-            return 0;
+        for entry in records {
+            self.sharing.pause(now.monotonic_ms);
+            let mut read = ReadPoint::at(entry.position);
+            while read.position() < entry.end {
+                (read, _) = self.add(entry, read.samples_taken_of(entry.position), sender, now);
+                if self.open.is_full() {
+                    close(&mut self.open, sender);
+                }
+            }
         }
-        let slice = RecordSlice {
-            position: entry.position,
-            series: counts.samples,
-            samples: counts.samples,
-            target: key,
-        };
-        let all = Payload::new(
-            request.finish(sender.compressor()),
-            request.form(),
-            vec![slice],
-        );
-        sender.add_probe(all, &due, scrape.timestamp_ms, now)
-    }
-
-    /// Notes that the target has refused series, which the open batch may contain.
-    pub(super) fn mark_unfiltered(&mut self, target: u64) {
-        self.open.mark_unfiltered(target);
+        if !self.open.is_empty() {
+            close(&mut self.open, sender);
+        }
+        (self.open, *sender.counters()) = (open, counters);
+        payloads
     }
 
     /// Notes that the records of the open batch cannot be read again.
@@ -444,15 +387,12 @@ impl Batcher {
     pub(super) fn could_send(&self, entry: &Entry, sender: &Sender) -> bool {
         let (key, last) = (entry.scrape.target.key, entry.position);
         let first = (self.open.targets().get(&key)).map_or(last, |span| span.first);
-        !self.open.is_full()
-            && sender.has_room(!self.open.unfiltered().is_empty())
-            && !sender.blocks(key, Span { first, last })
+        !self.open.is_full() && sender.has_room() && !sender.blocks(key, Span { first, last })
     }
 
     /// Closes the open batch and sends it. Returns false if it has to wait.
     pub(super) fn close(&mut self, sender: &mut Sender, now: Now, out: &mut Outbox<'_>) -> bool {
-        let adds_apart = !self.open.unfiltered().is_empty();
-        if out.is_full() || !sender.can_take(self.open.targets(), adds_apart, self.open.is_full()) {
+        if out.is_full() || !sender.can_take(self.open.targets(), self.open.is_full()) {
             return false;
         }
         if self.open.shared().is_some_and(|body| !body.is_whole()) {

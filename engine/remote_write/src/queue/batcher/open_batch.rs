@@ -30,9 +30,6 @@ pub(crate) struct OpenBatch {
     filtered: u32,
     /// The log positions of each target's first and last record in the batch, by target key.
     targets: AHashMap<u64, Span>,
-    /// Its targets that may have series which the receiver is known to refuse. These must be
-    /// filtered out before sending.
-    unfiltered: Vec<u64>,
     /// The replicas of those targets that have any.
     replicas: AHashMap<u64, Replica>,
     /// Whether the batch is full, so that no more samples may be added.
@@ -216,17 +213,6 @@ impl OpenBatch {
         }
     }
 
-    /// Notes that the target's samples here, if it has any, may be of refused series.
-    pub(super) fn mark_unfiltered(&mut self, target: u64) {
-        if self.targets.contains_key(&target) && !self.unfiltered.contains(&target) {
-            self.unfiltered.push(target);
-        }
-    }
-
-    pub(super) fn unfiltered(&self) -> &[u64] {
-        &self.unfiltered
-    }
-
     /// Updates the batch's bookkeeping after samples of one log record, at least one, have been
     /// encoded into the request.
     pub(super) fn add(&mut self, added: Added) {
@@ -247,6 +233,8 @@ impl OpenBatch {
         self.timestamp_ms_newest = self.timestamp_ms_newest.max(added.timestamp_ms_newest);
         self.slices.push(RecordSlice {
             position: added.position,
+            end: added.end,
+            timestamp_ms: added.timestamp_ms,
             series: added.series,
             samples: added.samples,
             target: added.target_key,
@@ -295,12 +283,10 @@ impl OpenBatch {
         let payload = Payload {
             is_merged: std::mem::take(&mut self.merged_bytes) > 0,
             raw_len,
-            timestamp_ms: self.timestamp_ms_oldest,
             ..payload
         };
         let closed = Closed {
             targets: self.targets.drain().collect(),
-            unfiltered: std::mem::take(&mut self.unfiltered),
             replicas: std::mem::take(&mut self.replicas),
             end: self.end,
             timestamps_ms: (self.timestamp_ms_oldest, self.timestamp_ms_newest),

@@ -8,9 +8,7 @@ use crate::otlp::catalog::Catalogs;
 use crate::otlp::endings::Endings;
 use crate::otlp::gather::{Options, gather};
 use crate::otlp::plan::{Plan, Size};
-use crate::otlp::request::{Cut, Points};
 use crate::queue::Now;
-use crate::queue::batch::{Payload, RecordSlice};
 use crate::queue::causes::Cause;
 use crate::queue::read_point::ReadPoint;
 use crate::queue::sender::Sender;
@@ -94,16 +92,12 @@ impl Batcher {
             self.open.mark_full();
             return (ReadPoint::within(position, from), 0);
         }
-        let is_aside = self.is_aside(key, sender);
         let request = self.open.points_mut(encoding);
-        let before = (request.raw.len(), request.samples.len());
+        let before = request.samples.len();
         let written = plan.write(size, request);
         let (counts, unsupported) = (written.counts, written.unsupported);
         let is_last = counts.end >= positions(scrape);
-        if !is_aside && let Some(refused) = take_refused(request, before, key, sender) {
-            probe_or_drop((&refused, encoding), (entry, is_last), sender, now);
-        }
-        if let added @ [_, ..] = &request.samples[before.1..] {
+        if let added @ [_, ..] = &request.samples[before..] {
             let added = Added {
                 target_key: key,
                 replica: deriver.replica(scrape, &target),
@@ -117,9 +111,6 @@ impl Batcher {
                 now_ms: now.monotonic_ms,
             };
             self.open.add(added);
-            if is_aside {
-                self.open.mark_unfiltered(key);
-            }
             self.open.check_full(sender.size());
         }
         let counters = sender.counters();
@@ -136,47 +127,4 @@ impl Batcher {
         self.otlp.keep(record, plan);
         (ReadPoint::within(position, counts.end), counts.end - from)
     }
-}
-
-/// Takes the points that the receiver refuses out of those of `target`, which follow the first so
-/// many bytes and points of the request.
-fn take_refused(
-    request: &mut Points,
-    (bytes, points): (usize, usize),
-    target: u64,
-    sender: &mut Sender,
-) -> Option<Points> {
-    let refusals = sender.refusals_of(target)?;
-    let (raw, mut samples) = (request.raw.split_off(bytes), Vec::new());
-    let mut cut = Cut::new(&raw);
-    for own in request.samples.split_off(points) {
-        let part = usize::from(refusals.has(cut.next().expect("BUG: a request lacks a point")));
-        cut.put(part);
-        [&mut request.samples, &mut samples][part].push(own);
-    }
-    let [kept, raw] = cut.finish();
-    request.raw.extend_from_slice(&kept);
-    Some(Points { raw, samples })
-}
-
-/// Has those of a record's refused points tried again that are due, and counts the others.
-fn probe_or_drop(
-    (refused, encoding): (&Points, Encoding),
-    (entry, ends_scrape): (&Entry, bool),
-    sender: &mut Sender,
-    now: Now,
-) {
-    let slice = RecordSlice {
-        position: entry.position,
-        series: refused.samples.len() as u32,
-        samples: refused.samples.iter().sum(),
-        target: entry.scrape.target.key,
-    };
-    let asked = sender
-        .due_for_probe(slice.target, ends_scrape, now)
-        .map_or(0, |due| {
-            let all = Payload::of_points(refused, encoding, vec![slice], sender.compressor());
-            sender.add_probe(all, &due, entry.scrape.timestamp_ms, now)
-        });
-    (sender.counters()).drop_samples(Cause::Refused, (slice.samples - asked).into());
 }

@@ -178,7 +178,7 @@ impl EndpointQueue {
             };
             if !tenant.is_split() {
                 self.set_order(index, Order::OldestFirst);
-            } else if tenant.streams[0].oldest_ms().is_none() {
+            } else if tenant.streams[0].oldest_pending_ms().is_none() {
                 self.set_order(index, before);
             } else if lag_ms > self.share_of_window_ms(share) {
                 self.keep_order(index, lag_ms, Some(lag_ms));

@@ -5,6 +5,7 @@
 //! lets them send.
 
 mod dealing;
+mod deferrals;
 mod fresh_first;
 mod in_step;
 mod reporting;
@@ -25,7 +26,7 @@ pub use seats::Seats;
 
 use super::batcher::Batcher;
 use super::causes::Cause;
-use super::fences::Fences;
+use super::fences::{Fences, Gate, is_tenant};
 use super::outgoing::Outgoing;
 use super::retry::SendResult;
 use super::sender::Sender;
@@ -58,6 +59,8 @@ pub struct EndpointQueue {
     dealer: Dealer,
     turns: Turns,
     saved: Saved,
+    /// The deferred targets for which fences stay closed, and their entry in what is lacking.
+    deferred_targets: (Vec<u64>, Option<String>),
     in_step: InStep,
     /// Whether a tenant has several streams.
     is_split: bool,
@@ -90,7 +93,9 @@ impl EndpointQueue {
         now: Now,
     ) -> Self {
         let routing = options.endpoint.routing().clone();
-        Self::with_routing(options, routing, parts, sharing, now)
+        let mut queue = Self::with_routing(options, routing, parts, sharing, now);
+        queue.allow_deferring();
+        queue
     }
 
     pub(super) fn with_routing(
@@ -117,6 +122,7 @@ impl EndpointQueue {
             dealer: Dealer::new(seats),
             turns: Turns::new(shard_count),
             saved: Saved::default(),
+            deferred_targets: Default::default(),
             in_step: InStep::default(),
             is_split: false,
             sent_beside: 0,
@@ -176,7 +182,7 @@ impl EndpointQueue {
                 .write_relabel_configs
                 .configs()
                 .ne(to.write_relabel_configs.configs()))
-            && self.streams().any(|one| one.sending().is_stalled())
+            && (self.has_deferred() || self.streams().any(|one| one.sending().is_stalled()))
     }
 
     /// Applies new settings, to which the queue `can_change`.
@@ -218,6 +224,7 @@ impl EndpointQueue {
         let polled = self.poll_requests(source, now, free, &mut requests);
         out.extend(requests.into_iter().map(|request| Outgoing {
             tenant: self.tenant_of_request(request.id).map(Box::from),
+            is_deferred: !self.has_tenants() && self.is_deferred(request.id),
             request,
         }));
         polled
@@ -232,6 +239,7 @@ impl EndpointQueue {
     ) -> Polled {
         let before = out.len();
         self.guard_backlogs(now);
+        let resumed = self.has_deferred().then(|| self.resume(source, now));
         let mut polled = match self.has_tenants() {
             true => self.poll_tenants(source, now, free, out),
             false => self.poll_streams(source, now, free, out),
@@ -242,11 +250,22 @@ impl EndpointQueue {
             .into_iter()
             .chain(self.step_due_ms())
             .min();
+        if let Some(resumed) = resumed {
+            polled.more |= resumed.more;
+            polled.wake_at_ms = polled
+                .wake_at_ms
+                .into_iter()
+                .chain(resumed.wake_at_ms)
+                .min();
+            self.note_deferred(now);
+        }
         self.thaw(source);
         if self.has_tenants() {
             self.checkpoint_if_due(out.len() > before, now);
         }
-        if !self.is_split && self.streams().all(|one| one.lanes.behind().is_none()) {
+        let reads_again =
+            |one: &Stream| one.lanes.behind().is_some() || one.sending().deferred.is_resuming();
+        if !self.is_split && !self.streams().any(reads_again) {
             source.close_others();
         }
         polled
@@ -296,18 +315,21 @@ impl EndpointQueue {
         };
         for stream in &mut self.tenants[index].streams {
             let sent = self.pipeline.sender.counted().samples_sent;
-            (stream.batches).enter(&mut self.pipeline, |Pipeline { batcher, sender }| {
+            (stream.batches).enter(&mut self.pipeline, |Pipeline { sender, .. }| {
                 sender.on_result(id, result, elapsed_us, now);
-                if let Some(target) = sender.take_newly_refused() {
-                    // The open batch was encoded before these series were known to be refused.
-                    batcher.mark_unfiltered(target);
-                }
             });
             if self.pipeline.sender.counted().samples_sent > sent {
                 let step = &mut stream.step;
                 step.newest_taken_ms = step.newest_taken_ms.max(step.admitted_ms);
             }
             stream.wake();
+        }
+        if self.tenants[index]
+            .streams
+            .iter()
+            .any(|one| !one.sending().deferred.is_empty())
+        {
+            self.note_deferred(now);
         }
         self.collect_answer(index, now);
         self.collect_notices(index);
@@ -338,11 +360,16 @@ impl EndpointQueue {
     /// Opens the fence `id`, except for the `lacking` tenants.
     pub fn let_go(&mut self, id: u64, lacking: &[&str]) {
         // The previous owner may have tenants although this node has not.
-        if self.has_tenants() || lacking.is_empty() {
-            self.fences.open(id, lacking);
+        if self.has_tenants() || !lacking.iter().any(|entry| is_tenant(entry)) {
+            let has_other_targets = self.fences.open(id, lacking);
             self.dealer.is_fenced = false;
             for Tenant { id, streams, .. } in &mut self.tenants {
-                streams[0].lanes.release(self.fences.gate(id));
+                // The targets that still have to wait leave their lane again at their next record.
+                streams[0].lanes.release(if has_other_targets {
+                    Gate::default()
+                } else {
+                    self.fences.gate(id)
+                });
             }
         }
     }

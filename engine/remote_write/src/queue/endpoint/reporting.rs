@@ -41,6 +41,12 @@ impl EndpointQueue {
             })
         });
         let mut lacking = BTreeSet::from_iter(unsent?);
+        if self
+            .streams()
+            .any(|one| one.sending().deferred.oldest().is_some_and(|at| at < end))
+        {
+            lacking.extend(self.deferred_targets.1.as_deref());
+        }
         // The results of aggregation have the same target keys in all tenants.
         let tenants_of = LazyCell::new(|| {
             let mut all = AHashMap::<u64, Vec<&str>>::new();
@@ -53,6 +59,7 @@ impl EndpointQueue {
         });
         for (fence, target) in self.fences.awaited(end, asker) {
             match (tenants_of.get(&target), &fence.tenants) {
+                _ if fence.entry.is_some() => lacking.extend(fence.entry.as_deref()),
                 (Some(ids), Some(closed)) => {
                     lacking.extend(ids.iter().filter(|id| closed.contains(**id)));
                 }
@@ -87,7 +94,7 @@ impl EndpointQueue {
     /// Whether everything read is acknowledged. After `flush`, records at fences do not count.
     pub fn is_drained(&self) -> bool {
         self.streams().all(|stream| match self.is_flushing {
-            true => stream.oldest_unheld().is_none(),
+            true => stream.oldest_unheld().is_none() && stream.sending().deferred.is_empty(),
             false => stream.oldest().is_none(),
         })
     }
@@ -102,19 +109,22 @@ impl EndpointQueue {
         !self.is_flushing && self.fences.gate("").closed().next().is_some()
     }
 
-    /// Whether all that is read and unacknowledged belongs to tenants that keep failing.
+    /// Whether all that is read and unacknowledged belongs to tenants or series that keep failing.
     pub fn has_only_failing_tenants(&self, now: Now) -> bool {
         let is_down = |answer: &LastAnswer| now.unix_ms - answer.since_ms >= DOWN_AFTER_MS;
         let is_futile = |stream: &Stream| {
             let is_down = stream.is_failing && stream.sending().answers().0.is_some_and(is_down);
-            is_down || stream.is_paused || stream.oldest_unheld().is_none()
+            let is_sent =
+                stream.oldest_unheld().is_none() && !stream.sending().deferred.is_resuming();
+            is_sent || (self.has_tenants() && (is_down || stream.is_paused))
         };
-        self.has_tenants() && self.streams().all(is_futile)
+        self.streams().all(is_futile)
     }
 
     /// Whether a response leads to the next request.
     pub fn is_searching(&self) -> bool {
         match self.has_tenants() {
+            _ if self.has_deferred() => true,
             true => self.turns.awaits_answer,
             false => self.is_split || self.tenants[0].newest().sending().is_searching(),
         }
@@ -131,7 +141,8 @@ impl EndpointQueue {
     pub fn stats(&self) -> QueueStats {
         let mut stats = self.pipeline.sender.stats();
         stats.requests_in_flight = self.requests_in_flight();
-        stats.timestamp_ms_oldest_pending = self.streams().filter_map(Stream::oldest_ms).min();
+        stats.timestamp_ms_oldest_pending =
+            self.streams().filter_map(Stream::oldest_pending_ms).min();
         for stream in self.streams() {
             stream.sending().add_to(&mut stats);
             let open = stream.open().map_or(0, OpenBatch::samples);
@@ -189,7 +200,12 @@ impl EndpointQueue {
     }
 
     fn stats_of(&self, tenant: &Tenant, now: Now) -> TenantStats {
-        let lag_ms = (tenant.oldest_ms()).map_or(0, |at_ms| now.unix_ms.saturating_sub(at_ms));
+        let oldest_ms = tenant
+            .streams
+            .iter()
+            .filter_map(Stream::oldest_pending_ms)
+            .min();
+        let lag_ms = oldest_ms.map_or(0, |at_ms| now.unix_ms.saturating_sub(at_ms));
         TenantStats {
             id: self.settings().name_of(&tenant.id).to_owned(),
             lag_ms: lag_ms.max(0) as u64,
@@ -259,17 +275,20 @@ impl EndpointQueue {
         std::mem::take(&mut self.events)
     }
 
-    /// Some of the series that are left out because the receiver refuses them.
+    /// Some of the series that the receiver refuses.
     pub fn refused_series(&self) -> Vec<RefusedSeries> {
-        let of_each = self.tenants.iter().map(|one| one.newest().sending());
-        let shown = of_each.flat_map(|lane| lane.refused_series(REFUSED_SHOWN_MAX));
-        shown.take(REFUSED_SHOWN_MAX).collect()
+        let shown = self
+            .streams()
+            .flat_map(|one| one.sending().refused_series(None));
+        shown.take(REFUSED_SHOWN_MAX).cloned().collect()
     }
 
     /// Up to `count_max` such series of the target with this key.
     pub fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
-        let of_each = self.tenants.iter().map(|one| one.newest().sending());
-        (of_each.flat_map(|lane| lane.refused_series_of(target, count_max))).collect()
+        let shown = self
+            .streams()
+            .flat_map(|one| one.sending().refused_series(Some(target)));
+        shown.take(count_max).cloned().collect()
     }
 
     /// The memory used by the caches and the records that are in no closed batch, in bytes.

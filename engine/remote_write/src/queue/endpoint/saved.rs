@@ -8,6 +8,7 @@
 //! | `backlog end 2`, `fresh 2` | the same for the second and the third, and so on |
 //! | `head` | after a stop without tenants, the cursor of all targets that no lane has |
 //! | `lane N KEYS` | the position of the targets with these keys |
+//! | `deferred …` | see `deferrals` |
 //!
 //! With tenants, the parts of later streams begin with `LABEL=ID` and a space.
 
@@ -47,6 +48,17 @@ pub(super) struct Saved {
     /// After the log has written records again: the low water before that, and where the old
     /// positions end. Old and new ones cannot be compared, so the cursor stays while both occur.
     frozen: Option<(Position, Position)>,
+    /// The latest parts of the streams, and those of their deferred series.
+    of_streams: Vec<Part>,
+    deferred: Vec<Part>,
+    is_deferred_new: bool,
+    pub(super) deferred_due_ms: u64,
+}
+
+impl Saved {
+    pub(super) fn set_deferred(&mut self, parts: Vec<Part>, next_due_ms: u64) {
+        (self.deferred, self.is_deferred_new, self.deferred_due_ms) = (parts, true, next_due_ms);
+    }
 }
 
 fn part(name: String, (low_water, highest_sent): Cursor) -> Part {
@@ -141,7 +153,18 @@ impl EndpointQueue {
     pub fn take_parts(&mut self) -> Option<Vec<Part>> {
         if self.saved.frozen.is_some() {
             return None;
-        } else if self.is_flushing && !self.has_tenants() && !self.is_split {
+        }
+        let is_deferred_new = std::mem::take(&mut self.saved.is_deferred_new);
+        match self.take_parts_of_streams() {
+            Some(parts) => self.saved.of_streams = parts,
+            None if is_deferred_new => {}
+            None => return None,
+        }
+        Some([&self.saved.of_streams[..], &self.saved.deferred].concat())
+    }
+
+    fn take_parts_of_streams(&mut self) -> Option<Vec<Part>> {
+        if self.is_flushing && !self.has_tenants() && !self.is_split {
             return Some(self.lane_parts());
         } else if self.has_tenants() || !self.is_split {
             return self.saved.parts.take();
@@ -167,7 +190,11 @@ impl EndpointQueue {
                 parts.push(part(format!("{LANE}{}{keys}", parts.len()), (next, next)));
             }
         }
-        if parts.is_empty() || stream.lanes.targets().count() > LANE_TARGETS_MAX {
+        // An older release would take `head` for the cursor of deferred series too.
+        if parts.is_empty()
+            || self.has_deferred()
+            || stream.lanes.targets().count() > LANE_TARGETS_MAX
+        {
             return Vec::new();
         }
         parts.push(part(HEAD.to_owned(), (head, head)));
@@ -241,6 +268,19 @@ impl EndpointQueue {
     /// Continues in a log at its saved positions. No samples may be pending, and no earlier process
     /// can have sent the records after `run_start`.
     pub fn go_on_in(&mut self, cursor: Cursor, parts: &[Part], run_start: Position, now: Now) {
+        self.restore(cursor, parts, run_start, now);
+        if !parts.is_empty() {
+            self.restore_deferred(parts);
+        }
+        if self.has_deferred() {
+            self.note_deferred(now);
+            if self.has_tenants() {
+                self.checkpoint();
+            }
+        }
+    }
+
+    fn restore(&mut self, cursor: Cursor, parts: &[Part], run_start: Position, now: Now) {
         let mut parts = parts.to_vec();
         parts.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let mut before = std::mem::take(&mut self.tenants);

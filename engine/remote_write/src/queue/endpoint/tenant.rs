@@ -68,7 +68,11 @@ impl Tenant {
     /// Whether it fails, hangs or has a backlog.
     pub(super) fn is_late(&self) -> bool {
         let first = &self.streams[0];
-        self.is_split() || self.is_hanging || first.is_failing || first.lanes.behind().is_some()
+        self.is_split()
+            || self.is_hanging
+            || first.is_failing
+            || first.lanes.behind().is_some()
+            || !first.sending().deferred.is_empty()
     }
 
     pub(super) fn oldest_ms(&self) -> Option<i64> {

@@ -16,9 +16,6 @@ use crate::queue::causes::Cause;
 use crate::queue::receivers::{Stored, is_about_exemplar, known_error};
 use crate::queue::retry::{Action, SendResult, Written, decide, is_out_of_order};
 
-/// For this long, a 500 to OTLP is taken for a passing fault.
-const PASSING_ERROR_MS: u64 = 30_000;
-
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
 struct Outcome {
@@ -122,11 +119,24 @@ impl Sender {
             return;
         };
         self.stats.requests[class] += 1;
+        self.with_size_of(sequence, |sender| {
+            sender.on_batch_result(sequence, id, result, elapsed_us, now)
+        });
+    }
+
+    fn on_batch_result(
+        &mut self,
+        sequence: u64,
+        id: RequestId,
+        result: &SendResult,
+        elapsed_us: u64,
+        now: Now,
+    ) {
         let batch = self.lane.window.get_mut(sequence);
         (batch.state, batch.earliest_retry_ms) = (State::Due(now.monotonic_ms), None);
         self.lane.alone.take_if(|alone| *alone == sequence);
         batch.elapsed_ms = elapsed_us / 1_000;
-        if class == 4 && batch.payloads[0].repeat == Repeat::No {
+        if matches!(result.status(), Some(400..=499)) && batch.payloads[0].repeat == Repeat::No {
             batch.accepted_again.clear();
         }
         let asked_after = match batch.question.take() {
@@ -195,12 +205,15 @@ impl Sender {
 
     /// Acts on a response that was not caused by the request's form, as far as is known.
     fn act(&mut self, sequence: u64, id: RequestId, result: &SendResult, now: Now) {
-        self.lane.reports.note_answer(result, now);
-        let action = match self.is_lasting_error(sequence, result, now) {
-            true => Action::Refused,
-            false => self.action(result),
-        };
+        let (action, is_stalled) = (self.action(result), self.lane.is_stalled());
+        match self.lane.window.get(sequence).kind {
+            Kind::Deferred if action != Action::Done && !is_stalled => {
+                self.lane.reports.note_complaint(result, now)
+            }
+            _ => self.lane.reports.note_answer(result, now),
+        }
         if is_judgement(action) {
+            self.note_passed(sequence, id.0, now);
             self.lane.evidence.note_samples_taken(id.0);
             self.stats.has_come_too_late |= is_out_of_order(result.text());
             let batch = self.lane.window.get(sequence);
@@ -218,8 +231,10 @@ impl Sender {
                     self.lane.reports.note_recovered();
                 }
             }
-            Action::Retry { .. } => self.retry_aloud(sequence, result, now),
             Action::ConfigFault | Action::RateLimited if self.try_plain_size(sequence, now) => {}
+            Action::Retry { .. } | Action::ConfigFault
+                if self.may_defer && self.defer(sequence, result, now) => {}
+            Action::Retry { .. } => self.retry_aloud(sequence, result, now),
             Action::ConfigFault => {
                 self.retry(sequence, result, now);
                 self.stats.config_faults += 1;
@@ -239,18 +254,6 @@ impl Sender {
             }
             Action::Refused => self.refused(sequence, Cause::Refused, result, now),
         }
-    }
-
-    /// Whether a 500 counts as a refusal, as it may in OTLP. Like any other, it then costs samples
-    /// only on evidence that the receiver takes others.
-    fn is_lasting_error(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
-        let batch = self.lane.window.get_mut(sequence);
-        let points = batch.payloads[0].otlp.as_mut();
-        let since_ms = points.and_then(|own| own.note_status(result.status(), now.monotonic_ms));
-        let Some(since_ms) = since_ms else {
-            return false;
-        };
-        now.monotonic_ms >= since_ms + PASSING_ERROR_MS || self.lane.evidence.is_proven(result)
     }
 
     /// Like `retry`, and tells the operator.
@@ -275,11 +278,10 @@ impl Sender {
     /// first request body.
     fn acknowledged(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let is_accepted = matches!(result.status(), Some(200..=299));
-        let batch = self.lane.window.get(sequence);
-        let (newest, is_probe) = (batch.timestamp_ms_newest, batch.kind == Kind::Probe);
+        let newest = self.lane.window.get(sequence).timestamp_ms_newest;
         let payload = self.take_payload(sequence);
         let samples = payload.samples();
-        self.taken(&payload, is_probe);
+        self.taken(&payload);
         if result.is_deduplicated() {
             self.stats.deduplicated += u64::from(samples);
         }
@@ -339,10 +341,23 @@ impl Sender {
 
     /// Puts the parts of a split payload at the front of the batch, in the given order.
     pub(super) fn put_parts(&mut self, sequence: u64, parts: [Option<Payload>; 2]) {
-        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
-        for part in parts.into_iter().rev().flatten() {
-            payloads.push_front(part);
+        let batch = self.lane.window.get_mut(sequence);
+        if let [Some(first), Some(second)] = &parts {
+            batch.is_uneven |= first.overtakes(second);
         }
+        for part in parts.into_iter().rev().flatten() {
+            batch.payloads.push_front(part);
+        }
+    }
+
+    /// Splits the batch's first payload by `are_first`. Returns whether that made two parts.
+    pub(super) fn split_first(&mut self, sequence: u64, are_first: &[bool]) -> bool {
+        let parts = self
+            .take_payload(sequence)
+            .divide(&mut self.compressor, are_first);
+        let has_two = parts.iter().all(Option::is_some);
+        self.put_parts(sequence, parts);
+        has_two
     }
 
     /// Drops the samples of the batch's first request body. Reports that in a rate-limited log

@@ -90,7 +90,7 @@ impl Sender {
             && let Some(series) = first_choice(&all_series(payload))
         {
             self.send_test(sequence, series, Scope::Record, None);
-        } else if payload.series > 1 && self.lane.budget.can_spare(splits_to_single(payload)) {
+        } else if payload.series > 1 && self.lane.budget.has_credit_for(splits_to_single(payload)) {
             // Part of a newer record may have arrived, in which case this search finds nothing. So
             // it leaves credit for others.
             self.refused(sequence, Cause::OutOfOrder, result, now);

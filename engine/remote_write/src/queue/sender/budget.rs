@@ -2,14 +2,20 @@
 //!
 //! Each refused request uses up credit and each accepted one earns some; without credit, a refused
 //! request of the plain size is dropped instead of bisected, as Prometheus drops it.
+//!
+//! Looking again among series that have failed before is paid from *spare* credit. That grows
+//! slowly unless it finds something, so that a lasting refusal costs few requests.
 
 /// The initial credit: the number of refused requests that the search for bad series may cause
 /// before any request succeeds.
 const CREDIT: u32 = 64;
 const CREDIT_PER_TAKEN: u32 = 4;
 const CREDIT_MAX: u32 = 1_024;
-/// The credit that is kept for ordinary requests. Those of suspects are refused again and again.
+/// The credit that a search which may find nothing leaves for others.
 const CREDIT_RESERVED: u32 = 16;
+const SPARE_PER_TAKEN: f64 = 0.25;
+/// Spare credit also grows by this share of the rate of a search.
+const SPARE_SHARE: f64 = 0.001;
 /// The minimum capacity of the token bucket.
 const BURST_MIN: f64 = 5.0;
 /// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
@@ -26,6 +32,7 @@ pub(super) struct SearchBudget {
     refilled_at_ms: u64,
     /// How many more requests may be refused.
     credit: u32,
+    spare: f64,
     /// The compressed size of the separate batches that isolate or retry refused series.
     bytes_apart: usize,
     /// Set from a failure until a refusal is proven: how many batches have added samples to them.
@@ -41,6 +48,7 @@ impl SearchBudget {
             tokens: BURST_MIN,
             refilled_at_ms: now_ms,
             credit: CREDIT,
+            spare: CREDIT.into(),
             bytes_apart: 0,
             waiting: None,
             was_apart: false,
@@ -52,6 +60,7 @@ impl SearchBudget {
         let elapsed_ms = now_ms.saturating_sub(self.refilled_at_ms);
         self.refilled_at_ms = now_ms;
         let refill = elapsed_ms as f64 / 1_000.0 * self.requests_per_s;
+        self.earn_spare(refill * SPARE_SHARE);
         self.tokens = (self.tokens + refill).min(self.requests_per_s.max(BURST_MIN));
     }
 
@@ -80,6 +89,20 @@ impl SearchBudget {
 
     pub(super) fn note_taken(&mut self) {
         self.credit = (self.credit + CREDIT_PER_TAKEN).min(CREDIT_MAX);
+        self.earn_spare(SPARE_PER_TAKEN);
+    }
+
+    /// Notes that series which had failed have been accepted.
+    pub(super) fn note_found(&mut self) {
+        self.earn_spare(CREDIT_PER_TAKEN.into());
+    }
+
+    fn earn_spare(&mut self, requests: f64) {
+        self.spare = (self.spare + requests).min(f64::from(2 * CREDIT));
+    }
+
+    pub(super) fn spend_spare(&mut self, requests: u32) {
+        self.spare = (self.spare - f64::from(requests)).max(0.0);
     }
 
     pub(super) fn note_refused(&mut self) {
@@ -106,6 +129,7 @@ impl SearchBudget {
     /// Raises the credit to what it was at first.
     pub(super) fn restore_credit(&mut self) {
         self.credit = self.credit.max(CREDIT);
+        self.spare = self.spare.max(CREDIT.into());
     }
 
     pub(super) fn is_spent(&self) -> bool {
@@ -123,8 +147,17 @@ impl SearchBudget {
         !self.is_full() && self.waiting.is_none_or(|count| count < batches_max)
     }
 
-    /// Whether this many refused requests of suspects leave enough credit for ordinary ones.
-    pub(super) fn can_spare(&self, requests: u32) -> bool {
+    /// Whether this many refused requests leave enough credit for other searches.
+    pub(super) fn has_credit_for(&self, requests: u32) -> bool {
         self.credit > CREDIT_RESERVED + requests
+    }
+
+    /// Whether hardly any spare credit has been needed for a long time.
+    pub(super) fn is_idle(&self) -> bool {
+        self.can_spare(2 * CREDIT - CREDIT_RESERVED)
+    }
+
+    pub(super) fn can_spare(&self, requests: u32) -> bool {
+        self.spare > requests.into()
     }
 }

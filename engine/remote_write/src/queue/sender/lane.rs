@@ -1,17 +1,22 @@
 //! Holds what a sender knows of one receiver or tenant: batches, pauses and refused series.
 
+use super::age::Ages;
 use super::budget::SearchBudget;
+use super::culprits::Culprits;
+use super::deferred::Deferred;
 use super::metadata_requests::MetadataRequests;
 use super::plain::Outage;
 use super::refusals::{Refusals, RefusedSeries};
 use super::reports::Reports;
+use super::retries::Retries;
 use super::sent::Sent;
 use super::size::SizeLimit;
 use super::trial::Trials;
-use super::window::{Batch, State, Window};
+use super::trouble::Trouble;
+use super::window::{Batch, Kind, State, Window};
 use crate::queue::evidence::Evidence;
 use crate::queue::stats::{LastAnswer, QueueStats};
-use crate::queue::{Notice, Now, QueueOptions};
+use crate::queue::{Notice, Now, QueueOptions, RequestId};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
 
@@ -21,6 +26,8 @@ use ringscrape_wal::scrape::Position;
 pub(crate) struct Lane {
     pub(super) sent: Sent,
     pub(super) size: SizeLimit,
+    /// That for deferred series, whose failures must not make the others' requests small.
+    pub(super) deferred_size: SizeLimit,
     pub(super) window: Window,
     pub(super) metadata_requests: MetadataRequests,
     pub(super) budget: SearchBudget,
@@ -31,8 +38,11 @@ pub(crate) struct Lane {
     pub(super) outage: Option<Outage>,
     /// When the receiver last stored or judged a sample.
     pub(super) progress_ms: Option<u64>,
-    /// The newest record that the receiver has refused alone as too old.
-    pub(super) too_old: Option<Position>,
+    pub(super) ages: Ages,
+    pub(super) culprits: Culprits,
+    pub(super) trouble: Trouble,
+    pub(crate) deferred: Deferred,
+    pub(super) retries: Retries,
     /// The batch that alone may send, for one request.
     pub(super) alone: Option<u64>,
     /// Monotonic.
@@ -44,6 +54,7 @@ impl Lane {
         let mut lane = Self {
             sent: Sent::new(options.highest_sent, options.run_start),
             size: SizeLimit::new(&options.endpoint),
+            deferred_size: SizeLimit::new(&options.endpoint),
             window: Window::default(),
             metadata_requests: MetadataRequests::default(),
             budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
@@ -53,7 +64,11 @@ impl Lane {
             evidence: Evidence::default(),
             outage: None,
             progress_ms: None,
-            too_old: None,
+            ages: Ages::default(),
+            culprits: Culprits::default(),
+            trouble: Trouble::default(),
+            deferred: Deferred::default(),
+            retries: Retries::default(),
             alone: None,
             paused_until_ms: 0,
         };
@@ -108,12 +123,17 @@ impl Lane {
 
     /// Continues in another log. No earlier process can have sent the records after `run_start`.
     pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
-        self.too_old = None;
         self.sent = Sent::new(highest_sent, run_start);
     }
 
-    fn batches(&self) -> impl Iterator<Item = &Batch> {
+    fn all_batches(&self) -> impl Iterator<Item = &Batch> {
         self.window.active().iter().map(|at| self.window.get(*at))
+    }
+
+    /// The batches from the head of the log. `deferred` answers for the others.
+    fn batches(&self) -> impl Iterator<Item = &Batch> {
+        self.all_batches()
+            .filter(|batch| batch.kind != Kind::Deferred)
     }
 
     /// The target and the position of each record in a batch.
@@ -129,6 +149,15 @@ impl Lane {
             + u32::from(self.trials.in_flight().is_some())
     }
 
+    /// Whether the request `id` is in flight with deferred series.
+    pub(crate) fn is_deferred(&self, id: RequestId) -> bool {
+        !self.deferred.is_empty()
+            && self
+                .window
+                .find(id)
+                .is_some_and(|at| self.window.get(at).kind == Kind::Deferred)
+    }
+
     /// Starts with the size of requests that `other` has found for the same receiver.
     pub(crate) fn learn_from(&mut self, other: &Self) {
         self.size = other.size;
@@ -140,7 +169,7 @@ impl Lane {
 
     /// The position of the oldest record in a batch.
     pub(crate) fn oldest(&self) -> Option<Position> {
-        self.window.oldest()
+        self.batches().map(Batch::first).min()
     }
 
     /// The time of the oldest record in a batch.
@@ -168,20 +197,34 @@ impl Lane {
 
     /// Adds the lane's batches and refused series to the gauges.
     pub(crate) fn add_to(&self, stats: &mut QueueStats) {
-        let payloads = self.batches().flat_map(|batch| &batch.payloads);
+        let idle = self.retries.each().filter(|one| one.batch.is_none());
+        let payloads = self
+            .all_batches()
+            .flat_map(|batch| &batch.payloads)
+            .chain(idle.map(|one| &one.payload));
+        stats.samples_pending += self.deferred.samples.values().sum::<u64>();
         stats.samples_pending += payloads.map(|one| u64::from(one.samples())).sum::<u64>();
         stats.batches_pending += self.window.active().len() as u32;
         stats.samples_per_send = stats.samples_per_send.min(self.size.samples());
-        stats.series_refused += self.refusals.len() as u64;
+        stats.series_refused += self.refusals.blamed() as u64;
     }
 
-    /// Up to `count_max` of the series that are left out because the receiver refuses them.
-    pub(crate) fn refused_series(&self, count_max: usize) -> Vec<RefusedSeries> {
-        self.refusals.shown(count_max)
+    /// The series that have failed alone, of one target or of all.
+    pub(crate) fn refused_series(
+        &self,
+        target: Option<u64>,
+    ) -> impl Iterator<Item = &RefusedSeries> {
+        let own = self
+            .retries
+            .each()
+            .filter(move |one| target.is_none_or(|key| key == one.payload.slices[0].target));
+        own.flat_map(|one| &one.shown)
+            .chain(self.refusals.shown(target))
     }
 
-    pub(crate) fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
-        self.refusals.shown_of(target, count_max)
+    /// A deferred series that the log should name.
+    pub(crate) fn take_deferred_notice(&mut self) -> Option<RefusedSeries> {
+        self.reports.take_deferred()
     }
 
     /// The latest response and the latest error response.

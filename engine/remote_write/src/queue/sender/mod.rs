@@ -1,28 +1,35 @@
 //! Takes closed batches, and sends each until the receiver has stored or refused all of it.
 //!
-//! `send` makes the requests and `answer` acts on the responses, by two rules: a request that keeps
-//! failing becomes `plain`, and samples are dropped only on evidence, which `witness` gets. After a
-//! refusal, `arrival` tests whether the samples were stored before, `search` finds the series at
-//! fault, `probe` tries them again later, and `trial` finds out whether searching is needed at all.
-//! The other modules hold state for these.
+//! `send` makes the requests and `answer` acts on the responses, by these rules:
+//!
+//! - A request that keeps failing becomes `plain`.
+//! - If others pass meanwhile, the `trouble` stays with its samples, which wait in the log.
+//! - Samples are dropped only on evidence, which `witness` gets. A refused request is divided by
+//!   `age` before `search` divides it by series.
+//!
+//! After a refusal, `arrival` tests whether the samples were stored before, and `trial` finds out
+//! whether searching is needed at all. The other modules hold state for these.
 
+mod age;
 mod answer;
 mod arrival;
 mod budget;
+mod culprits;
+mod deferred;
 mod ids;
 mod lane;
 mod metadata_requests;
 mod negotiation;
 mod plain;
-mod probe;
 mod refusals;
 mod reports;
+mod retries;
 mod search;
 mod send;
 mod sent;
 mod size;
-mod suspects;
 mod trial;
+mod trouble;
 mod window;
 mod witness;
 
@@ -43,7 +50,7 @@ use ahash::AHashMap;
 use ids::RequestIds;
 use negotiation::ProtocolNegotiation;
 use plain::BATCHES_IN_OUTAGE_MAX;
-use refusals::TargetRefusals;
+use refusals::Refusals;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
@@ -58,9 +65,8 @@ pub(super) struct Sender {
     negotiation: ProtocolNegotiation,
     stats: Counters,
     lane: Box<Lane>,
-    /// The target in which the latest response has revealed refused series. One response gives up
-    /// at most one payload, so there is no second.
-    newly_refused: Option<u64>,
+    /// Series may be deferred only if the parts of the cursor are saved, which say which they are.
+    pub(super) may_defer: bool,
 }
 
 impl Sender {
@@ -71,8 +77,8 @@ impl Sender {
             ids: RequestIds::default(),
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: Counters::default(),
+            may_defer: false,
             lane: Box::new(Lane::new(options, now)),
-            newly_refused: None,
         }
     }
 
@@ -95,9 +101,11 @@ impl Sender {
         }
         let lane = &mut self.lane;
         // With new labels or a new receiver, series that were refused may be accepted.
-        lane.refusals.reset(|target| lane.window.has_probe(target));
+        lane.refusals = Refusals::default();
+        lane.retries.end_pause();
         lane.trials.reset();
         lane.size = SizeLimit::new(&self.endpoint);
+        lane.deferred_size = lane.size;
         lane.evidence.doubt();
         lane.end_pause();
         lane.reports.forget_fallback();
@@ -140,26 +148,18 @@ impl Sender {
         self.lane.paused_until_ms(now).is_none() && !self.lane.trials.is_running()
     }
 
-    /// Whether the number and size of the unfinished batches allow another. `adds_apart` says that
-    /// some of it would go to batches that are apart.
-    pub(super) fn has_room(&self, adds_apart: bool) -> bool {
+    /// Whether the number of unfinished batches allows another.
+    pub(super) fn has_room(&self) -> bool {
         let (window, reports) = (&self.lane.window, &self.lane.reports);
         let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
         if reports.is_retrying() {
             batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
         }
         window.active().len() - window.apart() < batches_max
-            && (!adds_apart || self.lane.budget.has_room(true))
     }
 
-    /// Whether the open batch, which has these `targets`, may be sent now. `has_unfiltered` says
-    /// that some of them have refused series.
-    pub(super) fn can_take(
-        &mut self,
-        targets: &AHashMap<u64, Span>,
-        has_unfiltered: bool,
-        is_full: bool,
-    ) -> bool {
+    /// Whether the open batch, which has these `targets`, may be sent now.
+    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, is_full: bool) -> bool {
         let window = &mut self.lane.window;
         let keys = targets.keys().take_while(|_| window.apart() > 0);
         let aside = keys.filter(|key| window.is_aside(**key)).count();
@@ -172,7 +172,7 @@ impl Sender {
         };
         (aside == 0 || is_needed() || self.lane.budget.has_room(is_full || aside < targets.len()))
             && !window.conflicts(targets)
-            && self.has_room(has_unfiltered && aside == 0)
+            && self.has_room()
     }
 
     /// Whether a batch with these records of a target would have to wait for an earlier one.
@@ -185,21 +185,6 @@ impl Sender {
         self.lane.window.conflicts(targets)
     }
 
-    /// Whether the target's samples go to a batch of their own, which leaves out refused series.
-    pub(super) fn is_aside(&self, target: u64) -> bool {
-        self.lane.window.is_aside(target) || self.lane.refusals.suspects.has_target(target)
-    }
-
-    /// The target's refused series, if it has any.
-    pub(super) fn refusals_of(&mut self, target: u64) -> Option<&mut TargetRefusals> {
-        self.lane.refusals.of(target)
-    }
-
-    /// The target in which a response has revealed refused series since the last call.
-    pub(super) fn take_newly_refused(&mut self) -> Option<u64> {
-        self.newly_refused.take()
-    }
-
     /// Drops the batches that begin before `until` and wait for a retry. Those in flight may still
     /// arrive.
     pub(super) fn lose(&mut self, until: Position, cause: Cause) {
@@ -209,6 +194,7 @@ impl Sender {
                 self.drop_batch(sequence, cause);
             }
         }
+        self.lose_deferred(until, cause);
     }
 
     pub(super) fn counters(&mut self) -> &mut Counters {

@@ -171,7 +171,7 @@ impl Sender {
             && now_ms >= outage.since_ms + STALL_MS
             && !std::mem::replace(&mut outage.is_stall, true)
         {
-            (lane.refusals).doubt(|target| lane.window.has_probe(target), now_ms);
+            lane.refusals.doubt();
             lane.trials.reset();
             lane.evidence.doubt();
         }
@@ -206,7 +206,9 @@ impl Sender {
             due_ms = due_ms.max(outage.retry_ms + pause_ms / BATCHES_IN_OUTAGE_MAX as u64);
             outage.retry_ms = due_ms;
         }
-        batch.state = State::Due(due_ms);
+        // An empty request puts no load on the receiver, and the pause follows if it fails.
+        let is_asking = batch.question.is_some() && asked_ms.is_none();
+        batch.state = State::Due(if is_asking { now_ms } else { due_ms });
         batch.earliest_retry_ms = match asked_ms.is_some() || result.status() == Some(429) {
             true => Some(now_ms + pause_ms),
             false => Some(now_ms + queue.backoff_min_ms),

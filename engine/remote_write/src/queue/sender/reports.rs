@@ -2,7 +2,7 @@
 
 use crate::queue::retry::SendResult;
 use crate::queue::stats::{DropCause, LastAnswer};
-use crate::queue::{Notice, Now};
+use crate::queue::{Notice, Now, RefusedSeries};
 
 const NOTICES_MAX: usize = 32;
 /// The minimum time between two notices that say that requests are being retried.
@@ -27,6 +27,9 @@ pub(super) struct Reports {
     /// During an outage of the receiver, the earliest time for the next notice about retries.
     retrying_quiet_until_ms: Option<u64>,
     unwritten_quiet_until_ms: u64,
+    /// A deferred series to report, and when the latest one was.
+    deferred: Option<RefusedSeries>,
+    deferred_ms: Option<u64>,
     /// Whether the fallback from remote write 2.0 to 1.0 has been reported.
     has_fallen_back: bool,
 }
@@ -76,7 +79,7 @@ impl Reports {
         self.last_answer = Some(answer);
     }
 
-    /// Keeps a success that came with a complaint as the latest error.
+    /// Keeps a response as the latest error, although the receiver works.
     pub(super) fn note_complaint(&mut self, result: &SendResult, now: Now) {
         self.last_error = Some(LastAnswer {
             status: result.status().unwrap_or(0),
@@ -114,6 +117,25 @@ impl Reports {
             let (code, reason) = (*code, shown(reason));
             self.notice(Notice::ConfigFault { code, reason });
         }
+    }
+
+    /// Notes a series that has failed alone. One that is new is reported sooner.
+    pub(super) fn note_deferred(&mut self, series: &RefusedSeries, now: Now) {
+        let quiet_ms = if series.times == 1 {
+            RETRYING_QUIET_MS
+        } else {
+            UNWRITTEN_QUIET_MS
+        };
+        if self
+            .deferred_ms
+            .is_none_or(|at_ms| now.monotonic_ms >= at_ms + quiet_ms)
+        {
+            (self.deferred, self.deferred_ms) = (Some(series.clone()), Some(now.monotonic_ms));
+        }
+    }
+
+    pub(super) fn take_deferred(&mut self) -> Option<RefusedSeries> {
+        self.deferred.take()
     }
 
     pub(super) fn note_fallback(&mut self, result: &SendResult) {

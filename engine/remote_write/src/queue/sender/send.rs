@@ -8,12 +8,15 @@ use crate::compress::v2::rewrite::{as_second_version, fit_first_version};
 use crate::encode::canary;
 use crate::encode::metadata::Metadata;
 use crate::otlp;
-use crate::queue::batch::Payload;
+use crate::queue::batch::{Payload, Series};
 use crate::queue::causes::Cause;
 use crate::queue::{Now, Request, replicas};
 use ahash::AHashSet;
 use bytes::Bytes;
 use std::collections::VecDeque;
+
+/// A queue with deferred series is polled at least this often.
+const DEFERRED_LOOK_MS: u64 = 250;
 
 /// Collects the requests of one poll.
 #[derive(Debug)]
@@ -47,11 +50,14 @@ impl Sender {
     pub(crate) fn begin_poll(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
         let lane = &mut self.lane;
         lane.budget.refill(now.monotonic_ms);
-        lane.refusals.suspects.sweep(now.monotonic_ms);
+        lane.refusals.sweep(now.monotonic_ms);
         lane.trials.expire(now);
         out.allows_trial = !out.is_full() && lane.paused_until_ms(now).is_none();
         if !self.takes_batches(now) {
             out.free = 0;
+        }
+        if !self.lane.deferred.is_empty() {
+            self.queue_retries(now);
         }
         out.due_ms = self.send_some(now, out, false);
         (self.lane.budget).set_bytes_apart(self.lane.window.bytes_apart());
@@ -72,7 +78,15 @@ impl Sender {
         }
         let metadata_due_ms = self.lane.metadata_requests.due_ms();
         let paused_until_ms = self.lane.paused_until_ms(now);
-        let due_ms = [out.due_ms, apart_due_ms, metadata_due_ms, paused_until_ms];
+        let look_ms =
+            (!self.lane.deferred.is_empty()).then_some(now.monotonic_ms + DEFERRED_LOOK_MS);
+        let due_ms = [
+            look_ms,
+            out.due_ms,
+            apart_due_ms,
+            metadata_due_ms,
+            paused_until_ms,
+        ];
         due_ms.into_iter().flatten().min()
     }
 
@@ -95,7 +109,6 @@ impl Sender {
             let targets = closed.targets.iter().filter(|(key, _)| keys.contains(key));
             let own = Closed {
                 targets: targets.copied().collect(),
-                unfiltered: closed.unfiltered.clone(),
                 replicas: Default::default(),
                 ..closed
             };
@@ -115,31 +128,15 @@ impl Sender {
         if lane.window.apart() > 0 {
             let count = closed.targets.len();
             lane.window.pass_on(&mut closed, &mut payloads, compressor);
-            if closed.targets.len() < count || !closed.unfiltered.is_empty() {
+            if closed.targets.len() < count {
                 lane.budget.note_added_apart();
             }
             if payloads.is_empty() {
                 return;
             }
         }
-        let mut unfiltered = std::mem::take(&mut closed.unfiltered);
-        let is_left = |key: &u64| closed.targets.iter().any(|(own, _)| own == key);
-        unfiltered.retain(|key| !lane.refusals.is_empty() && is_left(key));
         let sequence = lane.window.push(closed, payloads, backoff, now_ms);
-        if !unfiltered.is_empty() {
-            // This batch still contains series that the receiver refuses, because it was encoded
-            // before they were identified. Move their targets to a separate batch, where those
-            // series are filtered out.
-            unfiltered.sort_unstable();
-            (lane.window).set_aside(sequence, &unfiltered, compressor, now_ms);
-            if !lane.window.active().contains(&sequence) {
-                return;
-            }
-        }
-        if !out.is_full()
-            && self.drop_custom_buckets(sequence)
-            && !self.waits_for_quiet(sequence, now)
-        {
+        if !out.is_full() && self.prepare(sequence) && !self.waits_for_quiet(sequence, now) {
             self.start(sequence, out);
         }
     }
@@ -160,7 +157,12 @@ impl Sender {
         let mut later = |at_ms: u64| {
             next_due_ms = Some(next_due_ms.map_or(at_ms, |next| next.min(at_ms)));
         };
-        for sequence in self.lane.window.active().to_vec() {
+        let mut active = self.lane.window.active().to_vec();
+        if are_apart {
+            // They take turns, so that a long search does not hold up a short one.
+            active.sort_by_key(|sequence| self.lane.window.get(*sequence).state);
+        }
+        for sequence in active {
             let batch = self.lane.window.get(sequence);
             let State::Due(due_ms) = batch.state else {
                 continue;
@@ -172,8 +174,8 @@ impl Sender {
                 later(due_ms);
             } else if self.is_too_old(sequence, now) {
                 self.drop_batch(sequence, Cause::TooOld);
-            } else if !out.is_full() && self.drop_custom_buckets(sequence) {
-                if are_apart && !self.prepare_apart(sequence, now) {
+            } else if !out.is_full() {
+                if !self.prepare(sequence) {
                     // It may wait for another batch, which must not wait for it.
                     self.lane.alone.take_if(|alone| *alone == sequence);
                 } else if self.waits_for_quiet(sequence, now) {
@@ -188,6 +190,52 @@ impl Sender {
         next_due_ms
     }
 
+    /// Takes out of the batch's first payload what is not to be sent with it. Returns false if the
+    /// batch has ended by that, or has to wait for another.
+    fn prepare(&mut self, sequence: u64) -> bool {
+        while self.drop_custom_buckets(sequence) && !self.lane.window.is_ahead(sequence) {
+            let (lane, compressor) = (&mut *self.lane, &mut self.compressor);
+            let (batch, refusals) = (lane.window.get_mut(sequence), &lane.refusals);
+            if (lane.deferred.is_empty() && refusals.is_empty()) || batch.question.is_some() {
+                return true;
+            }
+            let mut first = batch.payloads.pop_front();
+            if batch.kind != Kind::Deferred {
+                first = first.and_then(|payload| lane.deferred.leave_out(payload, compressor));
+            }
+            let mut parts = [first, None];
+            if let Some(payload) =
+                parts[0].take_if(|one| batch.attempt == 0 && refusals.concern(one))
+            {
+                let are_clear =
+                    Vec::from_iter(payload.list().iter().map(|one| !refusals.is_suspect(one)));
+                batch.is_uneven |= are_clear.contains(&false) && payload.has_a_target_twice();
+                let [clear, mut suspects] = payload.divide(compressor, &are_clear);
+                // Their refusal is expected, and no reason to try another form.
+                for payload in suspects.iter_mut().filter(|_| clear.is_some()) {
+                    (payload.is_plain, payload.has_tried_other_form) = (true, true);
+                }
+                let is_sent = |series: &Series| {
+                    let is_left_out = refusals.is_left_out(series);
+                    self.stats.drop_samples(
+                        Cause::Refused,
+                        u64::from(is_left_out) * u64::from(series.samples),
+                    );
+                    !is_left_out
+                };
+                parts = [
+                    clear,
+                    suspects.and_then(|all| all.retain(compressor, is_sent)),
+                ];
+            }
+            if parts.iter().any(Option::is_some) {
+                self.put_parts(sequence, parts);
+                return true;
+            }
+        }
+        false
+    }
+
     /// Uses a free slot of `out` to put the first payload of a batch in flight. During a trial the
     /// payload stays due instead.
     fn start(&mut self, sequence: u64, out: &mut Outbox<'_>) {
@@ -198,7 +246,7 @@ impl Sender {
         let batch = self.lane.window.get(sequence);
         let question = batch.question.as_ref().map(|(question, _)| *question);
         if question.is_none() {
-            self.fit_payload(sequence);
+            self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
         }
         let (batch, compressor) = (self.lane.window.get_mut(sequence), &mut self.compressor);
         let payload = &batch.payloads[0];
@@ -247,7 +295,7 @@ impl Sender {
 
     /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.
     /// Returns whether anything is left of the batch.
-    pub(super) fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
+    fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
         let batch = self.lane.window.get_mut(sequence);
         let payloads = &mut batch.payloads;
         while batch.question.is_none()

@@ -38,7 +38,12 @@ impl Sent {
         self.highest = self.highest.max(end);
     }
 
-    /// Whether an earlier process may have sent this record.
+    /// Notes that failed requests, of which nothing is kept, had records before `end`.
+    pub(super) fn doubt_until(&mut self, end: Position) {
+        self.resend_end = self.resend_end.max(end);
+    }
+
+    /// Whether an earlier process or a deferred batch may have sent this record.
     pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
         slice.position < self.resend_end
     }

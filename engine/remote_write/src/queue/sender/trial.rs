@@ -147,6 +147,14 @@ impl Trials {
         self.learned_of(result).is_some()
     }
 
+    /// Whether the payload was part of a refused request whose valid samples have been stored.
+    pub(super) fn has_stored(&self, payload: &Payload) -> bool {
+        payload
+            .history
+            .latest_kind()
+            .is_some_and(|kind| self.index_of(kind).is_some())
+    }
+
     fn learned_of(&self, result: &SendResult) -> Option<usize> {
         self.learned.first()?;
         self.index_of(&unknown_kind(result)?)
@@ -406,7 +414,7 @@ impl Sender {
     /// again may be out of order, and a search would not find the sample that a trial needs.
     fn cut_for_trial(&mut self, sequence: u64) {
         let payload = &self.lane.window.get(sequence).payloads[0];
-        if self.lane.trials.refusals < self.lane.trials.cut_at || !payload.has_a_target_twice() {
+        if self.lane.trials.refusals < self.lane.trials.cut_at {
             return;
         }
         self.lane.trials.cut_at = self.lane.trials.refusals * 2;
@@ -446,9 +454,7 @@ impl Sender {
     pub(super) fn on_trial_result(&mut self, result: &SendResult, now: Now) {
         if self.lane.trials.answered(result, now) {
             // The refused series do no harm to the others, so they need not be left out.
-            self.lane
-                .refusals
-                .reset(|target| self.lane.window.has_probe(target));
+            self.lane.refusals = Default::default();
         }
     }
 }

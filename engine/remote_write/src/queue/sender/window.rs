@@ -1,12 +1,12 @@
 //! Tracks unacknowledged batches, which of them may be in flight together, and the low-water mark:
 //! the log position before which everything is acknowledged.
 //!
-//! Targets with refused series are *set aside* in batches of their own, where their newer samples
-//! queue up without delaying other targets. A *probe* is a batch that retries refused series. Both
-//! kinds are called *apart*; all other batches are *plain*.
+//! During a search, targets are *set aside* in batches of their own, where their newer samples
+//! queue up without delaying other targets. These batches and those of deferred series are called
+//! *apart*; all others are *plain*.
 //!
-//! Two batches in flight never share a target, except for parts of one log record and probes. The
-//! low-water mark never passes a record of an unfinished batch.
+//! Two batches in flight never share a target, except for parts of one log record and deferred
+//! series. The low-water mark never passes a record of an unfinished batch.
 
 use super::ids::RequestId;
 use crate::compress::request::{Compressor, Form};
@@ -19,7 +19,7 @@ use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, VecDeque};
 
 /// What a batch waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum State {
     /// The first payload is due to be sent at this monotonic time.
     Due(u64),
@@ -35,9 +35,8 @@ pub(super) enum Kind {
     /// A separate batch for targets that have refused series, so that they do not delay other
     /// targets. Newer samples of these targets are appended to it.
     Aside,
-    /// A batch that retries previously refused series to see whether they are now accepted. These
-    /// series are left out of all other batches.
-    Probe,
+    /// A batch of deferred series, which are left out of all other batches.
+    Deferred,
 }
 
 /// A request that is sent to understand a failure.
@@ -72,8 +71,24 @@ pub(super) struct Batch {
     pub(super) accepted_again: AHashSet<u64>,
     /// Since when the first payload has failed at its present size.
     pub(super) failing_since_ms: Option<u64>,
+    /// When any of its payloads first failed.
+    pub(super) first_failure_ms: Option<u64>,
+    /// The status of its latest failure, and the request number since which it has got no other.
+    pub(super) same_since: Option<(u16, u64)>,
+    /// When the first payload first failed, in any size.
+    pub(super) stuck_since_ms: Option<u64>,
+    /// Whether it has waited because its targets are above their rate.
+    pub(super) is_limited: bool,
+    /// Whether some series of a target may have got further than others.
+    pub(super) is_uneven: bool,
+    /// How often the first payload has failed although another request had passed.
+    pub(super) failures_alone: u32,
+    /// When it was made, and how many refused samples have been found in it.
+    pub(super) began_ms: u64,
+    pub(super) found: u32,
     /// What the next attempt asks, and the failure that is acted on if it fails too.
     pub(super) question: Option<(Question, SendResult)>,
+    pub(super) has_asked_again: bool,
     /// The latest attempt's form and duration, and what the receiver had taken when it began.
     pub(super) form: Form,
     pub(super) elapsed_ms: u64,
@@ -106,7 +121,16 @@ impl Batch {
             is_searched: false,
             accepted_again: AHashSet::new(),
             failing_since_ms: None,
+            first_failure_ms: None,
+            same_since: None,
+            stuck_since_ms: None,
+            is_uneven: kind == Kind::Aside,
+            failures_alone: 0,
+            began_ms: now_ms,
+            found: 0,
             question: None,
+            is_limited: false,
+            has_asked_again: false,
             form: Form::default(),
             elapsed_ms: 0,
             taken: Taken::default(),
@@ -115,6 +139,13 @@ impl Batch {
             timestamp_ms_newest: timestamps_ms.1,
             targets: Vec::new(),
         }
+    }
+
+    pub(super) fn deferred(payloads: VecDeque<Payload>, backoff: Backoff, now_ms: u64) -> Self {
+        let slices = payloads.iter().flat_map(|payload| &payload.slices);
+        let newest_ms = slices.map(|slice| slice.timestamp_ms).max().unwrap_or(0);
+        let timestamps_ms = (payloads[0].timestamp_ms, newest_ms);
+        Self::new(Kind::Deferred, payloads, backoff, timestamps_ms, now_ms)
     }
 
     /// The log position of the batch's oldest record.
@@ -130,7 +161,7 @@ impl Batch {
     /// Resets the retry state for a new first payload.
     pub(super) fn begin_payload(&mut self) {
         (self.attempt, self.failing_since_ms, self.failure) = (0, None, None);
-        self.halvings = 0;
+        (self.halvings, self.stuck_since_ms, self.failures_alone) = (0, None, 0);
         self.backoff.reset();
     }
 
@@ -161,8 +192,6 @@ impl Batch {
 #[derive(Debug)]
 pub(crate) struct Closed {
     pub(crate) targets: Vec<(u64, Span)>,
-    /// The targets whose refused series may not have been left out.
-    pub(crate) unfiltered: Vec<u64>,
     /// The replicas of those targets that have any.
     pub(crate) replicas: AHashMap<u64, Replica>,
     /// The log position after the last record.
@@ -186,7 +215,7 @@ pub(super) struct Window {
     /// Targets that have a separate batch because of refused series, each with the sequence number
     /// of the batch that has its latest samples.
     aside: AHashMap<u64, u64>,
-    /// The number of unfinished batches that isolate or retry refused series (`Aside` and `Probe`).
+    /// The number of unfinished batches that are apart.
     apart: usize,
     /// Whether the batch being filled was found to share a target with an unfinished batch, and so
     /// must wait. Cached until a batch finishes or a target is moved to a separate batch.
@@ -208,20 +237,12 @@ impl Window {
         newest.is_some_and(|payload| payload.history.is_refused())
     }
 
-    /// Whether refused series of this target are being tried again.
-    pub(super) fn has_probe(&self, target: u64) -> bool {
-        let batches = self.active.iter().map(|sequence| self.get(*sequence));
-        let probes = batches.filter(|batch| batch.kind == Kind::Probe);
-        let mut payloads = probes.flat_map(|batch| batch.payloads.front());
-        payloads.any(|payload| payload.slices[0].target == target)
-    }
-
     /// The sequence numbers of unfinished batches, oldest first.
     pub(super) fn active(&self) -> &[u64] {
         &self.active
     }
 
-    /// The number of unfinished batches that isolate or retry refused series (`Aside` and `Probe`).
+    /// The number of unfinished batches that are apart.
     pub(super) fn apart(&self) -> usize {
         self.apart
     }
@@ -249,14 +270,7 @@ impl Window {
         self.active.iter().copied().find(waits)
     }
 
-    /// The log position of the oldest record in any unfinished batch.
-    pub(super) fn oldest(&self) -> Option<Position> {
-        let firsts = self.active.iter().map(|sequence| self.get(*sequence));
-        firsts.map(Batch::first).min()
-    }
-
-    /// The compressed size of all batches that isolate or retry refused series (`Aside` and
-    /// `Probe`).
+    /// The compressed size of all batches that are apart.
     pub(super) fn bytes_apart(&self) -> usize {
         if self.apart == 0 {
             return 0;
@@ -289,15 +303,15 @@ impl Window {
             && !self.aside.contains_key(&target)
     }
 
-    /// Whether a batch that isolates or retries refused series must wait to send its first payload,
+    /// Whether a batch that is aside must wait to send its first payload,
     /// because another batch has older samples of the same targets.
     pub(super) fn is_ahead(&self, sequence: u64) -> bool {
-        // The number of batches that `self.targets` records for each target includes this batch,
-        // unless this is a retry of refused series (`Probe`).
-        let own = u32::from(self.get(sequence).kind != Kind::Probe);
+        if self.get(sequence).kind != Kind::Aside {
+            return false;
+        }
         let is_shared = |slice: &&RecordSlice| {
             let there = self.targets.get(&slice.target);
-            there.is_some_and(|(batches, _)| *batches > own)
+            there.is_some_and(|(batches, _)| *batches > 1)
         };
         let payload = self.get(sequence).payloads.front();
         let mut shared = payload
@@ -308,7 +322,7 @@ impl Window {
             let others = self.active.iter().filter(|other| **other != sequence);
             others
                 .map(|other| self.get(*other))
-                .any(|other| other.kind != Kind::Probe && other.holds_before(slice))
+                .any(|other| other.kind != Kind::Deferred && other.holds_before(slice))
         })
     }
 

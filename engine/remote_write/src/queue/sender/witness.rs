@@ -10,7 +10,7 @@ use super::Sender;
 use super::window::{Kind, Question, State};
 use crate::queue::Now;
 use crate::queue::batch::RecordSlice;
-use crate::queue::evidence::{Canary, Refused, Verdict, has_own_words, speaks_of_age};
+use crate::queue::evidence::{Canary, ErrorKind, Refused, Verdict, has_own_words, speaks_of_age};
 use crate::queue::retry::{Action, SendResult};
 use ahash::{AHashMap, AHashSet};
 use std::iter::repeat_n;
@@ -22,9 +22,10 @@ const REFUSALS_IN_A_ROW_MAX: u32 = 6;
 const REFUSALS_BEFORE_CANARY: u32 = 2 * REFUSALS_IN_A_ROW_MAX;
 /// For this long after an accepted canary, the next one does not wait for them.
 const CANARY_AGAIN_MS: u64 = 60_000;
-/// A canary has the time of the refused samples, and moves towards now by this much while it is
+/// A canary has the time of the refused samples, and moves towards now by at most this much while it is
 /// refused. Prometheus takes nothing that is an hour older than its newest sample of any series.
 const CANARY_STEP_MS: i64 = 30 * 60_000;
+const CANARY_STEP_MS_MIN: i64 = 10_000;
 /// How often a request is repeated whole if its error has passed before.
 const PASSING_ATTEMPTS: u32 = 9;
 /// No further batch is set aside for want of evidence if this many are.
@@ -51,7 +52,8 @@ impl Sender {
         let batch = lane.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
         let has_refusals = |slice: &RecordSlice| lane.refusals.has_target(slice.target);
-        let is_too_old = payload.is_old(now) && speaks_of_age(result);
+        let is_too_old =
+            lane.ages.is_old(payload.timestamp_ms, result, now) && speaks_of_age(result);
         let refused = Refused {
             result,
             samples: payload.series,
@@ -119,10 +121,12 @@ impl Sender {
             &self.lane.window.get(sequence).payloads,
             self.lane.evidence.canary(),
         );
-        let is_urgent =
-            payloads[0].is_old(now) || payloads.iter().any(|one| !one.history.is_refused());
+        // Witnesses that are as old may be refused for that.
+        let is_old = now.unix_ms - payloads[0].timestamp_ms >= CANARY_AGAIN_MS as i64;
+        let is_urgent = is_old || payloads.iter().any(|one| !one.history.is_refused());
         let is_due = payloads[0].series == 1
-            && self.lane.evidence.refusals_in_a_row() >= REFUSALS_BEFORE_CANARY
+            && self.lane.evidence.refusals_in_a_row()
+                >= REFUSALS_BEFORE_CANARY >> u32::from(is_old)
             && (self.lane.outage.as_ref()).is_some_and(|it| it.allows_canary(is_urgent, now));
         let earliest_ms = latest.map_or(0, |one| one.timestamp_ms + 1);
         (is_due || latest.is_some_and(|one| now.monotonic_ms < one.until_ms))
@@ -141,8 +145,21 @@ impl Sender {
     ) {
         let action = self.action(result);
         let is_failure = matches!(action, Action::Retry { .. } | Action::ConfigFault);
+        if matches!(
+            self.action(refusal),
+            Action::Retry { .. } | Action::ConfigFault
+        ) {
+            // It has only asked whether every request fails.
+            match is_failure {
+                true => self.retry(sequence, result, now),
+                false => self.lane.trouble.note_answered(id),
+            }
+            return;
+        }
+        self.lane.window.get_mut(sequence).has_asked_again &= is_failure;
         let next = match question {
             Question::Canary(timestamp_ms) if action == Action::Done => {
+                self.lane.ages.note_canary(timestamp_ms, true, now);
                 let (at, until_ms) = (id, now.monotonic_ms + CANARY_AGAIN_MS);
                 return self.lane.evidence.note_canary(Some(Canary {
                     at,
@@ -150,16 +167,32 @@ impl Sender {
                     until_ms,
                 }));
             }
+            // A passing failure must not end the climb, on which a whole backlog may wait.
+            Question::Canary(_)
+                if is_failure
+                    && result.retry_after_ms().is_none()
+                    && !std::mem::replace(
+                        &mut self.lane.window.get_mut(sequence).has_asked_again,
+                        true,
+                    ) =>
+            {
+                Some(question)
+            }
             Question::Canary(timestamp_ms) => {
                 self.lane.evidence.note_canary(None);
+                if ErrorKind::of(result) == ErrorKind::of(refusal) {
+                    self.lane.ages.note_canary(timestamp_ms, false, now);
+                }
                 if let Some(outage) = &mut self.lane.outage {
                     outage.postpone_canary(now);
                 }
                 let elapsed_ms = self.lane.window.get(sequence).elapsed_ms;
                 let age_ms = (now.unix_ms - timestamp_ms).saturating_sub_unsigned(elapsed_ms);
                 // A backlog of weeks takes larger steps at first.
-                let step_ms = CANARY_STEP_MS.max(age_ms / 48);
-                (!is_failure && age_ms > CANARY_AGAIN_MS as i64)
+                let step_ms = (age_ms / 3)
+                    .clamp(CANARY_STEP_MS_MIN, CANARY_STEP_MS)
+                    .max(age_ms / 48);
+                (!is_failure && age_ms > CANARY_STEP_MS_MIN)
                     .then(|| Question::Canary((timestamp_ms + step_ms).min(now.unix_ms)))
             }
             _ if action == Action::Done => return self.lane.evidence.note_empty_taken(id),

@@ -10,6 +10,8 @@
 mod plain;
 mod real;
 mod receiver;
+mod refusal;
+mod refusing;
 
 use super::bench::{Rng, Source, source};
 use crate::compress::request::{Compression, Compressor};
@@ -19,12 +21,15 @@ use crate::{Message, SendResult};
 use plain::Plain;
 use real::Real;
 use receiver::{Behaviour, Network, Outage};
+use refusal::Refusal;
 use ringscrape_wal::scrape::Scrape;
 use std::ops::Range;
 
 const STEP_MS: u64 = 10;
 const LATER_MS_MAX: u64 = 30_000;
 const RUN_MS_MAX: u64 = 3_600_000;
+/// A run with a refusal ends when no sample has arrived for this long after the last scrape.
+const SILENCE_MS_MAX: u64 = 120_000;
 
 /// A sample's number: its round of scrapes times the number of all series, plus its series.
 type Sample = u32;
@@ -48,7 +53,11 @@ struct World {
     plain_samples: u32,
     shards: usize,
     message: Message,
+    is_otlp: bool,
+    refusal: Option<Refusal>,
     interval_ms: u64,
+    /// When the last round of scrapes has begun.
+    scraping_ms: u64,
     /// The series of each target.
     targets: Vec<Range<u32>>,
     series: u32,
@@ -81,10 +90,14 @@ impl World {
             true => first.clone(),
             false => Behaviour::new(rng, plain_samples, load, sample_bytes),
         };
+        let (shards, outage) = (pick(rng, &[1, 2, 4]), Outage::new(rng));
         Self {
             seed,
             plain_samples,
-            shards: pick(rng, &[1, 2, 4]),
+            shards,
+            is_otlp: false,
+            refusal: None,
+            scraping_ms: outage.time_ms.end + 30_000,
             message,
             interval_ms,
             targets,
@@ -92,17 +105,31 @@ impl World {
             invalid: None,
             sample_bytes,
             behaviours: [first, second],
-            outage: Outage::new(rng),
+            outage,
         }
     }
 
-    /// Scraping goes on for half a minute after the outage.
     fn rounds(&self) -> u32 {
-        (self.outage.time_ms.end + 30_000).div_ceil(self.interval_ms) as u32
+        self.scraping_ms.div_ceil(self.interval_ms) as u32
+    }
+
+    fn target_of(&self, sample: Sample) -> usize {
+        self.targets
+            .partition_point(|own| own.end <= sample % self.series)
+    }
+
+    fn scraped_ms(&self, sample: Sample) -> u64 {
+        let phase_ms = self.target_of(sample) as u64 * self.interval_ms / self.targets.len() as u64;
+        u64::from(sample / self.series) * self.interval_ms + phase_ms
     }
 
     /// Returns the time at which the receiver has all valid samples, if it ever does.
     fn run(&self, sender: &mut impl Sender) -> Option<u64> {
+        let network = self.play(sender);
+        network.has_all().then_some(network.latest_ms)
+    }
+
+    fn play(&self, sender: &mut impl Sender) -> Network<'_> {
         let (mut network, count) = (Network::new(self), self.targets.len() as u64);
         let mut scrapes = (0..u64::from(self.rounds()) * count).peekable();
         for now_ms in (0..RUN_MS_MAX).step_by(STEP_MS as usize) {
@@ -115,13 +142,13 @@ impl World {
                 sender.answered(id, result, now_ms);
             }
             sender.step(&mut network, now_ms);
-            if network.has_all() {
-                return Some(now_ms);
-            } else if now_ms % 10_000 == 0 && scrapes.peek().is_none() && sender.is_idle() {
+            let is_silent = self.refusal.is_some() && now_ms > network.latest_ms + SILENCE_MS_MAX;
+            let may_end = now_ms % 10_000 == 0 && scrapes.peek().is_none();
+            if network.has_all() || (may_end && (is_silent || sender.is_idle())) {
                 break;
             }
         }
-        None
+        network
     }
 }
 
@@ -150,8 +177,8 @@ fn sample_bytes(samples: u32, message: Message) -> f64 {
     Compressor::new().compress(&raw, Compression::Snappy).len() as f64 / f64::from(samples)
 }
 
-/// Runs `check` for one in `every` of the seeds, and fails with those that it complains of.
-fn for_seeds(every: usize, check: impl Fn(World) -> Result<(), String> + Sync) {
+/// Runs `check` for one in `every` of `count` seeds, and fails with those that it complains of.
+fn for_seeds(every: usize, count: u64, check: impl Fn(World) -> Result<(), String> + Sync) {
     let number = |name| {
         std::env::var(name)
             .ok()
@@ -161,7 +188,7 @@ fn for_seeds(every: usize, check: impl Fn(World) -> Result<(), String> + Sync) {
         Some(seed) => seed..seed + 1,
         None => {
             let first = number("RINGSCRAPE_TEST_SENDER_FIRST").unwrap_or(0);
-            first..first + number("RINGSCRAPE_TEST_SENDER_SEEDS").unwrap_or(500)
+            first..first + number("RINGSCRAPE_TEST_SENDER_SEEDS").unwrap_or(count)
         }
     };
     let complaint = |seed| {
@@ -193,7 +220,7 @@ fn for_seeds(every: usize, check: impl Fn(World) -> Result<(), String> + Sync) {
 
 #[test]
 fn the_real_sender_is_never_worse_than_a_plain_one() {
-    for_seeds(1, |world| {
+    for_seeds(1, 500, |world| {
         let mut real = Real::new(&world);
         let real_ms = world.run(&mut real);
         let plain_ms = (world.run(&mut Plain::new(&world, false)))
@@ -211,7 +238,7 @@ fn the_real_sender_is_never_worse_than_a_plain_one() {
 
 #[test]
 fn an_invalid_series_costs_no_other_sample_whatever_else_is_wrong() {
-    for_seeds(5, |mut world| {
+    for_seeds(5, 500, |mut world| {
         world.invalid = Some(Rng(world.seed).below(world.series.into()) as u32);
         let mut real = Real::new(&world);
         let done = world.run(&mut real).map(drop);

@@ -53,8 +53,13 @@ impl Sender for Plain<'_> {
     fn answered(&mut self, id: u64, result: SendResult, now_ms: u64) {
         let shard = &mut self.shards[id as usize];
         let (code, asked_ms) = (result.status().unwrap_or(500), result.retry_after_ms());
-        let is_repeated = self.repeats_4xx && code >= 400 && !result.text().contains("order");
-        if code >= 500 || code == 429 || is_repeated {
+        let refusal = self.world.refusal.as_ref();
+        let is_refusal = refusal.is_some_and(|one| (one.status, one.text) == (code, result.text()));
+        let is_repeated =
+            self.repeats_4xx && code >= 400 && !is_refusal && !result.text().contains("order");
+        // OTLP does not repeat a 500.
+        let is_final = self.world.is_otlp && code == 500 && is_refusal;
+        if (code >= 500 && !is_final) || code == 429 || is_repeated {
             let pause_ms = asked_ms.unwrap_or(shard.backoff_ms.max(30));
             (shard.due_ms, shard.backoff_ms) = (now_ms + pause_ms, (2 * pause_ms).min(5_000));
             self.may_reshard_ms.start = self.may_reshard_ms.start.max(now_ms + 2 * pause_ms);
@@ -117,6 +122,7 @@ impl Sender for Plain<'_> {
                         form,
                         bytes,
                         samples,
+                        canary_ms: None,
                         connected_ms: token_ms,
                         token_ms,
                     },

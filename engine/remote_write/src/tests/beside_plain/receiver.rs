@@ -1,6 +1,7 @@
 //! A random receiver and the network before it. Like Prometheus, it stores a request whole or not
 //! at all, and takes no sample that is older than its series' latest.
 
+use super::refusal::Content;
 use super::{STEP_MS, Sample, World, pick};
 use crate::compress::request::Form;
 use crate::tests::bench::{Rng, retry_after, status, written};
@@ -49,6 +50,10 @@ pub(super) struct Behaviour {
 }
 
 impl Behaviour {
+    pub(super) fn remove_limits(&mut self) {
+        (self.link, self.samples_max, self.bytes_max, self.rate) = (None, None, None, None);
+    }
+
     /// `load` is the number of samples that are scraped in a second.
     pub(super) fn new(rng: &mut Rng, plain: u32, load: f64, sample_bytes: f64) -> Self {
         let size = |rng: &mut Rng| plain * (30 + rng.below(470) as u32) / 100;
@@ -131,6 +136,8 @@ pub(super) struct Post {
     pub(super) form: Form,
     pub(super) bytes: f64,
     pub(super) samples: Vec<Sample>,
+    /// The timestamp of the canary, if that is its sample.
+    pub(super) canary_ms: Option<u64>,
     /// When its connection was made, and its token fetched.
     pub(super) connected_ms: u64,
     pub(super) token_ms: u64,
@@ -146,6 +153,10 @@ pub(super) struct Network<'a> {
     bucket: (f64, u64),
     latest: Vec<Option<Sample>>,
     missing: u32,
+    /// When each sample was stored, and the latest of them.
+    pub(super) arrivals_ms: Vec<Option<u64>>,
+    pub(super) latest_ms: u64,
+    pub(super) requests_ms: Vec<u64>,
 }
 
 impl<'a> Network<'a> {
@@ -157,6 +168,9 @@ impl<'a> Network<'a> {
             answers: Vec::new(),
             bucket: (f64::MAX, 0),
             latest: vec![None; world.series as usize],
+            arrivals_ms: vec![None; (world.rounds() * world.series) as usize],
+            latest_ms: 0,
+            requests_ms: Vec::new(),
             missing: world.rounds() * (world.series - u32::from(world.invalid.is_some())),
         }
     }
@@ -167,6 +181,7 @@ impl<'a> Network<'a> {
 
     pub(super) fn post(&mut self, post: Post, now_ms: u64) {
         let bytes = post.bytes;
+        self.requests_ms.push(now_ms);
         self.posts.push((post, bytes, now_ms + TIMEOUT_MS));
     }
 
@@ -237,7 +252,10 @@ impl<'a> Network<'a> {
             }
             self.bucket.0 -= f64::from(count);
         }
-        let (code, text, count) = match self.store(&post.samples) {
+        if let Some(refused) = self.refuse(post, now_ms) {
+            return refused;
+        }
+        let (code, text, count) = match self.store(&post.samples, now_ms) {
             Ok(()) => (204, "", count),
             Err(text) => (400, text, 0),
         };
@@ -247,7 +265,29 @@ impl<'a> Network<'a> {
         }
     }
 
-    fn store(&mut self, samples: &[Sample]) -> Result<(), &'static str> {
+    /// The answer to a request with samples that the world's refusal hits.
+    fn refuse(&mut self, post: &Post, now_ms: u64) -> Option<SendResult> {
+        let (world, refusal) = (self.world, self.world.refusal.as_ref()?);
+        let is_hit = |sample: &Sample| match (post.canary_ms, refusal.content) {
+            (Some(at_ms), Content::Age(age_ms)) => at_ms + age_ms < now_ms,
+            (Some(_), _) => false,
+            (None, _) => refusal.hits(world, *sample, now_ms),
+        };
+        post.samples.iter().any(is_hit).then_some(())?;
+        let rest = post
+            .samples
+            .iter()
+            .filter(|one| refusal.stores_the_rest && !is_hit(one));
+        let count = rest
+            .filter(|one| self.store(&[**one], now_ms).is_ok())
+            .count();
+        Some(match (post.form.message, refusal.status) {
+            (Message::V2, 400) => written(400, refusal.text, count as u64),
+            _ => retry_after(refusal.status, refusal.text, refusal.retry_after_ms),
+        })
+    }
+
+    fn store(&mut self, samples: &[Sample], now_ms: u64) -> Result<(), &'static str> {
         if samples == [CANARY] {
             return Ok(());
         }
@@ -265,7 +305,10 @@ impl<'a> Network<'a> {
                 before <= Some(*sample),
                 "a request is out of order in itself"
             );
-            self.missing -= u32::from(before != Some(*sample));
+            if before != Some(*sample) {
+                self.missing -= 1;
+                (self.arrivals_ms[*sample as usize], self.latest_ms) = (Some(now_ms), now_ms);
+            }
         }
         Ok(())
     }

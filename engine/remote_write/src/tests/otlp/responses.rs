@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::otlp::response::Answer;
-use crate::queue::batch::OfPoints;
 use crate::{DropCause, Notice};
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
@@ -48,7 +47,7 @@ fn a_partial_success_is_counted_and_shown_and_not_repeated() {
 
 #[test]
 fn a_refused_point_is_found_and_left_out_until_it_is_taken() {
-    for code in [400, 500] {
+    for code in [400, 422] {
         let (mut bench, mut refusals) = (Bench::new(endpoint()), Vec::new());
         for round in 1..=6 {
             scrape(&mut bench);
@@ -146,20 +145,5 @@ fn the_discard_of_an_ha_tracker_is_recognised() {
         let text = Answer::of_http(202, [head, words].concat().as_bytes()).into_text();
         assert_eq!(text, words);
         assert!(status(202, &text).is_deduplicated());
-    }
-}
-
-#[test]
-fn any_other_result_ends_a_run_of_500s() {
-    for other in [Some(503), Some(429), None] {
-        let mut own = OfPoints {
-            encoding: Encoding::Gzip,
-            samples: Box::default(),
-            first_error_ms: None,
-        };
-        assert_eq!(own.note_status(Some(500), 1), Some(1));
-        assert_eq!(own.note_status(Some(500), 2), Some(1));
-        assert_eq!(own.note_status(other, 3), None);
-        assert_eq!(own.note_status(Some(500), 4), Some(4));
     }
 }

@@ -1,0 +1,78 @@
+//! Reads the log again for the deferred series that the receiver takes again.
+
+use super::Now;
+use super::lanes::Section;
+use super::reader::Filled;
+use super::stream::Pipeline;
+use crate::encode::positions;
+use crate::read::source::{LogSource, Next};
+use ringscrape_wal::definition::Target;
+
+/// The most records that one poll looks at.
+const READS_MAX: u32 = 1_024;
+
+impl Pipeline {
+    /// Makes one batch of the records in `section`, where the head has finished with everything.
+    /// `is_own` tells the stream's targets from those of other tenants, which may have their keys.
+    pub(super) fn resume<S: LogSource>(
+        &mut self,
+        mut section: Section<'_, S>,
+        is_own: impl Fn(&Target) -> bool,
+        now: Now,
+    ) -> Filled {
+        let Self { batcher, sender } = self;
+        sender.settle_deferred(now);
+        // After a disk failure, positions can be compared again once the head has only new ones.
+        if section.place_of(section.end) != section.end {
+            return Filled::Pending;
+        }
+        sender
+            .lane_mut()
+            .deferred
+            .map_positions(|at| section.place_of(at));
+        let (targets, samples_max) = sender.to_resume(section.end, now);
+        let Some(mut at) = targets.values().map(|range| range.start).min() else {
+            return Filled::AtEnd;
+        };
+        section.end = targets.values().fold(at, |end, range| end.max(range.end));
+        let is_wanted = |target: &Target, position| {
+            targets
+                .get(&target.key)
+                .is_some_and(|range| range.contains(&position))
+                && is_own(target)
+        };
+        let (mut records, mut samples, mut filled) = (Vec::new(), 0, Filled::More);
+        for _ in 0..READS_MAX {
+            if let Some(other) = section
+                .outline(None, at)
+                .filter(|one| !is_wanted(&one.target, one.position))
+            {
+                at = other.end;
+                continue;
+            }
+            match section.next(at) {
+                Next::Skip { next } => at = next,
+                Next::Record(entry) if !is_wanted(&entry.scrape.target, entry.position) => {
+                    at = entry.end
+                }
+                Next::Record(entry) => {
+                    samples += positions(&entry.scrape);
+                    if samples > samples_max && !records.is_empty() {
+                        break;
+                    }
+                    at = entry.end;
+                    records.push(entry);
+                }
+                Next::End => break,
+                Next::Pending => {
+                    filled = Filled::Pending;
+                    break;
+                }
+            }
+        }
+        let payloads =
+            sender.with_deferred_size(|sender| batcher.encode_again(&records, sender, now));
+        sender.resume(&targets, at, payloads, now);
+        filled
+    }
+}

@@ -1,0 +1,64 @@
+//! Remembers what the series had in common that failed alone, so that a search looks there first.
+//!
+//! A receiver that refuses a metric or a kind of metric does so for all targets.
+
+use crate::queue::batch::Series;
+use ahash::AHashSet;
+
+const NAMES_MAX: usize = 4_096;
+/// After this many culprits in a row, all series of their kind are expected to fail.
+const STREAK: u32 = 16;
+
+/// The metric names and the kind of the series that have failed alone.
+#[derive(Debug, Default)]
+pub(super) struct Culprits {
+    names: AHashSet<u64>,
+    /// Never that of plain floats, which every receiver takes.
+    kind: Option<u8>,
+    /// How many in a row have been of that kind.
+    streak: u32,
+}
+
+impl Culprits {
+    pub(super) fn add(&mut self, series: &Series) {
+        self.streak = self.streak.saturating_add(1) * u32::from(Some(series.kind) == self.kind);
+        if self.names.len() >= NAMES_MAX {
+            self.names.clear();
+        }
+        self.names.insert(series.name);
+        self.kind = Some(series.kind).filter(|kind| *kind > 0).or(self.kind);
+    }
+
+    pub(super) fn note_accepted(&mut self, all: &[Series]) {
+        self.kind
+            .take_if(|kind| all.iter().any(|one| one.kind == *kind));
+    }
+
+    pub(super) fn is_like(&self, series: &Series) -> bool {
+        Some(series.kind) == self.kind || self.names.contains(&series.name)
+    }
+
+    /// Whether a search among these series would probably find that all of them fail.
+    pub(super) fn explain(&self, all: &[Series]) -> bool {
+        self.streak >= STREAK && all.iter().all(|one| Some(one.kind) == self.kind)
+    }
+
+    /// Says of each series whether it is unlike the culprits, if that divides them. Within one
+    /// target any two kinds do.
+    pub(super) fn unlike(&self, all: &[Series]) -> Option<Vec<bool>> {
+        let has_one_target = (all.iter()).all(|one| one.record.target == all[0].record.target);
+        let plainest = all
+            .iter()
+            .map(|one| one.kind)
+            .min()
+            .filter(|_| has_one_target);
+        dividing(all, |one| !self.is_like(one))
+            .or_else(|| dividing(all, |one| Some(one.kind) == plainest))
+    }
+}
+
+/// What `is_first` says of each series, unless it says the same of all.
+pub(super) fn dividing(all: &[Series], is_first: impl Fn(&Series) -> bool) -> Option<Vec<bool>> {
+    let are_first = Vec::from_iter(all.iter().map(is_first));
+    (are_first.contains(&true) && are_first.contains(&false)).then_some(are_first)
+}

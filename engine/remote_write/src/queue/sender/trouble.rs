@@ -1,0 +1,419 @@
+//! Keeps trouble with its samples: a batch that keeps failing while other requests pass is deferred.
+//!
+//! A 403, a 429 or a 5xx may be what every request gets, or concern one tenant, target or series.
+//! If no other request shows which, an empty one does. Deferring loses nothing, so that is evidence
+//! enough.
+
+use super::refusals::RefusedSeries;
+use super::reports::answer_text;
+use super::retries::Retry;
+use super::window::{Batch, Kind, Question, State};
+use super::{Sender, SizeLimit};
+use crate::queue::Now;
+use crate::queue::batch::Payload;
+use crate::queue::causes::Cause;
+use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult};
+use ahash::{AHashMap, AHashSet};
+use ringscrape_wal::scrape::Position;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// For this long a failure may be a passing one, or be mended by a `plain` request.
+const PATIENCE_MS: u64 = 10_000;
+/// Failures that are further apart have nothing to do with each other.
+const APART_MS: u64 = 60_000;
+/// A single series that gets a 403 or the like is refused for good at this age. Otherwise one
+/// sample that a firewall dislikes would keep the whole log on disk for ever.
+const FORBIDDEN_MS: i64 = 60 * 60_000;
+/// Targets that are above their rate have this many batches, each with at least this pause.
+const LIMITED_BATCHES: usize = 2;
+const LIMITED_PAUSE_MS: u64 = 3_000;
+const HALVINGS_MAX: u32 = 8;
+
+/// What a lane knows of its failures.
+#[derive(Debug, Default)]
+pub(super) struct Trouble {
+    /// When the latest request began that did not fail.
+    passed_at: Option<u64>,
+    /// The least lag in the present series of failures, and the time of the latest.
+    lag: Option<(i64, u64)>,
+    /// When the next empty request may be sent.
+    empty_ms: u64,
+    /// The statuses for which batches were deferred, and whether a single series has got each.
+    statuses: AHashMap<u16, bool>,
+    /// When a payload has last passed after failing with each status, as it does at a rate limit.
+    passing_ms: AHashMap<u16, u64>,
+    /// When a batch has last passed that waited for the rate of its targets.
+    limited_ms: Option<u64>,
+    /// By this power of two, the batches that are read again are smaller than others.
+    halvings: u32,
+}
+
+impl Trouble {
+    /// Notes that the request that began `at` did not fail.
+    pub(super) fn note_answered(&mut self, at: u64) {
+        (self.passed_at, self.empty_ms) = (self.passed_at.max(Some(at)), 0);
+    }
+
+    /// Whether deferred series compete for a rate.
+    fn is_limited(&self, now: Now) -> bool {
+        self.limited_ms
+            .is_some_and(|at_ms| now.monotonic_ms < at_ms + PATIENCE_MS)
+    }
+
+    /// Whether waiting has lately helped against this failure.
+    fn is_passing(&self, status: u16, now: Now) -> bool {
+        let passed_ms = self.passing_ms.get(&status);
+        passed_ms.is_some_and(|at_ms| now.monotonic_ms < at_ms + APART_MS)
+    }
+}
+
+impl Sender {
+    /// Runs `work` with the size limit that applies to this batch.
+    pub(super) fn with_size_of(&mut self, sequence: u64, work: impl FnOnce(&mut Self)) {
+        match self.lane.window.get(sequence).kind {
+            Kind::Deferred => self.with_deferred_size(work),
+            _ => work(self),
+        }
+    }
+
+    pub(crate) fn with_deferred_size<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let usual = std::mem::replace(&mut self.lane.size, self.lane.deferred_size);
+        let result = work(self);
+        self.lane.deferred_size = std::mem::replace(&mut self.lane.size, usual);
+        result
+    }
+
+    /// Notes that the batch's first payload has passed, in the request that began `at`.
+    pub(super) fn note_passed(&mut self, sequence: u64, at: u64, now: Now) {
+        let lane = &mut *self.lane;
+        lane.trouble.note_answered(at);
+        lane.retries.failures = 0;
+        if lane.window.get(sequence).is_limited {
+            lane.trouble.limited_ms = Some(now.monotonic_ms);
+        }
+        let Some(status) = lane.window.get(sequence).payloads[0].failed_with else {
+            return;
+        };
+
+        if let Some(retry) = lane.retries.of_batch(sequence) {
+            retry.payload.failed_with = Some(status);
+        }
+        match lane.is_stalled() {
+            true => lane.trouble.lag = None,
+            false => drop(lane.trouble.passing_ms.insert(status, now.monotonic_ms)),
+        }
+    }
+
+    /// Handles a failure after which the samples may yet be taken. Returns false if the batch is
+    /// to be retried as in an outage.
+    pub(super) fn defer(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
+        let (lane, now_ms, status) = (
+            &mut *self.lane,
+            now.monotonic_ms,
+            result.status().unwrap_or(0),
+        );
+        let batch = lane.window.get_mut(sequence);
+        if matches!(result, SendResult::Unreached(_) | SendResult::TimedOut) {
+            (
+                batch.first_failure_ms,
+                batch.same_since,
+                batch.stuck_since_ms,
+                lane.trouble.lag,
+            ) = (None, None, None, None);
+            return false;
+        }
+        batch.payloads[0].failed_with = Some(status);
+        let stuck_ms = now_ms - *batch.stuck_since_ms.get_or_insert(now_ms);
+        let is_expected =
+            batch.kind == Kind::Deferred && lane.trouble.statuses.contains_key(&status);
+        if !is_expected && !self.keeps_failing_alone(sequence, stuck_ms, result, now) {
+            return false;
+        }
+        self.lane.trouble.statuses.entry(status).or_default();
+        if is_expected && self.is_limited(sequence, status, stuck_ms, now) {
+            self.retry(sequence, result, now);
+            let batch = self.lane.window.get_mut(sequence);
+            batch.is_limited = true;
+            if let State::Due(due_ms) = &mut batch.state {
+                (*due_ms, batch.earliest_retry_ms) =
+                    (*due_ms + LIMITED_PAUSE_MS + stuck_ms.min(PATIENCE_MS), None);
+            }
+        } else if self.lane.retries.of_batch(sequence).is_some() {
+            self.retry_failed(sequence, result, now);
+        } else {
+            self.defer_batch(sequence, now);
+        }
+        true
+    }
+
+    /// Whether a deferred batch has only targets that are above their rate, which no search mends.
+    fn is_limited(&mut self, sequence: u64, status: u16, stuck_ms: u64, now: Now) -> bool {
+        let lane = &mut *self.lane;
+        let payload = &lane.window.get(sequence).payloads[0];
+        if let [target] = payload.targets()[..] {
+            lane.deferred.note_failed_alone(target);
+        }
+        let is_shared = lane.trouble.is_limited(now);
+        let mut is_stubborn = stuck_ms >= if is_shared { APART_MS } else { PATIENCE_MS };
+        if let Some(retry) = lane.retries.of_batch(sequence) {
+            retry.is_stubborn |= is_stubborn || (retry.is_in_turn && !is_shared);
+            is_stubborn = retry.is_stubborn;
+        }
+        !is_stubborn
+            && lane.trouble.is_passing(status, now)
+            && payload
+                .slices
+                .iter()
+                .all(|one| lane.deferred.has_failed_alone(one))
+    }
+
+    /// Ends a batch by giving its samples to `deferred` and `retries`.
+    fn defer_batch(&mut self, sequence: u64, now: Now) {
+        let (lane, compressor) = (&mut *self.lane, &mut self.compressor);
+        let batch = lane.window.get_mut(sequence);
+        let (mut payloads, is_uneven) = (Vec::from_iter(batch.payloads.drain(..)), batch.is_uneven);
+        if batch.kind == Kind::Deferred {
+            lane.trouble.halvings = (lane.trouble.halvings + 2).min(HALVINGS_MAX);
+        } else {
+            payloads = Vec::from_iter(
+                payloads
+                    .into_iter()
+                    .filter_map(|one| lane.deferred.leave_out(one, compressor)),
+            );
+            if !lane.retries.do_all_fail() {
+                lane.budget.restore_credit();
+            }
+        }
+        lane.window.finish(sequence);
+        // The receiver may have stored a part, and then refuses the first records as out of order.
+        let ends = payloads
+            .iter()
+            .flat_map(|one| &one.slices)
+            .map(|one| one.end);
+        lane.sent.doubt_until(ends.max().unwrap_or_default());
+        for payload in lane.deferred.defer(payloads, is_uneven, compressor) {
+            let failed_ms = payload
+                .failed_with
+                .filter(|_| payload.is_plain && payload.series > 1)
+                .map(|_| now.monotonic_ms);
+            lane.retries.add(payload, now.monotonic_ms).failed_ms = failed_ms;
+        }
+    }
+
+    /// Whether the batch's failures hold up samples that could pass. If that is not known, its next
+    /// attempt follows an empty request.
+    fn keeps_failing_alone(
+        &mut self,
+        sequence: u64,
+        stuck_ms: u64,
+        result: &SendResult,
+        now: Now,
+    ) -> bool {
+        let (lane, now_ms, status) = (
+            &mut *self.lane,
+            now.monotonic_ms,
+            result.status().unwrap_or(0),
+        );
+        let lag_ms = now.unix_ms - lane.oldest_ms().unwrap_or(now.unix_ms);
+        let (trouble, batch) = (&mut lane.trouble, lane.window.get_mut(sequence));
+        let before = trouble.lag.filter(|(_, at_ms)| now_ms < at_ms + APART_MS);
+        let least_ms = before.map_or(lag_ms, |(least_ms, _)| least_ms.min(lag_ms));
+        trouble.lag = Some((least_ms, now_ms));
+        let failing_ms = now_ms - *batch.first_failure_ms.get_or_insert(now_ms);
+        let Some((_, failed_at)) = batch.same_since.filter(|(own, _)| *own == status) else {
+            (batch.same_since, batch.failures_alone) = (Some((status, self.ids.count())), 0);
+            return false;
+        };
+        let is_lasting = match trouble.is_passing(status, now) {
+            // A tenant that is above its rate lets every batch pass in the end, but ever later.
+            true => stuck_ms >= PATIENCE_MS || lag_ms >= 2 * (least_ms + PATIENCE_MS as i64),
+            false => failing_ms >= PATIENCE_MS || trouble.statuses.get(&status) == Some(&true),
+        };
+        let have_others_passed = trouble.passed_at >= Some(failed_at);
+        batch.failures_alone += u32::from(have_others_passed);
+        if is_lasting && !have_others_passed && now_ms >= trouble.empty_ms {
+            trouble.empty_ms = now_ms + (failing_ms / 4).clamp(PATIENCE_MS, APART_MS);
+            batch.question = Some((Question::Empty, result.clone()));
+        }
+        is_lasting && batch.failures_alone > 1 && !lane.retries.is_full()
+    }
+
+    fn retry_failed(&mut self, sequence: u64, result: &SendResult, now: Now) {
+        let is_forbidden = self.action(result) == Action::ConfigFault;
+        let (lane, now_ms) = (&mut *self.lane, now.monotonic_ms);
+        let retry = (lane.retries.of_batch(sequence)).expect("BUG: the batch is no retry");
+        let first = retry.payload.slices[0];
+        let has_passed = lane.deferred.has_passed(first.target);
+        if retry.shown.is_some()
+            && is_forbidden
+            && has_passed
+            && lane.progress_ms > retry.failed_ms
+            && now.unix_ms - first.timestamp_ms >= FORBIDDEN_MS
+        {
+            return self.give_up(sequence, Cause::Refused, result, now);
+        }
+        // The batch may have been split, and some of its parts may have passed.
+        let mut payloads = std::mem::take(&mut lane.window.get_mut(sequence).payloads);
+        lane.window.finish(sequence);
+        let series: u32 = payloads.iter().map(|one| one.series).sum();
+        let failed = (payloads.pop_front()).expect("BUG: an unfinished batch has no payload");
+        let mut whole = std::mem::replace(&mut retry.payload, failed);
+        (retry.batch, retry.failed_ms) = (None, Some(now_ms));
+        if !retry.is_in_turn {
+            lane.budget.spend_spare(1);
+        }
+        if retry.payload.series == 1 {
+            let what = if has_passed { "series" } else { "target" };
+            let answer = format!("{}; the {what} waits in the WAL", answer_text(result));
+            let shown = RefusedSeries::of(&retry.payload, answer, retry.shown.as_ref());
+            lane.reports.note_deferred(retry.shown.insert(shown), now);
+            if lane
+                .trouble
+                .statuses
+                .insert(result.status().unwrap_or(0), true)
+                != Some(true)
+            {
+                // So it was not their size that made the requests fail.
+                lane.size = SizeLimit::new(&self.endpoint);
+                lane.deferred_size = lane.size;
+            }
+            if has_passed {
+                lane.culprits.add(&retry.payload.list()[0]);
+            }
+        }
+        if series < whole.series {
+            // It ends like a retry that has passed, which lets those parts' series go on.
+            whole.failed_with = None;
+            lane.retries.add(whole, now_ms).batch = Some(sequence);
+        }
+        for payload in payloads {
+            lane.retries.add(payload, now_ms);
+        }
+        lane.retries.note_failed(
+            result
+                .retry_after_ms()
+                .map(|ms| now_ms + ms.min(RETRY_AFTER_MS_MAX)),
+        );
+    }
+
+    /// Lets the deferred series go on whose batches have ended.
+    pub(crate) fn settle_deferred(&mut self, now: Now) {
+        let lane = &mut *self.lane;
+        let active = lane.window.active();
+        let has_ended = |one: &Retry| one.batch.is_some_and(|batch| !active.contains(&batch));
+        for passed in lane.retries.end(&mut lane.deferred, has_ended) {
+            lane.budget.note_found();
+            if let Some(status) = passed.payload.failed_with {
+                lane.retries.wake(status);
+            }
+            if passed.pair.is_some() && lane.retries.each().next().is_none() {
+                // All parts have passed, so their content is not at fault.
+                lane.trouble.statuses.clear();
+            }
+        }
+        let is_outage = lane.is_stalled();
+        lane.deferred.end_batches(active, is_outage, now);
+        // What is left here was not in the log any more, or has passed `sample_age_limit`.
+        let gone = lane
+            .deferred
+            .forget_before(lane.deferred.oldest().map_or(u64::MAX, |at| at.segment));
+        if self.endpoint.queue.sample_age_limit_ms > 0 {
+            self.stats.drop_samples(Cause::TooOld, gone);
+        }
+        if lane.deferred.is_empty() {
+            (lane.trouble.statuses, lane.trouble.halvings) = Default::default();
+        }
+    }
+
+    /// Makes batches of the retries that are due.
+    pub(super) fn queue_retries(&mut self, now: Now) {
+        let (backoff, now_ms, lane) = (self.backoff(), now.monotonic_ms, &mut *self.lane);
+        let (known, do_all_fail) = ((&lane.culprits, &lane.deferred), lane.retries.do_all_fail());
+        while let Some(retry) = lane
+            .retries
+            .next(&lane.budget, known, &mut self.compressor, now_ms)
+        {
+            let mut batch = Batch::deferred([retry.payload.clone()].into(), backoff, now_ms);
+            batch.is_searched = !retry.is_in_turn;
+            // If nothing else passes, the connection or the token may be at fault after all.
+            batch.attempt = u32::from(retry.is_in_turn && do_all_fail);
+            retry.batch = Some(lane.window.add(batch));
+        }
+    }
+
+    /// The ranges before `end` in which to read targets again, and the samples for one batch.
+    pub(crate) fn to_resume(
+        &self,
+        end: Position,
+        now: Now,
+    ) -> (AHashMap<u64, Range<Position>>, u32) {
+        let (lane, queue) = (&self.lane, &self.endpoint.queue);
+        let batches_max = queue.requests_in_flight_max.div_ceil(4).max(1) as usize;
+        let samples = lane.deferred_size.batch_samples() >> lane.trouble.halvings;
+        let is_limited = lane.trouble.is_limited(now);
+        let batches_max = [
+            batches_max,
+            if is_limited {
+                LIMITED_BATCHES
+            } else {
+                batches_max
+            },
+        ];
+        (lane.deferred.to_resume(end, batches_max), samples)
+    }
+
+    /// Takes the `payloads` that reading these `targets` again up to `next` has given.
+    pub(crate) fn resume(
+        &mut self,
+        targets: &AHashMap<u64, Range<Position>>,
+        next: Position,
+        payloads: Vec<Payload>,
+        now: Now,
+    ) {
+        let (backoff, lane) = (self.backoff(), &mut *self.lane);
+        let timestamp_ms = payloads.first().map(|one| one.timestamp_ms);
+        let picked = payloads
+            .into_iter()
+            .filter_map(|one| lane.deferred.pick(one, &mut self.compressor));
+        let payloads = VecDeque::from_iter(picked);
+        let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
+        // The slices of one record may be in flight together.
+        let is_one_record = (payloads.iter().flat_map(|one| &one.slices))
+            .all(|one| Some(one.position) == payloads[0].first);
+        let groups = match is_one_record {
+            true => Vec::from_iter(payloads.into_iter().map(|one| [one].into())),
+            false => vec![payloads],
+        };
+        let added = groups.into_iter().map(|own| {
+            lane.window
+                .add(Batch::deferred(own, backoff, now.monotonic_ms))
+        });
+        let batch = added
+            .map(|sequence| sequence..sequence + 1)
+            .reduce(|first, last| first.start..last.end);
+        lane.trouble.halvings = lane.trouble.halvings.saturating_sub(1);
+        let batch_of = |key| {
+            targets
+                .contains_key(&key)
+                .then(|| batch.clone().filter(|_| keys.contains(&key)))
+        };
+        lane.deferred.advance(next, timestamp_ms, batch_of);
+    }
+
+    /// Drops the deferred samples before `until`, which were deleted from the log.
+    pub(super) fn lose_deferred(&mut self, until: Position, cause: Cause) {
+        let lane = &mut *self.lane;
+        let is_lost = |one: &Retry| {
+            one.batch.is_none() && one.payload.slices.iter().all(|one| one.position < until)
+        };
+        let lost = lane.retries.end(&mut lane.deferred, is_lost);
+        let samples: u64 = lost
+            .iter()
+            .map(|one| u64::from(one.payload.samples()))
+            .sum();
+        self.stats
+            .drop_samples(cause, samples + lane.deferred.forget_before(until.segment));
+        lane.deferred.map_positions(|at| at.max(until));
+    }
+}

@@ -1,0 +1,160 @@
+//! Tests that series which keep failing wait in the log, also over a restart, while the rest go on.
+
+use super::bench::{START_MS, name, now_of, queue_options, source, status};
+use super::decode::{TimeSeries, decode_body};
+use super::log::Log;
+use super::model::endpoint;
+use super::simulation::Receiver;
+use crate::queue::causes::Cause;
+use crate::queue::endpoint::{Asker, EndpointQueue, Event};
+use ringscrape_model::routing::Tenants;
+use ringscrape_model::settings::Endpoint;
+use ringscrape_wal::cursor::Part;
+
+const TARGETS: usize = 4;
+const SERIES: usize = 10;
+
+type IsBad = fn(&TimeSeries) -> bool;
+const NOTHING: IsBad = |_| false;
+const A_TARGET: IsBad = |one| one.labels[1].1 == "t1";
+const A_SERIES: IsBad = |one| A_TARGET(one) && name(one) == "m3";
+
+struct World {
+    endpoint: Endpoint,
+    log: Log,
+    queue: EndpointQueue,
+    parts: Vec<Part>,
+    receiver: Receiver,
+    now_ms: u64,
+}
+
+impl World {
+    fn new(has_tenants: bool) -> Self {
+        let tenants = Tenants {
+            label: "target".into(),
+            header: "X-Scope-OrgID".into(),
+            default: None,
+            count_max: 9,
+        };
+        let endpoint =
+            endpoint().with_settings(|own| own.routing.tenants = has_tenants.then_some(tenants));
+        let log = Log::new();
+        let options = queue_options(endpoint.clone(), (log.end(), log.end()), log.end());
+        Self {
+            queue: EndpointQueue::new(options, &[], (Default::default(), 1), now_of(START_MS)),
+            endpoint,
+            log,
+            parts: Vec::new(),
+            receiver: Receiver {
+                series_max: usize::MAX,
+                ..Receiver::default()
+            },
+            now_ms: START_MS,
+        }
+    }
+
+    fn restart(&mut self) {
+        self.log.segment += 1;
+        let options = queue_options(self.endpoint.clone(), self.queue.cursor(), self.log.end());
+        self.queue = EndpointQueue::new(
+            options,
+            &self.parts,
+            (Default::default(), 1),
+            now_of(self.now_ms),
+        );
+    }
+
+    /// Scrapes every 15 s. No sample may come out of order. Returns the number of samples stored.
+    fn run(&mut self, rounds: usize, code: u16, is_bad: IsBad) -> usize {
+        for step in 0..rounds * 150 {
+            self.now_ms += 100;
+            for key in (0..TARGETS as u64).filter(|_| step % 150 == 0) {
+                self.log
+                    .append(source(key, SERIES).scrape(self.now_ms as i64, || 1.5));
+            }
+            let (now, mut out) = (now_of(self.now_ms), Vec::new());
+            self.queue.poll(&mut self.log, now, 8, &mut out);
+            self.queue
+                .take_parts()
+                .into_iter()
+                .for_each(|parts| self.parts = parts);
+            for request in out.into_iter().map(|one| one.request) {
+                let series = decode_body(&request.body).series;
+                let fails = series.iter().any(is_bad);
+                assert!(fails || self.receiver.take(request.form, &series).0 == 204);
+                self.queue.on_result(
+                    request.id,
+                    &status(if fails { code } else { 204 }, ""),
+                    1_000,
+                    now,
+                );
+            }
+        }
+        self.receiver.stored.values().map(Vec::len).sum()
+    }
+}
+
+#[test]
+fn the_rest_goes_on_and_what_has_failed_arrives_later() {
+    for (is_bad, bad) in [(A_SERIES, 1), (A_TARGET, SERIES)] {
+        for (code, has_tenants) in [(403, false), (429, false), (500, false), (500, true)] {
+            let (mut world, good) = (World::new(has_tenants), TARGETS * SERIES - bad);
+            assert_eq!(
+                world.run(20, code, is_bad),
+                20 * good,
+                "{code} {has_tenants}"
+            );
+            assert!(world.queue.refused_series()[0].labels.contains("t1"));
+            assert!(matches!(world.queue.take_events()[0], Event::Deferred(_)));
+            world.restart();
+            assert_eq!(
+                world.run(20, code, is_bad),
+                40 * good,
+                "{code} {has_tenants}"
+            );
+            assert_eq!(world.queue.stats().samples_pending, 40 * bad as u64);
+            assert_eq!(world.run(4, code, NOTHING), 44 * TARGETS * SERIES);
+            assert_eq!(world.queue.cursor().0, world.log.end());
+            assert_eq!(
+                (world.queue.stats().samples_failed(), world.parts.len()),
+                (0, 0)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_cap_counts_the_deferred_samples_that_it_deletes() {
+    let mut world = World::new(false);
+    world.run(20, 500, A_SERIES);
+    world.log.segment += 1;
+    world.queue.lose_by(world.log.end(), Cause::DiskUsage, 0);
+    assert_eq!(world.run(4, 500, NOTHING), 24 * TARGETS * SERIES - 20);
+    assert_eq!(world.queue.stats().samples_dropped.iter().sum::<u64>(), 20);
+}
+
+#[test]
+fn a_fence_stays_closed_only_for_deferred_targets() {
+    let (mut former, mut next) = (World::new(false), World::new(false));
+    former.run(8, 429, A_TARGET);
+    next.queue.hold(1, &[0, 1, 2], next.log.end());
+    assert_eq!(next.run(2, 429, NOTHING), 2 * SERIES);
+    for (rounds, targets) in [(4, TARGETS - 1), (6, TARGETS)] {
+        let lacking = former.queue.lacking(former.log.end(), true, Asker::FOR_ALL);
+        next.queue.let_go(1, &lacking.unwrap());
+        assert_eq!(next.run(2, 429, NOTHING), rounds * targets * SERIES);
+        former.run(4, 429, NOTHING);
+    }
+}
+
+#[test]
+fn a_forbidden_sample_frees_the_log_after_an_hour_but_a_5xx_drops_none() {
+    for (code, failed) in [(403, 1), (500, 0)] {
+        let mut world = World::new(false);
+        world.run(250, code, |one| {
+            A_SERIES(one) && one.samples[0].1 < START_MS as i64 + 1_000
+        });
+        assert_eq!(world.queue.stats().samples_failed(), failed);
+        assert_eq!(world.queue.is_drained(), failed > 0);
+    }
+}
