@@ -32,7 +32,8 @@ pub struct View {
 pub struct JobRing {
     /// The hash of the job settings that the members scraping the job agree on.
     pub config_hash: u64,
-    /// The number of members whose settings are not in force, and that own none of the job's targets.
+    /// The number of members whose settings are not in force, and that own none of the job's
+    /// targets.
     pub others: u32,
     /// The hashes of other settings that give the same targets, and so are in force too.
     alike: Vec<u64>,

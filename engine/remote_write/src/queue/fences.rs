@@ -79,8 +79,8 @@ impl Fences {
         }));
     }
 
-    /// Opens a fence for all tenants and targets but the `lacking` ones. What was opened is not closed
-    /// again. Returns whether that has changed its targets.
+    /// Opens a fence for all tenants and targets but the `lacking` ones. What was opened is not
+    /// closed again. Returns whether that has changed its targets.
     pub(super) fn open(&mut self, id: u64, lacking: &[&str]) -> bool {
         let (lacking, entries): (Vec<&str>, Vec<&str>) =
             lacking.iter().partition(|one| is_tenant(one));

@@ -10,7 +10,8 @@ use tracing::info;
 pub(super) struct Identities {
     pub(super) identity: String,
     pub(super) former: Vec<Box<str>>,
-    /// What its identity would be without a name, if that is among `former` although nobody said so.
+    /// What its identity would be without a name, if that is among `former` although nobody said
+    /// so.
     pub(super) unnamed: String,
 }
 

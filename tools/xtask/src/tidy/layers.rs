@@ -36,7 +36,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("server", "runtime client config"),
     ("store", "cluster model runtime client config gossip"),
     ("service", "base model client config store"),
-    ("metrics", "wal discovery remote-write shard"),
+    ("metrics", "wal model discovery remote-write shard"),
     (
         "api",
         "wal cluster model runtime config target discovery shard server store service metrics",
@@ -51,7 +51,7 @@ const MAY_USE: &[(&str, &str)] = &[
     (
         "ringscrape",
         "wal model client config target discovery kubernetes exposition remote-write shard api \
-         engine load",
+         runtime engine load",
     ),
     ("micro", "base wal cluster engine"),
     ("tests", "wal cluster"),

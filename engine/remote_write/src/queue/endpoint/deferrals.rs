@@ -2,8 +2,9 @@
 //!
 //! Their parts are named `deferred N LABELS TARGET SERIES`, after the tenant's own if there are
 //! tenants. Each has the position at which these series go on, and that of the stream's head.
-//! Without `SERIES` it stands for the rest of the target, and `deferred N SAMPLES` counts the samples
-//! that wait in one segment. A release that ignores these parts sends all from the cursor on again.
+//! Without `SERIES` it stands for the rest of the target, and `deferred N SAMPLES` counts the
+//! samples that wait in one segment. A release that ignores these parts sends all from the cursor
+//! on again.
 
 use super::EndpointQueue;
 use super::tenant::{Tenant, tenant_of};

@@ -266,7 +266,8 @@ impl Sender {
         }
     }
 
-    /// Drops the samples at the front of the batch that are known to be too old, and tests the next.
+    /// Drops the samples at the front of the batch that are known to be too old, and tests the
+    /// next.
     fn drop_too_old(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
         let until_ms = self.lane.ages.too_old.get(now);
         while self.lane.window.active().contains(&sequence) {

@@ -44,7 +44,8 @@ pub(super) struct Retry {
     pub(super) pair: Option<u64>,
     /// Whether it is being sent because it was its turn.
     pub(super) is_in_turn: bool,
-    /// Whether waiting has not helped it or the payload that it was part of, as it would at a limit.
+    /// Whether waiting has not helped it or the payload that it was part of, as it would at a
+    /// limit.
     pub(super) is_stubborn: bool,
     /// Set for a single series that has failed.
     pub(super) shown: Option<RefusedSeries>,

@@ -164,7 +164,8 @@ impl Sender {
                 self.give_up_refused(sequence, &all, cause, result, now);
             }
         } else if let Some(are_unlike) = are_unlike {
-            // No series may get a record ahead of others, which `arrival` would then take for stored.
+            // No series may get a record ahead of others, which `arrival` would then take for
+            // stored.
             let firsts = self.lane.window.get(sequence).payloads[0].first_records();
             let are_earlier = dividing(&all, |one| firsts.contains(&one.record.position));
             self.split_first(sequence, &are_earlier.unwrap_or(are_unlike));

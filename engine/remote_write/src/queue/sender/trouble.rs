@@ -1,4 +1,4 @@
-//! Keeps trouble with its samples: a batch that keeps failing while other requests pass is deferred.
+//! Keeps trouble with its samples: a batch that keeps failing while others pass is deferred.
 //!
 //! A 403, a 429 or a 5xx may be what every request gets, or concern one tenant, target or series.
 //! If no other request shows which, an empty one does. Deferring loses nothing, so that is evidence

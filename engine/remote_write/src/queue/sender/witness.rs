@@ -22,8 +22,9 @@ const REFUSALS_IN_A_ROW_MAX: u32 = 6;
 const REFUSALS_BEFORE_CANARY: u32 = 2 * REFUSALS_IN_A_ROW_MAX;
 /// For this long after an accepted canary, the next one does not wait for them.
 const CANARY_AGAIN_MS: u64 = 60_000;
-/// A canary has the time of the refused samples, and moves towards now by at most this much while it is
-/// refused. Prometheus takes nothing that is an hour older than its newest sample of any series.
+/// A canary has the time of the refused samples, and moves towards now by at most this much while
+/// it is refused. Prometheus takes nothing that is an hour older than its newest sample of any
+/// series.
 const CANARY_STEP_MS: i64 = 30 * 60_000;
 const CANARY_STEP_MS_MIN: i64 = 10_000;
 /// How often a request is repeated whole if its error has passed before.
