@@ -3,7 +3,7 @@
 //! Each refused request uses up credit and each accepted one earns some; without credit, a refused
 //! request of the plain size is dropped instead of bisected, as Prometheus drops it.
 //!
-//! Looking again among series that have failed before is paid from *spare* credit. That grows
+//! Looking again among series that have failed before also takes *spare* credit. That grows
 //! slowly unless it finds something, so that a lasting refusal costs few requests.
 
 /// The initial credit: the number of refused requests that the search for bad series may cause
@@ -129,6 +129,10 @@ impl SearchBudget {
     /// Raises the credit to what it was at first.
     pub(super) fn restore_credit(&mut self) {
         self.credit = self.credit.max(CREDIT);
+        self.restore_spare();
+    }
+
+    pub(super) fn restore_spare(&mut self) {
         self.spare = self.spare.max(CREDIT.into());
     }
 

@@ -119,7 +119,9 @@ impl Sender {
         let all = payload.list();
         let are_suspects = all.iter().all(|one| self.lane.refusals.is_suspect(one));
         // A search that ends above single series proves nothing, so save up for a whole one.
-        let is_saving = are_suspects && !self.lane.budget.can_spare(splits_to_single(payload));
+        let (budget, splits) = (&self.lane.budget, splits_to_single(payload));
+        let is_saving =
+            are_suspects && !(budget.can_spare(splits) && budget.has_credit_for(splits));
         let are_unlike = self
             .lane
             .culprits
@@ -127,7 +129,9 @@ impl Sender {
             .filter(|_| !is_saving && cause != Cause::OutOfOrder);
         let is_in_vain = self.lane.trials.has_stored(payload)
             || (self.lane.culprits.explain(&all) && !(are_suspects && self.lane.budget.is_idle()));
-        let is_spent = are_unlike.is_none() && (is_in_vain || self.search_is_spent(sequence, now));
+        // Setting a whole kind apart is always worth a request.
+        let is_free = are_unlike.is_some() && all.iter().any(|one| one.kind != all[0].kind);
+        let is_spent = !is_free && (is_in_vain || self.search_is_spent(sequence, now));
         let is_last_step = payload.series == 1 || is_saving || is_spent;
         let may_drop = match cause {
             Cause::OutOfOrder => Some(true),
@@ -155,7 +159,7 @@ impl Sender {
         }
         if self.divide_by_age(sequence, &all, may_drop.then_some(cause), result, now) {
             return;
-        } else if !are_suspects {
+        } else if !is_saving {
             self.lane.budget.note_refused();
         }
         if may_drop && is_last_step {

@@ -158,7 +158,7 @@ impl Sender {
             next_due_ms = Some(next_due_ms.map_or(at_ms, |next| next.min(at_ms)));
         };
         let mut active = self.lane.window.active().to_vec();
-        if are_apart {
+        if are_apart && !self.lane.deferred.is_empty() {
             // They take turns, so that a long search does not hold up a short one.
             active.sort_by_key(|sequence| self.lane.window.get(*sequence).state);
         }

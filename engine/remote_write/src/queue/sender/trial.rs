@@ -418,6 +418,9 @@ impl Sender {
             return;
         }
         self.lane.trials.cut_at = self.lane.trials.refusals * 2;
+        if !payload.has_a_target_twice() {
+            return self.lane.budget.restore_spare();
+        }
         self.lane.budget.restore_credit();
         let firsts = payload.first_records();
         let parts =
