@@ -216,7 +216,7 @@ impl SavedFences {
                 };
                 // The wait for a silent holder must not begin anew with each restart or move.
                 let silent_ms = saved.unanswered_since_ms.map(|it| now.unix_ms.abs_diff(it));
-                let silent_ms = silent_ms.unwrap_or(0).min(PATIENCE_MS - START_MS);
+                let silent_ms = silent_ms.unwrap_or(0).min(PATIENCE_MS - ANSWER_MS);
                 fence.answered_ms = fence.answered_ms.saturating_sub(silent_ms);
                 fence.patient_until_ms -= silent_ms;
                 // An older release's id has no time. Once the awaited log has moved, `since_ms` is

@@ -86,6 +86,7 @@ struct Log {
 pub struct Custody {
     me: String,
     shard_count: usize,
+    started: Now,
     now: Now,
     arrivals: Arrivals,
     results: results::Results,
@@ -130,6 +131,7 @@ impl Custody {
         let mut this = Self {
             me: me.to_owned(),
             shard_count,
+            started: now,
             now,
             arrivals: Arrivals::new(&earlier.peers, now.unix_ms),
             results: results::Results::new(
@@ -171,7 +173,7 @@ impl Custody {
         let now = self.now;
         let mut fences = saved.clone().restore(|| self.number(), now);
         for fence in &mut fences {
-            fence.allow_for_start(now);
+            fence.allow_for_start(self.started);
             self.ask_shards(&id, hold(fence), |_, _| {});
         }
         let log = Log {
