@@ -176,7 +176,11 @@ impl EndpointQueue {
                 Order::FreshFirst => LAST_SHARE,
                 _ => PLANNED_SHARE,
             };
-            if !tenant.is_split() {
+            if !tenant.is_split() && before == Order::WindowTooSmall {
+                // The samples that have waited are the backlog now, until `review` judges them.
+                self.set_order(index, before);
+                has_changed = true;
+            } else if !tenant.is_split() {
                 self.set_order(index, Order::OldestFirst);
             } else if tenant.streams[0].oldest_pending_ms().is_none() {
                 self.set_order(index, before);

@@ -239,7 +239,8 @@ impl EndpointQueue {
     ) -> Polled {
         let before = out.len();
         self.guard_backlogs(now);
-        let resumed = self.has_deferred().then(|| self.resume(source, now));
+        let had_deferred = self.has_deferred();
+        let resumed = had_deferred.then(|| self.resume(source, now));
         let mut polled = match self.has_tenants() {
             true => self.poll_tenants(source, now, free, out),
             false => self.poll_streams(source, now, free, out),
@@ -257,6 +258,9 @@ impl EndpointQueue {
                 .into_iter()
                 .chain(resumed.wake_at_ms)
                 .min();
+        }
+        // A cap may have ended the last deferral since the previous poll.
+        if had_deferred || self.saved.has_deferred() || !self.deferred_targets.0.is_empty() {
             self.note_deferred(now);
         }
         self.thaw(source);

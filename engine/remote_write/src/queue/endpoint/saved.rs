@@ -56,6 +56,10 @@ pub(super) struct Saved {
 }
 
 impl Saved {
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
     pub(super) fn set_deferred(&mut self, parts: Vec<Part>, next_due_ms: u64) {
         (self.deferred, self.is_deferred_new, self.deferred_due_ms) = (parts, true, next_due_ms);
     }
