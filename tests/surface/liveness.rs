@@ -60,11 +60,11 @@ fn freeze(thread: &str, problem: &str, flags: &[&str]) {
         &[&["--shards=2"], flags].concat(),
     )
     .ready();
-    let probes = || ["/-/healthy", "/-/ready"].map(|path| engine.get(path).unwrap());
+    let probes = || ["/-/healthy", "/-/ready"].map(|path| engine.get(path).expect("an answer"));
     let wait_for = |status| {
         wait::until_some("the probes change", Duration::from_secs(180), || {
             // Readiness waits for the control loop until that is known to be stuck.
-            (engine.get("/-/healthy").unwrap().status == status)
+            (engine.get("/-/healthy").expect("an answer").status == status)
                 .then(probes)
                 .filter(|all| all.iter().all(|one| one.status == status))
         })
@@ -72,7 +72,7 @@ fn freeze(thread: &str, problem: &str, flags: &[&str]) {
     wait_for(200);
     // A shard that is still starting might be frozen with the lock of the process' output.
     engine.process.wait_for_line(&["WAL opened", "shard-001"]);
-    assert_eq!(engine.get("/metrics").unwrap().status, 200);
+    assert_eq!(engine.get("/metrics").expect("an answer").status, 200);
     let frozen = match Frozen::named(engine.process.id(), thread) {
         Ok(frozen) => frozen,
         Err(error) => {

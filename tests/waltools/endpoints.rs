@@ -227,7 +227,7 @@ fn sorting_by(header: &'static str, down: &'static str) -> (Recorder, Accepted) 
         if owner == down {
             return Answer::status(503);
         }
-        let mut series = decode(request).unwrap();
+        let mut series = decode(request).expect("a valid request");
         series.retain(|one| one.labels.iter().any(|(_, value)| value == "x"));
         let samples = series.iter().flat_map(|one| &one.samples);
         let numbers = samples
@@ -235,7 +235,7 @@ fn sorting_by(header: &'static str, down: &'static str) -> (Recorder, Accepted) 
             .filter(|it| !it.is_nan());
         shared
             .lock()
-            .unwrap()
+            .expect("no panic")
             .entry(owner.to_owned())
             .or_default()
             .extend(numbers.map(|it| it as u64));
@@ -249,7 +249,7 @@ fn first_of(setup: &Setup, accepted: &Accepted, owner: &str) -> u64 {
     let newest = setup.exporter.scrapes() + 1;
     let state = || format!("{accepted:?}");
     wait::until("a new scrape arrives", LIMIT, state, || {
-        let numbers = accepted.lock().unwrap().get(owner)?.clone();
+        let numbers = accepted.lock().expect("no panic").get(owner)?.clone();
         (*numbers.last()? > newest).then_some(*numbers.first()?)
     })
 }
