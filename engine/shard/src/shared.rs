@@ -26,6 +26,7 @@ impl Shared {
     }
 
     /// How far the backlogs of this process and its peers have been sent.
+    #[doc(hidden)]
     pub fn fronts(&self) -> &Fronts {
         &self.delivery.fronts
     }

@@ -88,6 +88,7 @@ impl ShardLog {
 #[doc(hidden)]
 impl ShardLog {
     /// Replaces the size limit of a log that gets no more records.
+    #[doc(hidden)]
     pub fn set_retention_bytes(&mut self, bytes_max: u64) {
         self.options.retention_bytes_max = Some(bytes_max);
     }
