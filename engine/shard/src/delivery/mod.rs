@@ -105,6 +105,7 @@ struct Site {
     fences: BTreeMap<u64, Fence>,
     keeps_refused: bool,
     is_flushing: bool,
+    is_clustered: bool,
 }
 
 impl Site {
@@ -138,6 +139,7 @@ impl Site {
         if !queue.has_parts() {
             cursors.set_parts(identity, &[]);
         }
+        queue.set_clustered(self.is_clustered);
         if let Some(form) = form {
             queue.know_form(form);
         }
@@ -168,6 +170,7 @@ impl Delivery {
                 fences: BTreeMap::new(),
                 keeps_refused: false,
                 is_flushing: false,
+                is_clustered: options.standstill_ms > 0,
             },
             links: None,
             skipped: 0,

@@ -362,6 +362,14 @@ impl Batcher {
         self.timing.hurry(now.monotonic_ms);
     }
 
+    pub(super) fn set_clustered(&mut self, is_clustered: bool) {
+        self.timing.is_clustered = is_clustered;
+    }
+
+    pub(super) fn wait_ms(&self) -> u64 {
+        (self.timing).wait_ms(self.endpoint.queue.batch_send_deadline_ms)
+    }
+
     pub(super) fn is_hurried(&self, now: Now) -> bool {
         self.timing.is_hurried(now.monotonic_ms)
     }

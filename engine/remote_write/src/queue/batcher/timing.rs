@@ -15,10 +15,13 @@ const LEFT_OVER_DEADLINE_MS: u64 = 500;
 /// How long batches are sent early, even if small, after targets are handed over to another node.
 /// That node waits for the targets' last records, which may not have been read from the log yet.
 const HURRY_MS: u64 = 2_000;
+/// The default of `batch_send_deadline`.
+const DEFAULT_DEADLINE_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Timing {
     is_flushing: bool,
+    pub(super) is_clustered: bool,
     /// When the next log record is expected.
     next_record_ms: u64,
     /// Until this time, small batches close early instead of waiting for more samples.
@@ -47,12 +50,21 @@ impl Timing {
         self.next_record_ms = next_record_ms;
     }
 
+    /// How long a few samples may wait for more. If a node of a cluster dies, its peers overtake
+    /// what it has not sent, so by default it keeps no more than a kill costs anyway.
+    pub(super) fn wait_ms(&self, configured_ms: u64) -> u64 {
+        match configured_ms {
+            DEFAULT_DEADLINE_MS if self.is_clustered => WORTH_DEADLINE_MS,
+            _ => configured_ms,
+        }
+    }
+
     /// When `open` has waited long enough, if the configuration lets it wait for `wait_ms`.
     pub(super) fn deadline_ms(&self, open: &OpenBatch, wait_ms: u64, now_ms: u64) -> u64 {
         let is_urgent = self.is_hurried(now_ms) || open.has_rest();
         let early_ms = match open.raw_len() {
             _ if is_urgent => WORTH_DEADLINE_MS,
-            ..BATCH_BYTES_WORTH => wait_ms,
+            ..BATCH_BYTES_WORTH => self.wait_ms(wait_ms),
             _ if open.is_left_over() => LEFT_OVER_DEADLINE_MS,
             _ => WORTH_DEADLINE_MS,
         };

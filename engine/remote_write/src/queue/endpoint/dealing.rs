@@ -256,7 +256,7 @@ impl EndpointQueue {
         }
         let (bytes, before) = (&mut self.dealer.bytes[class(stream)], stream.inbox.bytes());
         if before < INBOX_BYTES_MAX && *bytes < BYTES_MAX {
-            let due_ms = now.monotonic_ms + endpoint.queue.batch_send_deadline_ms;
+            let due_ms = now.monotonic_ms + self.pipeline.batcher.wait_ms();
             stream.inbox.push(entry, due_ms);
             *bytes += stream.inbox.bytes() - before;
             if endpoint.send_metadata {

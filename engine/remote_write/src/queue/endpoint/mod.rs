@@ -435,6 +435,11 @@ impl EndpointQueue {
         self.pipeline.batcher.hurry(now);
     }
 
+    /// Sets whether other nodes take the targets over if this one dies.
+    pub fn set_clustered(&mut self, is_clustered: bool) {
+        self.pipeline.batcher.set_clustered(is_clustered);
+    }
+
     /// Frees the cache entries of blocks and targets that no longer exist. Call it regularly.
     pub fn sweep_derived(&mut self) {
         self.pipeline.batcher.sweep();
