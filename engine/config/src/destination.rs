@@ -104,6 +104,17 @@ impl Destination {
             && self.keeps_tenant_in(&other)
     }
 
+    /// Whether its successor `heir` has its tenant and user, or is said to continue it anyway.
+    #[doc(hidden)]
+    pub fn may_be_sent_by(&self, heir: &Endpoint) -> bool {
+        let heir = Self::of(heir);
+        let goes_by_label = matches!(self.tenant_parts, Some((_, None)));
+        self.is_listed_by(&heir)
+            || self.keeps_tenant_in(&heir)
+                && (!goes_by_label || self.tenant == heir.tenant)
+                && (self.user.is_none() || self.user == heir.user)
+    }
+
     /// Whether the endpoint belongs to stored configurations. These have different owners, so only
     /// their former identities say which continues which, except within one configuration.
     pub fn is_stored(&self) -> bool {

@@ -101,7 +101,9 @@ impl Arrivals {
             follows_none && view.index_of(timeline.me()).is_some() && (*at > current || !had_owners)
         });
         let is_new = first.is_some() && self.first_owner_ms < now_ms;
-        self.first_owner_ms = first.map_or(self.first_owner_ms, |at| views[at].0.max(now_ms));
+        // Another node may turn out to begin sooner.
+        let past_ms = self.first_owner_ms.min(now_ms);
+        self.first_owner_ms = first.map_or(past_ms, |at| views[at].0.max(now_ms));
         (self.timeline, self.has_new_timeline) = (Some(timeline), true);
         self.remember(now_ms);
         is_new
@@ -175,7 +177,8 @@ impl Arrivals {
         for one in added.filter(|one| one.is_after_crash || one.from_ms >= before_ms) {
             let is_moved = has_new_timeline || one.from_ms > now_ms;
             // In a cluster at rest, a new target has had no other owner.
-            let is_covered = one.from_ms <= self.first_owner_ms || self.stays(&one, now_ms);
+            let is_covered =
+                one.from_ms <= self.first_owner_ms.min(now_ms) || self.stays(&one, now_ms);
             if (is_moved || self.views.len() > 1) && !is_covered {
                 let due_ms = one.from_ms.saturating_sub(LEAD_MS);
                 self.due_ms = Some(self.due_ms.map_or(due_ms, |at_ms| at_ms.min(due_ms)));
@@ -207,6 +210,7 @@ impl Arrivals {
         self.remember(now_ms);
         let is_due = |_: &u64, (one, _): &mut (Assigned, bool)| one.from_ms <= now_ms + LEAD_MS;
         let mut due = Vec::from_iter(self.expected.extract_if(is_due));
+        due.retain(|(_, (one, _))| one.from_ms > self.first_owner_ms);
         due.sort_unstable_by_key(|(key, _)| *key);
         self.expected.shrink_to_fit();
         let later = self.expected.values().map(|(one, _)| one.from_ms - LEAD_MS);

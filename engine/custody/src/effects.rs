@@ -1,9 +1,11 @@
 //! Defines what [`Custody`](crate::Custody) has its caller do, and the outcomes that it gets back.
 
+use crate::catalog::{Lent, Scrapes};
 use crate::fences::{SavedFences, Targets};
-use crate::protocol::{LogId, Mark, MovedLog, Notice, Progress, Question};
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Passage, Progress, Question};
+use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_config::Destination;
-use ringscrape_remote_write::{LastAnswer, QueueStats};
+use ringscrape_remote_write::internal::QueueState;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +27,16 @@ pub enum Effect {
         fence: u64,
         lacking: Arc<[String]>,
     },
+    /// Tell the node's own shards about the targets of these last scrapes.
+    TellShards(ShardNews, Scrapes),
+    /// Send encoded last scrapes to a node, for its `Custody::take_over`. `Done` or `Undelivered`.
+    Deliver(Ticket, String, Passage, Vec<u8>),
+    /// Ask a node's jobs how to scrape these targets. `Lent`.
+    Borrow(Ticket, String, Vec<(u64, String)>),
+    /// Ask the jobs of all these nodes at once who owns these targets. `Owners`.
+    AskOwners(Ticket, Vec<String>, Vec<(u64, String)>),
+    /// Call `Custody::take_lent` and `Custody::settle`, which need the jobs.
+    Settle,
     /// Ask the node of this name, which passes the question to `Custody::answer`.
     AskPeer(Ticket, String, Question),
     /// Send `Question::Hear` to all these nodes, without waiting for one after the other. `Told`.
@@ -58,6 +70,19 @@ pub enum Effect {
     Note(Note),
 }
 
+/// What has become of some targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShardNews {
+    /// They come to this node.
+    TakeOver,
+    /// They have gone on to another at this time.
+    PassedOn(i64),
+    /// Their new owner has not got their handover.
+    NotHandedOver,
+    /// They no longer exist, so their series need staleness markers.
+    Ended,
+}
+
 /// A question to all shards of a log. Replies have one item for each shard.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs)]
@@ -86,21 +111,6 @@ pub struct ShardState {
     pub endpoints: Vec<QueueState>,
 }
 
-/// How one shard gets on with one endpoint.
-#[derive(Debug, Clone, Default)]
-pub struct QueueState {
-    /// The endpoint's identity.
-    pub identity: String,
-    /// The queue's counters.
-    pub stats: QueueStats,
-    /// Whether everything logged is acknowledged.
-    pub is_drained: bool,
-    /// The receiver's latest response.
-    pub answer: Option<LastAnswer>,
-    /// The receiver's latest error response.
-    pub error: Option<LastAnswer>,
-}
-
 /// Another member of the cluster.
 #[derive(Debug, Clone)]
 pub struct Member {
@@ -123,6 +133,11 @@ pub enum Reply {
     Failed,
     /// The peer's release does not know the question.
     Unsupported,
+    /// Why a node has not confirmed last scrapes.
+    Undelivered(String),
+    Lent(Vec<Lent>),
+    /// By node, and then by target. A silent node has no items, and an older release is left out.
+    Owners(Vec<Vec<Owner>>),
     Positions(Vec<Position>),
     /// By shard, and then by mark.
     ShardsLack(Vec<Vec<Vec<String>>>),
@@ -137,6 +152,7 @@ pub enum Reply {
     Progress(BTreeMap<String, Progress>),
     /// The adopted log is not on the node: it has been sent, or it has moved on.
     Sent,
+    PutOff(Vec<String>),
     MovedLogs(Vec<MovedLog>),
     Destinations(Vec<Destination>),
     /// With the times at which they were heard, oldest first.
@@ -153,6 +169,8 @@ pub enum Note {
     GaveUp { node: String, reason: &'static str },
     /// An adopted log of this node is deleted with a backlog for which no endpoint was found.
     Expired { node: String },
+    /// This node has not got the handover of so many targets, for this reason.
+    NotHandedOver(String, usize, String),
     /// No peer has taken the log, so it stays on this disk.
     NotAdopted(LogId),
     /// A peer has the log, but it also stays here, because not all nodes can learn of that.

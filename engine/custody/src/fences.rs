@@ -17,7 +17,7 @@ pub(crate) const GONE_MS: i64 = 7 * 24 * 3_600_000;
 /// How long a holder that runs may take to answer.
 const ANSWER_MS: u64 = 2_000;
 /// After a start, how long this node needs to find its peers and to try its receivers.
-const START_MS: u64 = 10_000;
+pub(crate) const START_MS: u64 = 10_000;
 
 /// The keys of targets, by shard.
 pub type Targets = Arc<[Arc<[u64]>]>;
@@ -96,6 +96,11 @@ impl Fence {
         self.targets.iter().flat_map(|keys| keys.iter().copied())
     }
 
+    /// When it was closed, on the wall clock.
+    pub(crate) fn since_ms(&self) -> i64 {
+        time_of(self.id).map_or(self.source_since_ms, |at_ms| at_ms as i64)
+    }
+
     pub(crate) fn silent_ms(&self, now: Now) -> u64 {
         now.monotonic_ms.saturating_sub(self.answered_ms)
     }
@@ -104,9 +109,9 @@ impl Fence {
         now.monotonic_ms.saturating_sub(self.closed_ms)
     }
 
-    pub(crate) fn note_answer(&mut self, now: Now) {
-        (self.answered_ms, self.unanswered_since_ms) = (now.monotonic_ms, None);
-        self.patient_until_ms = now.monotonic_ms + PATIENCE_MS;
+    pub(crate) fn note_answer(&mut self, at_ms: u64) {
+        (self.answered_ms, self.unanswered_since_ms) = (at_ms, None);
+        self.patient_until_ms = at_ms + PATIENCE_MS;
         (self.is_after_crash, self.is_expected_back) = (false, false);
     }
 

@@ -1,30 +1,34 @@
-//! Decides when the samples in a node's logs may be sent, and which node holds a log.
+//! Decides how nodes pass targets and logs to each other, and when a log's samples may be sent.
 //!
 //! [`Custody`] is a state machine without I/O or clock. Its caller passes in what has happened,
 //! carries out the [`Effect`]s in their order, and passes each outcome to [`Custody::reply`]. The
-//! engine and the simulator are such callers. `engine/docs/custody.md` explains the ideas.
+//! engine and the simulator are such callers. `engine/docs/protocols.md` explains the ideas.
 //!
 //! The crate is internal: none of its items is promised to other programs.
 
 #![forbid(unsafe_code)]
 
 mod arrivals;
+mod catalog;
 mod effects;
 mod fences;
-mod leaving;
 mod manifest;
 mod marks;
 mod node;
 mod protocol;
 mod receivers;
+mod relay;
 mod rules;
 mod whereabouts;
 
 pub use arrivals::{Assigned, Peers};
-pub use effects::{Effect, Member, Note, QueueState, Reply, ShardQuestion, ShardState, Ticket};
+pub use catalog::{Catalog, Lent, Scrapes, job_label, keys_and_jobs};
+pub use effects::{Effect, Member, Note, Reply, ShardNews, ShardQuestion, ShardState, Ticket};
 pub use fences::{SavedFences, Targets};
-pub use leaving::{LeaveStage, Leaving, Unsent};
 pub use manifest::{Manifest, segment_bytes};
-pub use node::{Custody, Earlier, LACKS_ENDPOINT, OwnLog, STOPPING};
-pub use protocol::{LogId, Mark, MovedLog, Notice, Progress, Question, Source};
+pub use node::{Arrival, Custody, Earlier, LACKS_ENDPOINT, LeaveStage, OwnLog, STOPPING};
+pub use protocol::{
+    LogId, Mark, MovedLog, Notice, Passage, Progress, Question, Source, handover_id,
+};
 pub use receivers::is_waiting_futile;
+pub use relay::Way;

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::rules::{Carried, bare};
+use crate::rules::Carried;
 use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,9 +24,10 @@ pub struct Manifest {
     pub origin: String,
     /// The endpoints for which the log has unsent records, each with the hash of its settings.
     pub endpoints: BTreeMap<String, u64>,
-    /// The endpoints in the file of the node that gives the log. Older releases leave them out.
+    /// The present and the removed endpoints in the file of the node that gives the log. Older
+    /// releases leave out the latter, or all.
     #[serde(default)]
-    destinations: Vec<Destination>,
+    pub(crate) destinations: Vec<Destination>,
     /// The other endpoints for which it has a backlog. Nobody has been found to continue them.
     #[serde(default)]
     pub orphans: BTreeSet<String>,
@@ -41,11 +42,34 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The endpoints `own`, with the identities under which the log knows them.
+    /// The endpoints `own`, with the identities under which the log knows them. None has an
+    /// identity whose records are for another tenant or user.
     fn continuing(&self, own: &[Arc<Endpoint>]) -> Vec<Arc<Endpoint>> {
         let mut own = own.to_vec();
         Destination::pass_on(&self.destinations, &mut own);
+        for old in &self.destinations {
+            withhold(&mut own, old.identities(), |heir| old.may_be_sent_by(heir));
+        }
+        // Another backlog is one of those under a new name, or only the operator knows whose it is.
+        let is_heir = |one: &Endpoint| {
+            let mut known = self.destinations.iter().map(Destination::identity);
+            known.any(|old| one.former_identities.iter().any(|it| it == old))
+        };
+        for name in self.orphans.iter().filter(|name| !self.knows_owner(name)) {
+            let is_listed = |heir: &Endpoint| {
+                let mut listed = heir.settings().former_names.iter();
+                listed.any(|it| it == name || name.starts_with(&format!("{it} http")))
+            };
+            withhold(&mut own, [name.as_str()].into_iter(), |it| {
+                is_heir(it) || is_listed(it)
+            });
+        }
         own
+    }
+
+    fn knows_owner(&self, identity: &str) -> bool {
+        let mut known = self.destinations.iter().flat_map(Destination::identities);
+        Destination::is_stored_identity(identity) || known.any(|it| it == identity)
     }
 
     /// Those of `own` that continue the log's endpoints and orphans.
@@ -83,16 +107,16 @@ impl Manifest {
         self.heirs(own).into_iter().filter_map(sender).collect()
     }
 
-    /// Whether `own` would send the log only to its tenants, as its users and by known rules. This
-    /// adds the rules that an older release has left out.
+    /// Whether `own` would send the log only by known rules. This adds the rules that an older
+    /// release has left out.
     pub(crate) fn check(&mut self, own: &[Arc<Endpoint>]) -> bool {
         self.heirs(own).into_iter().all(|(name, heir)| {
             let Some(hash) = self.endpoints.get(&name) else {
                 return true;
             };
             let is_same = endpoint_hash(&heir) == *hash;
-            if let Some(rules) = self.rules.get(&name) {
-                return is_same || rules.owner.is_sent_alike_by(&bare(&heir));
+            if self.rules.contains_key(&name) {
+                return true;
             }
             let Some(theirs) = self.destinations.iter().find(|it| it.identity() == name) else {
                 return is_same;
@@ -120,14 +144,32 @@ impl Manifest {
             (next.endpoints).insert(identity.clone(), endpoint_hash(&sender));
             // An older release goes by the destination, and must not take looser rules for equal.
             if let Some(place) = all.iter_mut().find(|one| one.identity == identity) {
-                let mut rules = (next.rules.remove(&name)).unwrap_or_else(|| Carried::of(&sender));
-                rules.owner = Destination::of(&bare(&sender));
+                let rules = (next.rules.remove(&name)).unwrap_or_else(|| Carried::of(&sender));
                 next.rules.insert(identity, rules);
                 *place = sender;
             }
         }
         next.destinations = Destination::of_all(&all);
+        let mut ended = self.destinations.clone();
+        ended.retain(|old| !next.knows_owner(old.identity()));
+        next.destinations.extend(ended);
         next
+    }
+}
+
+/// Takes the `identities` of one backlog from the endpoint that has the first, unless it `may_send`
+/// that backlog.
+fn withhold<'a>(
+    endpoints: &mut Vec<Arc<Endpoint>>,
+    identities: impl Iterator<Item = &'a str>,
+    may_send: impl Fn(&Endpoint) -> bool,
+) {
+    let names = Vec::from_iter(identities.map(str::to_owned));
+    endpoints.retain(|one| one.identity != names[0] || may_send(one));
+    for one in endpoints {
+        if one.former_identities.contains(&names[0]) && !may_send(one) {
+            (Arc::make_mut(one).former_identities).retain(|it| !names.contains(it));
+        }
     }
 }
 

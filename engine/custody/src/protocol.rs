@@ -43,6 +43,23 @@ impl Mark {
     }
 }
 
+/// How the last scrapes of targets come to a node. `id` is that of their first handover.
+#[derive(Debug, Clone, PartialEq)]
+#[allow(missing_docs)]
+pub enum Passage {
+    /// From their previous owner.
+    Direct,
+    /// From a node that got them from `from`, when the targets had already moved on.
+    Forward { from: String, id: u64 },
+    /// From a node that has not found them. `unsent_in` still has older samples.
+    PassOn { id: u64, unsent_in: Option<Source> },
+}
+
+/// The id of a handover: a hash of its bytes, which both nodes can compute.
+pub fn handover_id(bytes: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(bytes)
+}
+
 /// What became of a stopping node's logs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs)]
@@ -53,6 +70,16 @@ pub enum Notice {
     Left { node: String },
     /// Unsent samples stay on the node's disk, so it is expected to return.
     Stays { node: String },
+}
+
+impl Notice {
+    /// The node that has had the logs.
+    pub(crate) fn node(&self) -> &str {
+        match self {
+            Self::Moved { from, .. } => &from.node,
+            Self::Left { node } | Self::Stays { node } => node,
+        }
+    }
 }
 
 /// A log that a node gave to another, as it is saved in `moved-logs.json`.
@@ -84,6 +111,8 @@ pub enum Question {
     Lacking(LogId, Vec<Mark>),
     /// Is the log being sent, and if not, why? `Progress`.
     Progress(LogId),
+    /// For which endpoints and tenants does any of its logs get 429 or 5xx? `PutOff`.
+    PutOff,
     /// Which logs has the node given away? `MovedLogs`.
     MovedLogs,
     /// Which of its endpoints may have other identities on other nodes? `Destinations`.

@@ -1,9 +1,10 @@
 //! Tells which receivers are down or behind, here or on another node.
 
-use crate::effects::{QueueState, ShardState};
+use crate::effects::ShardState;
 use crate::protocol::split_lacking;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::LastAnswer;
+use ringscrape_remote_write::internal::QueueState;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.

@@ -2,7 +2,7 @@
 //!
 //! Aggregation, downsampling and the division among URLs need not be carried: records state them.
 
-use ringscrape_config::{Destination, Endpoint};
+use ringscrape_config::Endpoint;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::{Action, Extension, ExtraAction, RuleConfig, Rules};
@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 /// The settings by which the writer of a log would have made series of it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Carried {
-    /// The endpoint without these settings, which leaves its tenant and user to compare.
-    pub(crate) owner: Destination,
     external_labels: Vec<(String, String)>,
     pub(crate) rules: Vec<Rule>,
     has_legacy_names: bool,
@@ -78,22 +76,10 @@ impl Rule {
     }
 }
 
-/// An endpoint without the settings that a log carries or states.
-pub(crate) fn bare(endpoint: &Endpoint) -> Endpoint {
-    let mut bare = endpoint.clone();
-    (bare.write_relabel_configs, bare.external_labels) = Default::default();
-    bare.send_native_histograms = false;
-    bare.with_settings(|own| {
-        own.routing = endpoint.routing().clone();
-        (own.routing.tenants.iter_mut()).for_each(|it| it.count_max = 0);
-    })
-}
-
 impl Carried {
     pub(crate) fn of(endpoint: &Endpoint) -> Self {
         let (rules, labels) = (&endpoint.write_relabel_configs, &endpoint.external_labels);
         Self {
-            owner: Destination::of(&bare(endpoint)),
             external_labels: Vec::from_iter(labels.iter().map(|(a, b)| (a.into(), b.into()))),
             rules: Vec::from_iter(rules.configs().zip(rules.extensions()).map(Rule::of)),
             has_legacy_names: rules.validation() == Validation::Legacy,

@@ -21,6 +21,7 @@ mod compress;
 mod otlp;
 
 pub mod queue;
+mod queue_state;
 
 pub mod post;
 
@@ -52,5 +53,6 @@ pub mod internal {
     pub use crate::queue::progress::{Left, Progress, left, seconds_left};
     pub use crate::queue::retry::{Action, Written, decide};
     pub use crate::queue::stats::LATENCY_BUCKETS_S;
+    pub use crate::queue_state::QueueState;
     pub use crate::read::from_log::EndpointReader;
 }

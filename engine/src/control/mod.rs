@@ -332,11 +332,9 @@ impl Control {
                     _ => {}
                 }
             }
-            Event::Cluster(ClusterEvent::Unclaimed(batch)) => {
+            Event::Cluster(ClusterEvent::Unclaimed) => {
                 if let Some(clustering) = &mut self.clustering {
-                    let changes = clustering
-                        .settle(batch, (&self.shards, &mut self.jobs))
-                        .await;
+                    let changes = clustering.settle(&self.shards, &mut self.jobs).await;
                     self.assign(changes).await;
                 }
             }

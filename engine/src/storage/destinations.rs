@@ -18,10 +18,15 @@ struct Manifest {
     destinations: Vec<Destination>,
 }
 
+/// The present and the removed endpoints of a storage directory. Blocks on the disk.
+pub(crate) fn read(storage_path: &Path) -> Vec<Destination> {
+    read_json(&storage_path.join(FILE))
+}
+
 /// Lets `endpoints` continue those that last used the storage directory, and returns the file's new
 /// content. Blocks on the disk.
 pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) -> Vec<Destination> {
-    let mut before: Vec<Destination> = read_json(&storage_path.join(FILE));
+    let mut before = read(storage_path);
     if before.is_empty() {
         before = read_json::<Manifest>(&storage_path.join("manifest.json")).destinations;
     }

@@ -1,7 +1,7 @@
 //! Runs the simulated drill for a range of seeds on several threads, and prints what went wrong.
 
 use clap::Args;
-use ringscrape_simulator::drill::{self, Limit, Outcome};
+use ringscrape_simulator::drill::{self, Limit, Mode, Outcome};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -23,9 +23,12 @@ pub(crate) struct Seeds {
     /// Send aggregated and downsampled series, and check those.
     #[arg(long)]
     shaped: bool,
-    /// Draw long outages with many restarts.
+    /// Draw faults that end on either side of the product's time limits.
     #[arg(long, conflicts_with = "shaped")]
     long: bool,
+    /// Simulate a week with 100 replaced nodes and an outage of 48 hours.
+    #[arg(long, conflicts_with_all = ["shaped", "long"])]
+    week: bool,
     /// Print all that the nodes did.
     #[arg(long)]
     verbose: bool,
@@ -38,6 +41,8 @@ impl Seeds {
         let seeds = u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds);
         let run = if self.shaped {
             drill::run_shaped
+        } else if self.week {
+            drill::run_week
         } else if self.long {
             drill::run_long
         } else {
@@ -45,7 +50,15 @@ impl Seeds {
         };
         let run_share = |index| {
             let share = seeds.clone().skip(index).step_by(threads);
-            Vec::from_iter(share.map(|seed| run(seed, self.verbose)))
+            Vec::from_iter(
+                share
+                    .map(|seed| run(seed, self.verbose))
+                    .inspect(|outcome| {
+                        if self.verbose || !outcome.has_passed() {
+                            let _ = write!(std::io::stdout().lock(), "{outcome}");
+                        }
+                    }),
+            )
         };
         let mut outcomes: Vec<Outcome> = std::thread::scope(|scope| {
             let running =
@@ -67,17 +80,18 @@ impl Seeds {
     fn summary(&self, outcomes: &[Outcome]) -> (String, bool) {
         let (mut text, mut limits) = (String::new(), BTreeMap::<Limit, Vec<u64>>::new());
         for outcome in outcomes {
-            if self.verbose || !outcome.has_passed() {
-                let _ = write!(text, "{outcome}");
-            }
             for limit in &outcome.limits {
                 limits.entry(*limit).or_default().push(outcome.seed);
             }
         }
-        let has_ceilings = !self.shaped && !self.long && outcomes.len() >= 1_000;
+        let mode = match self.shaped {
+            true => Mode::Shaped,
+            false if self.long || self.week => Mode::Long,
+            false => Mode::Plain,
+        };
         let mut is_too_often = false;
         for (limit, seeds) in limits {
-            if has_ceilings && seeds.len() * 1_000 > limit.runs_max() * outcomes.len() {
+            if seeds.len() > limit.runs_max(mode, outcomes.len()) {
                 is_too_often = true;
                 text += "too often: ";
             }

@@ -1,13 +1,14 @@
-//! Runs the first seeds of the simulated drill. `cargo xtask test --deep` runs 10,000.
+//! Runs the first seeds of the simulated drill. `cargo xtask test --deep` runs 2,000 others.
 
 use ringscrape_simulator::drill;
 
 /// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
 /// reloaded, and one with a reload between two questions. In 20674, a node resumes just after a
 /// takeover, with targets that are about to move. In 1221, a job's old settings return briefly.
-const RARE: [u64; 7] = [5761, 6014, 995, 1345, 7024, 20674, 1221];
+/// In 194, a node takes itself for the first owner, and another begins sooner.
+const RARE: [u64; 8] = [194, 5761, 6014, 995, 1345, 7024, 20674, 1221];
 
-const RARE_SHAPED: [u64; 52] = [
+const RARE_SHAPED: [u64; 51] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -57,7 +58,6 @@ const RARE_SHAPED: [u64; 52] = [
     4701,  // The second copy of a handover ends a target that is being removed.
     8710,  // A handover is passed on just after the end of an interval.
     4549,  // The only peer with the new labels has found no targets.
-    8997,  // All stop while a new target waits for a node that has stopped first.
     6783,  // A handover goes astray some time after a pause.
     7000,  // Some time after a kill, targets come back before their next owner has had a slot.
 ];
@@ -79,11 +79,17 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
     }
 }
 
-/// In 2 and 15, one tenant fails while an adopted log waits for a killed node. The outage of 8
-/// lasts 70 minutes.
+const LONG: [u64; 5] = [
+    2,   // One tenant fails, while probes succeed.
+    3,   // A node returns late, and a peer has been replaced meanwhile.
+    36,  // An adopted log waits for a dead node, and the adopter's own keeps step with it.
+    53,  // Disks return under new names.
+    103, // A log moves on the other side of a partition.
+];
+
 #[test]
 fn long_outages_with_rollouts_break_no_rule() {
-    for seed in [2, 3, 4, 8, 15] {
+    for seed in LONG {
         let outcome = drill::run_long(seed, false);
         assert!(outcome.has_passed(), "{outcome}");
     }

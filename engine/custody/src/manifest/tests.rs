@@ -73,9 +73,61 @@ fn a_log_is_not_sent_for_another_tenant_or_user() {
     ] {
         let [old, new] = ["1", "2"].map(|it| endpoint("", &settings.replace('N', it)));
         let mut manifest = written_by(&old);
-        let is_sent = manifest.check(&new) && !senders(&manifest, &new).is_empty();
-        assert_eq!(is_sent, expected, "{settings}");
+        assert!(manifest.check(&new), "{settings}");
+        assert_eq!(!senders(&manifest, &new).is_empty(), expected, "{settings}");
     }
+}
+
+const OWNERS: [&str; 3] = [
+    "headers: {X-Scope-OrgID: tN}",
+    "basic_auth: {username: uN}",
+    "tenant: {label: lN}",
+];
+
+#[test]
+fn a_kept_backlog_stays_with_its_tenant_and_user_over_many_adopters() {
+    for settings in OWNERS {
+        let [old, new] = ["1", "2"].map(|it| endpoint("", &settings.replace('N', it)));
+        let told = endpoint("", &(settings.replace('N', "2") + ", former_names: [n]"));
+        let mut manifest = written_by(&old);
+        assert_eq!(senders(&manifest, &told).len(), 1, "{settings}");
+        for adopter in [&new[..], &[], &new] {
+            manifest = manifest.passed_on(adopter);
+            manifest.orphans.insert("n".to_owned());
+            assert!(manifest.endpoints.is_empty(), "{settings}");
+            assert_eq!(senders(&manifest, &new), [], "{settings}");
+            assert_eq!(senders(&manifest, &old), old, "{settings}");
+            assert_eq!(senders(&manifest, &told).len(), 1, "{settings}");
+        }
+    }
+}
+
+#[test]
+fn a_log_with_the_backlogs_of_two_tenants_gives_each_its_own() {
+    let [old, new] = ["1", "2"].map(|it| endpoint("", &OWNERS[0].replace('N', it)));
+    let mut reloaded = new.clone();
+    let known = Destination::remember(&Destination::of_all(&old), &mut reloaded);
+    let now = ringscrape_cluster::Now {
+        unix_ms: 0,
+        monotonic_ms: 0,
+    };
+    let mut writer = crate::Custody::new("a", 1, Default::default(), now);
+    writer.set_endpoints(&reloaded);
+    let mut manifest = writer.manifests("log", |_| true, known, now)["log"].clone();
+    manifest.orphans.insert("n".to_owned());
+    for (adopter, name) in [(old, "n"), (new, "n [backlog 2]")] {
+        assert_eq!(Vec::from_iter(manifest.senders(&adopter).keys()), [name]);
+    }
+}
+
+#[test]
+fn a_backlog_of_an_unknown_tenant_is_sent_only_if_the_operator_says_so() {
+    let mut manifest = Manifest::default();
+    manifest.orphans.insert("n".to_owned());
+    let [plain, told] = ["", "former_names: [n]"].map(|it| endpoint("", it));
+    assert_eq!(senders(&manifest, &plain), []);
+    assert_eq!(senders(&manifest.passed_on(&plain), &plain), []);
+    assert_eq!(senders(&manifest, &told).len(), 1);
 }
 
 #[test]
@@ -120,4 +172,15 @@ fn the_log_of_a_stored_endpoint_is_sent_only_with_equal_settings() {
     }
     let of_file = [named("two", "now", &["before"])];
     assert_eq!(senders("before", &of_file), of_file);
+}
+
+#[test]
+fn a_backlog_that_was_renamed_on_its_adopter_keeps_its_tenant() {
+    let [old, new] = ["1", "2"].map(|it| endpoint("", &OWNERS[0].replace('N', it)));
+    let mut manifest = written_by(&old);
+    manifest.orphans.insert("m".to_owned());
+    for (mut own, is_sent) in [(old, true), (new, false)] {
+        Arc::make_mut(&mut own[0]).identity = "m".to_owned();
+        assert_eq!(manifest.senders(&own).contains_key("m"), is_sent);
+    }
 }

@@ -5,7 +5,7 @@ use crate::effects::{Effect, Note};
 use crate::fences::SavedFences;
 use crate::manifest::{Manifest, distinct, segment_bytes};
 use ringscrape_cluster::Now;
-use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_config::{Destination, Endpoint, endpoint_hash};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -203,15 +203,24 @@ impl Custody {
     }
 
     /// Describes all unsent logs for their next adopters, by id. The node's own gets `id`, and is
-    /// for the endpoints that `lacks` accepts. The caller fills in the orphans and the files.
+    /// for the endpoints that `lacks` accepts. `known` are those that its storage directory
+    /// remembers. The caller fills in the orphans and the files.
     pub fn manifests(
         &self,
         id: &str,
         lacks: impl Fn(&str) -> bool,
+        mut known: Vec<Destination>,
         now: Now,
     ) -> BTreeMap<String, Manifest> {
         let mut own = Manifest::default();
         (own.log, own.origin, own.closed_ms) = (id.to_owned(), self.me.clone(), now.unix_ms);
+        known.retain(|old| {
+            self.endpoints
+                .iter()
+                .all(|it| it.identity != old.identity())
+        });
+        own.destinations = [&self.destinations[..], &known].concat();
+        own.destinations.retain(|one| !one.is_stored());
         let lacking = self.endpoints.iter().filter(|one| lacks(&one.identity));
         (own.endpoints).extend(lacking.map(|one| (one.identity.clone(), endpoint_hash(one))));
         let all = self.unsent().map(|one| &*one.manifest).chain([&own]);

@@ -33,6 +33,10 @@ impl Custody {
                 });
                 return ticket;
             }
+            Question::PutOff => {
+                self.answer_put_off(ticket, self.logs.keys().cloned().collect(), Vec::new());
+                return ticket;
+            }
             Question::Notices => Reply::Notices(self.notices().cloned().collect()),
             Question::Destinations => {
                 let mut all = self.destinations.clone();

@@ -3,7 +3,7 @@
 //! A silent holder is waited for `PATIENCE_MS` after a crash, and otherwise for `SILENCE_MS_MAX`.
 //! After that it is waited for while this node cannot send either, since that delays nothing.
 
-use super::stalls::{self, REVIEW_MS, Stalls};
+use super::stalls::{self, REVIEW_MS, Stall, Stalls};
 use super::{Custody, OWN, Pair};
 use crate::effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState};
 use crate::fences::{Fence, GONE_MS, PATIENCE_MS};
@@ -21,6 +21,11 @@ const SILENCE_MS_MAX: u64 = 5 * 60_000;
 const UNTRIED_MS_MAX: u64 = 3_600_000;
 /// The pause between two questions doubles from the first value to the second.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
+/// While no answer could let a sample out, it goes on growing by a twentieth, up to this. The
+/// questions of a long outage would otherwise grow with the square of its restarts.
+const REST_MS_MAX: u64 = 120_000;
+/// The same for a log that is being written. Its node forgets who has not asked for 30 s.
+const LIVE_REST_MS_MAX: u64 = 20_000;
 const NOTE_AFTER_MS: u64 = 3_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
 const CATCH_UP_MS: u64 = 2_000;
@@ -38,6 +43,10 @@ pub(super) struct Inquiry {
 }
 
 impl Inquiry {
+    pub(super) fn hurry(&mut self) {
+        (self.due_ms, self.pause_ms) = (0, 0);
+    }
+
     pub(super) fn due_ms(&self) -> Option<u64> {
         (!self.is_running).then_some(self.due_ms)
     }
@@ -63,7 +72,10 @@ impl Custody {
             review_at_ms: self.now.monotonic_ms + REVIEW_MS,
             stalls: Stalls::new(),
         });
-        (inquiry.due_ms, inquiry.pause_ms) = (0, 0);
+        inquiry.hurry();
+        self.catch_up_ms = self
+            .catch_up_ms
+            .min(Some(self.now.monotonic_ms + CATCH_UP_MS));
     }
 
     /// Begins to ask about the logs that fences wait for, and that are not asked about yet.
@@ -120,7 +132,7 @@ impl Custody {
                 for fence in this.fences_of(&pair) {
                     fence.unanswered_since_ms.get_or_insert(now_ms);
                 }
-                this.release_working(&pair.log);
+                this.release_working(&pair.log, |it| *it == pair.source);
                 this.conclude(pair);
             }
             reply => {
@@ -156,7 +168,7 @@ impl Custody {
         marks.dedup();
         if marks.is_empty() {
             if self.fences_of(&pair).next().is_some() {
-                self.release_working(&pair.log);
+                self.release_working(&pair.log, |it| *it == pair.source);
             }
             return self.conclude(pair);
         }
@@ -221,8 +233,10 @@ impl Custody {
         if is_review_due {
             inquiry.review_at_ms = now.monotonic_ms + REVIEW_MS;
         }
+        // A holder is not silent while it is not asked.
+        let rest_ms = inquiry.pause_ms.saturating_sub(PAUSE_MS.1);
         let marked = self.fences_of(&pair).filter(|one| one.mark.is_some());
-        marked.for_each(|one| one.note_answer(now));
+        marked.for_each(|one| one.note_answer(now.monotonic_ms + rest_ms));
         for (mark, lacking) in lacking {
             let is_its =
                 |one: &Fence| one.source == pair.source && one.mark.as_ref() == Some(&mark);
@@ -248,7 +262,21 @@ impl Custody {
         if log.fences.iter().all(|one| one.source != source) {
             log.inquiries.remove(&source);
         } else if let Some(inquiry) = log.inquiries.get_mut(&source) {
-            inquiry.pause_ms = (2 * inquiry.pause_ms).clamp(PAUSE_MS.0, PAUSE_MS.1);
+            let is_unreached = |one: &Stall| self.unreached.iter().any(|it| one.is_for(it));
+            let mut its = log.fences.iter().filter(|one| one.source == source);
+            let is_live = source.log.is_none() && its.any(|it| it.unanswered_since_ms.is_none());
+            let max_ms = if is_live {
+                LIVE_REST_MS_MAX
+            } else {
+                REST_MS_MAX
+            };
+            let rests = !self.unreached.is_empty() && inquiry.stalls.values().all(is_unreached);
+            let rest_ms = if rests {
+                max_ms.min(inquiry.pause_ms * 21 / 20)
+            } else {
+                0
+            };
+            inquiry.pause_ms = (2 * inquiry.pause_ms).clamp(PAUSE_MS.0, PAUSE_MS.1.max(rest_ms));
             inquiry.due_ms = inquiry.due_ms.min(now.monotonic_ms + inquiry.pause_ms);
             inquiry.is_running = false;
             if (inquiry.note_at_ms.take_if(|at| *at < now.monotonic_ms)).is_some() {
@@ -290,13 +318,13 @@ impl Custody {
     }
 
     /// Opens the fences whose holders have been silent for long enough.
-    fn release_working(&mut self, log: &LogId) {
+    fn release_working(&mut self, log: &LogId, is_chosen: impl Fn(&Source) -> bool) {
         let now = self.now;
         let is_due = |one: &Fence| match one.is_after_crash {
             true => one.patient_until_ms <= now.monotonic_ms,
             false => one.silent_ms(now) > SILENCE_MS_MAX,
         };
-        self.release_unless_behind(log, is_due, Vec::new());
+        self.release_unless_behind(log, |it| is_chosen(&it.source) && is_due(it), Vec::new());
     }
 
     /// If `node` has just been declared dead, opens its fences for the endpoints that need not wait
@@ -326,12 +354,14 @@ impl Custody {
         for are_all_held in [false, true] {
             let due =
                 (self.fences(log)).filter(|it| is_chosen(it) && it.is_for_all() == are_all_held);
-            let due = BTreeMap::from_iter(due.map(|one| (one.number, one.source_since_ms)));
-            let Some(since_ms) = due.values().max() else {
+            let due = BTreeMap::from_iter(due.map(|one| (one.number, one.since_ms())));
+            let Some(since_ms) = due.values().min() else {
                 continue;
             };
             let (id, since_ms) = (log.clone(), *since_ms);
             let mut kept = [&kept[..], &self.unreached].concat();
+            (self.put_off).retain(|_, until_ms| self.now.monotonic_ms < *until_ms);
+            kept.extend(self.put_off.keys().cloned());
             receivers::add_own_identities([&mut kept].into_iter(), &[], &self.destinations);
             self.with_states(log, since_ms - USUAL_LAG_MS, move |this, shards| {
                 let now = this.now;
@@ -347,7 +377,9 @@ impl Custody {
                 let is_over = |one: &Fence| is_due(one) && !one.is_after_crash && kept.is_empty();
                 this.give_up(&id, is_over, "the node has been silent for too long");
                 this.release(&id, is_due, &kept);
-                this.save(&id);
+                if kept.is_empty() {
+                    this.save(&id);
+                }
             });
         }
     }
@@ -368,7 +400,7 @@ impl Custody {
             if is_own {
                 return then(this, shards);
             }
-            this.ask_shards(&OWN, ShardQuestion::Behind(i64::MIN), |this, reply| {
+            this.ask_shards(&OWN, ShardQuestion::Behind(before_ms), |this, reply| {
                 if let Reply::ShardStates(own) = reply {
                     shards.extend(own);
                 }
@@ -391,7 +423,7 @@ impl Custody {
                 let its = this.fences(&log).filter(|one| one.source.node == crashed);
                 if its.map(|one| one.is_after_crash = true).count() > 0 {
                     this.release_early(&log, &crashed);
-                    this.release_working(&log);
+                    this.release_working(&log, |it| it.node == crashed);
                 }
             }
         });
@@ -413,6 +445,9 @@ impl Custody {
     }
 
     pub(super) fn apply_to(&mut self, log: &LogId, notice: &Notice, at_ms: i64) {
+        if self.fences(log).all(|one| one.source.node != notice.node()) {
+            return;
+        }
         let now = self.now;
         let hear = |one: &mut Fence| one.hear(notice, at_ms, now).then_some(one.number);
         let over = BTreeSet::from_iter(self.fences(log).filter_map(hear));
@@ -439,8 +474,13 @@ impl Custody {
             for (at_ms, notice) in notices.iter().flatten() {
                 this.apply(notice, *at_ms);
             }
-            this.catch_up_ms = Some(this.now.monotonic_ms + CATCH_UP_MS);
-            members.iter().for_each(|all| this.note_vanished(all));
+            let inquiries = this.logs.values().flat_map(|log| log.inquiries.values());
+            let pause_ms = inquiries.map(|one| one.pause_ms).min().unwrap_or(0);
+            this.catch_up_ms = Some(this.now.monotonic_ms + CATCH_UP_MS.max(pause_ms));
+            if let Some(all) = &members {
+                this.note_vanished(all);
+                this.ask_put_off(all);
+            }
         });
     }
 

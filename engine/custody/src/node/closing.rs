@@ -2,12 +2,12 @@
 
 use super::{Custody, OWN, hold};
 use crate::arrivals::Peers;
-use crate::effects::{Reply, Ticket};
-use crate::fences::{Fence, Targets};
+use crate::effects::{Effect, Reply, Ticket};
+use crate::fences::{Fence, PATIENCE_MS, START_MS, Targets};
 use crate::marks::{id_at, restart_id};
 use crate::protocol::Source;
 use ringscrape_assignment::shard_of;
-use ringscrape_cluster::Now;
+use ringscrape_cluster::{Now, View};
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// A cluster does not work with clocks that are further apart.
 const SKEW_MS_MAX: i64 = 10_000;
+/// A disk that hangs must not keep the previous owner from leaving.
+const SAVE_MS_MAX: u64 = 3_000;
 
 impl Custody {
     /// Makes all new samples wait for what `peers` have logged before. If they have restarted too,
@@ -27,6 +29,19 @@ impl Custody {
             fence.set_unheard_for(*ago_ms, self.now);
             fence.allow_for_start(self.now);
             self.close(fence, |_, _| {});
+        }
+    }
+
+    /// A node that returns to a running cluster gives no time to those that have gone since. The
+    /// present owners of their targets have done that.
+    pub(super) fn rejoin(&mut self, view: &View, now: Now) {
+        let since_ms = now.unix_ms.saturating_sub_unsigned(PATIENCE_MS);
+        let is_running = view.members().iter().any(|it| it.stage.from_ms < since_ms);
+        if is_running && view.index_of(&self.me).is_none() {
+            let id = restart_id(self.started.unix_ms);
+            let own = self.own().fences.iter_mut().filter(|one| one.id == id);
+            let gone = own.filter(|one| view.index_of(&one.source.node).is_none());
+            gone.for_each(|one| one.patient_until_ms = one.closed_ms + START_MS);
         }
     }
 
@@ -44,7 +59,12 @@ impl Custody {
     /// Makes handed-over targets wait for the log `source`. `last_ms` is the time of their latest
     /// scrape. Confirm the handover once the ticket is finished, because the fence has been saved
     /// by then if the disk works.
-    pub fn receive(&mut self, source: Source, (keys, last_ms): (&[u64], i64), now: Now) -> Ticket {
+    pub(super) fn receive(
+        &mut self,
+        source: Source,
+        (keys, last_ms): (&[u64], i64),
+        now: Now,
+    ) -> Ticket {
         self.now = now;
         // The fence must be later than the holder's for these targets, also by its clock.
         let at_ms = last_ms
@@ -52,13 +72,24 @@ impl Custody {
             .clamp(now.unix_ms, now.unix_ms + SKEW_MS_MAX);
         let (ticket, targets) = (self.ticket(), self.by_shard(keys));
         let fence = self.new_fence(source, id_at(at_ms), targets);
-        self.close(fence, move |this, _| this.finish(ticket, Reply::Done));
+        self.unconfirmed
+            .insert(ticket, now.monotonic_ms + SAVE_MS_MAX);
+        self.close(fence, move |this, _| {
+            if this.unconfirmed.remove(&ticket).is_some() {
+                this.finish(ticket, Reply::Done);
+            }
+        });
         self.arrivals.note_handover(keys, now.unix_ms);
         let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
         let needless = guesses.filter(|one| one.keys().all(|it| self.arrivals.is_handed_over(it)));
         let needless = BTreeSet::from_iter(needless.map(|one| one.number));
         self.release(&OWN, |one| needless.contains(&one.number), &[]);
         ticket
+    }
+
+    pub(super) fn confirm_if_due(&mut self) {
+        let due = (self.unconfirmed).extract_if(.., |_, at_ms| *at_ms <= self.now.monotonic_ms);
+        (self.effects).extend(due.map(|(ticket, _)| Effect::Finished(ticket, Reply::Done)));
     }
 
     pub(super) fn by_shard(&self, keys: &[u64]) -> Targets {

@@ -220,7 +220,11 @@ impl Custody {
 
     /// Tells a notice to the running nodes. `then` gets `Done` unless one that depends on it has
     /// missed it.
-    fn tell_all(&mut self, notice: Notice, then: impl FnOnce(&mut Self, Reply) + Send + 'static) {
+    pub(super) fn tell_all(
+        &mut self,
+        notice: Notice,
+        then: impl FnOnce(&mut Self, Reply) + Send + 'static,
+    ) {
         self.with_members(|this, members| {
             let is_complete = members.is_some();
             let running = Vec::from_iter(members.into_iter().flatten().filter(|it| it.is_running));

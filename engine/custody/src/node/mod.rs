@@ -1,8 +1,9 @@
 //! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
-//! `closing` and `unannounced` close fences, and `asking` and `stalls` open them. `answering`
-//! serves those of other nodes, and `results` minds those of aggregation. `departure` gives the
-//! logs away, and `adoption` takes those of other nodes.
+//! `handing`, `taking` and `unclaimed` move targets. `closing` and `unannounced` close fences, and
+//! `asking` and `stalls` open them. `answering` serves those of other nodes, and `results` minds
+//! those of aggregation. `leaving` lets the shards stop, `departure` then gives the logs away, and
+//! `adoption` takes those of other nodes.
 //!
 //! Each step that needs an effect leaves a closure, which gets the reply.
 
@@ -11,18 +12,27 @@ mod answering;
 mod asking;
 mod closing;
 mod departure;
+mod handing;
+mod leaving;
+mod put_off;
+mod renaming;
 mod results;
 mod stalls;
+mod taking;
 #[cfg(test)]
 mod tests;
 mod unannounced;
+mod unclaimed;
 
 pub use adoption::{LACKS_ENDPOINT, STOPPING};
 pub use departure::OwnLog;
+pub use leaving::LeaveStage;
+pub use taking::Arrival;
 
 use crate::arrivals::{Arrivals, Peers};
-use crate::effects::{Effect, Reply, ShardQuestion, Ticket};
-use crate::fences::{Fence, SavedFences};
+use crate::catalog::Scrapes;
+use crate::effects::{Effect, Reply, ShardNews, ShardQuestion, Ticket};
+use crate::fences::{Fence, PATIENCE_MS, SavedFences};
 use crate::marks::Marks;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use crate::whereabouts::Whereabouts;
@@ -49,6 +59,8 @@ struct Pair {
 /// What the previous run of a node has left on its disk.
 #[derive(Debug, Default)]
 pub struct Earlier {
+    /// Its name, unless that is unknown.
+    pub name: Option<String>,
     /// The fences of the node's own log.
     pub fences: SavedFences,
     /// The logs that it gave away.
@@ -89,6 +101,12 @@ pub struct Custody {
     started: Now,
     now: Now,
     arrivals: Arrivals,
+    outgoing: handing::Outgoing,
+    unclaimed: Vec<unclaimed::Batch>,
+    renaming: Option<renaming::Renaming>,
+    /// The handovers whose fences are being saved, and when each is confirmed regardless.
+    unconfirmed: BTreeMap<Ticket, u64>,
+    leaving: Option<leaving::Leaving>,
     results: results::Results,
     probation: Option<unannounced::Probation>,
     /// When this run began, if the previous one ended in an outage.
@@ -103,6 +121,8 @@ pub struct Custody {
     destinations: Vec<Destination>,
     /// The identities of the endpoints to which this node has no way.
     unreached: Vec<String>,
+    /// The endpoints and tenants that fail for some log of any node, and until when that counts.
+    put_off: BTreeMap<String, u64>,
     /// When the cluster has lately declared each of these nodes dead. They have not answered since.
     deaths_ms: BTreeMap<String, u64>,
     skips_crash_wait: bool,
@@ -139,6 +159,12 @@ impl Custody {
                 earlier.was_last,
                 earlier.has_crashed,
             ),
+            outgoing: Default::default(),
+            unclaimed: Vec::new(),
+            leaving: None,
+            renaming: (earlier.name.filter(|name| name != me))
+                .map(|former| renaming::Renaming { former, due_ms: 0 }),
+            unconfirmed: BTreeMap::new(),
             probation: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
@@ -149,6 +175,7 @@ impl Custody {
             endpoints: Vec::new(),
             destinations: Vec::new(),
             unreached: Vec::new(),
+            put_off: BTreeMap::new(),
             deaths_ms: BTreeMap::new(),
             skips_crash_wait: false,
             catch_up_ms: Some(0),
@@ -191,26 +218,25 @@ impl Custody {
     }
 
     /// Sets the endpoints whose requests and probes all fail, and for which no peer relays.
-    pub fn set_unreached(&mut self, identities: Vec<String>) {
+    pub fn set_unreached(&mut self, identities: Vec<String>, now: Now) {
+        if self.unreached.iter().any(|one| !identities.contains(one)) {
+            let all = self
+                .logs
+                .values_mut()
+                .flat_map(|log| log.inquiries.values_mut());
+            all.for_each(Inquiry::hurry);
+            for fence in self.logs.values_mut().flat_map(|log| &mut log.fences) {
+                fence.patient_until_ms = fence.patient_until_ms.min(now.monotonic_ms + PATIENCE_MS);
+                fence.answered_ms = fence.answered_ms.min(now.monotonic_ms);
+            }
+            self.catch_up_ms = self.catch_up_ms.map(|_| 0);
+        }
         self.unreached = identities;
     }
 
     /// Gives dead nodes no time to come back with their disks, as long as the receivers work.
     pub fn skip_crash_wait(&mut self) {
         self.skips_crash_wait = true;
-    }
-
-    /// Records where the log ends, for the handover `id`. Send that once the ticket is finished.
-    pub fn hand_over(&mut self, id: u64) -> Ticket {
-        self.end_probation(false);
-        let ticket = self.ticket();
-        self.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
-            if let Reply::Positions(ends) = reply {
-                this.own().marks.record(id, &ends);
-            }
-            this.finish(ticket, Reply::Done);
-        });
-        ticket
     }
 
     /// The nodes for which the node's own samples have been held back for at least `least_ms`.
@@ -229,7 +255,7 @@ impl Custody {
     }
 
     /// Whether another node waits until this one has sent some of its own log.
-    pub fn is_awaited(&mut self, now: Now) -> bool {
+    fn is_awaited(&mut self, now: Now) -> bool {
         self.own().marks.is_any_awaited(now)
     }
 
@@ -254,6 +280,10 @@ impl Custody {
             probation_ms,
             self.adoptions.values().filter_map(Adoption::due_ms).min(),
             self.results.poll_ms,
+            self.outgoing.due_ms(),
+            self.renaming.as_ref().map(|one| one.due_ms),
+            self.unconfirmed.values().min().copied(),
+            self.unclaimed.iter().filter_map(|it| it.due_ms()).min(),
         ];
         times.chain(others.into_iter().flatten()).min()
     }
@@ -261,6 +291,10 @@ impl Custody {
     /// Does what is due.
     pub fn tick(&mut self, now: Now) {
         self.now = now;
+        self.hand_over_if_due();
+        self.confirm_if_due();
+        self.announce_name_if_due();
+        self.ask_owners_if_due();
         self.hold_unannounced();
         self.inquire_if_due();
         self.catch_up_if_due();
@@ -306,6 +340,12 @@ impl Custody {
         let ticket = self.ticket();
         self.pending.insert(ticket, Box::new(then));
         self.effects.push(effect(ticket));
+    }
+
+    fn tell_shards(&mut self, news: ShardNews, scrapes: Scrapes) {
+        if !scrapes.is_empty() {
+            self.effects.push(Effect::TellShards(news, scrapes));
+        }
     }
 
     fn ask_shards(

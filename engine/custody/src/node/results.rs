@@ -3,7 +3,7 @@
 
 use super::Custody;
 use crate::effects::{Effect, Reply};
-use crate::protocol::{Notice, Question, Source};
+use crate::protocol::{Notice, Question};
 use ringscrape_aggregation::Takeovers;
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{Now, PlacementKey, Timeline};
@@ -68,12 +68,7 @@ impl Results {
 
     /// A node that stops has ended the results of the targets that it has handed over.
     pub(super) fn hear(&mut self, notice: &Notice, now_ms: i64) {
-        let (Notice::Left { node }
-        | Notice::Stays { node }
-        | Notice::Moved {
-            from: Source { node, .. },
-            ..
-        }) = notice;
+        let node = notice.node();
         self.idle.remove(node);
         // A node that was restarting meanwhile has not seen that the leave was planned.
         let is_running = self.former.get(node).is_some_and(|own| own.1);
@@ -83,7 +78,7 @@ impl Results {
         self.stopped
             .retain(|_, at_ms| *at_ms > now_ms - 2 * SILENT_MS);
         if !self.owners.contains(node) && !self.former.contains_key(node) {
-            self.stopped.insert(node.clone(), now_ms);
+            self.stopped.insert(node.to_owned(), now_ms);
         }
     }
 

@@ -32,7 +32,7 @@ impl Stall {
         self.counted_ms > STALLED_MS_MAX
     }
 
-    fn is_for(&self, identity: &str) -> bool {
+    pub(super) fn is_for(&self, identity: &str) -> bool {
         (self.entries.iter()).any(|entry| split_lacking(entry).0 == identity)
     }
 
@@ -80,12 +80,17 @@ impl Custody {
                 Reply::Progress(all) => all,
                 _ => BTreeMap::new(),
             };
-            this.ask_shards(&OWN, ShardQuestion::Behind(i64::MIN), move |this, reply| {
-                if let Reply::ShardStates(shards) = reply {
-                    this.count_stalls(&pair, &theirs, &shards);
-                }
-                this.conclude(pair);
-            });
+            let before_ms = this.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
+            this.ask_shards(
+                &OWN,
+                ShardQuestion::Behind(before_ms),
+                move |this, reply| {
+                    if let Reply::ShardStates(shards) = reply {
+                        this.count_stalls(&pair, &theirs, &shards);
+                    }
+                    this.conclude(pair);
+                },
+            );
         });
     }
 

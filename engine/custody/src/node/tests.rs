@@ -2,11 +2,11 @@
 //! simulator tests them together.
 
 use super::*;
-use crate::effects::{Member, QueueState, ShardState};
+use crate::effects::{Member, ShardState};
 use crate::manifest::Manifest;
 use crate::protocol::Question;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::{Asker, EndpointQueue};
+use ringscrape_remote_write::internal::{Asker, EndpointQueue, QueueState};
 use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{LastAnswer, QueueOptions};
 use ringscrape_wal::scrape::Position;
@@ -96,7 +96,7 @@ impl Cluster {
 
     fn hand_over(&mut self, from: &'static str, to: &str, target: u64) {
         if self.nodes.contains_key(from) {
-            self.with(from, |custody, _| custody.hand_over(target));
+            self.with(from, |custody, _| custody.mark_end(target, |_| {}));
         }
         self.run(0);
         let source = Source::own_log_of(from);
@@ -216,6 +216,7 @@ impl Cluster {
                 return None;
             }
             Effect::Abandon(_) | Effect::Note(_) => return None,
+            other => panic!("these nodes have no jobs: {other:?}"),
         })
     }
 }
@@ -567,7 +568,9 @@ fn the_hour_of_a_holder_stands_still_while_this_node_cannot_send() {
     let minute = minute_given_up(|all, minute| {
         all.set_state("a", 0, Some(0));
         let unreached = (30..110).contains(&minute).then(|| "receiver".to_owned());
-        all.with("b", |it, _| it.set_unreached(Vec::from_iter(unreached)));
+        all.with("b", |it, now| {
+            it.set_unreached(Vec::from_iter(unreached), now)
+        });
     });
     assert!(matches!(minute, Some(140..145)), "{minute:?}");
 }
@@ -606,7 +609,7 @@ fn a_silent_node_is_waited_for_until_an_outage_ends_or_for_a_week() {
         let mut cluster = Cluster::of(&["a"]);
         cluster.hand_over("silent", "a", 1);
         cluster.with("a", |it, now| {
-            it.set_unreached(vec!["receiver".to_owned()]);
+            it.set_unreached(vec!["receiver".to_owned()], now);
             let node = "silent".to_owned();
             match stays {
                 true => it.hear(Notice::Stays { node }),
@@ -619,7 +622,7 @@ fn a_silent_node_is_waited_for_until_an_outage_ends_or_for_a_week() {
         assert_eq!(cluster.waits_for("a"), ["silent"]);
         assert!(cluster.with("a", |it, now| it.is_muted(now)));
         match ends {
-            true => cluster.with("a", |it, _| it.set_unreached(Vec::new())),
+            true => cluster.with("a", |it, now| it.set_unreached(Vec::new(), now)),
             false => cluster.run(10),
         }
         cluster.run(2);
@@ -654,7 +657,10 @@ fn nothing_waits_for_a_sent_log_that_the_disk_is_slow_to_delete() {
     cluster.with("b", |it, now| {
         it.adopt(manifest(LOG, 0), SavedFences::default(), now);
         assert!(it.note_sending(LOG, false, 0, now) && it.is_sent(LOG));
-        assert!(!it.manifests("own", |_| true, now).contains_key(LOG));
+        assert!(
+            !it.manifests("own", |_| true, Vec::new(), now)
+                .contains_key(LOG)
+        );
     });
     cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
     cluster.run(1);
@@ -738,5 +744,39 @@ fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
         cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
         cluster.run(0);
         assert_eq!(cluster.waits_for("a"), [adopter]);
+    }
+}
+
+#[test]
+fn a_handover_is_confirmed_although_the_disk_hangs() {
+    let mut cluster = Cluster::of(&["a"]);
+    let from = Source::own_log_of("b");
+    let ticket = cluster.with("a", |it, now| it.receive(from, (&[1], 0), now));
+    for (elapsed_ms, expected) in [(2_000, false), (4_000, true), (6_000, false)] {
+        cluster.elapsed_ms = elapsed_ms;
+        cluster.with("a", Custody::tick);
+        let effects = cluster.with("a", |it, _| it.take_effects());
+        let confirms = |it: &Effect| matches!(it, Effect::Finished(own, _) if *own == ticket);
+        assert_eq!(effects.iter().any(confirms), expected);
+    }
+}
+
+#[test]
+fn fences_follow_a_disk_to_its_new_name_unless_it_is_a_copy() {
+    for (members, expected) in [(vec!["a"], "new"), (vec!["a", "old"], "old")] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.members = vec![members];
+        cluster.hand_over("old", "a", 1);
+        let name = Some("old".to_owned());
+        cluster.start(
+            "new",
+            Earlier {
+                name,
+                ..Earlier::default()
+            },
+        );
+        cluster.set_state("new", 503, Some(0));
+        cluster.run(5);
+        assert_eq!(cluster.waits_for("a"), [expected]);
     }
 }

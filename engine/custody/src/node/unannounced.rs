@@ -49,6 +49,7 @@ impl Custody {
     /// Sets the owners of all targets. Call `assign` next, with the changes that follow from them.
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
         self.inherit_notices(|_| {});
+        self.rejoin(timeline.view_at(now.unix_ms), now);
         let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
         if is_first_owner {
             self.follow_all(now);
@@ -226,6 +227,29 @@ impl Custody {
         });
     }
 
+    /// Records that the cluster has taken this node for dead. The targets that it took over behind
+    /// a partition must also wait for the logs that have begun or moved on the other side.
+    pub fn reunited(&mut self, now: Now) {
+        (self.now, self.has_inherited) = (now, false);
+        let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
+        let guesses =
+            guesses.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
+        let guesses = BTreeSet::from_iter(guesses);
+        let close = move |this: &mut Self, logs: Logs| {
+            for (place, targets) in guesses {
+                let mut logs = logs.clone();
+                for one in &this.logs[&OWN].fences {
+                    if (one.id, &one.targets) == (place.0, &targets) {
+                        logs.remove(&one.source);
+                    }
+                }
+                (logs.into_iter())
+                    .for_each(|log| this.close_at(&place, log, targets.clone(), true));
+            }
+        };
+        self.inherit_notices(|this| this.with_all_logs(close));
+    }
+
     fn close_at(&mut self, place: &Place, log: (Source, u64), targets: Targets, is_guess: bool) {
         let mut fence = self.new_fence(log.0, place.0, targets);
         (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
@@ -259,7 +283,7 @@ impl Custody {
             for (_, notice) in this.notices() {
                 if let Notice::Moved { from, to } = notice {
                     logs.retain(|one| one.log.is_none() || one != from);
-                    logs.insert(to.clone());
+                    logs.extend(to.log.is_some().then(|| to.clone()));
                 }
             }
             logs.extend(this.all_fences().map(|one| one.source.clone()));

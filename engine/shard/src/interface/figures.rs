@@ -4,6 +4,7 @@
 use super::intervals::Intervals;
 use super::latency::Latency;
 use ringscrape_remote_write::internal::Left;
+use ringscrape_remote_write::internal::QueueState;
 use ringscrape_remote_write::{LastAnswer, QueueStats, RefusedSeries};
 use ringscrape_wal::caps::CapUse;
 use ringscrape_wal::stats::LogStats;
@@ -133,6 +134,21 @@ pub struct EndpointFigures {
     pub error: Option<LastAnswer>,
     /// Examples of series that the receiver rejects.
     pub refused: Vec<RefusedSeries>,
+}
+
+impl EndpointFigures {
+    /// What decides whether other nodes wait for these queues.
+    #[doc(hidden)]
+    pub fn states(figures: Vec<Self>) -> Vec<QueueState> {
+        let state = |one: Self| QueueState {
+            identity: one.identity,
+            stats: one.stats,
+            is_drained: one.is_drained,
+            answer: one.answer,
+            error: one.error,
+        };
+        figures.into_iter().map(state).collect()
+    }
 }
 
 /// The sample rate and newest scrape of a set of targets.

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use ringscrape_config::{Destination, Endpoint};
 use ringscrape_custody::{Manifest, STOPPING, segment_bytes};
 use ringscrape_metrics::EndpointFigures;
+use ringscrape_model::routing::split_backlog;
 use ringscrape_shard::internal::{Mailbox, Shared};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -222,7 +223,10 @@ impl Adopted {
                 // The rules that a log carries do not change the way to the receiver.
                 let (own, name) = (own.borrow(), &endpoint.identity);
                 let is_same = |it: &&Arc<Endpoint>| {
-                    it.identity == *name && !Destination::is_stored_identity(name)
+                    split_backlog(&it.identity).0 == split_backlog(name).0
+                        && !Destination::is_stored_identity(name)
+                        && (&it.url, &it.headers) == (&endpoint.url, &endpoint.headers)
+                        && it.http_client == endpoint.http_client
                 };
                 links.share(
                     own.iter().find(is_same).map_or(endpoint, Arc::as_ref),

@@ -1,18 +1,16 @@
-//! Handles the questions and handovers of other nodes on the control loop.
+//! Handles the questions of other nodes on the control loop.
 
 use super::condition::Condition;
-use super::custodian::Finishing;
 use super::requests::{self, Request};
-use super::unclaimed::{self, Batch};
-use super::{ClusterEvent, Clustering, handover, inquiries};
-use crate::control::jobs::{Change, Jobs};
+use super::{ClusterEvent, Clustering, inquiries};
+use crate::control::jobs::Jobs;
 use crate::control::series_budgets;
 use crate::control::shards::Shards;
 use crate::gossip::FromGossip;
 use crate::task;
 use ringscrape_api::Query;
 use ringscrape_api::cluster::peers;
-use ringscrape_custody::Source;
+use ringscrape_custody::Passage;
 use ringscrape_runtime::clock;
 use tokio::sync::{mpsc, oneshot};
 
@@ -53,6 +51,7 @@ impl Clustering {
     /// Answers another node, or starts a task that does.
     pub(super) async fn answer(
         &mut self,
+        sender: &str,
         (bytes, answer): (Vec<u8>, oneshot::Sender<Result<Vec<u8>, String>>),
         (shards, jobs): (&Shards, &Jobs),
         queries: &mpsc::Sender<Query>,
@@ -102,26 +101,12 @@ impl Clustering {
                 reply(Ok(requests::encode(&report, &[])));
             }
             Some((Request::Forward { from, id }, payload)) => {
-                let scrapes = match handover::decode(&from, payload.into()).await {
-                    Ok(scrapes) => scrapes,
-                    Err(error) => return reply(Err(error)),
-                };
-                let source = Some(Source::own_log_of(&from));
-                let saved = self.arrivals.take(source, &scrapes, shards).await;
-                let view = self.timeline.view_at(i64::MAX);
-                let unknown = unclaimed::unknown(scrapes, view, jobs);
-                self.unclaimed.borrow((&from, id), unknown, false);
-                confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
+                let way = (sender, Passage::Forward { from, id });
+                (self.take_over(way, payload.into(), jobs, |it| reply(it.map(done)))).await;
             }
             Some((Request::PassOn { id, unsent_in }, payload)) => {
-                let scrapes = match handover::decode("(passed on)", payload.into()).await {
-                    Ok(scrapes) => scrapes,
-                    Err(error) => return reply(Err(error)),
-                };
-                let saved = self.arrivals.take(unsent_in, &scrapes, shards).await;
-                let view = self.timeline.view_at(i64::MAX);
-                self.unclaimed.receive(id, scrapes, view, jobs);
-                confirm_after(saved, || reply(Ok(requests::encode(&(), &[]))));
+                let way = (sender, Passage::PassOn { id, unsent_in });
+                (self.take_over(way, payload.into(), jobs, |it| reply(it.map(done)))).await;
             }
             Some((Request::Owners { targets }, _)) => {
                 let view = self.timeline.view_at(i64::MAX);
@@ -146,55 +131,9 @@ impl Clustering {
         }
     }
 
-    /// Passes the last scrapes of incoming targets to the shards. Takes milliseconds.
-    pub(super) async fn receive_handover(
-        &mut self,
-        from: &str,
-        (bytes, taken): (Vec<u8>, oneshot::Sender<Result<(), String>>),
-        (shards, jobs): (&Shards, &Jobs),
-    ) {
-        let id = handover::id(&bytes);
-        let scrapes = match handover::decode(from, bytes).await {
-            Ok(scrapes) => scrapes,
-            Err(error) => return drop(taken.send(Err(error))),
-        };
-        let source = Some(Source::own_log_of(from));
-        let saved = self.arrivals.take(source, &scrapes, shards).await;
-        (self.arrivals)
-            .forward_passing((from, id), &scrapes, (shards, jobs), &self.timeline)
-            .await;
-        let last_view = self.timeline.view_at(i64::MAX);
-        let unknown = (self.arrivals)
-            .redirect((from, id), scrapes, (shards, jobs), last_view)
-            .await;
-        // The previous owner may stop once it has the confirmation.
-        let borrowed = self.unclaimed.borrow((from, id), unknown, true);
-        let both = Box::pin(async { tokio::join!(saved, borrowed).0 });
-        confirm_after(both, || drop(taken.send(Ok(()))));
-    }
-
-    /// Goes on with handed-over targets that no job here has found, once peers have answered.
-    pub(in crate::control) async fn settle(
-        &mut self,
-        mut batch: Batch,
-        (shards, jobs): (&Shards, &mut Jobs),
-    ) -> Vec<Change> {
-        let Some(lent) = batch.lent.take() else {
-            let needless = (self.unclaimed)
-                .conclude(batch, &self.timeline, jobs, shards)
-                .await;
-            return jobs.give_back(&needless, clock::now_ms());
-        };
-        let room_bytes = shards.shared().budget.target_room_bytes();
-        let changes = jobs.borrow(lent, room_bytes, clock::now_ms());
-        if batch.may_forward {
-            let handover = (batch.from.as_str(), batch.id);
-            (self.arrivals)
-                .forward_passing(handover, &batch.scrapes, (shards, jobs), &self.timeline)
-                .await;
-        }
-        self.unclaimed.keep(batch, jobs, &self.timeline);
-        changes
+    /// The number of targets whose handover has failed.
+    pub(in crate::control) fn failed_handovers(&self) -> u64 {
+        self.serving.custodian.with(|it, _| it.failed_handovers())
     }
 
     /// The other members, and the way to ask them.
@@ -212,7 +151,7 @@ impl Clustering {
             relayed: self.serving.links.relayed(),
             recent_crashes: self.runs.recent_crashes(),
             slots_missed_by_restart: self.slots_missed_by_restart,
-            slots_missed_by_discovery: self.unclaimed.slots_missed,
+            slots_missed_by_discovery: self.arrivals.slots_missed,
             origins: self.serving.adopted.origins(),
             adopted: self.serving.adopted.figures(),
         }
@@ -229,10 +168,7 @@ impl Clustering {
     }
 }
 
-/// Confirms a handover once its fence is saved, without holding up the control loop.
-fn confirm_after(saved: Finishing, confirm: impl FnOnce() + Send + 'static) {
-    task::spawn(async move {
-        saved.await;
-        confirm();
-    });
+/// The reply to a request that needs only a confirmation.
+fn done((): ()) -> Vec<u8> {
+    requests::encode(&(), &[])
 }

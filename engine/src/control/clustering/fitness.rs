@@ -15,7 +15,7 @@ use crate::task;
 use backlogs::Backlogs;
 use futures_util::future::{OptionFuture, join_all, join3};
 use ringscrape_cluster::fitness::{
-    Checks, Fault, JobReport, ReceiverReport, Report, Symptom, can_relay, choose_relay,
+    Checks, Fault, JobReport, Report, Symptom, can_relay, choose_relay,
 };
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_discovery::{Discovery, State};
@@ -31,7 +31,7 @@ use tracing::{info, warn};
 /// The most problems that are listed or logged at once.
 const PROBLEMS_MAX: usize = 20;
 /// A receiver that has failed for this long is reported as a problem.
-const PROBLEM_AFTER: Duration = Duration::from_secs(10);
+const PROBLEM_AFTER_MS: u64 = 10_000;
 
 /// The state of the checks that compare this node's health with that of its peers.
 pub(super) struct Fitness {
@@ -113,16 +113,8 @@ impl Fitness {
     }
 
     fn report(&self, jobs: &Jobs) -> Report {
-        let ms_since = |at: Instant| at.elapsed().as_millis() as u64;
-        let receivers = self.links.all().into_iter().map(|link| {
-            let state = link.state();
-            let report = ReceiverReport {
-                hash: link.hash,
-                failing_ms: state.failing_since.map(ms_since),
-                worked_ms_ago: state.worked_at.map(ms_since),
-            };
-            (link.identity.clone(), report)
-        });
+        let (links, now_ms) = (self.links.all(), clock::monotonic_ms());
+        let receivers = (links.iter()).map(|it| (it.identity.clone(), it.way().report(now_ms)));
         let jobs = jobs.found().map(|job| {
             let report = JobReport {
                 hash: job.hash,
@@ -235,7 +227,7 @@ impl Fitness {
     /// that peer.
     fn choose_relays(&self, own: &Report, round: &Round) {
         for link in self.links.all() {
-            let present = link.state().through;
+            let present = link.way().through();
             let chosen = choose_relay((own, &round.peers), &link.identity, present.as_ref());
             link.send_through(chosen.cloned());
         }
@@ -269,8 +261,7 @@ impl Fitness {
     pub(super) fn problems(&self, jobs: &Jobs) -> Vec<String> {
         let mut faults = BTreeSet::from_iter(self.checks.faults().cloned());
         for link in self.links.all() {
-            let since = link.state().failing_since;
-            if since.is_some_and(|since| since.elapsed() >= PROBLEM_AFTER) {
+            if link.way().report(clock::monotonic_ms()).failing_ms >= Some(PROBLEM_AFTER_MS) {
                 faults.insert(Fault::Receiver(link.identity.clone()));
             }
         }

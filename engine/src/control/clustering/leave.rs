@@ -1,11 +1,10 @@
 //! Asks the shards how far a graceful leave from the cluster has come.
 
-use super::custodian::{Custodian, now};
-use super::handover::Outgoing;
+use super::custodian::Custodian;
 use crate::control::shards::outage::is_waiting_futile;
 use crate::control::shards::{Shards, collect};
 use ringscrape_cluster::Timeline;
-use ringscrape_custody::{LeaveStage, Leaving, Unsent};
+use ringscrape_custody::LeaveStage;
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::Inquirer;
 use std::time::{Duration, Instant};
@@ -15,7 +14,6 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// A planned leave in progress.
 pub(super) struct Leave {
-    leaving: Leaving,
     /// Whether to stop early instead of waiting for receivers that are down.
     stops_early: bool,
     /// When to check the progress next.
@@ -25,9 +23,8 @@ pub(super) struct Leave {
 }
 
 impl Leave {
-    pub(super) fn new(flush_ms: u64, stops_early: bool) -> Self {
+    pub(super) fn new(stops_early: bool) -> Self {
         Self {
-            leaving: Leaving::new(flush_ms, now()),
             stops_early,
             due: Instant::now(),
             has_ended: false,
@@ -39,7 +36,6 @@ impl Leave {
         &mut self,
         timeline: &Timeline,
         shards: &Shards,
-        outgoing: &Outgoing,
         custodian: &Custodian,
         inquirer: &Inquirer,
     ) -> bool {
@@ -47,26 +43,15 @@ impl Leave {
             return false;
         }
         self.due = Instant::now() + POLL;
-        let mut stage = self.leaving.advance(timeline, None, now());
-        if stage == LeaveStage::HandingOver
-            && !outgoing.is_busy()
-            && is_idle(shards, inquirer).await
-        {
-            let unsent = Unsent {
-                is_futile: self.stops_early && is_waiting_futile(&shards.mailboxes()).await,
-                is_awaited: custodian.with(|custody, now| custody.is_awaited(now)),
-            };
-            stage = self.leaving.advance(timeline, Some(unsent), now());
+        let mut stage = custodian.with(|it, now| it.leave_stage(timeline, None, now));
+        if stage == LeaveStage::HandingOver && is_idle(shards, inquirer).await {
+            let is_futile = self.stops_early && is_waiting_futile(&shards.mailboxes()).await;
+            stage = custodian.with(|it, now| it.leave_stage(timeline, Some(is_futile), now));
         }
         if stage == LeaveStage::Overdue {
             warn!("other nodes did not take over the targets in time; stopping anyway");
         }
         matches!(stage, LeaveStage::Over | LeaveStage::Overdue)
-    }
-
-    /// How much of the time for sending the backlog is left.
-    pub(super) fn flush_left_ms(self) -> u64 {
-        self.leaving.flush_left_ms(now())
     }
 }
 

@@ -11,7 +11,6 @@ mod custodian;
 mod fitness;
 mod fronts;
 mod gossip;
-mod handover;
 mod history;
 mod inquiries;
 mod joining;
@@ -26,7 +25,6 @@ mod runs;
 mod serving;
 mod status;
 mod stopping;
-mod unclaimed;
 mod upgrade;
 
 use super::jobs::{Change, Jobs, Update};
@@ -41,7 +39,6 @@ use custodian::Custodian;
 pub(crate) use custodian::has_saved_fences;
 use fitness::{Fitness, Round};
 pub(crate) use gossip::Gossip;
-use handover::Outgoing;
 use history::History;
 use joining::Joining;
 use leave::Leave;
@@ -51,7 +48,7 @@ use ringscrape_api::{Query, Readiness};
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::state::{DesiredState, Event};
 use ringscrape_config::Endpoint;
-use ringscrape_custody::Custody;
+use ringscrape_custody::{Custody, Passage};
 use ringscrape_discovery::Discovery;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::aggregating::{Inquirer, Takeovers};
@@ -66,7 +63,6 @@ pub(super) use stopping::Flush;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tracing::debug;
-use unclaimed::{Batch, Unclaimed};
 use upgrade::Upgrade;
 
 /// The default of `--cluster.forget-after`: how long a minority waits before it takes over the
@@ -91,9 +87,7 @@ pub(super) struct Clustering {
     is_drained: bool,
     is_isolated: bool,
     leaving: Option<Leave>,
-    pub(super) outgoing: Outgoing,
     arrivals: Arrivals,
-    unclaimed: Unclaimed,
     inquirer: Inquirer,
     upgrade: Upgrade,
     serving: Serving,
@@ -115,7 +109,7 @@ pub(super) enum ClusterEvent {
     Costs(Vec<CostReport>),
     Fitness(Round),
     /// This one changes the jobs, so it goes to [`Clustering::settle`].
-    Unclaimed(Batch),
+    Unclaimed,
     Upgrade(upgrade::Finding),
     /// A change of ownership takes effect, or a component's timer is due.
     Timer,
@@ -145,9 +139,7 @@ impl Clustering {
             is_drained: false,
             is_isolated: false,
             leaving: None,
-            outgoing: Outgoing::new(peers.clone(), custodian.clone(), shards.mailboxes()),
-            arrivals: Arrivals::new(peers.clone(), custodian.clone()),
-            unclaimed: Unclaimed::new(peers.clone()),
+            arrivals: Arrivals::default(),
             inquirer,
             upgrade: Upgrade::new(peers.clone()),
             fitness: Fitness::new(peers.clone(), links.clone(), runs.clone()),
@@ -211,7 +203,7 @@ impl Clustering {
             message = this.gossip.receive() => ClusterEvent::Gossip(message),
             Some(reports) = this.costs.reports.recv() => ClusterEvent::Costs(reports),
             Some(round) = this.fitness.rounds.recv() => ClusterEvent::Fitness(round),
-            Some(batch) = this.unclaimed.answered.recv() => ClusterEvent::Unclaimed(batch),
+            () = this.serving.custodian.needs_jobs() => ClusterEvent::Unclaimed,
             Some(finding) = this.upgrade.results.recv() => ClusterEvent::Upgrade(finding),
             () = tokio::time::sleep_until(due.into()) => ClusterEvent::Timer,
         }
@@ -223,13 +215,7 @@ impl Clustering {
             Instant::now() + Duration::from_millis(wait_ms.unsigned_abs())
         });
         let leave = self.leaving.as_ref().map(|leaving| leaving.due);
-        let timers = [
-            view,
-            leave,
-            self.joining.due(),
-            self.unclaimed.due(),
-            self.fitness.due(),
-        ];
+        let timers = [view, leave, self.joining.due(), self.fitness.due()];
         timers
             .into_iter()
             .flatten()
@@ -253,12 +239,11 @@ impl Clustering {
             }
             ClusterEvent::Timer => {
                 self.costs.ask_if_due(shards).await;
-                self.unclaimed.ask_if_due();
                 self.fitness
                     .check_if_due(shards, jobs, discovery, &self.serving);
                 self.upgrade.check();
             }
-            ClusterEvent::Unclaimed(_) => unreachable!("BUG: it is for `settle`"),
+            ClusterEvent::Unclaimed => unreachable!("BUG: it is for `settle`"),
             ClusterEvent::Upgrade(finding) => {
                 let shared = self.upgrade.may_share_timestamps();
                 if self.upgrade.set(finding) {
@@ -274,7 +259,7 @@ impl Clustering {
                 let has_budgets = self.timeline.view_at(clock::now_ms()).has_budgets();
                 self.fitness.conclude(round, jobs, has_budgets);
                 let unreached = self.serving.links.unreached();
-                (self.serving.custodian).with(|custody, _| custody.set_unreached(unreached));
+                (self.serving.custodian).with(|custody, now| custody.set_unreached(unreached, now));
                 let view = self.timeline.view_at(i64::MAX);
                 self.places.copy(shards, self.gossip.peers(), view);
             }
@@ -297,7 +282,7 @@ impl Clustering {
         match message {
             FromGossip::Timeline(timeline) => {
                 self.upgrade.check();
-                self.unclaimed.hurry();
+                self.serving.custodian.with(Custody::expect_new_owners);
                 self.timeline = timeline;
                 self.apply_at_ms = Some(i64::MIN);
             }
@@ -328,7 +313,10 @@ impl Clustering {
                     }
                     // This node was declared dead, so the scrapes missed since its crash are
                     // counted by the nodes that take over its targets.
-                    Event::Died { .. } => self.gap_from_ms = None,
+                    Event::Died { .. } => {
+                        self.gap_from_ms = None;
+                        self.serving.custodian.with(Custody::reunited);
+                    }
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
                 }
@@ -336,8 +324,8 @@ impl Clustering {
             }
             FromGossip::ResumeShard(shard) => shards.send(shard, Message::Resume).await,
             FromGossip::HandOver { from, bytes, taken } => {
-                self.receive_handover(&from, (bytes, taken), (shards, jobs))
-                    .await;
+                let confirm = |result| drop(taken.send(result));
+                (self.take_over((&from, Passage::Direct), bytes, jobs, confirm)).await;
             }
             FromGossip::Question {
                 from,
@@ -345,7 +333,8 @@ impl Clustering {
                 answer,
             } => {
                 debug!(node = %from, "received a query from another node");
-                self.answer((bytes, answer), (shards, jobs), queries).await;
+                self.answer(&from, (bytes, answer), (shards, jobs), queries)
+                    .await;
             }
             FromGossip::Failed(reason) => return Err(RunError::Cluster { reason }),
         }
@@ -358,7 +347,9 @@ impl Clustering {
             // now. The gossip thread decides when the shard may resume, and sends any new target
             // ownership first.
             ForCluster::Paused(shard) => self.gossip.send(ToGossip::ShardPaused(shard)).await,
-            ForCluster::HandOver(to, scrapes) => self.outgoing.send(to, scrapes),
+            ForCluster::HandOver(to, scrapes) => {
+                (self.serving.custodian).with(|it, now| it.hand_over(&to, scrapes, now));
+            }
         }
     }
 
@@ -386,11 +377,6 @@ impl Clustering {
             changes.extend(jobs.reconcile(&touched, clock::now_ms()));
         }
         changes
-    }
-
-    /// Prepares for changes of the targets that the shards are about to get.
-    pub(super) async fn expect(&self, changes: &mut [Change], jobs: &Jobs) {
-        self.arrivals.expect(changes, jobs.is_unfinished()).await;
     }
 
     /// See `Custody::set_result_keys`.
@@ -469,8 +455,8 @@ impl Clustering {
     /// Begins a planned leave. Returns false if one is already under way.
     pub(super) fn begin_leave(&mut self, flush_ms: u64, stops_early: bool) -> bool {
         let is_first = self.leaving.is_none();
-        self.leaving
-            .get_or_insert(Leave::new(flush_ms, stops_early));
+        self.leaving.get_or_insert(Leave::new(stops_early));
+        (self.serving.custodian).with(|custody, now| custody.leave(flush_ms, now));
         is_first
     }
 
@@ -482,7 +468,6 @@ impl Clustering {
         let is_over = leaving.is_over(
             &self.timeline,
             shards,
-            &self.outgoing,
             &self.serving.custodian,
             &self.inquirer,
         );
@@ -504,7 +489,8 @@ impl Clustering {
         let mut members = self.timeline.view_at(i64::MAX).members().iter();
         (self.runs).set_last(members.all(|one| one.name == *self.timeline.me()));
         let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
-        let left_ms = self.leaving.map_or(flush.deadline_ms, Leave::flush_left_ms);
+        let left_ms = self.serving.custodian.with(|it, now| it.flush_left_ms(now));
+        let left_ms = left_ms.unwrap_or(flush.deadline_ms);
         let custodian = self.serving.custodian.clone();
         let node = (self.gossip, self.serving);
         let result = if has_left {

@@ -6,7 +6,7 @@
 //! claims: the places from before all nodes were down, which go to all peers.
 
 use super::gossip::GossipPeers;
-use super::{handover, requests};
+use super::{arrivals, requests};
 use crate::control::shards::{Shards, collect};
 use crate::task;
 use futures_util::{StreamExt, stream};
@@ -224,7 +224,7 @@ pub(super) fn receive(
     let (payload, mailboxes) = (payload.to_vec(), shards.mailboxes());
     Some(async move {
         let mut of_shards = vec![Vec::new(); mailboxes.len()];
-        for copy in handover::decode("(places)", payload).await? {
+        for copy in arrivals::decode("(places)", payload).await? {
             of_shards[shard_of(copy.target.key, mailboxes.len())].push(copy);
         }
         for (mailbox, copies) in mailboxes.iter().zip(of_shards) {

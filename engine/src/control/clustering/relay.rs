@@ -1,4 +1,4 @@
-//! Tracks whether each receiver answers this node, and sends through a peer while it does not.
+//! Posts each request directly or through a peer, as its receiver's `Way` says.
 //!
 //! Only the HTTP request goes through the peer. The queue and the cursor stay here, so ordering and
 //! metrics work as usual, and a node that is cut off from the receiver still sends its backlog.
@@ -7,16 +7,18 @@ use super::requests::{self, Relayed, Request};
 use bytes::Bytes;
 use ringscrape_api::cluster::peers::Peers;
 use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_custody::Way;
 use ringscrape_model::routing::split_backlog;
-use ringscrape_remote_write::internal::{Action, Form, Outgoing, Posting, Route, Written, decide};
+use ringscrape_remote_write::internal::{Form, Outgoing, Posting, Route, Written};
 use ringscrape_remote_write::post::Poster;
 use ringscrape_remote_write::{Compression, Message, RequestId, SendResult};
+use ringscrape_runtime::clock::monotonic_ms;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
@@ -26,10 +28,6 @@ use tracing::{info, warn};
 const POST_TIMEOUT: Duration = Duration::from_secs(9);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A receiver may answer empty requests and still fail real ones, as when large packets are lost.
-/// After this many such probes in a row, none is sent for `PROBE_PAUSE`.
-const MISLEADING_PROBES_MAX: u32 = 2;
-const PROBE_PAUSE: Duration = Duration::from_secs(120);
 /// The maximum number of relayed requests in flight. They share a node's 64 streams with the
 /// cluster's own messages.
 const RELAYED_MAX: usize = 8;
@@ -58,46 +56,16 @@ struct Relay {
 pub(super) struct Link {
     pub(super) identity: String,
     /// The hash of the endpoint's settings.
-    pub(super) hash: u64,
+    hash: u64,
     has_tenants: bool,
     /// The body of a request without samples.
     empty: &'static [u8],
     direct: Arc<dyn Route>,
     relay: Arc<Relay>,
-    state: Mutex<LinkState>,
-}
-
-/// The results of direct requests, and the peer that is used instead.
-#[derive(Debug, Clone, Default)]
-pub(super) struct LinkState {
-    /// Since when every direct request has failed.
-    pub(super) failing_since: Option<Instant>,
-    /// Whether the latest failure may concern only one tenant, or a probe for having none.
-    may_be_partial: bool,
-    pub(super) worked_at: Option<Instant>,
-    /// When a request last failed, if only for one tenant or for a rate limit.
-    failed_at: Option<Instant>,
-    pub(super) through: Option<Arc<str>>,
+    way: Mutex<Way>,
     /// The remote write version of the last request. Probes use it too, because the receiver may
     /// accept no other.
-    message: Option<Message>,
-    /// The number of probes that have ended a failure since the last real request succeeded.
-    unconfirmed_probes: u32,
-}
-
-impl LinkState {
-    fn may_probe(&self, now: Instant) -> bool {
-        let is_paused = |worked_at| now.saturating_duration_since(worked_at) < PROBE_PAUSE;
-        self.unconfirmed_probes < MISLEADING_PROBES_MAX || !self.worked_at.is_some_and(is_paused)
-    }
-
-    fn note_success(&mut self, is_probe: bool, now: Instant) {
-        self.unconfirmed_probes = match is_probe {
-            true => self.unconfirmed_probes + u32::from(self.failing_since.is_some()),
-            false => 0,
-        };
-        (self.failing_since, self.worked_at) = (None, Some(now));
-    }
+    message: Mutex<Message>,
 }
 
 /// The result of a relayed request ([`SendResult`]), in the form in which the peer sends it back.
@@ -140,7 +108,8 @@ impl Links {
             empty: endpoint.otlp().map_or(EMPTY_REQUEST, |_| &[]),
             direct: poster.direct_route(),
             relay: self.relay.clone(),
-            state: Mutex::default(),
+            way: Way::to(endpoint).into(),
+            message: Message::V1.into(),
         });
         poster.set_route(link.clone());
         lock(&self.by_identity).insert(link.identity.clone(), link);
@@ -168,10 +137,7 @@ impl Links {
 
     /// See `Custody::set_unreached`.
     pub(super) fn unreached(&self) -> Vec<String> {
-        let is_so = |it: LinkState| {
-            it.failing_since.is_some() && it.through.is_none() && !it.may_be_partial
-        };
-        let links = self.all().into_iter().filter(|link| is_so(link.state()));
+        let links = self.all().into_iter().filter(|it| it.way().is_unreached());
         links.map(|link| link.identity.clone()).collect()
     }
 
@@ -186,11 +152,8 @@ impl Links {
     }
 
     pub(super) fn have_failed_within(&self, time: Duration) -> bool {
-        let mut times = self
-            .all()
-            .into_iter()
-            .filter_map(|link| link.state().failed_at);
-        times.any(|at| at.elapsed() < time)
+        let (time_ms, now_ms) = (time.as_millis() as u64, monotonic_ms());
+        (self.all().iter()).any(|link| link.way().has_failed_within(time_ms, now_ms))
     }
 
     /// The requests that this node has sent through peers.
@@ -223,29 +186,18 @@ fn request(body: Bytes, form: Form, attempt: u32) -> ringscrape_remote_write::Re
     }
 }
 
-/// Whether a result means that the receiver is unavailable, as opposed to accepting or rejecting
-/// the samples.
-fn is_outage(result: &SendResult) -> bool {
-    let is_rate_limit = matches!(result, SendResult::Status { code: 429, .. });
-    let is_retried = matches!(
-        decide(result, true),
-        Action::Retry { .. } | Action::ConfigFault
-    );
-    is_retried && !is_rate_limit
-}
-
 impl Link {
-    pub(super) fn state(&self) -> LinkState {
-        lock(&self.state).clone()
+    pub(super) fn way(&self) -> MutexGuard<'_, Way> {
+        lock(&self.way)
     }
 
     /// Sends an empty request directly, to learn whether the receiver still fails.
     pub(super) async fn probe(self: Arc<Self>) {
-        if !self.state().may_probe(Instant::now()) {
+        if !self.way().may_probe(monotonic_ms()) {
             return;
         }
         let form = Form {
-            message: self.state().message.unwrap_or(Message::V1),
+            message: *lock(&self.message),
             compression: Compression::Snappy,
         };
         let request = request(Bytes::from_static(self.empty), form, 0);
@@ -254,15 +206,12 @@ impl Link {
 
     /// Sends through `peer` from now on, or directly again with `None`.
     pub(super) fn send_through(&self, peer: Option<Arc<str>>) {
-        let mut state = lock(&self.state);
-        let peer = peer.filter(|_| state.failing_since.is_some());
-        if let (None, Some(node)) = (&state.through, &peer) {
+        if let (true, Some(node)) = (self.way().send_through(peer.clone()), peer) {
             warn!(
                 endpoint = self.identity, %node,
                 "the receiver answers other nodes but not this one; sending through another node"
             );
         }
-        state.through = peer;
     }
 
     async fn post_on_network(
@@ -281,26 +230,13 @@ impl Link {
 
     async fn post_directly(self: Arc<Self>, outgoing: Outgoing) -> SendResult {
         let is_probe = outgoing.tenant.is_none() && outgoing.request.body == self.empty;
-        let began = Instant::now();
+        let began_ms = monotonic_ms();
         let result = self.direct.clone().post(outgoing).await;
-        let mut state = lock(&self.state);
-        if is_outage(&result) || matches!(result, SendResult::Status { code: 429, .. }) {
-            state.failed_at = Some(Instant::now());
-        }
-        // One tenant's wrong credentials say nothing about this node's way to the receiver.
-        let is_of_tenant =
-            self.has_tenants && matches!(result, SendResult::Status { code: ..500, .. });
-        if is_of_tenant || !is_outage(&result) {
-            state.note_success(is_probe, Instant::now());
-            if state.through.take().is_some() {
-                info!(
-                    endpoint = self.identity,
-                    "the receiver answers this node again"
-                );
-            }
-        } else if state.worked_at.is_none_or(|worked_at| worked_at < began) {
-            state.failing_since.get_or_insert(began);
-            state.may_be_partial = self.has_tenants && matches!(result, SendResult::Status { .. });
+        if self.way().note(&result, is_probe, began_ms, monotonic_ms()) {
+            info!(
+                endpoint = self.identity,
+                "the receiver answers this node again"
+            );
         }
         result
     }
@@ -327,8 +263,9 @@ impl Link {
 impl Route for Link {
     fn post(self: Arc<Self>, outgoing: Outgoing) -> Posting {
         Box::pin(async move {
-            lock(&self.state).message = Some(outgoing.request.form.message);
-            match self.state().through {
+            *lock(&self.message) = outgoing.request.form.message;
+            let through = self.way().through();
+            match through {
                 Some(peer) => self.post_through(&peer, outgoing).await,
                 None => self.post_directly(outgoing).await,
             }
@@ -379,24 +316,5 @@ impl From<Outcome> for SendResult {
             Outcome::Failed(text) => Self::Failed(text),
             Outcome::Unreached(text) => Self::Unreached(text),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn probes_pause_while_they_succeed_and_real_requests_fail() {
-        let (mut state, now) = (LinkState::default(), Instant::now());
-        for _ in 0..MISLEADING_PROBES_MAX {
-            state.failing_since = Some(now);
-            assert!(state.may_probe(now));
-            state.note_success(true, now);
-        }
-        assert!(!state.may_probe(now));
-        assert!(state.may_probe(now + PROBE_PAUSE));
-        state.note_success(false, now);
-        assert!(state.may_probe(now));
     }
 }

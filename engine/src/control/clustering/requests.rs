@@ -60,6 +60,8 @@ pub(super) enum Request {
     AboutLog { log: String, question: Question },
     /// Asks how the node gets on with a log. The reply is a `Progress` for each endpoint.
     Progress { log: Option<String> },
+    /// Asks which endpoints and tenants get 429 or 5xx. The reply is a `Vec<String>`.
+    PutOff,
     /// Stop waiting for `node` to send its samples. The reply is `()`.
     Forget { node: String },
     /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that

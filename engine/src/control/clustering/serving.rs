@@ -61,6 +61,7 @@ impl Serving {
             Request::Left { node } => Question::Hear(Notice::Left { node }),
             Request::LogStays { node } => Question::Hear(Notice::Stays { node }),
             Request::Progress { log } => Question::Progress(log),
+            Request::PutOff => Question::PutOff,
             Request::Notices => Question::Notices,
             Request::Destinations => Question::Destinations,
             Request::MovedLogs => Question::MovedLogs,

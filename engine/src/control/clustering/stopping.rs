@@ -9,6 +9,7 @@ use crate::control::endpoints::log_sender::stop_with_figures;
 use crate::control::shards::Shards;
 use crate::gossip::{FromGossip, ToGossip};
 use crate::options::RunError;
+use crate::storage::destinations;
 use crate::task;
 use futures_util::future::{join, join3};
 use ringscrape_custody::{Custody, OwnLog};
@@ -67,7 +68,12 @@ pub(super) async fn stop_after_leave(
         };
         let id = ahash::RandomState::new().hash_one(clock::now_us());
         let id = format!("{id:016x}");
-        let mut manifests = (serving.custodian).with(|it, now| it.manifests(&id, lacks, now));
+        let path = storage_path.clone();
+        let known = on_disk(move || Ok(destinations::read(&path)))
+            .await
+            .unwrap_or_default();
+        let mut manifests =
+            (serving.custodian).with(|it, now| it.manifests(&id, lacks, known, now));
         for manifest in manifests.values_mut() {
             let (path, listed) = match manifest.log == id {
                 true => (storage_path.clone(), manifest.clone()),

@@ -8,35 +8,23 @@ use super::job::Job;
 use super::target_room::{KNOWN_BYTES, SCRAPED_BYTES};
 use super::{Change, Jobs};
 use ringscrape_cluster::fitness::unclaimed::Loan;
+use ringscrape_custody::Lent;
 use ringscrape_model::labels::Labels;
 use ringscrape_target::{CompactTarget, Discovered};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What is needed to scrape a target.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::control) struct Lent {
-    key: u64,
-    job: String,
-    /// Its labels before relabelling, without those that the job's settings give it.
-    labels: Vec<(String, String)>,
-}
-
-impl Lent {
-    fn of(job: &Job, target: &CompactTarget) -> Self {
-        let bare = Discovered {
-            own: Labels::default(),
-            group: Labels::default(),
-            object: None,
-        };
-        let [all, defaults] =
-            [target.discovered(), bare].map(|it| it.labels(&target.scrape_config));
-        let own = (all.iter()).filter(|(name, value)| defaults.get(name) != *value);
-        Self {
-            key: target.key.0,
-            job: job.name.clone(),
-            labels: (own.map(|(name, value)| (name.into(), value.into()))).collect(),
-        }
+fn lent(job: &Job, target: &CompactTarget) -> Lent {
+    let bare = Discovered {
+        own: Labels::default(),
+        group: Labels::default(),
+        object: None,
+    };
+    let [all, defaults] = [target.discovered(), bare].map(|it| it.labels(&target.scrape_config));
+    let own = (all.iter()).filter(|(name, value)| defaults.get(name) != *value);
+    Lent {
+        key: target.key.0,
+        job: job.name.clone(),
+        labels: (own.map(|(name, value)| (name.into(), value.into()))).collect(),
     }
 }
 
@@ -45,7 +33,7 @@ impl Jobs {
     pub(in crate::control) fn lend(&self, targets: &[(u64, String)]) -> Vec<Lent> {
         let lend = |(job, (key, _)): (Option<&Job>, &(u64, String))| {
             let mut versions = job?.versions.iter().rev();
-            Some(Lent::of(job?, versions.find_map(|one| one.get(*key))?))
+            Some(lent(job?, versions.find_map(|one| one.get(*key))?))
         };
         let all = self.jobs_of(targets).into_iter().zip(targets);
         all.filter_map(lend).collect()

@@ -14,7 +14,6 @@ mod update;
 mod version;
 mod yielding;
 
-pub(super) use borrowing::Lent;
 pub(super) use job::{Change, Configured};
 use job::{Job, Relabelled};
 pub(super) use lookup::{JobFigures, discovered};

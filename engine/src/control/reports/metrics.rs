@@ -32,7 +32,7 @@ impl Reporter<'_> {
         write_jobs(&mut out, &self.jobs.figures());
         ringscrape_metrics::aggregation::write(&mut out, self.aggregation, clock::now_ms());
         let clustering = self.clustering;
-        let failed = clustering.map_or(0, |one| one.outgoing.failed());
+        let failed = clustering.map_or(0, |one| one.failed_handovers());
         let cluster = clustering.map(|one| {
             (
                 one.figures(self.jobs),

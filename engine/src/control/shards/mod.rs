@@ -189,20 +189,6 @@ impl Shards {
         threads.map(|one| one.questions.ask(question)).collect()
     }
 
-    /// Writes staleness markers for the series of these last scrapes.
-    pub(super) async fn end_series(&self, scrapes: Vec<Arc<Scrape>>) {
-        for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
-            self.send(shard, Message::EndSeries(scrapes)).await;
-        }
-    }
-
-    /// See `Message::PassedOn`.
-    pub(super) async fn passed_on(&self, keys: Vec<u64>, at_ms: i64) {
-        for (shard, keys) in self.by_shard(keys, |key| *key) {
-            self.send(shard, Message::PassedOn(keys, at_ms)).await;
-        }
-    }
-
     /// The messages that give each shard the targets that it has to remove and add. The shards
     /// take turns, so that they work at the same time.
     pub(super) fn messages(changes: Vec<Change>) -> Vec<(ShardIndex, Message)> {

@@ -1,6 +1,5 @@
 //! Cuts the final flush short if all unsent samples are for receivers that are down.
 
-use ringscrape_custody::QueueState;
 use ringscrape_metrics::EndpointFigures;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{Mailbox, Message};
@@ -36,17 +35,5 @@ pub(in crate::control) async fn is_waiting_futile(shards: &[Mailbox]) -> bool {
             Err(_) => return false,
         }
     }
-    ringscrape_custody::is_waiting_futile(&queue_states(figures), clock::now_ms())
-}
-
-/// What custody needs of the shards' figures.
-pub(in crate::control) fn queue_states(figures: Vec<EndpointFigures>) -> Vec<QueueState> {
-    let state = |one: EndpointFigures| QueueState {
-        identity: one.identity,
-        stats: one.stats,
-        is_drained: one.is_drained,
-        answer: one.answer,
-        error: one.error,
-    };
-    figures.into_iter().map(state).collect()
+    ringscrape_custody::is_waiting_futile(&EndpointFigures::states(figures), clock::now_ms())
 }

@@ -15,7 +15,7 @@ impl Drill {
         id: &str,
         may_keep: bool,
     ) -> Option<Reply> {
-        if !self.nodes[to].is_up() || self.is_disk_full(to) {
+        if !self.nodes[to].is_up() || !self.can_store(to) {
             return Some(Reply::Failed);
         }
         let manifest = self.nodes[from].manifests[id].clone();
@@ -32,7 +32,7 @@ impl Drill {
         (from, log, fences): (NodeId, &LogId, SavedFences),
         (to, id): (NodeId, String),
     ) -> Reply {
-        if !self.nodes[to].is_up() || self.is_disk_full(to) {
+        if !self.nodes[to].is_up() || !self.can_store(to) {
             return Reply::Failed;
         }
         let Ok(manifest) = self.on_custody(to, |it, now| it.receiving(&id, now)) else {
@@ -50,7 +50,7 @@ impl Drill {
         let (node, key) = (&mut self.nodes[id], Some(log.to_owned()));
         let folder = &node.volume.folders[&key];
         let (manifest, fences) = (folder.manifest.clone(), folder.fences.clone());
-        let open = OpenLog::open(folder, &node.commons, self.now_ms);
+        let open = OpenLog::open(folder, &node.commons, self.long.retention_ms, self.now_ms);
         node.logs.insert(key, open);
         self.on_custody(id, |custody, now| custody.adopt(manifest, fences, now));
         self.connect_adopted(id, log);

@@ -3,6 +3,7 @@
 use super::Ms;
 use super::limits::Limit;
 use super::receiver::{Sample, SeriesId};
+use super::shard::Last;
 use super::targets::{SERIES_NAMES, Series, Target};
 use crate::network::NodeId;
 use ringscrape_wal::scrape::{STALE_NAN_BITS, Scrape};
@@ -71,6 +72,10 @@ pub(super) struct Books {
     pub(super) accounts: Vec<Account>,
     /// By store.
     pub(super) counters: [Counters; 2],
+    /// The last scrapes that were handed over, by key and timestamp.
+    pub(super) handed: BTreeMap<(u64, Ms), Last>,
+    /// The samples that the logs have counted as deleted for their age.
+    pub(super) expired: u64,
     /// The handovers that have parcels for aggregation.
     pub(super) handovers: Vec<Arc<Scrape>>,
     /// When each process learned that its cluster has owners, by its node and its start.
@@ -108,6 +113,15 @@ pub(super) struct Counters {
 }
 
 impl Books {
+    pub(super) fn last_of(&self, handover: &Scrape) -> Last {
+        self.handed[&(handover.target.key, handover.timestamp_ms)]
+    }
+
+    pub(super) fn handed_target(&self, key: u64) -> Target {
+        let latest = self.handed.range((key, 0)..(key, Ms::MAX)).next_back();
+        latest.expect("the target was not handed over").1.target
+    }
+
     pub(super) fn add(&mut self, record: Record) -> RecordId {
         self.records.push(record);
         self.records.len() - 1

@@ -9,7 +9,7 @@ use super::targets::{EMPTY, JOBS, job_id};
 use super::{Drill, Ms, SECOND, now};
 use crate::network::NodeId;
 use ringscrape_assignment::Ending;
-use ringscrape_cluster::member::JobVersion;
+use ringscrape_cluster::member::{HeavyTarget, JobVersion};
 use ringscrape_cluster::state::DesiredState;
 use ringscrape_custody::Assigned;
 
@@ -46,7 +46,6 @@ impl Drill {
         if has_polled {
             self.discover(id);
         }
-        self.settle_unclaimed(id);
         if self.check_health(id) || has_timeline || has_polled {
             for update in self.nodes[id].checks.take_confirmed() {
                 self.apply_targets(id, update);
@@ -107,11 +106,6 @@ impl Drill {
         });
     }
 
-    /// Whether the node's settings give targets the label that a rollout adds.
-    pub(super) fn relabels(&self, id: NodeId) -> bool {
-        self.nodes[id].is_rolled && self.faults.iter().any(|one| one.relabels())
-    }
-
     /// Reads the discovery source, which happens at least once a second.
     fn discover(&mut self, id: NodeId) {
         self.nodes[id].discover_ms = self.now_ms + self.random.between(200, 1_000) as Ms;
@@ -123,7 +117,7 @@ impl Drill {
                 (_, Some(_)) => self.nodes[id].listed[job],
                 _ => self.world.newest(),
             };
-            let is_relabelled = self.relabels(id);
+            let is_relabelled = self.nodes[id].relabels;
             let node = &mut self.nodes[id];
             node.listed[job] = list;
             if node.discovered[job].replace(list) == Some(list) {
@@ -163,6 +157,12 @@ impl Drill {
     }
 
     pub(super) fn propose(&mut self, id: NodeId) {
+        // In the other runs, new settings may change any target.
+        let layout = self.setup.is_long.then(|| JobVersion {
+            job: HeavyTarget::LAYOUT,
+            config_hash: 1 + u64::from(self.nodes[id].relabels),
+            since_ms: 0,
+        });
         let node = &mut self.nodes[id];
         let silent = || {
             (0..JOBS)
@@ -180,7 +180,7 @@ impl Drill {
             since_ms: node.started_ms,
         });
         let desired = DesiredState {
-            jobs: node.checks.fit_jobs(versions.collect()),
+            jobs: node.checks.fit_jobs(versions.chain(layout).collect()),
             is_active: node.checks.is_active(is_willing),
             weight: 1,
             heavy: None,

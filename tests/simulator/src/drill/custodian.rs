@@ -1,32 +1,42 @@
 //! Runs each node's real `Custody`: carries out its effects on the logs, the disk and the peers.
-//! The shards and the disk answer at once, and messages between nodes take time.
+//! The shards and a working disk answer at once. Messages about targets take less than a step, and
+//! the others longer.
 
-use super::node::{Phase, Process, id_of};
+use super::node::{Phase, Process};
+use super::plan::Kind;
 use super::{Drill, Ms, SECOND, now};
 use crate::network::NodeId;
-use crate::process::name;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
-    Custody, Effect, LogId, Member, Note, Notice, Question, Reply, SavedFences, ShardQuestion,
-    Ticket,
+    Arrival, Custody, Effect, LogId, Member, Note, Notice, Passage, Question, Reply, SavedFences,
+    ShardQuestion, Ticket, handover_id,
 };
+use ringscrape_wal::handover;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const ANSWER_TIMEOUT_MS: Ms = 5 * SECOND;
+/// The same for questions about targets.
+const BRIEF_TIMEOUT_MS: Ms = 2 * SECOND;
 
 /// What a process has under way for its `Custody`.
 #[derive(Default)]
 pub(super) struct Errands {
     /// Each with the time at which it arrives.
     inbox: Vec<(Ms, Input)>,
-    /// The questions to peers, each with the time at which it fails.
-    asked: BTreeMap<Ticket, Ms>,
+    /// The questions to peers, each with the time at which it fails, and the reply then.
+    asked: BTreeMap<Ticket, (Ms, Reply)>,
     /// The questions of peers, each with who asked it under which ticket.
     askers: BTreeMap<Ticket, (Process, Ticket)>,
 }
 
 enum Input {
     Question(Option<(Process, Ticket)>, Question),
+    Arrival((Process, Ticket), Arrival),
+    Lend((Process, Ticket), Vec<(u64, String)>),
+    Settle,
+    /// A hung disk gets to this effect.
+    Retry(Effect),
     Answer(Ticket, Reply),
     /// The outcome of another effect.
     Reply(Ticket, Reply),
@@ -34,6 +44,16 @@ enum Input {
     Told(Ticket, Vec<String>, Notice),
     /// The last part of a log reaches a peer, which is to have it under this id.
     Copied(Ticket, (LogId, SavedFences), Process, String),
+}
+
+fn arrival(sender: &str, passage: Passage, bytes: &[u8]) -> Arrival {
+    let scrapes = handover::decode(bytes).expect("a handover is damaged");
+    Arrival {
+        sender: sender.to_owned(),
+        id: handover_id(bytes),
+        passage,
+        scrapes: scrapes.into_iter().map(Arc::new).collect(),
+    }
 }
 
 impl Drill {
@@ -50,16 +70,10 @@ impl Drill {
 
     /// Gives a node's `Custody` the time and the messages that have arrived.
     pub(super) fn tend_custody(&mut self, id: NodeId) {
-        let (now_ms, errands) = (self.now_ms, &mut self.nodes[id].errands);
-        let arrived = Vec::from_iter(errands.inbox.extract_if(.., |(at_ms, _)| *at_ms <= now_ms));
-        for (_, input) in arrived {
-            if self.nodes[id].phase != Phase::Off {
-                self.take_input(id, input);
-            }
-        }
-        let asked = &mut self.nodes[id].errands.asked;
-        for (ticket, _) in Vec::from_iter(asked.extract_if(.., |_, at_ms| *at_ms <= now_ms)) {
-            self.reply(id, ticket, Reply::Failed);
+        self.take_inputs(id);
+        let (now_ms, asked) = (self.now_ms, &mut self.nodes[id].errands.asked);
+        for (ticket, (_, reply)) in Vec::from_iter(asked.extract_if(.., |_, it| it.0 <= now_ms)) {
+            self.reply(id, ticket, reply);
         }
         let due_ms = self.nodes[id].custody.due_ms();
         if due_ms.is_some_and(|at_ms| at_ms <= now(now_ms).monotonic_ms) {
@@ -67,12 +81,54 @@ impl Drill {
         }
     }
 
+    /// Delivers the messages that take less than a step, and those that follow from them.
+    pub(super) fn carry_messages(&mut self) {
+        while (0..self.nodes.len()).any(|id| self.nodes[id].is_up() && self.take_inputs(id)) {}
+    }
+
+    /// Returns whether there were any.
+    fn take_inputs(&mut self, id: NodeId) -> bool {
+        let (now_ms, errands) = (self.now_ms, &mut self.nodes[id].errands);
+        let arrived = Vec::from_iter(errands.inbox.extract_if(.., |(at_ms, _)| *at_ms <= now_ms));
+        let has_any = !arrived.is_empty();
+        (arrived.into_iter()).for_each(|(_, input)| self.take_input(id, input));
+        has_any
+    }
+
+    /// Sends a request of node `id`, which gets the reply `failure` unless `peer` answers in time.
+    fn ask(&mut self, id: NodeId, peer: &str, (ticket, failure): (Ticket, Reply), input: Input) {
+        let until_ms = self.now_ms
+            + match input {
+                Input::Lend(..) => BRIEF_TIMEOUT_MS,
+                _ => ANSWER_TIMEOUT_MS,
+            };
+        (self.nodes[id].errands.asked).insert(ticket, (until_ms, failure));
+        // A node knows no addresses before it has joined.
+        match self
+            .reached(id, peer)
+            .filter(|_| self.nodes[id].state.digest() != 0)
+        {
+            Some(peer) => self.deliver(self.nodes[peer].process(), input),
+            None => self.refuse((self.nodes[id].process(), ticket)),
+        }
+    }
+
+    fn refuse(&mut self, (asker, ticket): (Process, Ticket)) {
+        self.deliver(asker, Input::Answer(ticket, Reply::Failed));
+    }
+
     fn reply(&mut self, id: NodeId, ticket: Ticket, reply: Reply) {
         self.on_custody(id, |custody, now| custody.reply(ticket, reply, now));
     }
 
     fn deliver(&mut self, to: Process, input: Input) {
-        let (at_ms, node) = (self.now_ms + self.delay_ms(), &mut self.nodes[to.0]);
+        let delay_ms = match input {
+            Input::Answer(..) if self.loses_answer(to.0) => return,
+            Input::Arrival(..) | Input::Lend(..) | Input::Settle => 0,
+            Input::Answer(_, Reply::Done | Reply::Lent(_)) => 0,
+            _ => self.delay_ms(),
+        };
+        let (at_ms, node) = (self.now_ms + delay_ms, &mut self.nodes[to.0]);
         if node.process() == to {
             node.errands.inbox.push((at_ms, input));
         }
@@ -81,21 +137,41 @@ impl Drill {
     fn take_input(&mut self, id: NodeId, input: Input) {
         let node = &mut self.nodes[id];
         match input {
-            // The control loop takes the questions about the node's own log.
-            Input::Question(
-                Some((asker, ticket)),
-                Question::Marks(None, _) | Question::Lacking(None, _),
-            ) if !node.is_serving() => self.deliver(asker, Input::Answer(ticket, Reply::Failed)),
+            // These need the control loop.
+            Input::Question(Some(asker), Question::Marks(None, _) | Question::Lacking(None, _))
+            | Input::Arrival(asker, _)
+            | Input::Lend(asker, _)
+                if !node.is_serving() =>
+            {
+                self.refuse(asker)
+            }
+            Input::Settle if !node.is_serving() => {}
+            Input::Settle => self.settle(id),
+            Input::Arrival(asker, arrival) => {
+                let tickets = self.take_over(id, arrival).into_iter();
+                (self.nodes[id].errands.askers).extend(tickets.map(|ticket| (ticket, asker)));
+                self.carry_out(id);
+            }
+            Input::Lend((asker, ticket), targets) => self.deliver(
+                asker,
+                Input::Answer(ticket, Reply::Lent(self.lend(id, targets))),
+            ),
+            Input::Retry(effect) => {
+                if let Some((ticket, reply)) = self.begin(id, effect) {
+                    self.reply(id, ticket, reply);
+                }
+            }
             Input::Question(asker, question) => {
                 let ticket = node.custody.answer(question, now(self.now_ms));
                 (node.errands.askers).extend(asker.map(|asker| (ticket, asker)));
                 self.carry_out(id);
             }
-            Input::Answer(ticket, reply) => {
-                if node.errands.asked.remove(&ticket).is_some() {
-                    self.reply(id, ticket, reply);
+            Input::Answer(ticket, reply) => match (node.errands.asked.remove(&ticket), reply) {
+                (Some((_, reply)), Reply::Failed) | (Some(_), reply) => {
+                    self.reply(id, ticket, reply)
                 }
-            }
+                (None, _) => {}
+            },
             Input::Reply(ticket, reply) => self.reply(id, ticket, reply),
             Input::Told(ticket, peers, notice) => self.tell(id, ticket, peers, &notice),
             Input::Copied(ticket, (log, fences), peer, new_id) => {
@@ -112,7 +188,9 @@ impl Drill {
     fn tell(&mut self, id: NodeId, ticket: Ticket, peers: Vec<String>, notice: &Notice) {
         let (mut told, mut over_ms) = (BTreeSet::new(), self.now_ms + self.delay_ms());
         for peer_name in peers {
-            let peer = id_of(&peer_name);
+            let Some(peer) = self.reached(id, &peer_name) else {
+                continue;
+            };
             let hear = Input::Question(None, Question::Hear(notice.clone()));
             if self.nodes[peer].is_up() {
                 self.take_input(peer, hear);
@@ -126,7 +204,7 @@ impl Drill {
         self.nodes[id].errands.inbox.push((over_ms, reply));
     }
 
-    fn carry_out(&mut self, id: NodeId) {
+    pub(super) fn carry_out(&mut self, id: NodeId) {
         let mut effects = self.nodes[id].custody.take_effects();
         while !effects.is_empty() {
             // All effects so far come before those that follow from their replies.
@@ -141,6 +219,7 @@ impl Drill {
     /// Begins an effect, and returns its reply if that is there at once.
     fn begin(&mut self, id: NodeId, effect: Effect) -> Option<(Ticket, Reply)> {
         self.tell_story(id, &effect);
+        let hang = self.fault(Kind::HungDisk, id);
         let (is_full, node) = (self.is_disk_full(id), &mut self.nodes[id]);
         let me = node.process();
         match effect {
@@ -156,16 +235,16 @@ impl Drill {
                 lacking,
             } => (node.logs.get_mut(&log)?).release(fence, &lacking, self.now_ms),
             Effect::AskPeer(ticket, peer, question) => {
-                (node.errands.asked).insert(ticket, self.now_ms + ANSWER_TIMEOUT_MS);
-                // A node knows no addresses before it has joined.
-                let (is_alone, peer) = (node.state.digest() == 0, &self.nodes[id_of(&peer)]);
-                match is_alone || peer.phase == Phase::Off {
-                    true => self.deliver(me, Input::Answer(ticket, Reply::Failed)),
-                    false => self.deliver(
-                        peer.process(),
-                        Input::Question(Some((me, ticket)), question),
-                    ),
-                }
+                let input = Input::Question(Some((me, ticket)), question);
+                self.ask(id, &peer, (ticket, Reply::Failed), input);
+            }
+            Effect::TellShards(..)
+            | Effect::Deliver(..)
+            | Effect::Borrow(..)
+            | Effect::AskOwners(..)
+            | Effect::Settle => self.begin_for_targets(id, effect),
+            Effect::SaveFences(..) | Effect::SaveMoves(..) if let Some(hang) = hang => {
+                node.errands.inbox.push((hang.to_ms, Input::Retry(effect)))
             }
             Effect::Tell(ticket, peers, notice) => {
                 self.deliver(me, Input::Told(ticket, peers, notice))
@@ -192,7 +271,9 @@ impl Drill {
                 fences,
                 may_keep,
             } => {
-                let peer = self.nodes[id_of(&peer)].process();
+                let Some(peer) = self.reached(id, &peer).map(|it| self.nodes[it].process()) else {
+                    return Some((ticket, Reply::Failed));
+                };
                 let copied = match self.offer_log(id, peer.0, &new_id, may_keep) {
                     Some(refusal) => Input::Reply(ticket, refusal),
                     None => Input::Copied(ticket, (log, fences), peer, new_id),
@@ -206,7 +287,14 @@ impl Drill {
             }
             Effect::Finished(ticket, reply) => {
                 let (asker, ticket) = node.errands.askers.remove(&ticket)?;
-                self.deliver(asker, Input::Answer(ticket, reply));
+                if node
+                    .errands
+                    .askers
+                    .values()
+                    .all(|it| *it != (asker, ticket))
+                {
+                    self.deliver(asker, Input::Answer(ticket, reply));
+                }
             }
             Effect::Note(Note::NotAdopted(log)) => {
                 node.not_adopted.push(log);
@@ -216,6 +304,35 @@ impl Drill {
             Effect::Abandon(_) | Effect::Note(_) => {}
         }
         None
+    }
+
+    fn begin_for_targets(&mut self, id: NodeId, effect: Effect) {
+        let me = self.nodes[id].process();
+        match effect {
+            Effect::TellShards(news, scrapes) => self.tell_shard(id, news, scrapes),
+            Effect::Deliver(ticket, peer, passage, bytes) => {
+                let arrival = arrival(&self.nodes[id].name, passage, &bytes);
+                let failure = (ticket, Reply::Undelivered(String::new()));
+                self.ask(id, &peer, failure, Input::Arrival((me, ticket), arrival));
+            }
+            Effect::Borrow(ticket, peer, targets) => self.ask(
+                id,
+                &peer,
+                (ticket, Reply::Failed),
+                Input::Lend((me, ticket), targets),
+            ),
+            Effect::AskOwners(ticket, peers, targets) => {
+                let peers = peers.iter().map(|name| self.reached(id, name));
+                let is_slow = peers.clone().flatten().any(|it| !self.nodes[it].is_up());
+                let peers =
+                    Vec::from_iter(peers.map(|it| it.filter(|it| self.nodes[*it].is_serving())));
+                let reply = Input::Reply(ticket, Reply::Owners(self.owners(id, &peers, &targets)));
+                let at_ms = self.now_ms + if is_slow { BRIEF_TIMEOUT_MS } else { 0 };
+                self.nodes[id].errands.inbox.push((at_ms, reply));
+            }
+            Effect::Settle => self.deliver(me, Input::Settle),
+            other => unreachable!("{other:?}"),
+        }
     }
 
     /// Notes the effects that change something.
@@ -250,8 +367,8 @@ impl Drill {
     }
 
     fn members(&mut self, id: NodeId) -> Vec<Member> {
-        let describe = |(peer, is_active)| Member {
-            name: name(peer),
+        let describe = |(name, is_active)| Member {
+            name,
             is_running: true,
             is_active,
             sends_notices: true,

@@ -1,4 +1,4 @@
-//! Simulates a node's disk: files in memory that outlast a killed process, and can be full.
+//! Simulates a node's disk: files in memory that outlast a killed process, and can be full or hang.
 
 use super::books::RecordId;
 use super::node::Runs;
@@ -11,10 +11,12 @@ use ringscrape_wal::storage::{FileEntry, Storage, StorageFile};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 thread_local! {
@@ -26,6 +28,7 @@ thread_local! {
 #[derive(Default)]
 pub(super) struct Volume {
     pub(super) is_full: Arc<AtomicBool>,
+    pub(super) is_hung: Arc<AtomicBool>,
     /// The node's own log, and the adopted ones.
     pub(super) folders: BTreeMap<LogId, Folder>,
     pub(super) moves: Vec<MovedLog>,
@@ -76,6 +79,7 @@ impl Folder {
 pub(super) struct Files {
     by_path: Arc<Mutex<BTreeMap<OsString, File>>>,
     is_full: Arc<AtomicBool>,
+    is_hung: Arc<AtomicBool>,
 }
 
 /// An open file, which stays readable when it is deleted or replaced.
@@ -91,7 +95,12 @@ impl Files {
         Self {
             by_path: Arc::default(),
             is_full: volume.is_full.clone(),
+            is_hung: volume.is_hung.clone(),
         }
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        self.is_hung.load(Relaxed)
     }
 
     fn find(&self, path: &Path) -> io::Result<File> {
@@ -189,7 +198,7 @@ impl Storage for Files {
     }
 }
 
-/// No operation takes time.
+/// No operation takes time, but a write waits while the disk hangs.
 impl Disk for Files {
     type File = File;
 
@@ -205,6 +214,11 @@ impl Disk for Files {
     }
 
     async fn write_at(&self, file: &File, offset: u64, bytes: Vec<u8>) -> Result<usize, Failed> {
+        poll_fn(|_| match self.is_hung() {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        })
+        .await;
         Ok(self.write(file, offset, &bytes)?)
     }
 

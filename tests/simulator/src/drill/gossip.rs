@@ -2,10 +2,9 @@
 //! network loses some exchanges, and delays none.
 
 use super::node::{DETECTION_MS, Phase, id_of};
-use super::{Drill, Ms, STEP_MS, now};
+use super::plan::Kind;
+use super::{Drill, Ms, now};
 use crate::network::NodeId;
-use crate::process::name;
-use ringscrape_cluster::fitness::unclaimed::SPREAD_MS;
 use ringscrape_cluster::state::{Event, MemberState};
 use ringscrape_custody::Custody;
 
@@ -29,7 +28,7 @@ impl Drill {
             node.spoke = Some((node.state.incarnation(), self.now_ms));
         }
         let age_ms = self.now_ms - node.started_ms;
-        if age_ms % PROBE_MS < STEP_MS {
+        if age_ms % PROBE_MS < self.step_ms {
             let others = self.nodes.len() - 1;
             let peer = (id + 1 + (age_ms / PROBE_MS) as usize % others) % self.nodes.len();
             match self.nodes[id].state.digest() {
@@ -39,7 +38,9 @@ impl Drill {
         }
         if std::mem::take(&mut self.nodes[id].has_news) {
             for (name, _) in self.nodes[id].state.to_exchange_with(now) {
-                self.exchange(id, id_of(&name));
+                if let Some(peer) = self.reached(id, &name) {
+                    self.exchange(id, peer);
+                }
             }
         }
         self.take_events(id);
@@ -60,9 +61,7 @@ impl Drill {
             match &event {
                 Event::TimelineChanged => {
                     node.apply_ms = Ms::MIN;
-                    for batch in &mut node.unclaimed {
-                        batch.due_ms = batch.due_ms.min(self.now_ms + SPREAD_MS as Ms);
-                    }
+                    node.custody.expect_new_owners(now(self.now_ms));
                     continue;
                 }
                 Event::Crashed { name, .. } => self.on_custody(id, |it, now| it.crashed(name, now)),
@@ -71,13 +70,29 @@ impl Drill {
                     node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
                     self.on_custody(id, Custody::resumed);
                 }
-                Event::Died { .. } => node.gap_from_ms = None,
+                Event::Died { .. } => {
+                    node.gap_from_ms = None;
+                    self.on_custody(id, Custody::reunited);
+                }
                 _ => {}
             }
             self.note(id, format_args!("{event:?}"));
         }
         let node = &mut self.nodes[id];
         node.shard.is_paused = node.state.is_standing_still();
+    }
+
+    fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
+        a != b
+            && [a, b]
+                .iter()
+                .any(|id| self.fault(Kind::Partition, *id).is_some())
+    }
+
+    /// The process of this name, if there is one and node `id` can connect to it.
+    pub(super) fn reached(&self, id: NodeId, name: &str) -> Option<NodeId> {
+        let (peer, node) = (id_of(name), &self.nodes[id_of(name)]);
+        (node.name == name && node.phase != Phase::Off && !self.is_cut(id, peer)).then_some(peer)
     }
 
     fn speaks(&self, id: NodeId) -> bool {
@@ -90,7 +105,12 @@ impl Drill {
             return;
         }
         (0..self.nodes.len()).for_each(|other| self.detect(id, other));
-        if self.speaks(peer) {
+        for (name, incarnation) in std::mem::take(&mut self.nodes[id].vanished) {
+            self.nodes[id]
+                .state
+                .down(&name, incarnation, now(self.now_ms));
+        }
+        if self.speaks(peer) && !self.is_cut(id, peer) {
             self.contact(id, peer);
             self.contact(peer, id);
             if self.nodes[id].state.digest() != self.nodes[peer].state.digest() {
@@ -103,7 +123,14 @@ impl Drill {
         let Some((incarnation, spoke_ms)) = self.nodes[peer].spoke.filter(|_| peer != id) else {
             return;
         };
-        let is_up = self.speaks(peer);
+        let is_up = self.speaks(peer) && !self.is_cut(id, peer);
+        let cuts = [id, peer]
+            .into_iter()
+            .flat_map(|it| self.fault(Kind::Partition, it));
+        let spoke_ms = cuts.fold(spoke_ms, |ms, cut| ms.min(cut.from_ms));
+        // What a peer has become behind a partition cannot be known.
+        let known = self.nodes[id].verdicts[peer].filter(|_| self.is_cut(id, peer));
+        let incarnation = known.map_or(incarnation, |it| it.0);
         let silent_ms = self.now_ms - spoke_ms.max(self.nodes[id].started_ms);
         let verdict = Some((incarnation, is_up));
         if self.nodes[id].verdicts[peer] == verdict || !is_up && silent_ms < DETECTION_MS - PROBE_MS
@@ -113,22 +140,26 @@ impl Drill {
         if is_up {
             self.contact(peer, id);
         }
+        let name = self.nodes[peer].name.clone();
         let (now, node) = (now(self.now_ms), &mut self.nodes[id]);
         (node.verdicts[peer], node.has_news) = (verdict, true);
         match is_up {
-            true => node.state.up(&name(peer), incarnation, now),
-            false => node.state.down(&name(peer), incarnation, now),
+            true => node.state.up(&name, incarnation, now),
+            false => node.state.down(&name, incarnation, now),
         }
     }
 
     /// Tells the peers' failure detectors that a node ends on purpose.
     pub(super) fn say_goodbye(&mut self, id: NodeId) {
-        let incarnation = self.nodes[id].state.incarnation();
+        let (name, incarnation) = (
+            self.nodes[id].name.clone(),
+            self.nodes[id].state.incarnation(),
+        );
         for peer in (0..self.nodes.len()).filter(|peer| *peer != id) {
-            if self.speaks(peer) {
+            if self.speaks(peer) && !self.is_cut(id, peer) {
                 let node = &mut self.nodes[peer];
                 node.verdicts[id] = Some((incarnation, false));
-                node.state.down(&name(id), incarnation, now(self.now_ms));
+                node.state.down(&name, incarnation, now(self.now_ms));
             }
         }
     }
@@ -149,8 +180,9 @@ impl Drill {
 
     /// Runs the four frames of a table exchange, unless it fails.
     fn exchange(&mut self, asker: NodeId, answerer: NodeId) -> Option<()> {
+        let is_cut = self.is_cut(asker, answerer);
         let [a, b] = self.nodes.get_disjoint_mut([asker, answerer]).ok()?;
-        if b.phase == Phase::Off || b.paused_ms.is_some() || self.random.chance(LOSS) {
+        if is_cut || b.phase == Phase::Off || b.paused_ms.is_some() || self.random.chance(LOSS) {
             return None;
         }
         (a.has_news, b.has_news) = (true, true);
@@ -178,22 +210,24 @@ impl Drill {
 
     /// The peers that a node believes to be running, in random order, each with whether it is
     /// active.
-    pub(super) fn running(&mut self, id: NodeId) -> Vec<(NodeId, bool)> {
+    pub(super) fn running(&mut self, id: NodeId) -> Vec<(String, bool)> {
         let mut running = self.running_in_order(id);
         self.random.shuffle(&mut running);
         running
     }
 
-    pub(super) fn running_in_order(&self, id: NodeId) -> Vec<(NodeId, bool)> {
+    pub(super) fn running_in_order(&self, id: NodeId) -> Vec<(String, bool)> {
         let members = self.nodes[id].state.snapshot(now(self.now_ms)).members;
         let mut running = Vec::new();
         for one in members {
-            let (peer, is_active) = (id_of(&one.member.name), one.state == MemberState::Active);
+            let (peer, is_active) = (&*one.member.name, one.state == MemberState::Active);
             let is_heard = one
                 .last_contact_ms
                 .is_some_and(|at_ms| self.now_ms - at_ms < HEARD_MS);
-            if peer != id && (is_active || is_heard && one.state != MemberState::Dead) {
-                running.push((peer, is_active));
+            if peer != self.nodes[id].name
+                && (is_active || is_heard && one.state != MemberState::Dead)
+            {
+                running.push((peer.to_owned(), is_active));
             }
         }
         running

@@ -6,7 +6,7 @@ use super::plan::Kind;
 use super::targets::{JOBS, job_id};
 use super::{Drill, Ms, SECOND, now};
 use crate::network::NodeId;
-use ringscrape_cluster::fitness::{JobReport, ReceiverReport, Report, can_relay, choose_relay};
+use ringscrape_cluster::fitness::{JobReport, Report, can_relay, choose_relay};
 
 const ANSWER_TIMEOUT_MS: Ms = 2 * SECOND;
 
@@ -18,7 +18,10 @@ impl Drill {
             self.conclude(id, &round);
             let node = &mut self.nodes[id];
             let unreached = node.links.iter().filter(|(_, link)| link.is_unreached());
-            (node.custody).set_unreached(unreached.map(|(name, _)| name.clone()).collect());
+            (node.custody).set_unreached(
+                unreached.map(|(name, _)| name.clone()).collect(),
+                now(now_ms),
+            );
             return true;
         }
         if node
@@ -33,15 +36,8 @@ impl Drill {
 
     fn report(&self, id: NodeId) -> Report {
         let node = &self.nodes[id];
-        let ms_since = |at_ms: Ms| (self.now_ms - at_ms).unsigned_abs();
-        let receivers = node.links.iter().map(|(identity, link)| {
-            let report = ReceiverReport {
-                hash: link.hash,
-                failing_ms: link.failing_since_ms.map(ms_since),
-                worked_ms_ago: link.worked_ms.map(ms_since),
-            };
-            (identity.clone(), report)
-        });
+        let now_ms = now(self.now_ms).monotonic_ms;
+        let receivers = (node.links.iter()).map(|(name, link)| (name.clone(), link.report(now_ms)));
         let errors = self
             .fault(Kind::DiscoveryLate, id)
             .filter(|one| one.reports_errors());
@@ -76,14 +72,15 @@ impl Drill {
         } else {
             Vec::new()
         };
-        for (peer, is_active) in running.into_iter().take(asked.count) {
-            if self.nodes[peer].is_serving() {
+        for (name, is_active) in running.into_iter().take(asked.count) {
+            let peer = self.reached(id, &name);
+            if let Some(peer) = peer.filter(|it| self.nodes[*it].is_serving()) {
                 let sent = self.report(peer).without_jobs_like(&own.digests());
-                peers.push((peer, Some(sent.with_jobs_of(&own))));
+                peers.push((name.into(), Some(sent.with_jobs_of(&own))));
             } else if is_active {
-                peers.push((peer, None));
+                peers.push((name.into(), None));
             }
-            if self.nodes[peer].paused_ms.is_some() {
+            if peer.is_some_and(|it| self.nodes[it].paused_ms.is_some()) {
                 over_ms = self.now_ms + ANSWER_TIMEOUT_MS;
             }
         }
@@ -108,12 +105,13 @@ impl Drill {
     fn conclude(&mut self, id: NodeId, round: &Round) {
         let node = &mut self.nodes[id];
         (node.condition.targets_up, node.condition.targets_down) = node.shard.up_and_down();
-        node.condition.is_log_failing = node.own_log().is_suspended();
+        node.condition.is_log_failing =
+            node.own_log().is_suspended() || node.own_log().is_stalled();
         let own = self.report(id);
         let node = &mut self.nodes[id];
         for (identity, link) in node.links.iter_mut().filter(|_| round.asked.is_full) {
-            let chosen = choose_relay((&own, &round.peers), identity, link.through.as_ref());
-            link.through = chosen.copied().filter(|_| link.failing_since_ms.is_some());
+            let chosen = choose_relay((&own, &round.peers), identity, link.through().as_ref());
+            link.send_through(chosen.cloned());
         }
         let peers = Vec::from_iter(round.peers.iter().map(|(_, report)| report.as_ref()));
         let before = Vec::from_iter(node.checks.faults().cloned());

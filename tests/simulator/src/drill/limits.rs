@@ -5,8 +5,6 @@
 pub enum Limit {
     /// A node stops while no peer can take its log, and its disk is thrown away.
     NoAdopter,
-    /// A killed node stays away for over 30 s while its receiver works, and is overtaken.
-    LateReturn,
     /// All nodes restart at once, so none counts the missed slots or hands a last scrape over.
     AllStopped,
     /// A series ends around a kill or a pause.
@@ -19,6 +17,8 @@ pub enum Limit {
     CursorUnwritten,
     /// A full disk keeps a node from giving up a log that it has moved, so both nodes send it.
     KeptOnFullDisk,
+    /// Retention counts whole segments, also with samples that were sent or are for another URL.
+    ExpiredOvercounted,
     /// A process ends while its disk is full, so the next does not learn when or how.
     KillOnFullDisk,
     /// During a rollout, a target that goes on is handed to a node that has not found it.
@@ -55,16 +55,34 @@ pub enum Limit {
     ResultsLinger,
 }
 
+/// A kind of run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Mode {
+    Plain,
+    Shaped,
+    Long,
+}
+
 impl Limit {
-    /// In how many of 1,000 plain runs it may be met. More would mean that it hides a new fault.
-    pub fn runs_max(self) -> usize {
-        match self {
-            Self::SlotsAfterCrash => 500,
-            Self::MarkersAfterCrash => 400,
-            Self::NewTargetUnseen => 160,
-            Self::AllStopped => 100,
-            Self::NoAdopter | Self::MemoryOnFullDisk | Self::LateReturn => 20,
-            _ => 50,
-        }
+    /// In how many of so many runs it may be met. More would mean that it hides a new fault.
+    pub fn runs_max(self, mode: Mode, runs: usize) -> usize {
+        let share = match (mode, self) {
+            (Mode::Plain, Self::SlotsAfterCrash) => 0.45,
+            (Mode::Plain, Self::MarkersAfterCrash) => 0.36,
+            (Mode::Plain, Self::NewTargetUnseen) => 0.14,
+            (Mode::Plain, Self::AllStopped) => 0.08,
+            (Mode::Plain, Self::NoAdopter | Self::MemoryOnFullDisk) => 0.012,
+            (Mode::Plain, _) => 0.035,
+            (Mode::Shaped, Self::ResultsAfterCrash) => 0.5,
+            (Mode::Shaped, _) => 0.2,
+            (Mode::Long, Self::SlotsAfterCrash | Self::MarkersAfterCrash) => 0.7,
+            (Mode::Long, Self::NoAdopter | Self::MemoryOnFullDisk) => 0.0,
+            (Mode::Long, Self::ExpiredOvercounted) => 0.1,
+            (Mode::Long, _) => 0.035,
+        };
+        // Three standard deviations allow for chance.
+        let expected = share * runs as f64;
+        (expected + 3.0 * (expected * (1.0 - share)).sqrt()).ceil() as usize
     }
 }

@@ -7,18 +7,18 @@
 //! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
 //! - `shaping`, `pages`, `database`: the same for runs with aggregation and downsampling.
 //! - `node`, `job`, `shard`, `disk`, `open_log`: the parts of one node.
-//! - `gossip`, `control`, `health`, `arrivals`, `custodian`, `adoption`, `posting`, `process`: what
-//!   a node does in a step.
+//! - `gossip`, `control`, `health`, `handovers`, `custodian`, `adoption`, `posting`, `process`: how
+//!   the product's state machines get their inputs, and what becomes of their effects.
 //! - `judge`, `limits`: the checks, and the cases in which they are known to fail.
 
 mod adoption;
-mod arrivals;
 mod books;
 mod control;
 mod custodian;
 mod database;
 mod disk;
 mod gossip;
+mod handovers;
 mod health;
 mod job;
 mod judge;
@@ -44,7 +44,7 @@ use books::Books;
 use database::Database;
 pub use judge::Outcome;
 use judge::Watch;
-pub use limits::Limit;
+pub use limits::{Limit, Mode};
 use node::Node;
 use plan::{Fault, Kind, NODES};
 use posting::Flight;
@@ -61,6 +61,8 @@ const SECOND: Ms = 1_000;
 const START_MS: Ms = crate::time::EPOCH_MS;
 /// Time advances in steps of this length.
 const STEP_MS: Ms = 50;
+/// The same while a long run is calm. With larger ones, a node would think that it was paused.
+const CALM_STEP_MS: Ms = 500;
 /// How long a run goes on after its last fault: longer than the time allowed for catching up.
 const QUIET_MS: Ms = 50 * SECOND;
 
@@ -79,9 +81,13 @@ fn seconds(at_ms: Ms) -> f64 {
 /// One run.
 struct Drill {
     now_ms: Ms,
+    /// The time since the previous step.
+    step_ms: Ms,
     random: Random,
     setup: Setup,
     faults: Vec<Fault>,
+    /// Those that last at present.
+    lasting: Vec<Fault>,
     long: long::Long,
     /// The node that a rolling restart is at, and since when.
     restarting: Option<(NodeId, Ms)>,
@@ -89,7 +95,7 @@ struct Drill {
     kills: Vec<(NodeId, Ms)>,
     /// The nodes whose disks were thrown away despite a warning, each with the time at which the
     /// operator has the others forget it.
-    forgets: Vec<(NodeId, Ms)>,
+    forgets: Vec<(String, Ms)>,
     world: World,
     nodes: Vec<Node>,
     flights: Vec<Flight>,
@@ -114,7 +120,7 @@ pub fn run(seed: u64, tells: bool) -> Outcome {
 pub fn run_shaped(seed: u64, tells: bool) -> Outcome {
     let mut drill = Drill::unstarted(seed, tells);
     drill.setup.entries.truncate(1);
-    drill.setup.shaping = shaping::draw(&mut drill.random);
+    drill.setup.shaping = shaping::draw(&mut drill.random, seed.is_multiple_of(2));
     drill.stores.clear();
     let database = drill.database.insert(Database::default());
     database.has_window = drill.setup.entries[0].is_fresh_first;
@@ -123,10 +129,19 @@ pub fn run_shaped(seed: u64, tells: bool) -> Outcome {
     drill.judge(seed)
 }
 
-/// The same as `run`, with an outage of up to 70 minutes and up to 45 restarts in it.
+/// The same as `run`, with faults that end on either side of the product's time limits.
 pub fn run_long(seed: u64, tells: bool) -> Outcome {
     let mut drill = Drill::unstarted(seed, tells);
     drill.plan_long();
+    drill.found();
+    drill.play_all();
+    drill.judge(seed)
+}
+
+/// The same for a week with 100 replaced nodes and an outage of 48 hours.
+pub fn run_week(seed: u64, tells: bool) -> Outcome {
+    let mut drill = Drill::unstarted(seed, tells);
+    drill.plan_week();
     drill.found();
     drill.play_all();
     drill.judge(seed)
@@ -155,6 +170,8 @@ impl Drill {
         }
         Self {
             now_ms: START_MS,
+            step_ms: STEP_MS,
+            lasting: Vec::new(),
             random,
             faults,
             long: Default::default(),
@@ -179,21 +196,29 @@ impl Drill {
     }
 
     fn play_all(&mut self) {
-        while self
-            .faults
-            .iter()
-            .any(|one| self.now_ms < one.to_ms + QUIET_MS + self.long.catch_up_ms)
+        let quiet_ms =
+            QUIET_MS + self.long.catch_up_ms + 3 * (self.world.interval_ms - targets::INTERVAL_MS);
+        while self.now_ms < self.long.until_ms
+            || self
+                .faults
+                .iter()
+                .any(|one| self.now_ms < one.to_ms + quiet_ms)
         {
-            self.now_ms += STEP_MS;
+            let is_calm = self.now_ms % CALM_STEP_MS == 0 && self.is_calm();
+            self.step_ms = if is_calm { CALM_STEP_MS } else { STEP_MS };
+            self.now_ms += self.step_ms;
             self.step();
         }
     }
 
     fn step(&mut self) {
         disk::NOW_MS.set(self.now_ms);
-        for fault in self.faults.iter().filter(|one| one.kind == Kind::FullDisk) {
-            let id = fault.node.unwrap_or_default();
-            (self.nodes[id].volume.is_full).store(self.is_disk_full(id), Relaxed);
+        self.postpone();
+        let lasts = |one: &&Fault| (one.from_ms..one.to_ms).contains(&self.now_ms);
+        self.lasting = self.faults.iter().filter(lasts).copied().collect();
+        for (id, node) in self.nodes.iter().enumerate() {
+            node.volume.is_full.store(self.is_disk_full(id), Relaxed);
+            (node.volume.is_hung).store(self.fault(Kind::HungDisk, id).is_some(), Relaxed);
         }
         // Scrapes come first, because they were due a little earlier. A node that is resumed in
         // this step notices its pause before it scrapes.
@@ -215,6 +240,7 @@ impl Drill {
                 self.leave(id);
             }
         }
+        self.carry_messages();
         self.carry_requests();
         if self.now_ms % SECOND == 0 {
             self.observe();
@@ -223,7 +249,8 @@ impl Drill {
 
     fn note(&mut self, id: NodeId, text: fmt::Arguments<'_>) {
         if let Some(story) = &mut self.story {
-            let _ = writeln!(story, "{:7.2} node-{id} {text}", seconds(self.now_ms));
+            let name = &self.nodes[id].name;
+            let _ = writeln!(story, "{:7.2} {name} {text}", seconds(self.now_ms));
         }
     }
 }

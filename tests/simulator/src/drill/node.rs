@@ -5,8 +5,7 @@ use super::disk::Volume;
 use super::job::Job;
 use super::open_log::OpenLog;
 use super::plan::{Fault, NODES};
-use super::posting::Link;
-use super::shard::{Last, Shard};
+use super::shard::Shard;
 use super::targets::{JOBS, ListId, Target};
 use super::{Ms, SECOND, now};
 use crate::network::NodeId;
@@ -15,7 +14,7 @@ use ringscrape_cluster::fitness::{Asking, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
 use ringscrape_config::{Endpoint, endpoint_hash};
-use ringscrape_custody::{Custody, Earlier, Leaving, LogId, Manifest, Peers, Ticket};
+use ringscrape_custody::{Custody, Earlier, LogId, Manifest, Peers, Ticket, Way};
 use ringscrape_shard::internal::Commons;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,13 +27,16 @@ const LOOP_CRASHES: usize = 3;
 const CRASHES_KEPT_MS: Ms = 300 * SECOND;
 const STABLE_AFTER_MS: Ms = 30 * SECOND;
 
+/// A node's place in the run is the last digit of its name. A new name adds this to the number.
+pub(super) const NEW_NAME: usize = 10;
+
 /// Where a process is between its start and its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Off,
     Running,
     /// It hands its targets over.
-    Leaving(Leaving),
+    Leaving,
     /// Its control loop has ended. It sends its log until this time.
     Stopping(Ms),
     /// It gives its logs away, until this ticket is finished.
@@ -47,6 +49,7 @@ pub(super) type Process = (NodeId, Ms);
 /// The content of `runs.json`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Runs {
+    pub(super) name: Option<String>,
     pub(super) is_running: bool,
     pub(super) is_last: bool,
     pub(super) crashes_ms: Vec<Ms>,
@@ -56,32 +59,11 @@ pub(super) struct Runs {
     pub(super) with_results: BTreeMap<String, Ms>,
 }
 
-/// The last scrapes of targets on their way to a new owner.
-#[derive(Debug)]
-pub(super) struct Handover {
-    pub(super) id: u64,
-    pub(super) to: NodeId,
-    pub(super) scrapes: Vec<Last>,
-    pub(super) since_ms: Ms,
-}
-
-/// The targets of a handover that no job on this node has.
-#[derive(Debug)]
-pub(super) struct Unclaimed {
-    /// The previous owner, unless the targets were passed on.
-    pub(super) from: Option<NodeId>,
-    pub(super) handover: Handover,
-    /// When a peer last confirmed that one of them exists.
-    pub(super) confirmed_ms: Ms,
-    /// When to ask the peers about them.
-    pub(super) due_ms: Ms,
-}
-
 /// A running health check.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) asked: Asking,
-    pub(super) peers: Vec<(NodeId, Option<Report>)>,
+    pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
     pub(super) over_ms: Ms,
 }
 
@@ -91,6 +73,9 @@ pub(super) type Update = (usize, Vec<Target>);
 /// A node. `volume` and `listed` outlast its process.
 pub(super) struct Node {
     id: NodeId,
+    pub(super) name: String,
+    /// The number in the name of its next process.
+    pub(super) number: usize,
     pub(super) volume: Volume,
     /// Whether the disk is thrown away after the planned stop.
     pub(super) is_disk_discarded: bool,
@@ -106,6 +91,8 @@ pub(super) struct Node {
     pub(super) started_ms: Ms,
     /// Whether it has the configuration of the restart or the reload.
     pub(super) is_rolled: bool,
+    /// Whether that gives targets another label.
+    pub(super) relabels: bool,
     pub(super) before: Runs,
     /// Whether the latest write of `runs.json` has failed.
     pub(super) are_runs_old: bool,
@@ -117,6 +104,8 @@ pub(super) struct Node {
     pub(super) has_news: bool,
     /// The failure detector's last verdict on each node: an incarnation, and whether it is up.
     pub(super) verdicts: [Option<(u64, bool)>; NODES + 1],
+    /// The names and incarnations that have been replaced before it has noticed their end.
+    pub(super) vanished: Vec<(String, u64)>,
     pub(super) applied: Arc<Timeline>,
     pub(super) apply_ms: Ms,
     pub(super) has_joined: bool,
@@ -127,12 +116,10 @@ pub(super) struct Node {
     pub(super) discover_ms: Ms,
     pub(super) jobs: [Job; JOBS],
     pub(super) shard: Shard,
-    pub(super) handovers: Vec<Handover>,
-    pub(super) unclaimed: Vec<Unclaimed>,
 
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     /// By the endpoints' identities.
-    pub(super) links: BTreeMap<String, Link>,
+    pub(super) links: BTreeMap<String, Way>,
     pub(super) commons: Commons,
     pub(super) logs: BTreeMap<LogId, OpenLog>,
     pub(super) custody: Custody,
@@ -152,10 +139,10 @@ pub(super) struct Node {
 
 impl Node {
     /// A node with an empty disk, whose process would have been started now.
-    pub(super) fn new(id: NodeId, restart: Option<Fault>, seed: u64, now_ms: Ms) -> Self {
+    pub(super) fn new(number: usize, restart: Option<Fault>, seed: u64, now_ms: Ms) -> Self {
         let own = Own {
-            name: name(id).into(),
-            gossip_address: address(id),
+            name: name(number).into(),
+            gossip_address: address(number),
             http_address: "".into(),
             zone: "".into(),
             software: "".into(),
@@ -169,7 +156,9 @@ impl Node {
         state.set_forget_after_ms(FORGET_AFTER_MS);
         let has_new_jobs = restart.is_some_and(|one| one.changes_jobs());
         Self {
-            id,
+            id: number % NEW_NAME,
+            name: name(number),
+            number,
             volume: Volume::default(),
             is_disk_discarded: false,
             listed: Default::default(),
@@ -179,6 +168,7 @@ impl Node {
             paused_ms: None,
             started_ms: now_ms,
             is_rolled: restart.is_some(),
+            relabels: restart.is_some_and(|one| one.relabels()),
             before: Runs::default(),
             are_runs_old: false,
             gap_from_ms: None,
@@ -186,6 +176,7 @@ impl Node {
             state,
             has_news: false,
             verdicts: Default::default(),
+            vanished: Vec::new(),
             apply_ms: Ms::MAX,
             has_joined: false,
             proposed: None,
@@ -193,13 +184,11 @@ impl Node {
             discover_ms: now_ms + (seed % 500) as Ms,
             jobs: std::array::from_fn(|job| Job::new(job, 1 + u64::from(has_new_jobs))),
             shard: Shard::default(),
-            handovers: Vec::new(),
-            unclaimed: Vec::new(),
             endpoints: Vec::new(),
             links: BTreeMap::new(),
             commons: Commons::default(),
             logs: BTreeMap::new(),
-            custody: Custody::new(&name(id), 1, Earlier::default(), now(now_ms)),
+            custody: Custody::new(&name(number), 1, Earlier::default(), now(now_ms)),
             errands: Errands::default(),
             manifests: BTreeMap::new(),
             adopters: Vec::new(),
@@ -213,7 +202,7 @@ impl Node {
     /// Starts this new process on the disk of the `old` one.
     pub(super) fn start_after(&mut self, old: &mut Self) {
         let now_ms = self.started_ms;
-        (self.listed, self.spoke) = (old.listed, old.spoke);
+        (self.listed, self.spoke) = (old.listed, old.spoke.filter(|_| old.name == self.name));
         self.volume = std::mem::take(&mut old.volume);
         self.before = self.volume.runs.clone();
         let crashes_ms = &mut self.before.crashes_ms;
@@ -227,11 +216,9 @@ impl Node {
         let mut before = std::mem::take(&mut self.links);
         for endpoint in endpoints {
             let hash = endpoint_hash(endpoint);
-            let known = (before.remove(&endpoint.identity)).filter(|link| link.hash == hash);
-            let link = Link {
-                hash,
-                ..known.unwrap_or_default()
-            };
+            let known =
+                (before.remove(&endpoint.identity)).filter(|link| link.report(0).hash == hash);
+            let link = known.unwrap_or_else(|| Way::to(endpoint));
             self.links.insert(endpoint.identity.clone(), link);
         }
         self.endpoints = endpoints.to_vec();
@@ -256,7 +243,7 @@ impl Node {
 
     /// Whether the process is up, and its control loop has not ended.
     pub(super) fn is_serving(&self) -> bool {
-        self.is_up() && matches!(self.phase, Phase::Running | Phase::Leaving(_))
+        self.is_up() && matches!(self.phase, Phase::Running | Phase::Leaving)
     }
 
     /// Whether the node has its share of the targets.

@@ -11,7 +11,7 @@ use super::{Ms, SECOND, START_MS, STEP_MS};
 use ringscrape_aggregation::{Input, Intake, Scraped, Settings, Takeovers, is_own};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Endpoint;
-use ringscrape_custody::{QueueState, Reply, ShardQuestion, ShardState};
+use ringscrape_custody::{Reply, ShardQuestion, ShardState};
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::post::PosterReply;
@@ -110,18 +110,6 @@ fn now(unix_ms: Ms) -> Now {
     }
 }
 
-/// What custody needs of the shards' figures.
-pub(super) fn queue_states(figures: Vec<EndpointFigures>) -> Vec<QueueState> {
-    let state = |one: EndpointFigures| QueueState {
-        identity: one.identity,
-        stats: one.stats,
-        is_drained: one.is_drained,
-        answer: one.answer,
-        error: one.error,
-    };
-    figures.into_iter().map(state).collect()
-}
-
 fn live_dirs(folder: &Folder) -> impl Iterator<Item = PathBuf> + use<> {
     let root = folder.root.clone();
     (0..folder.shard_count).map(move |shard| shard_dir(&root, shard))
@@ -171,7 +159,12 @@ pub(super) fn mark_sent(folder: &Folder) -> Option<Vec<Position>> {
 
 impl OpenLog {
     /// Recovers the logs in `folder`. Nothing is sent before `connect`.
-    pub(super) fn open(folder: &Folder, commons: &Commons, now_ms: Ms) -> Self {
+    pub(super) fn open(
+        folder: &Folder,
+        commons: &Commons,
+        retention_ms: Option<Ms>,
+        now_ms: Ms,
+    ) -> Self {
         let (sender, reports) = mpsc::channel(CHANNEL_LEN);
         let (mut parts, mut restored) = (Vec::new(), Vec::new());
         let former = Arc::<[OldShardLog]>::from(former_logs(folder));
@@ -187,9 +180,9 @@ impl OpenLog {
                 storage_path: folder.root.clone(),
                 sync: SyncPolicy::default(),
                 retention_bytes_max: 0,
-                retention_age_ms_max: 0,
+                retention_age_ms_max: retention_ms.unwrap_or(0) as u64,
                 connections_max: 0,
-                standstill_ms: 0,
+                standstill_ms: super::node::DETECTION_MS as u64 / 2,
             };
             let shared = (sender.clone(), commons.clone());
             let part = Part::open(&folder.files, &options, first_segment, shared);
@@ -444,7 +437,7 @@ impl OpenLog {
             ShardQuestion::Behind(before_ms) => {
                 Reply::ShardStates(Option::from_iter(parts.map(|(it, log)| {
                     let behind = it.behind(*before_ms)?;
-                    let endpoints = queue_states(it.endpoint_figures(&log, now_ms));
+                    let endpoints = EndpointFigures::states(it.endpoint_figures(&log, now_ms));
                     Some(ShardState { behind, endpoints })
                 }))?)
             }
@@ -473,11 +466,15 @@ impl OpenLog {
         self.parts.iter().any(|part| part.log.borrow().suspended())
     }
 
+    pub(super) fn is_stalled(&self) -> bool {
+        self.parts.iter().any(|part| part.log.borrow().is_stalled())
+    }
+
     /// Writes all records, and saves the cursors.
     pub(super) fn stop(&mut self, now_ms: Ms) {
         for part in &mut self.parts {
             part.driver.stop();
-            while !part.drive() {}
+            while !part.drive() && !part.files.is_hung() {}
             part.delivery.finish(now(now_ms));
         }
     }
@@ -489,6 +486,10 @@ impl OpenLog {
 
     fn count(&self, books: &mut Books, now_ms: Ms, apply: impl Fn(&mut u64, u64)) {
         for part in &self.parts {
+            apply(
+                &mut books.expired,
+                part.log.borrow().stats().samples_dropped_age,
+            );
             let all = part.delivery.routing_figures(now(now_ms));
             for (figures, outlet) in all.iter().zip(&part.outlets) {
                 let (_, own, resent) = figures.books();
@@ -520,6 +521,7 @@ impl Part {
         let sizes = LogOptions {
             segment_bytes_max: 16 << 10,
             tail_bytes_min: 16 << 10,
+            retention_age_ms_max: Some(options.retention_age_ms_max as Ms).filter(|ms| *ms > 0),
             ..LogOptions::default()
         };
         let log = Rc::new(RefCell::new(ShardLog::new(sizes, first_segment)));

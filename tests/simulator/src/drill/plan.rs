@@ -26,6 +26,19 @@ pub(super) enum Kind {
     KillForGood,
     Pause,
     Targets,
+    /// A node stops, and one with an empty disk follows. Only long runs have this and the next.
+    Replace,
+    /// A node is killed, and one with an empty disk and a new name follows.
+    Spot,
+    /// A node is killed, and its disk returns under a new name.
+    Rename,
+    HungDisk,
+    /// A node reaches its targets and the receiver, but no peer.
+    Partition,
+    /// Some answers of the peers and the receiver do not reach a node.
+    LostAnswers,
+    /// A process runs only now and then.
+    Starved,
 }
 
 use Kind::*;
@@ -57,7 +70,9 @@ pub(super) const SICKNESSES: [Kind; 6] = [
     CrashLoop,
 ];
 /// The faults that kill a process.
-pub(super) const KILLS: [Kind; 3] = [Kill, KillForGood, CrashLoop];
+pub(super) const KILLS: [Kind; 5] = [Kill, KillForGood, CrashLoop, Spot, Rename];
+/// The faults for which peers may take a running process for dead.
+pub(super) const SILENCES: [Kind; 3] = [Pause, Partition, Starved];
 /// The faults that bring a new configuration. A run has at most one.
 pub(super) const RESTARTS: [Kind; 3] = [Rollout, RestartAll, Reload];
 const BRIEF: [Kind; 8] = [
@@ -110,12 +125,6 @@ impl Fault {
     /// Whether a rollout changes the settings of the jobs.
     pub(super) fn changes_jobs(&self) -> bool {
         self.kind == Rollout && self.choice(0, 6) < 3
-    }
-
-    pub(super) fn with_same_jobs(mut self) -> Self {
-        self.detail |= 0xff;
-        assert!(!self.changes_jobs());
-        self
     }
 
     /// Whether it changes the targets' labels with them.

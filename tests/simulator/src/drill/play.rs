@@ -1,10 +1,9 @@
 //! Applies the planned faults to the nodes and the targets.
 
-use super::node::{Node, Phase};
+use super::node::{NEW_NAME, Node, Phase};
 use super::plan::{Fault, Kind, RESTARTS};
 use super::{Drill, Ms, SECOND, STEP_MS};
 use crate::network::NodeId;
-use crate::process::name;
 use ringscrape_custody::Question;
 
 /// How long a rolling restart waits for a node to get ready.
@@ -14,8 +13,7 @@ impl Drill {
     /// The fault of this kind that affects the node now.
     pub(super) fn fault(&self, kind: Kind, id: NodeId) -> Option<Fault> {
         let affects = |one: &&Fault| one.kind == kind && one.node.is_none_or(|node| node == id);
-        let fault = self.faults.iter().find(affects).copied();
-        fault.filter(|one| (one.from_ms..one.to_ms).contains(&self.now_ms))
+        self.lasting.iter().find(affects).copied()
     }
 
     /// The restart or reload whose configuration a process gets if it starts now.
@@ -37,10 +35,12 @@ impl Drill {
                 self.apply(index, fault);
             }
         }
-        for (id, _) in Vec::from_iter(self.forgets.extract_if(.., |one| one.1 <= self.now_ms)) {
+        for (name, _) in Vec::from_iter(self.forgets.extract_if(.., |one| one.1 <= self.now_ms)) {
             for peer in 0..self.nodes.len() {
                 if self.nodes[peer].is_up() {
-                    self.on_custody(peer, |it, now| it.answer(Question::Forget(name(id)), now));
+                    self.on_custody(peer, |it, now| {
+                        it.answer(Question::Forget(name.clone()), now)
+                    });
                 }
             }
         }
@@ -105,6 +105,13 @@ impl Drill {
                     self.lose_disk(id, true);
                 }
             }
+            Kind::Replace | Kind::Spot | Kind::Rename => self.replace(index, fault),
+            Kind::Starved => {
+                let period_ms = [400, 900, 1_500, 3_000][fault.detail as usize % 4];
+                let runs = is_last || (now_ms - fault.from_ms) % period_ms < 2 * STEP_MS;
+                node.paused_ms =
+                    (!runs && node.phase != Phase::Off).then(|| node.paused_ms.unwrap_or(now_ms));
+            }
             Kind::CrashLoop
                 if (now_ms - fault.from_ms) % (3 * SECOND + (fault.detail % 8) as Ms * SECOND)
                     == 0 =>
@@ -148,6 +155,25 @@ impl Drill {
         }
     }
 
+    fn replace(&mut self, index: usize, fault: Fault) {
+        let id = fault.node.unwrap_or_default();
+        let node = &mut self.nodes[id];
+        if self.now_ms == fault.from_ms {
+            let keeps_name = fault.kind == Kind::Replace && fault.detail.is_multiple_of(2);
+            node.number += if keeps_name { 0 } else { NEW_NAME };
+            (node.start_ms, node.is_disk_discarded) = (Some(fault.to_ms), true);
+            match fault.kind {
+                Kind::Replace => self.terminate(id),
+                _ => self.crash(id),
+            }
+            if fault.kind == Kind::Spot {
+                self.lose_disk(id, true);
+            }
+        } else if self.now_ms == fault.to_ms && node.started_ms < fault.from_ms {
+            self.faults[index].to_ms += STEP_MS;
+        }
+    }
+
     /// Restarts the next node with the old configuration, once the one before is ready. Returns
     /// whether the rolling restart goes on.
     fn roll(&mut self, fault: Fault) -> bool {
@@ -160,10 +186,6 @@ impl Drill {
             }
         }
         let is_old = |one: &Node| one.phase != Phase::Off && !one.is_rolled;
-        if self.long.rollouts_left > 0 && !self.nodes.iter().any(is_old) {
-            self.long.rollouts_left -= 1;
-            self.nodes.iter_mut().for_each(|one| one.is_rolled = false);
-        }
         let mut nodes = self.nodes.iter();
         let next =
             nodes.position(|one| one.phase == Phase::Running && one.is_up() && !one.is_rolled);

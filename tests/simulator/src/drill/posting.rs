@@ -4,38 +4,20 @@ use super::node::Process;
 use super::open_log::Posted;
 use super::plan::{Kind, Outage};
 use super::setup::address_of;
-use super::{Drill, Ms, STEP_MS};
+use super::{Drill, Ms, STEP_MS, now};
 use crate::network::NodeId;
 use ringscrape_remote_write::SendResult;
 use ringscrape_remote_write::post::PosterReply;
+use std::sync::Arc;
 
 /// How long a peer that does not answer holds up a request that was sent through it.
 const RELAY_TIMEOUT_MS: Ms = 5_000;
-
-/// The results of direct requests to one endpoint, and the peer that is used instead.
-#[derive(Debug, Default)]
-pub(super) struct Link {
-    pub(super) hash: u64,
-    pub(super) failing_since_ms: Option<Ms>,
-    /// When a request last had to be repeated.
-    pub(super) failed_ms: Option<Ms>,
-    /// Whether the latest failure may concern only one tenant.
-    pub(super) may_be_partial: bool,
-    pub(super) worked_ms: Option<Ms>,
-    pub(super) through: Option<NodeId>,
-}
-
-impl Link {
-    pub(super) fn is_unreached(&self) -> bool {
-        self.failing_since_ms.is_some() && self.through.is_none() && !self.may_be_partial
-    }
-}
 
 /// A request on its way. It arrives even if its process ends meanwhile.
 pub(super) struct Flight {
     from: Process,
     posted: Posted,
-    through: Option<NodeId>,
+    through: Option<Arc<str>>,
     began_ms: Ms,
     due_ms: Ms,
     /// The response, on the way back.
@@ -56,6 +38,7 @@ impl Drill {
     /// longer.
     pub(super) fn delay_ms(&mut self) -> Ms {
         match self.random.below(50) {
+            _ if self.step_ms > STEP_MS => 0,
             0 => STEP_MS * self.random.between(2, 10) as Ms,
             _ => STEP_MS,
         }
@@ -69,10 +52,18 @@ impl Drill {
         }
     }
 
+    /// Whether a node's adopted logs miss this step. In a calm outage they only repeat requests.
+    pub(super) fn rests(&self, id: NodeId) -> bool {
+        self.step_ms > STEP_MS
+            && self.now_ms % 20_000 != 0
+            && self.nodes[id].links.values().all(|one| one.is_unreached())
+    }
+
     /// Lets a node's logs write and send what is due.
     pub(super) fn send(&mut self, id: NodeId) {
         let mut posted = Vec::new();
-        for log in self.nodes[id].logs.values_mut() {
+        let count = if self.rests(id) { 1 } else { usize::MAX };
+        for log in self.nodes[id].logs.values_mut().take(count) {
             log.turn(self.now_ms);
             posted.extend(log.take_posted());
         }
@@ -83,7 +74,7 @@ impl Drill {
         let (due_ms, node) = (self.now_ms + self.flight_ms(), &self.nodes[id]);
         self.flights.push(Flight {
             from: node.process(),
-            through: (node.links.get(&posted.endpoint.identity)).and_then(|link| link.through),
+            through: (node.links.get(&posted.endpoint.identity)).and_then(|link| link.through()),
             posted,
             began_ms: self.now_ms,
             due_ms,
@@ -115,18 +106,16 @@ impl Drill {
 
     fn arrive(&mut self, flight: &mut Flight) -> SendResult {
         let (endpoint, sent) = (&flight.posted.endpoint, &flight.posted.outgoing);
-        let poster = flight.through.unwrap_or(flight.from.0);
-        if flight.through.is_some() && !self.nodes[poster].is_up() {
-            if self.nodes[poster].paused_ms.is_some() {
-                flight.due_ms += RELAY_TIMEOUT_MS;
-            }
+        let (id, through) = (flight.from.0, flight.through.as_ref());
+        let Some(poster) = through.map_or(Some(id), |peer| self.reached(id, peer)) else {
+            return SendResult::Failed("the peer cannot be reached".to_owned());
+        };
+        if through.is_some() && !self.nodes[poster].is_up() {
+            flight.due_ms += RELAY_TIMEOUT_MS;
             return SendResult::Failed("the peer does not answer".to_owned());
         }
         let (store, url) = address_of(&endpoint.url);
         let failure = self.failure(poster, (store, url), sent.tenant.as_deref());
-        if flight.through.is_some() || self.nodes[poster].process() == flight.from {
-            self.note_result(poster, &endpoint.identity, failure.as_ref());
-        }
         let result = failure.unwrap_or_else(|| {
             let taken = match &mut self.database {
                 Some(database) => database.take(url, sent),
@@ -138,13 +127,22 @@ impl Drill {
             let count = sent.request.samples;
             self.note(flight.from.0, format_args!("has {count} samples refused"));
         }
+        let result = match self.loses_answer(poster) {
+            true => SendResult::Failed("connection reset".to_owned()),
+            false => result,
+        };
+        if through.is_some() || self.nodes[poster].process() == flight.from {
+            self.note_result(poster, &endpoint.identity, &result, false);
+        }
         result
     }
 
     /// Sends a request without samples, to learn whether the receiver still fails.
     pub(super) fn probe_receiver(&mut self, id: NodeId, identity: &str, url: &str) {
-        let failure = self.failure(id, address_of(url), None);
-        self.note_result(id, identity, failure.as_ref());
+        if self.nodes[id].links[identity].may_probe(now(self.now_ms).monotonic_ms) {
+            let failure = self.failure(id, address_of(url), None);
+            self.note_result(id, identity, &failure.unwrap_or(status(204, "")), true);
+        }
     }
 
     /// The result of a request from node `id`, if an outage affects it.
@@ -162,20 +160,15 @@ impl Drill {
         })
     }
 
-    fn note_result(&mut self, id: NodeId, identity: &str, failure: Option<&SendResult>) {
-        let mut endpoints = self.nodes[id].endpoints.iter();
-        let has_tenants =
-            endpoints.any(|it| it.identity == identity && it.routing().tenants.is_some());
-        let Some(link) = self.nodes[id].links.get_mut(identity) else {
-            return;
-        };
-        link.failed_ms = failure.map(|_| self.now_ms).or(link.failed_ms);
-        if let None | Some(SendResult::Status { code: 429, .. }) = failure {
-            (link.failing_since_ms, link.through) = (None, None);
-            link.worked_ms = Some(self.now_ms);
-        } else {
-            link.failing_since_ms.get_or_insert(self.now_ms);
-            link.may_be_partial = has_tenants && matches!(failure, Some(SendResult::Status { .. }));
+    /// Whether an answer on its way to node `id` is lost.
+    pub(super) fn loses_answer(&mut self, id: NodeId) -> bool {
+        self.fault(Kind::LostAnswers, id).is_some() && self.random.chance(0.3)
+    }
+
+    fn note_result(&mut self, id: NodeId, identity: &str, result: &SendResult, is_probe: bool) {
+        if let Some(link) = self.nodes[id].links.get_mut(identity) {
+            let now_ms = now(self.now_ms).monotonic_ms;
+            link.note(result, is_probe, now_ms, now_ms);
         }
     }
 }

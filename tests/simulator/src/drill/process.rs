@@ -4,17 +4,15 @@
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
 use super::node::{DETECTION_MS, Node, Phase, Runs};
-use super::open_log::{OpenLog, queue_states, set_shard_count};
+use super::open_log::{OpenLog, set_shard_count};
 use super::plan::Kind;
 use super::shaping::Aggregation;
 use super::shard::{Last, Shard};
-use super::{Drill, Ms, SECOND, START_MS, now};
+use super::{Drill, Ms, SECOND, START_MS, STEP_MS, now};
 use crate::network::NodeId;
-use crate::process::name;
 use ringscrape_config::Destination;
-use ringscrape_custody::{
-    Custody, Earlier, LeaveStage, Leaving, OwnLog, Unsent, is_waiting_futile,
-};
+use ringscrape_custody::{Custody, Earlier, LeaveStage, OwnLog, is_waiting_futile};
+use ringscrape_shard::figures::EndpointFigures;
 use ringscrape_shard::internal::{Commons, Delivery};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -23,24 +21,36 @@ const FLUSH_MS: u64 = 10_000;
 /// The default of `batch_send_deadline`. The lag need not show a record that is younger.
 const BATCH_MS: Ms = 5 * SECOND;
 /// How long a failed request counts as recent.
-const RECENT_MS: Ms = 120 * SECOND;
+const RECENT_MS: u64 = 120_000;
 
 impl Drill {
     pub(super) fn is_disk_full(&self, id: NodeId) -> bool {
         self.fault(Kind::FullDisk, id).is_some()
     }
 
+    pub(super) fn can_store(&self, id: NodeId) -> bool {
+        !self.is_disk_full(id) && self.fault(Kind::HungDisk, id).is_none()
+    }
+
     pub(super) fn start(&mut self, id: NodeId) {
         let (now_ms, restart) = (self.now_ms, self.restart());
-        let mut node = Node::new(id, restart, self.random.next(), now_ms);
+        let mut node = Node::new(self.nodes[id].number, restart, self.random.next(), now_ms);
+        let former = self.nodes[id].name.clone();
+        for peer in self.nodes.iter_mut().filter(|_| former != node.name) {
+            if let Some((incarnation, true)) = peer.verdicts[id].take() {
+                peer.vanished.push((former.clone(), incarnation));
+            }
+        }
         node.start_after(&mut self.nodes[id]);
         let (shard_count, files) = (self.setup.shard_count(restart), Files::on(&node.volume));
         if let Some(folder) = node.volume.folders.get(&None)
             && folder.shard_count != shard_count
             && self.database.is_some()
         {
-            let aggregation = Aggregation::new(name(id), &node.volume, folder.shard_count, now_ms);
-            OpenLog::open(folder, &Commons::default(), now_ms).catch_up_rules(aggregation, now_ms);
+            let aggregation =
+                Aggregation::new(node.name.clone(), &node.volume, folder.shard_count, now_ms);
+            OpenLog::open(folder, &Commons::default(), None, now_ms)
+                .catch_up_rules(aggregation, now_ms);
         }
         let folder = node.volume.folders.entry(None).or_insert(Folder {
             files,
@@ -51,8 +61,9 @@ impl Drill {
         if !self.is_disk_full(id) {
             set_shard_count(folder, shard_count);
         }
-        let mut log = OpenLog::open(folder, &node.commons, now_ms);
+        let mut log = OpenLog::open(folder, &node.commons, self.long.retention_ms, now_ms);
         let earlier = Earlier {
+            name: node.before.name.clone(),
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
             was_last: node.before.is_last,
@@ -61,9 +72,10 @@ impl Drill {
             peers: node.before.peers.clone(),
             with_results: node.before.with_results.clone(),
         };
-        node.custody = Custody::new(&name(id), folder.shard_count, earlier, now(now_ms));
+        node.custody = Custody::new(&node.name, folder.shard_count, earlier, now(now_ms));
         let shard_count = folder.shard_count;
-        let aggregation = |_| Aggregation::new(name(id), &node.volume, shard_count, now_ms);
+        let aggregation =
+            |_| Aggregation::new(node.name.clone(), &node.volume, shard_count, now_ms);
         log.aggregation = self.database.as_ref().map(aggregation);
         node.logs.insert(None, log);
         self.nodes[id] = node;
@@ -140,7 +152,12 @@ impl Drill {
                 });
             }
         }
-        if (self.now_ms - self.nodes[id].started_ms) % SECOND == 0 {
+        let pause_ms = if self.step_ms > STEP_MS {
+            5 * SECOND
+        } else {
+            SECOND
+        };
+        if (self.now_ms - self.nodes[id].started_ms) % pause_ms < self.step_ms {
             self.finish_adopted(id);
             self.save_runs(id, true);
         }
@@ -150,9 +167,10 @@ impl Drill {
     fn save_runs(&mut self, id: NodeId, is_running: bool) {
         let (now_ms, is_full) = (self.now_ms, self.is_disk_full(id));
         let node = &mut self.nodes[id];
-        let mut failures = node.links.values().filter_map(|link| link.failed_ms);
+        let (mut links, monotonic_ms) = (node.links.values(), now(now_ms).monotonic_ms);
         let mut runs = Runs {
-            has_failures: failures.any(|at_ms| now_ms - at_ms < RECENT_MS),
+            name: Some(node.name.clone()),
+            has_failures: links.any(|link| link.has_failed_within(RECENT_MS, monotonic_ms)),
             peers: node.custody.peers(now(now_ms)),
             with_results: node.custody.with_results(now(now_ms)),
             is_running,
@@ -228,7 +246,8 @@ impl Drill {
                 self.books.destroy(folder.records, End::DiskLost);
             } else if node.not_adopted.contains(&log) {
                 self.books.destroy(folder.records, End::NotAdopted);
-                self.forgets.push((id, self.now_ms + 15 * SECOND));
+                self.forgets
+                    .push((node.name.clone(), self.now_ms + 15 * SECOND));
             }
         }
     }
@@ -236,7 +255,8 @@ impl Drill {
     /// Begins a planned leave.
     pub(super) fn terminate(&mut self, id: NodeId) {
         if self.nodes[id].phase == Phase::Running {
-            self.nodes[id].phase = Phase::Leaving(Leaving::new(FLUSH_MS, now(self.now_ms)));
+            self.nodes[id].phase = Phase::Leaving;
+            self.on_custody(id, |custody, now| custody.leave(FLUSH_MS, now));
             self.note(id, format_args!("leaves"));
             self.propose(id);
         }
@@ -246,21 +266,21 @@ impl Drill {
     pub(super) fn leave(&mut self, id: NodeId) {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
         let is_futile = |node: &Node| {
-            is_waiting_futile(&queue_states(node.logs[&None].figures(now_ms)), now_ms)
+            is_waiting_futile(
+                &EndpointFigures::states(node.logs[&None].figures(now_ms)),
+                now_ms,
+            )
         };
         match node.phase {
-            Phase::Leaving(mut leaving) => {
+            Phase::Leaving => {
                 let rules = node.own_log().aggregation.as_ref();
                 let owes_inputs = rules.is_some_and(|own| own.aggregator.owes_inputs(now_ms));
-                let (now, is_busy) = (now(now_ms), !node.handovers.is_empty() || owes_inputs);
-                let unsent = (!is_busy && !node.shard.has_ending()).then(|| Unsent {
-                    is_awaited: node.custody.is_awaited(now),
-                    is_futile: is_futile(node),
-                });
-                let stage = leaving.advance(node.state.timeline(), unsent, now);
-                node.phase = Phase::Leaving(leaving);
+                let is_futile = (!owes_inputs && !node.shard.has_ending()).then(|| is_futile(node));
+                let stage =
+                    (node.custody).leave_stage(node.state.timeline(), is_futile, now(now_ms));
                 if let LeaveStage::Over | LeaveStage::Overdue = stage {
-                    self.stop_shards(id, now_ms + leaving.flush_left_ms(now) as Ms);
+                    let left_ms = node.custody.flush_left_ms(now(now_ms));
+                    self.stop_shards(id, now_ms + left_ms.unwrap_or(0) as Ms);
                 }
             }
             Phase::Stopping(until_ms) => {
@@ -315,7 +335,9 @@ impl Drill {
         });
         let lacks = |name: &str| folder.lacking.iter().any(|one| one == name);
         let own_id = own.as_ref().map_or("", |own| &own.id);
-        node.manifests = node.custody.manifests(own_id, lacks, now(self.now_ms));
+        node.manifests =
+            node.custody
+                .manifests(own_id, lacks, folder.destinations.clone(), now(self.now_ms));
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});
     }

@@ -17,6 +17,8 @@ pub(super) struct Entry {
     pub(super) has_urls: bool,
     pub(super) is_fresh_first: bool,
     pub(super) has_rate_limit: bool,
+    /// Whether it sets `batch_send_deadline`, which makes requests fewer and a run quicker.
+    pub(super) has_deadline: bool,
     is_named: bool,
     is_snappy: bool,
     is_otlp: bool,
@@ -31,7 +33,8 @@ pub(super) struct Setup {
     pub(super) shaping: Vec<String>,
     /// Whether the restart replaces a relabelling rule of each entry.
     pub(super) changes_rules: bool,
-    shard_count: usize,
+    pub(super) is_long: bool,
+    pub(super) shard_count: usize,
     /// How many requests a shard may have under way to one endpoint.
     pub(super) requests_max: u32,
 }
@@ -49,6 +52,7 @@ impl Setup {
                 is_named: random.chance(0.5) || has_urls,
                 is_snappy: random.chance(0.9),
                 is_otlp: false,
+                has_deadline: true,
                 // The small ones make a backlog take many requests.
                 samples_per_send: [60, 200, 2_000][random.below(3) as usize],
             }
@@ -57,6 +61,7 @@ impl Setup {
             entries: (0..count).map(entry).collect(),
             shaping: Vec::new(),
             changes_rules: false,
+            is_long: false,
             shard_count: [1, 1, 2, 3][random.below(4) as usize],
             requests_max: random.between(1, 3) as u32,
         }
@@ -67,6 +72,7 @@ impl Setup {
         for entry in &mut self.entries {
             entry.is_otlp = random.chance(0.25);
         }
+        self.entries[0].has_deadline = random.chance(0.85);
         self
     }
 
@@ -112,9 +118,10 @@ impl Entry {
         key(self.is_named || change == Some(Change::Name), &name);
         key(true, &format!("bearer_token: {}", age(Change::Token)));
         let count = self.samples_per_send + 40 * u64::from(change == Some(Change::Tuning));
+        let deadline = ["", ", batch_send_deadline: 4s"][usize::from(self.has_deadline)];
         key(
             true,
-            &format!("queue_config: {{max_samples_per_send: {count}}}"),
+            &format!("queue_config: {{max_samples_per_send: {count}{deadline}}}"),
         );
         key(true, "metadata_config: {send: false}");
         key(self.is_otlp, "protocol: otlp/http");

@@ -17,8 +17,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The keys of an entry of `remote_write`, on one line each.
-pub(super) fn draw(random: &mut Random) -> Vec<String> {
+/// The keys of an entry of `remote_write`, on one line each. If it `keeps_unmatched`, as by
+/// default, it sends the series that no rule matches, even without downsampling.
+pub(super) fn draw(random: &mut Random, keeps_unmatched: bool) -> Vec<String> {
     let mut pick = |count: usize| random.below(count as u64) as usize;
     let (first, mut rules) = (pick(5), Vec::new());
     for index in 0..1 + pick(2) {
@@ -50,7 +51,7 @@ pub(super) fn draw(random: &mut Random) -> Vec<String> {
         ));
     }
     let downsampling_s = [0, 0, 5, 12][pick(4)];
-    let (rules, drops) = (rules.join(", "), downsampling_s == 0);
+    let (rules, drops) = (rules.join(", "), downsampling_s == 0 && !keeps_unmatched);
     vec![
         format!("aggregation: {{drop_input: {drops}, rules: [{rules}]}}"),
         format!("downsampling_interval: {downsampling_s}s"),

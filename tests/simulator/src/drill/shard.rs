@@ -8,6 +8,7 @@ use super::targets::{AUTOMATIC, INTERVAL_MS, Series, Target};
 use crate::network::NodeId;
 use ringscrape_assignment::{Ending, OwnSlots, Until};
 use ringscrape_cluster::Slots;
+use ringscrape_wal::scrape::Scrape;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -122,7 +123,7 @@ pub(super) struct Shard {
     /// The last scrapes of targets that leave, until they have their parcels.
     unfinished: Vec<(Arc<str>, Last)>,
     /// Those that have them, with their new owners.
-    pub(super) outgoing: Vec<(Arc<str>, Last)>,
+    pub(super) outgoing: Vec<(Arc<str>, Arc<Scrape>)>,
 }
 
 impl Shard {
@@ -190,10 +191,8 @@ impl Shard {
         for scrape in io.log.take_handovers(io.now_ms) {
             let is_its = |(_, last): &(_, Last)| last.target.key == scrape.target.key;
             if let Some(index) = self.unfinished.iter().position(is_its) {
-                let (node, last) = self.unfinished.remove(index);
-                let parcels = Some(io.books.handovers.len());
-                io.books.handovers.push(scrape);
-                self.outgoing.push((node, Last { parcels, ..last }));
+                self.outgoing
+                    .push((self.unfinished.remove(index).0, scrape));
             }
         }
     }
@@ -206,15 +205,16 @@ impl Shard {
             ..last
         };
         self.sent.insert(last.target.key, (sent, next_ms));
-        if io.log.aggregation.is_none() {
-            return self.outgoing.push((node, last));
-        }
+        (io.books.handed).insert((last.target.key, last.timestamp_ms), sent);
         let record = Record {
             samples: AUTOMATIC,
             ..io.markers(last.target, last.timestamp_ms, 0)
         };
         let passed = last.parcels.map(|index| io.books.handovers[index].clone());
         let scrape = passed.unwrap_or_else(|| io.log.scrapes.of(0, &record).into());
+        if io.log.aggregation.is_none() {
+            return self.outgoing.push((node, scrape));
+        }
         let (times, to) = ((until_ms, next_ms), node.clone());
         (io.log).tell(last.target.key, |it, log| {
             it.hand_over((to, scrape), times, log, io.now_ms)
@@ -312,7 +312,7 @@ impl Shard {
         if series == Ending::Stale && !ends_elsewhere {
             let end_ms = entry.next_ms(io.now_ms);
             entry.lifecycle = Lifecycle::Removed(end_ms);
-            entry.due_ms = end_ms + INTERVAL_MS + INTERVAL_MS / 10;
+            entry.due_ms = end_ms + entry.target.interval_ms * 11 / 10;
             let key = entry.target.key;
             (io.log).tell(key, |it, log| {
                 it.remove((key, end_ms, false), log, io.now_ms)
@@ -367,7 +367,7 @@ impl Shard {
             let number = entry.slots.number_at(slot_ms);
             io.books.count_missed(&target, number - entry.last_slot - 1);
             entry.last_slot = number;
-            let is_on_time = io.now_ms - slot_ms <= INTERVAL_MS / 10;
+            let is_on_time = io.now_ms - slot_ms <= target.interval_ms / 10;
             let timestamp_ms = if is_on_time { slot_ms } else { io.now_ms };
             let series = match io.are_targets_up {
                 true => target.exposed(timestamp_ms),

@@ -5,6 +5,7 @@ use crate::random::{Random, mix};
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{PlacementKey, Slots, TargetKey};
 
+/// The scrape interval, except in long runs.
 pub(super) const INTERVAL_MS: Ms = 2 * SECOND;
 pub(super) const JOBS: usize = 2;
 const INSTANCES: usize = 60;
@@ -31,6 +32,7 @@ pub(super) struct Target {
     /// The hash of its labels. A new URL does not change it.
     pub(super) key: u64,
     pub(super) url: u64,
+    pub(super) interval_ms: Ms,
 }
 
 impl Target {
@@ -43,12 +45,12 @@ impl Target {
     }
 
     pub(super) fn slots(&self) -> Slots {
-        Slots::new(TargetKey(self.key), INTERVAL_MS as u64)
+        Slots::new(TargetKey(self.key), self.interval_ms as u64)
     }
 
     /// The series of a successful scrape at this time.
     pub(super) fn exposed(&self, at_ms: Ms) -> Series {
-        let is_there = (at_ms / (3 * INTERVAL_MS) + self.instance as Ms) % 2 == 0;
+        let is_there = (at_ms / (3 * self.interval_ms) + self.instance as Ms) % 2 == 0;
         AUTOMATIC | STEADY | if is_there { PASSING } else { 0 }
     }
 }
@@ -82,6 +84,7 @@ pub(super) const EMPTY: ListId = 0;
 /// All instances, and the history of the lists of them.
 #[derive(Debug)]
 pub(super) struct World {
+    pub(super) interval_ms: Ms,
     pub(super) lives: Vec<Life>,
     /// Each list's instances and URLs.
     lists: Vec<Vec<(usize, u64)>>,
@@ -90,6 +93,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(random: &mut Random, now_ms: Ms) -> Self {
         let mut world = Self {
+            interval_ms: INTERVAL_MS,
             lives: Vec::new(),
             lists: vec![Vec::new()],
         };
@@ -136,6 +140,7 @@ impl World {
             is_relabelled,
             key: mix(self.lives[instance].labels ^ u64::from(is_relabelled)),
             url,
+            interval_ms: self.interval_ms,
         });
         let mut targets = Vec::from_iter(all.filter(|target| target.job() == job));
         targets.sort_unstable_by_key(|target| target.key);

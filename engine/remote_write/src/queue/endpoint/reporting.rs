@@ -77,7 +77,8 @@ impl EndpointQueue {
             let newest = tenant.streams.iter().rfind(|one| !one.is_paused);
             newest.is_some_and(|stream| {
                 let open_ms = stream.open().and_then(OpenBatch::oldest_ms);
-                let waits = stream.step.waits_at_ms.is_some();
+                // A newer record may be waiting for the very fence that asks.
+                let waits = stream.step.waits_at_ms.is_some_and(|ms| ms < before_ms);
                 waits
                     || stream.sending().is_behind(before_ms)
                     || open_ms.is_some_and(|ms| ms < before_ms)

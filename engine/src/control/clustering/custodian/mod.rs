@@ -12,6 +12,7 @@ use super::log_move::LogMover;
 use super::runs::Runs;
 use crate::storage::{read_json, replace_file};
 use crate::task;
+use futures_util::future::join_all;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
     Custody, Earlier, Effect, LogId, Manifest, Note, Question, Reply, SavedFences, Ticket,
@@ -24,7 +25,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tracing::{info, warn};
 
 /// The names of the files in a storage directory.
@@ -56,6 +57,7 @@ struct Shared {
     peers: Option<Arc<GossipPeers>>,
     storage_path: PathBuf,
     due_ms: watch::Sender<Option<u64>>,
+    needs_jobs: Notify,
     state: Mutex<State>,
 }
 
@@ -121,6 +123,7 @@ impl Custodian {
             peers,
             storage_path: storage_path.to_owned(),
             due_ms: watch::Sender::default(),
+            needs_jobs: Notify::new(),
             state: Mutex::new(state),
         }))
     }
@@ -190,11 +193,27 @@ impl Custodian {
         &self,
         call: impl FnOnce(&mut Custody, Now) -> Ticket,
     ) -> Finishing {
-        let (mut state, (caller, finished)) = (self.lock(), oneshot::channel());
-        let ticket = call(&mut state.custody, now());
-        state.callers.insert(ticket, caller);
+        self.call_all(|custody, now| vec![call(custody, now)])
+    }
+
+    /// Like `call`, for several tickets. The result is that of the last.
+    pub(super) fn call_all(
+        &self,
+        call: impl FnOnce(&mut Custody, Now) -> Vec<Ticket>,
+    ) -> Finishing {
+        let (mut state, mut all) = (self.lock(), Vec::new());
+        for ticket in call(&mut state.custody, now()) {
+            let (caller, finished) = oneshot::channel();
+            state.callers.insert(ticket, caller);
+            all.push(async { finished.await.unwrap_or(Reply::Failed) });
+        }
         self.carry_out(&mut state);
-        Box::pin(async { finished.await.unwrap_or(Reply::Failed) })
+        Box::pin(async { join_all(all).await.pop().unwrap_or(Reply::Done) })
+    }
+
+    /// Waits for `Effect::Settle`. Cancel safe.
+    pub(super) async fn needs_jobs(&self) {
+        self.0.needs_jobs.notified().await;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -225,10 +244,29 @@ impl Custodian {
     /// Begins an effect. Returns the rest of the work, if it needs a reply.
     fn begin(&self, effect: Effect, state: &mut State) -> Option<(Ticket, Finishing)> {
         let peers = self.0.peers.clone();
+        let cluster = || (self.0.peers.clone()).expect("BUG: a target moves without a cluster");
         let mover = || (state.mover.clone()).expect("BUG: a log moves before the node departs");
         Some(match effect {
             Effect::AskShards(ticket, log, question) => {
                 (ticket, shards::ask(state.queues.get(&log), question))
+            }
+            Effect::TellShards(news, scrapes) => {
+                let _ = state.queues.get(&None)?.send(Job::News(news, scrapes));
+                return None;
+            }
+            Effect::Deliver(ticket, node, passage, bytes) => (
+                ticket,
+                Box::pin(wire::deliver(cluster(), node, passage, bytes)),
+            ),
+            Effect::Borrow(ticket, node, targets) => {
+                (ticket, Box::pin(wire::borrow(cluster(), node, targets)))
+            }
+            Effect::AskOwners(ticket, nodes, targets) => {
+                (ticket, Box::pin(wire::owners(cluster(), nodes, targets)))
+            }
+            Effect::Settle => {
+                self.0.needs_jobs.notify_one();
+                return None;
             }
             Effect::AskPeer(ticket, node, question) => (ticket, self.ask(node, question)),
             Effect::Tell(ticket, nodes, notice) => {
@@ -338,6 +376,11 @@ impl Custodian {
             Note::Expired { node } => warn!(
                 node,
                 "deleting an adopted WAL with samples for an endpoint that was removed a day ago"
+            ),
+            Note::NotHandedOver(node, targets, reason) => warn!(
+                %node, targets, reason,
+                "cannot hand targets over to their new owner; it will scrape them without knowing \
+                 their previous series"
             ),
             Note::NotAdopted(log) => warn!(
                 path = %self.path_of(&log).display(),

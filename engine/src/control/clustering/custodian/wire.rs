@@ -4,14 +4,21 @@ use super::super::gossip::GossipPeers;
 use super::super::requests::{self, Request, encode};
 use super::Custodian;
 use crate::task;
+use futures_util::future::join_all;
 use ringscrape_api::Query;
 use ringscrape_api::cluster::peers::{self, Answer, AskError};
-use ringscrape_custody::{LogId, Mark, Notice, Question, Reply};
+use ringscrape_custody::{Lent, LogId, Mark, Notice, Passage, Question, Reply};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// For questions about targets, whose next slots are near.
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
+/// The labels of this many targets fit into one answer.
+const LENT_AT_ONCE: usize = 500;
+
+type Targets = Vec<(u64, String)>;
 
 impl From<Notice> for Request {
     fn from(notice: Notice) -> Self {
@@ -47,6 +54,7 @@ pub(super) async fn ask(peers: Arc<GossipPeers>, node: String, question: Questio
         Question::Progress(log) => {
             (request(to, Request::Progress { log }).await).map(Reply::Progress)
         }
+        Question::PutOff => request(to, Request::PutOff).await.map(Reply::PutOff),
         Question::Notices => request(to, Request::Notices).await.map(Reply::Notices),
         Question::Hear(notice) => request(to, notice.into()).await.map(done),
         Question::Forget(node) => request(to, Request::Forget { node }).await.map(done),
@@ -55,6 +63,47 @@ pub(super) async fn ask(peers: Arc<GossipPeers>, node: String, question: Questio
         AskError::Unsupported(_) => Reply::Unsupported,
         AskError::Unavailable(_) => Reply::Failed,
     })
+}
+
+/// Sends encoded last scrapes to another node.
+pub(super) async fn deliver(
+    peers: Arc<GossipPeers>,
+    node: String,
+    passage: Passage,
+    bytes: Vec<u8>,
+) -> Reply {
+    let (request, timeout) = match passage {
+        Passage::Direct => {
+            let sent = peers.hand_over(node.into(), bytes).await;
+            return sent.map_or_else(Reply::Undelivered, |()| Reply::Done);
+        }
+        Passage::Forward { from, id } => (Request::Forward { from, id }, ANSWER_TIMEOUT),
+        Passage::PassOn { id, unsent_in } => (Request::PassOn { id, unsent_in }, BRIEF_TIMEOUT),
+    };
+    match requests::ask(&*peers, &node, (&request, &bytes), timeout).await {
+        Ok(()) => Reply::Done,
+        Err(AskError::Unsupported(_)) => Reply::Unsupported,
+        Err(AskError::Unavailable(error)) => {
+            tracing::debug!(node, error, "cannot pass handed-over series on");
+            Reply::Undelivered(error)
+        }
+    }
+}
+
+pub(super) async fn borrow(peers: Arc<GossipPeers>, node: String, targets: Targets) -> Reply {
+    let parts = targets.chunks(LENT_AT_ONCE).map(Vec::from);
+    let all = Vec::from_iter(parts.map(|targets| Request::Lend { targets }));
+    let ask = |it| requests::ask::<Vec<Lent>>(&*peers, &node, (it, &[]), BRIEF_TIMEOUT);
+    let answers = join_all(all.iter().map(ask)).await;
+    Reply::Lent(answers.into_iter().flatten().flatten().collect())
+}
+
+pub(super) async fn owners(peers: Arc<GossipPeers>, nodes: Vec<String>, targets: Targets) -> Reply {
+    let request = &Request::Owners { targets };
+    let ask = |name| requests::ask(&*peers, name, (request, &[]), BRIEF_TIMEOUT);
+    let mut answers = join_all(nodes.iter().map(|name| ask(name))).await;
+    answers.retain(|answer| !matches!(answer, Err(AskError::Unsupported(_))));
+    Reply::Owners(answers.into_iter().map(Result::unwrap_or_default).collect())
 }
 
 async fn request<T: DeserializeOwned>(
@@ -100,6 +149,7 @@ pub(in super::super) fn encoded(reply: Reply) -> Vec<u8> {
         Reply::MovedLogs(moves) => encode(&moves, &[]),
         Reply::Destinations(all) => encode(&all, &[]),
         Reply::Progress(all) => encode(&all, &[]),
+        Reply::PutOff(all) => encode(&all, &[]),
         Reply::Notices(heard) => encode(&heard, &[]),
         _ => encode(&Answer::Refused("the node cannot answer now".into()), &[]),
     }

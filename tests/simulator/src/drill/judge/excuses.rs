@@ -5,8 +5,8 @@ use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
 use crate::drill::books::Record;
 use crate::drill::limits::Limit;
 use crate::drill::node::{Node, id_of};
-use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES};
-use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, job_of};
+use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES, SILENCES};
+use crate::drill::targets::{AUTOMATIC, Target, job_of};
 use crate::drill::{Drill, Ms, SECOND, now};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -35,8 +35,8 @@ impl Drill {
         // A limit also harms the older records that are still unsent when it is met, and the next
         // ones.
         let mut noted = self.books.accounts[instance].limits.iter();
-        let noted =
-            noted.find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + 2 * INTERVAL_MS);
+        let noted = noted
+            .find(|(limit, at_ms)| covers(*limit) && from_ms <= at_ms + 2 * self.world.interval_ms);
         noted.map(|(limit, _)| *limit).or_else(|| match rule {
             Stale => self.excuse_stale(instance, from_ms, watch),
             NoMarker
@@ -67,10 +67,35 @@ impl Drill {
         })
     }
 
+    /// Notes the limits that a handed-over target meets when node `id` has not found it, and asks
+    /// its peers. The `deniers` have not found it either.
+    pub(in crate::drill) fn note_unclaimed(
+        &mut self,
+        id: usize,
+        target: &Target,
+        deniers: &[usize],
+        is_found: bool,
+    ) {
+        let is_blind = |id: &usize| {
+            let mut faults = self.blind(target.instance);
+            faults.any(|one| one.node == Some(*id) && one.from_ms <= self.now_ms)
+        };
+        let stopped = self.all_stopped();
+        let is_restarting = (stopped.start..stopped.end + AROUND_MS).contains(&self.now_ms);
+        let is_in_rollout =
+            (is_found || is_blind(&id)) && (is_restarting || self.is_rolling(AROUND_MS));
+        if !deniers.is_empty() && deniers.iter().all(is_blind) {
+            (self.books).note_limit(target, Limit::BlindWitness, self.now_ms);
+        }
+        if is_in_rollout {
+            (self.books).note_limit(target, Limit::UnclaimedInRollout, self.now_ms);
+        }
+    }
+
     /// From a restart of all nodes until the first scrapes after it.
     pub(in crate::drill) fn all_stopped(&self) -> Range<Ms> {
         let restart = self.restart().filter(|one| one.kind == Kind::RestartAll);
-        restart.map_or(0..0, |one| one.from_ms..one.to_ms + INTERVAL_MS)
+        restart.map_or(0..0, |one| one.from_ms..one.to_ms + self.world.interval_ms)
     }
 
     fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
@@ -92,7 +117,7 @@ impl Drill {
         let scrapes = Vec::from_iter(self.scrapes_of(instance));
         let is_new = |pair: &[&Record]| {
             pair[0].node != pair[1].node
-                || pair[1].logged_ms - pair[0].logged_ms > 2 * INTERVAL_MS - SECOND
+                || pair[1].logged_ms - pair[0].logged_ms > 2 * self.world.interval_ms - SECOND
         };
         scrapes
             .windows(2)
@@ -197,7 +222,10 @@ impl Drill {
 
     /// The number of kills and pauses.
     pub(super) fn crashes(&self) -> usize {
-        let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
+        let pauses = self
+            .faults
+            .iter()
+            .filter(|one| SILENCES.contains(&one.kind));
         self.kills.len() + pauses.count()
     }
 }

@@ -4,12 +4,12 @@
 use super::{CATCH_UP_MS, Rule, SICK_MS};
 use crate::drill::plan::{Fault, Kind, WARM_MS};
 use crate::drill::receiver::SeriesId;
-use crate::drill::targets::{INTERVAL_MS, STEADY};
+use crate::drill::targets::STEADY;
 use crate::drill::{Drill, Ms, SECOND, START_MS};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
 
-/// The greatest age of a recent scrape: two intervals, and the time to fill and send a request.
-const AGE_MS_MAX: Ms = 2 * INTERVAL_MS + 8 * SECOND;
+/// A recent scrape is at most two intervals old, and this time to fill and send a request.
+const SEND_MS: Ms = 8 * SECOND;
 
 fn allows(fault: &Fault, at_ms: Ms) -> bool {
     let until_ms = match fault.kind {
@@ -18,6 +18,7 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
         Kind::ReceiverOne => (fault.to_ms + CATCH_UP_MS).min(fault.from_ms + SICK_MS),
         Kind::RestartAll if !fault.kills_all() => fault.to_ms + CATCH_UP_MS,
         Kind::Join | Kind::Leave | Kind::Rollout | Kind::Reload | Kind::Targets => return false,
+        Kind::Starved | Kind::Partition => fault.to_ms + SICK_MS,
         _ => fault.from_ms + SICK_MS,
     };
     (fault.from_ms..until_ms).contains(&at_ms)
@@ -46,7 +47,7 @@ impl Drill {
                 let catch_up_ms = CATCH_UP_MS + self.long.catch_up_ms;
                 let is_down =
                     |one: &Fault| (one.from_ms..one.to_ms + catch_up_ms).contains(&now_ms);
-                if now_ms - newest_ms > AGE_MS_MAX
+                if now_ms - newest_ms > 2 * self.world.interval_ms + SEND_MS
                     && !self.outage_of(index, instance).is_some_and(is_down)
                 {
                     let limit = self.excuse(Rule::Stale, (instance, newest_ms), &self.watch);

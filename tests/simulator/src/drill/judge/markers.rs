@@ -2,9 +2,9 @@
 
 use super::{DRAIN_MS, Rule, Watch};
 use crate::drill::limits::Limit;
-use crate::drill::plan::{KILLS, Kind};
+use crate::drill::plan::{KILLS, SILENCES};
 use crate::drill::receiver::{SeriesId, Store, Stored};
-use crate::drill::targets::{AUTOMATIC, INTERVAL_MS, SERIES_NAMES, Series};
+use crate::drill::targets::{AUTOMATIC, SERIES_NAMES, Series};
 use crate::drill::{Drill, Ms};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
 
@@ -88,7 +88,8 @@ impl Drill {
                     .get(index + 2)
                     .map_or(Ms::MAX, |one| one.timestamp_ms);
                 let has_ended = removed_ms.is_some_and(|at_ms| at_ms <= next.timestamp_ms)
-                    || relabelled_ms(last_ms - INTERVAL_MS).is_some_and(|at_ms| at_ms < again_ms);
+                    || relabelled_ms(last_ms - self.world.interval_ms)
+                        .is_some_and(|at_ms| at_ms < again_ms);
                 if !has_ended {
                     let spot = (instance, next.timestamp_ms);
                     watch.add(
@@ -103,8 +104,13 @@ impl Drill {
 
     /// Records that a series ended without a marker between these two times.
     fn miss_marker(&self, instance: usize, times: [Ms; 2], watch: &mut Watch) {
-        let crashes = [&KILLS[..], &[Kind::Pause]].concat();
-        let is_near = times.iter().any(|at_ms| self.is_around(&crashes, *at_ms));
+        if self.has_expired(times[0] + self.world.interval_ms) {
+            return;
+        }
+        let crashes = [&KILLS[..], &SILENCES].concat();
+        let is_near = times.iter().any(|at_ms| self.is_around(&crashes, *at_ms))
+            || (self.faults.iter())
+                .any(|it| crashes.contains(&it.kind) && (times[0]..times[1]).contains(&it.from_ms));
         let limit = is_near.then_some(Limit::MarkersAfterCrash);
         let stopped = self.all_stopped();
         let spans_stop =

@@ -67,6 +67,8 @@ enum Rule {
     Flapping,
     /// More than half of the nodes have given up a job.
     TooManySteps,
+    /// A dead node keeps its targets, or a healthy one has none.
+    Unshared,
     /// The nodes' results of an interval do not add up to a plain computation.
     WrongResult,
     /// A running total has counted an increase that never was.
@@ -121,8 +123,11 @@ impl Watch {
 impl Drill {
     /// The checks that run once a second.
     pub(super) fn observe(&mut self) {
-        if self.database.is_some() {
+        let is_skipped = self.step_ms > super::STEP_MS && self.now_ms % self.world.interval_ms != 0;
+        if self.database.is_some() || is_skipped {
             return;
+        } else if self.setup.is_long {
+            self.check_shares();
         }
         self.note_causes();
         self.check_freshness();
@@ -133,7 +138,11 @@ impl Drill {
     pub(super) fn adopters(&self) -> Vec<Process> {
         let is_able = |(id, node): &(usize, &Node)| {
             let is_staying = node.proposed.as_ref().is_some_and(|it| it.is_active);
-            is_staying && node.is_serving() && node.is_ready(self.now_ms) && !self.is_disk_full(*id)
+            is_staying
+                && node.is_serving()
+                && node.is_ready(self.now_ms)
+                && self.can_store(*id)
+                && self.fault(Kind::Partition, *id).is_none()
         };
         let able = self.nodes.iter().enumerate().filter(is_able);
         able.map(|(_, node)| node.process()).collect()
@@ -147,12 +156,12 @@ impl Drill {
     }
 
     pub(super) fn judge(mut self, seed: u64) -> Outcome {
-        for (id, node) in std::mem::take(&mut self.nodes).into_iter().enumerate() {
-            self.note(id, format_args!("ends with the fences {:?}", node.custody));
-            for log in node.logs.values() {
+        for id in 0..self.nodes.len() {
+            let fences = format!("{:?}", self.nodes[id].custody);
+            self.note(id, format_args!("ends with the fences {fences}"));
+            for log in self.nodes[id].logs.values() {
                 log.add_to(&mut self.books, self.now_ms);
             }
-            self.nodes.push(node);
         }
         let mut watch = std::mem::take(&mut self.watch);
         if let Some(database) = &self.database {

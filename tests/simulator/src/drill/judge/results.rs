@@ -101,7 +101,7 @@ impl Drill {
         for rule in &shaping.rules {
             self.check_rule(rule, (&by_target, &windows), database, watch);
         }
-        if shaping.downsampling_ms > 0 {
+        if !shaping.drop_input {
             for records in by_target.values() {
                 self.check_downsampling(shaping, records, database, watch);
             }
@@ -381,6 +381,11 @@ impl Drill {
         watch: &mut Watch,
     ) {
         let (target, interval_ms) = (records[0].target, shaping.downsampling_ms as Ms);
+        // Without downsampling, each slot keeps its sample.
+        let period = |one: &Record| match interval_ms {
+            0 => target.slots().number_at(one.timestamp_ms),
+            _ => one.timestamp_ms / interval_ms,
+        };
         let is_due = |one: &&&Record| {
             one.samples != 0 && one.timestamp_ms < self.now_ms - DRAIN_MS - interval_ms
         };
@@ -401,9 +406,7 @@ impl Drill {
                 }
                 continue;
             }
-            for all in records
-                .chunk_by(|a, b| a.timestamp_ms / interval_ms == b.timestamp_ms / interval_ms)
-            {
+            for all in records.chunk_by(|a, b| period(a) == period(b)) {
                 let new = all
                     .iter()
                     .filter(|one| one.samples & bit != 0 && !pages::is_repeat(one, name));

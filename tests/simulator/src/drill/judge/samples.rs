@@ -4,7 +4,7 @@
 use super::{DRAIN_MS, Rule, Watch};
 use crate::drill::books::{End, Record, RecordId};
 use crate::drill::limits::Limit;
-use crate::drill::plan::{Fault, Kind};
+use crate::drill::plan::Kind;
 use crate::drill::receiver::{Sample, SeriesId, Store};
 use crate::drill::{Drill, Ms, SECOND};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
@@ -28,8 +28,8 @@ impl Drill {
     pub(super) fn check_samples(&self, watch: &mut Watch) {
         for (index, store) in self.stores.iter().enumerate() {
             // The refused samples that no node may have left for later, and all refused ones.
-            let (mut given_up, mut refused) = (0, 0);
-            let (mut markers, mut unsaved) = (BTreeSet::new(), 0);
+            let (mut given_up, mut refused, mut expired) = (0, 0, 0);
+            let (mut markers, mut unsaved, mut must_count) = (BTreeSet::new(), 0, 0);
             for (id, record) in self.books.records.iter().enumerate() {
                 for sample in record.all_samples(id) {
                     let stored = store.value(sample.0, sample.1);
@@ -42,6 +42,11 @@ impl Drill {
                         continue;
                     }
                     let is_refused = store.refused.contains(&sample);
+                    if !is_refused && self.has_expired(record.timestamp_ms) {
+                        expired += 1;
+                        must_count += u64::from(record.end.is_none());
+                        continue;
+                    }
                     refused += u64::from(is_refused);
                     // Two nodes may scrape one slot around a takeover.
                     if stored.is_none() && record.logged_ms <= self.now_ms - DRAIN_MS {
@@ -51,12 +56,19 @@ impl Drill {
                 }
             }
             let (counted, spot) = (self.books.counters[index], (index, self.now_ms));
-            if counted.lost + counted.doubtful < given_up || counted.sent > store.acknowledged {
+            if counted.lost + counted.doubtful < given_up
+                || counted.sent > store.acknowledged
+                || self.books.expired < must_count
+            {
                 watch.add(Rule::LossHidden, spot, None);
             }
+            refused += expired;
             if counted.lost > refused {
                 let limit = match counted.lost <= refused + unsaved {
                     true => Some(Limit::CursorUnwritten),
+                    false if counted.lost <= refused + unsaved + self.expirable() => {
+                        Some(Limit::ExpiredOvercounted)
+                    }
                     false => (self.books.is_kept_on_full_disk).then_some(Limit::KeptOnFullDisk),
                 };
                 watch.add(Rule::LossInvented, spot, limit);
@@ -69,6 +81,26 @@ impl Drill {
                 watch.add(Rule::Misrouted, *spot, None);
             }
         }
+    }
+
+    /// The number of samples that retention may have deleted.
+    fn expirable(&self) -> u64 {
+        let old = self
+            .books
+            .records
+            .iter()
+            .filter(|it| self.has_expired(it.timestamp_ms));
+        old.map(|one| one.all_samples(0).count() as u64).sum()
+    }
+
+    /// Whether the outage has kept what was scraped at this time for longer than retention allows.
+    pub(super) fn has_expired(&self, at_ms: Ms) -> bool {
+        let mut outages = self.faults.iter().filter(|it| it.kind == Kind::ReceiverAll);
+        self.long.retention_ms.is_some_and(|age_ms| {
+            outages.any(|it| {
+                (it.from_ms - DRAIN_MS..it.to_ms + self.long.catch_up_ms - age_ms).contains(&at_ms)
+            })
+        })
     }
 
     /// Whether a sample was stored just before a kill, and refused when it came again.
@@ -91,11 +123,8 @@ impl Drill {
     ) {
         let spot = (record.target.instance, record.timestamp_ms);
         let store = &self.stores[index];
-        let is_late = |one: &Fault| {
-            (one.kind, one.node) == (Kind::Kill, Some(record.node))
-                && one.to_ms - one.from_ms > 30 * SECOND
-                && (0..DRAIN_MS).contains(&(one.from_ms - record.logged_ms))
-                && self.outage_of(index, record.target.instance).is_none()
+        let is_cut_off = |(node, at_ms): &(usize, Ms)| {
+            *node == record.node && (0..=UNWRITTEN_MS).contains(&(at_ms - record.logged_ms))
         };
         let was_full = |node: Option<usize>, from_ms: Ms| {
             let mut full = self.faults.iter().filter(|one| one.kind == Kind::FullDisk);
@@ -119,10 +148,9 @@ impl Drill {
             // Whether refused markers were needed is checked with the series.
             None if record.samples >> sample.0.name & 1 == 0 => {}
             None if has_slot(store, (id, record), sample) => {}
-            None => {
-                let limit = self.faults.iter().any(is_late).then_some(Limit::LateReturn);
-                watch.add(Rule::Refused, spot, limit);
-            }
+            // A kill costs its last moment, whether or not that has reached the disk.
+            None if self.setup.is_long && self.kills.iter().any(is_cut_off) => {}
+            None => watch.add(Rule::Refused, spot, None),
         }
     }
 }

@@ -3,8 +3,7 @@
 use super::{Rule, Watch};
 use crate::drill::books::Record;
 use crate::drill::limits::Limit;
-use crate::drill::plan::{Kind, WARM_MS};
-use crate::drill::targets::INTERVAL_MS;
+use crate::drill::plan::{Kind, SILENCES, WARM_MS};
 use crate::drill::{Drill, Ms, SECOND, START_MS};
 
 /// A crash is dated back to the last contact, which may be this many slots before it.
@@ -22,10 +21,11 @@ impl Drill {
         let has_other_moves = !self.kills.is_empty()
             || (self.faults.iter())
                 .any(|one| matches!(one.kind, Kind::Join | Kind::Leave | Kind::Rollout));
-        let pauses = (self.faults.iter()).filter(|one| one.kind == Kind::Pause && has_other_moves);
-        let unheard = pauses.map(|one| (one.to_ms - one.from_ms) / INTERVAL_MS);
+        let pauses =
+            (self.faults.iter()).filter(|one| SILENCES.contains(&one.kind) && has_other_moves);
+        let unheard = pauses.map(|one| (one.to_ms - one.from_ms) / self.world.interval_ms);
         let inexact = SLOTS_PER_CRASH * self.crashes() as i64 + unheard.sum::<i64>();
-        let stopped = (self.all_stopped().end - self.all_stopped().start) / INTERVAL_MS;
+        let stopped = (self.all_stopped().end - self.all_stopped().start) / self.world.interval_ms;
         for (instance, scrapes) in scrapes.iter().enumerate() {
             // The slots that were certainly missed, and those that may have been.
             let (mut missed, mut doubtful, mut at_ms) = (0, 0, self.now_ms);
@@ -38,8 +38,8 @@ impl Drill {
                     slots.number_at(to_ms) - slots.number_at(from_ms) - 1
                 } else {
                     // New labels shift the slots.
-                    doubtful += i64::from(to_ms - from_ms > INTERVAL_MS);
-                    (to_ms - from_ms) / INTERVAL_MS - 1
+                    doubtful += i64::from(to_ms - from_ms > self.world.interval_ms);
+                    (to_ms - from_ms) / self.world.interval_ms - 1
                 };
                 if count > 0 && to_ms > START_MS + WARM_MS {
                     (missed, at_ms) = (missed + count, from_ms);
@@ -50,15 +50,15 @@ impl Drill {
             let life = self.world.lives[instance];
             let end_ms = life
                 .removed_ms
-                .map_or(self.now_ms, |at_ms| at_ms + INTERVAL_MS);
+                .map_or(self.now_ms, |at_ms| at_ms + self.world.interval_ms);
             let [first_ms, last_ms] = [scrapes.first(), scrapes.last()]
                 .map(|one| one.map_or(end_ms, |one| one.timestamp_ms));
-            doubtful += (first_ms - life.added_ms).max(0) / INTERVAL_MS
-                + (end_ms - last_ms).max(0) / INTERVAL_MS;
+            doubtful += (first_ms - life.added_ms).max(0) / self.world.interval_ms
+                + (end_ms - last_ms).max(0) / self.world.interval_ms;
             // Slots of a new instance that are due after discovery should have found it.
             let unseen_ms = first_ms - life.added_ms.max(START_MS + WARM_MS) - DISCOVERY_MS;
             let is_shifted = scrapes.first().is_some_and(|one| one.target.is_relabelled);
-            let unseen = (unseen_ms / INTERVAL_MS - i64::from(is_shifted)).max(0);
+            let unseen = (unseen_ms / self.world.interval_ms - i64::from(is_shifted)).max(0);
             let counted = self.books.accounts[instance].missed as i64;
             let (rule, off) = match counted < missed + unseen {
                 true => (Rule::Uncounted, missed + unseen - counted),

@@ -8,6 +8,9 @@ use crate::drill::targets::{JOBS, job_id};
 use crate::drill::{Drill, Ms, SECOND};
 use ringscrape_cluster::fitness::Fault;
 
+/// How long a dead node may keep its targets.
+const TAKEOVER_MS: Ms = 7 * SECOND;
+
 /// A process gives up targets for a fault that it did not have just before.
 #[derive(Debug)]
 pub(super) struct Step {
@@ -59,8 +62,8 @@ impl Drill {
         for (index, step) in steps.iter().enumerate() {
             let (id, spot) = (step.process.0, (step.process.0, step.at_ms));
             let kinds = match step.fault {
-                Fault::Receiver(_) => &[Kind::ReceiverOne][..],
-                Fault::Log => &[Kind::FullDisk],
+                Fault::Receiver(_) => &[Kind::ReceiverOne, Kind::LostAnswers][..],
+                Fault::Log => &[Kind::FullDisk, Kind::HungDisk],
                 Fault::Targets => &[Kind::Unreachable],
                 Fault::CrashLoop => &[Kind::CrashLoop],
                 Fault::Discovery(..) => &[Kind::DiscoveryEmpty, Kind::DiscoveryLate],
@@ -79,6 +82,30 @@ impl Drill {
             } else if steps[..index].iter().filter(is_repeated).count() >= causes {
                 watch.add(Rule::Flapping, spot, None);
             }
+        }
+    }
+
+    /// Checks that a node which has died alone is replaced in time, and that no healthy one idles
+    /// while new settings leave all targets as they are.
+    pub(super) fn check_shares(&mut self) {
+        let lasting =
+            (self.faults.iter()).filter(|it| (it.from_ms..=it.to_ms).contains(&self.now_ms));
+        let [fault] = Vec::from_iter(lasting.filter(|it| it.kind != Kind::ReceiverAll))[..] else {
+            return;
+        };
+        let running = || self.nodes.iter().filter(|one| one.phase == Phase::Running);
+        let count = |node: &Node| node.jobs.iter().map(|job| job.sent.len()).sum::<usize>();
+        let is_broken = match fault.kind {
+            Kind::Spot if self.now_ms - fault.from_ms > TAKEOVER_MS => {
+                running().map(count).sum::<usize>() < self.world.lives.len()
+            }
+            Kind::Rollout if !fault.relabels() => {
+                running().any(|one| one.is_ready(self.now_ms) && count(one) == 0)
+            }
+            _ => false,
+        };
+        if is_broken {
+            self.watch.add(Rule::Unshared, (0, self.now_ms), None);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Decides when a node that leaves the cluster may stop its shards.
 
+use super::Custody;
 use ringscrape_cluster::{Now, Timeline, View};
 
 /// How long a stopping node waits for others to take its targets.
@@ -29,18 +30,8 @@ pub enum LeaveStage {
     Overdue,
 }
 
-/// What a node has left to send once it has handed everything over.
-#[derive(Debug, Clone, Copy)]
-pub struct Unsent {
-    /// See [`Custody::is_awaited`](crate::Custody::is_awaited).
-    pub is_awaited: bool,
-    /// See [`is_waiting_futile`](crate::is_waiting_futile).
-    pub is_futile: bool,
-}
-
 /// A planned leave in progress. Its times are monotonic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leaving {
+pub(super) struct Leaving {
     since_ms: u64,
     /// How long the node may go on sending once it has no targets.
     flush_ms: u64,
@@ -50,28 +41,42 @@ pub struct Leaving {
     futile_since_ms: Option<u64>,
 }
 
-impl Leaving {
+impl Custody {
     /// Begins a leave, after which the node may go on sending for `flush_ms`.
-    pub fn new(flush_ms: u64, now: Now) -> Self {
-        Self {
+    pub fn leave(&mut self, flush_ms: u64, now: Now) {
+        self.leaving.get_or_insert(Leaving {
             since_ms: now.monotonic_ms,
             flush_ms,
             sending_since_ms: None,
             futile_since_ms: None,
-        }
+        });
     }
 
-    /// Finds the present stage. `unsent` is `None` unless everything is known to be handed over.
-    pub fn advance(&mut self, timeline: &Timeline, unsent: Option<Unsent>, now: Now) -> LeaveStage {
-        match unsent {
-            _ if now.monotonic_ms > self.since_ms + TIMEOUT_MS => LeaveStage::Overdue,
-            _ if Self::has_share(timeline, now) => LeaveStage::Sharing,
+    /// Finds the stage of the leave. `is_futile` is `None` unless the shards and aggregation have
+    /// nothing left to hand over; see [`is_waiting_futile`](crate::is_waiting_futile).
+    pub fn leave_stage(&mut self, of: &Timeline, is_futile: Option<bool>, now: Now) -> LeaveStage {
+        let is_awaited = self.is_awaited(now);
+        let leaving = self.leaving.as_mut().expect("BUG: no leave has begun");
+        match is_futile.filter(|_| !self.outgoing.is_busy()) {
+            _ if now.monotonic_ms > leaving.since_ms + TIMEOUT_MS => LeaveStage::Overdue,
+            _ if Leaving::has_share(of, now) => LeaveStage::Sharing,
             None => LeaveStage::HandingOver,
-            Some(unsent) if self.is_over(unsent, now) => LeaveStage::Over,
+            Some(is_futile) if leaving.has_waited(is_futile, now) || !is_awaited => {
+                LeaveStage::Over
+            }
             Some(_) => LeaveStage::Sending,
         }
     }
 
+    /// How much of the time for sending the backlog is left, if the node is leaving.
+    pub fn flush_left_ms(&self, now: Now) -> Option<u64> {
+        let leaving = self.leaving.as_ref()?;
+        let used_ms = (leaving.sending_since_ms).map_or(0, |since_ms| now.monotonic_ms - since_ms);
+        Some((leaving.flush_ms.saturating_sub(used_ms)).max(FLUSH_MS_MIN.min(leaving.flush_ms)))
+    }
+}
+
+impl Leaving {
     /// Whether the node has a share of the targets, had one a moment ago, or is going to.
     fn has_share(timeline: &Timeline, now: Now) -> bool {
         let at_ms = now.unix_ms - LINGER_MS;
@@ -80,19 +85,12 @@ impl Leaving {
         has_me(timeline.view_at(at_ms)) || later.any(|(_, view)| has_me(view))
     }
 
-    /// Whether the new owners know that the backlog is sent, or the time for that has run out.
-    fn is_over(&mut self, unsent: Unsent, now: Now) -> bool {
+    /// Whether the time for sending the backlog has run out.
+    fn has_waited(&mut self, is_futile: bool, now: Now) -> bool {
         let now_ms = now.monotonic_ms;
         let sending_since_ms = *self.sending_since_ms.get_or_insert(now_ms);
-        self.futile_since_ms = (unsent.is_futile).then(|| self.futile_since_ms.unwrap_or(now_ms));
-        !unsent.is_awaited
-            || now_ms - sending_since_ms >= self.flush_ms
+        self.futile_since_ms = is_futile.then(|| self.futile_since_ms.unwrap_or(now_ms));
+        now_ms - sending_since_ms >= self.flush_ms
             || (self.futile_since_ms).is_some_and(|since_ms| now_ms - since_ms >= FUTILE_LINGER_MS)
-    }
-
-    /// How much of the time for sending the backlog is left.
-    pub fn flush_left_ms(&self, now: Now) -> u64 {
-        let used_ms = (self.sending_since_ms).map_or(0, |since_ms| now.monotonic_ms - since_ms);
-        (self.flush_ms.saturating_sub(used_ms)).max(FLUSH_MS_MIN.min(self.flush_ms))
     }
 }

@@ -1,0 +1,157 @@
+//! Sends the last scrape of each moving target to its new owner, which is called a handover.
+//!
+//! Handovers to one node are batched and retried briefly. The new owner needs them before its first
+//! scrape of the target, at most one interval away.
+
+use super::{Custody, OWN};
+use crate::catalog::Scrapes;
+use crate::effects::{Effect, Note, Reply, ShardNews, ShardQuestion};
+use crate::protocol::{Passage, handover_id};
+use ringscrape_cluster::Now;
+use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
+use ringscrape_wal::handover::encode;
+use std::collections::BTreeMap;
+
+/// How long to wait for more targets that go to the same node.
+const GATHER_MS: u64 = 50;
+const TARGETS_MAX: usize = 2_000;
+/// A node confirms a handover once it has saved its fence. Several are sent at once, so that a slow
+/// disk there does not delay the next ones.
+const UNDER_WAY_MAX: usize = 4;
+/// A handover is retried until both minimums are reached. The pause is short, because the new owner
+/// cannot keep the targets' samples in order until the handover arrives.
+const TRIES_MIN: u32 = 5;
+const RETRY_MS_MIN: u64 = 800;
+const RETRY_PAUSE_MS: u64 = 50;
+
+/// The handovers that are not confirmed yet. All times are monotonic.
+#[derive(Default)]
+pub(super) struct Outgoing {
+    by_owner: BTreeMap<String, Queue>,
+    /// Those that have failed, each with the time of its next try.
+    pausing: Vec<(u64, Handover)>,
+    /// The number of targets whose handover was given up.
+    failed: u64,
+}
+
+/// What goes to one node. Shards hand each target over once, which bounds it.
+#[derive(Default)]
+struct Queue {
+    gathering: Scrapes,
+    until_ms: u64,
+    under_way: usize,
+}
+
+impl Queue {
+    fn due_ms(&self) -> Option<u64> {
+        (!self.gathering.is_empty() && self.under_way < UNDER_WAY_MAX).then_some(self.until_ms)
+    }
+}
+
+struct Handover {
+    to: String,
+    scrapes: Scrapes,
+    bytes: Vec<u8>,
+    tries: u32,
+    began_ms: u64,
+}
+
+impl Outgoing {
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        let gathered = self.by_owner.values().filter_map(Queue::due_ms);
+        gathered.chain(self.pausing.iter().map(|it| it.0)).min()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        !self.by_owner.is_empty()
+    }
+
+    /// Takes as many of the targets that are due for one node as fit into a message.
+    fn take_due(&mut self, now_ms: u64) -> Option<Handover> {
+        let is_due = |queue: &Queue| queue.due_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        let (to, queue) = self.by_owner.iter_mut().find(|(_, queue)| is_due(queue))?;
+        let mut count = queue.gathering.len().min(TARGETS_MAX);
+        let mut bytes = encode(&queue.gathering[..count]);
+        while count > 1 && bytes.len() > HANDOVER_BYTES_MAX {
+            count /= 2;
+            bytes = encode(&queue.gathering[..count]);
+        }
+        queue.under_way += 1;
+        Some(Handover {
+            to: to.clone(),
+            scrapes: queue.gathering.drain(..count).collect(),
+            bytes,
+            tries: 0,
+            began_ms: now_ms,
+        })
+    }
+
+    fn end(&mut self, to: &str) {
+        let queue = (self.by_owner.get_mut(to)).expect("BUG: a handover has no queue");
+        queue.under_way -= 1;
+        if queue.under_way == 0 && queue.gathering.is_empty() {
+            self.by_owner.remove(to);
+        }
+    }
+}
+
+impl Custody {
+    /// Queues the last scrapes of targets for their new owner.
+    pub fn hand_over(&mut self, to: &str, scrapes: Scrapes, now: Now) {
+        if scrapes.is_empty() {
+            return;
+        }
+        let queue = self.outgoing.by_owner.entry(to.to_owned()).or_default();
+        if queue.gathering.is_empty() {
+            queue.until_ms = now.monotonic_ms + GATHER_MS;
+        }
+        queue.gathering.extend(scrapes);
+    }
+
+    /// The number of targets whose handover has failed.
+    pub fn failed_handovers(&self) -> u64 {
+        self.outgoing.failed
+    }
+
+    pub(super) fn hand_over_if_due(&mut self) {
+        let now_ms = self.now.monotonic_ms;
+        let paused = (self.outgoing.pausing).extract_if(.., |(at_ms, _)| *at_ms <= now_ms);
+        for (_, handover) in Vec::from_iter(paused) {
+            self.try_handover(handover);
+        }
+        while let Some(handover) = self.outgoing.take_due(now_ms) {
+            self.mark_end(handover_id(&handover.bytes), |it| it.try_handover(handover));
+        }
+    }
+
+    /// Records where the log ends, for the handover `id`.
+    pub(super) fn mark_end(&mut self, id: u64, then: impl FnOnce(&mut Self) + Send + 'static) {
+        self.end_probation(false);
+        self.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
+            if let Reply::Positions(ends) = reply {
+                this.own().marks.record(id, &ends);
+            }
+            then(this);
+        });
+    }
+
+    fn try_handover(&mut self, mut handover: Handover) {
+        handover.tries += 1;
+        let (to, bytes) = (handover.to.clone(), handover.bytes.clone());
+        let effect = |ticket| Effect::Deliver(ticket, to, Passage::Direct, bytes);
+        self.cause(effect, |this, reply| {
+            let (now_ms, outgoing) = (this.now.monotonic_ms, &mut this.outgoing);
+            let Reply::Undelivered(reason) = reply else {
+                return outgoing.end(&handover.to);
+            };
+            if handover.tries < TRIES_MIN || now_ms < handover.began_ms + RETRY_MS_MIN {
+                return outgoing.pausing.push((now_ms + RETRY_PAUSE_MS, handover));
+            }
+            let (node, targets) = (handover.to, handover.scrapes.len());
+            outgoing.end(&node);
+            outgoing.failed += targets as u64;
+            this.tell_shards(ShardNews::NotHandedOver, handover.scrapes);
+            (this.effects).push(Effect::Note(Note::NotHandedOver(node, targets, reason)));
+        });
+    }
+}

@@ -1,0 +1,128 @@
+//! Takes the handovers of other nodes, and forwards those whose targets have gone elsewhere.
+
+use super::Custody;
+use super::unclaimed::Batch;
+use crate::catalog::{Catalog, Scrapes, keys};
+use crate::effects::{Effect, Reply, ShardNews, Ticket};
+use crate::protocol::{Passage, Source};
+use ringscrape_aggregation::passed_on;
+use ringscrape_cluster::fitness::unclaimed::Owner;
+use ringscrape_cluster::{Now, Timeline, View};
+use ringscrape_wal::definition::Target;
+use ringscrape_wal::handover::encode;
+use ringscrape_wal::scrape::Scrape;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Last scrapes that have come from another node.
+#[derive(Debug)]
+pub struct Arrival {
+    /// The node that has sent them.
+    pub sender: String,
+    /// See [`handover_id`](crate::handover_id).
+    pub id: u64,
+    /// How they have come.
+    pub passage: Passage,
+    /// The decoded message.
+    pub scrapes: Scrapes,
+}
+
+impl Custody {
+    /// Passes last scrapes to the shards, and holds their targets back until the older samples are
+    /// sent. Confirm the message once all the tickets are finished, since its sender may stop then.
+    pub fn take_over(
+        &mut self,
+        arrival: Arrival,
+        jobs: &mut dyn Catalog,
+        timeline: &Timeline,
+        now: Now,
+    ) -> Vec<Ticket> {
+        self.now = now;
+        let own_log = |node: &str| Some(Source::own_log_of(node));
+        let (unsent_in, from, id) = match arrival.passage.clone() {
+            Passage::Direct => (own_log(&arrival.sender), arrival.sender, arrival.id),
+            Passage::Forward { from, id } => (own_log(&from), from, id),
+            Passage::PassOn { id, unsent_in } => (unsent_in, String::new(), id),
+        };
+        let mut batch = Batch::new(from, id, arrival.scrapes, now);
+        let last_ms = (batch.scrapes.iter()).fold(0, |ms, last| last.timestamp_ms.max(ms));
+        let saved = unsent_in.map(|log| self.receive(log, (&keys(&batch.scrapes), last_ms), now));
+        self.tell_shards(ShardNews::TakeOver, batch.scrapes.clone());
+        let (view, mut tickets) = (timeline.view_at(i64::MAX), Vec::from_iter(saved));
+        match arrival.passage {
+            Passage::Direct => {
+                self.forward_passing(&batch, jobs, timeline);
+                self.redirect(&mut batch, jobs, view);
+                let ticket = self.ticket();
+                tickets.push(ticket);
+                batch.may_forward = true;
+                self.borrow(batch, move |this| this.finish(ticket, Reply::Done));
+            }
+            Passage::Forward { .. } => {
+                let mut owners = jobs.owners(&batch.scrapes, view).into_iter();
+                (batch.scrapes).retain(|_| !matches!(owners.next(), Some(Owner::Node(_))));
+                self.borrow(batch, |_| {});
+            }
+            Passage::PassOn { .. } => {
+                let mut owners = jobs.owners(&batch.scrapes, view).into_iter();
+                let me = Some(Owner::Node(self.me.clone()));
+                let own = Vec::from_iter(batch.scrapes.extract_if(.., |_| owners.next() == me));
+                jobs.count_missed(&own);
+                self.keep_unclaimed(batch);
+            }
+        }
+        tickets
+    }
+
+    /// Forwards the last scrapes of targets that move on before this node has a slot of them. The
+    /// node that scrapes them next must wait for their previous owner too.
+    pub(super) fn forward_passing(&mut self, batch: &Batch, jobs: &dyn Catalog, of: &Timeline) {
+        let owners = jobs.next_owners(&batch.scrapes, of);
+        let passing = batch
+            .scrapes
+            .iter()
+            .zip(owners)
+            .filter_map(|(last, owner)| {
+                let owner = owner.filter(|it| *it != batch.from && *it != self.me)?;
+                Some((last.clone(), last.target.key, owner))
+            });
+        self.forward(batch, passing.collect());
+    }
+
+    /// Leaves in the batch only the targets that no job has. If another target has the same labels,
+    /// forwards the series to the owner of that.
+    fn redirect(&mut self, batch: &mut Batch, jobs: &dyn Catalog, view: &View) {
+        let mut replaced = Vec::new();
+        batch.scrapes.retain(|last| !jobs.has(last));
+        batch.scrapes.retain(|last| {
+            let successor = jobs.successor(last, view);
+            if let Some((key, Some(owner))) = successor {
+                replaced.push((last.clone(), key, owner));
+            }
+            successor.is_none()
+        });
+        self.forward(batch, replaced);
+    }
+
+    /// Each scrape comes with its target's present key and owner.
+    fn forward(&mut self, batch: &Batch, all: Vec<(Arc<Scrape>, u64, &str)>) {
+        let (mut by_owner, now_ms) = (BTreeMap::<&str, Scrapes>::new(), self.now.unix_ms);
+        for (last, key, owner) in &all {
+            let mut passed = passed_on(last, now_ms);
+            if *key != last.target.key {
+                Arc::make_mut(&mut passed).target = Target::new(*key, last.target.labels.clone());
+            }
+            by_owner.entry(owner).or_default().push(passed);
+        }
+        let scrapes = all.into_iter().map(|(last, ..)| last).collect();
+        self.tell_shards(ShardNews::PassedOn(now_ms), scrapes);
+        for (owner, scrapes) in by_owner {
+            let (from, id) = (batch.from.clone(), batch.id);
+            let (passage, bytes) = (Passage::Forward { from, id }, encode(&scrapes));
+            self.cause(
+                |it| Effect::Deliver(it, owner.into(), passage, bytes),
+                |_, _| {},
+            );
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Decides what becomes of handed-over targets that this node's discovery has not found.
+//!
+//! The node borrows them from their previous owner, and scrapes them. Either such a target no
+//! longer exists, and its series need staleness markers, or this node's discovery is late. The
+//! peers tell which. The last scrape of one that cannot be borrowed is kept until a node that has
+//! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
+
+use super::Custody;
+use crate::catalog::{Catalog, Lent, Scrapes, keys_and_jobs};
+use crate::effects::{Effect, Reply, ShardNews};
+use crate::protocol::{Passage, Source};
+use ringscrape_aggregation::passed_on;
+use ringscrape_cluster::fitness::unclaimed::{
+    self, Ages, KEPT_MS_MAX, Owner, PAUSE_MS, PEERS_MAX, SPREAD_MS, Verdict,
+};
+use ringscrape_cluster::{Now, Timeline, View};
+use ringscrape_wal::handover::encode;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The last scrapes of the unknown targets of one handover. Its times are monotonic.
+pub(super) struct Batch {
+    pub(super) from: String,
+    pub(super) id: u64,
+    pub(super) scrapes: Scrapes,
+    /// False if it has been forwarded already: nodes that disagree would send it to and fro.
+    pub(super) may_forward: bool,
+    stage: Stage,
+    has_loans: bool,
+    /// When this node first tried to pass them on, and so stopped aggregating them, by the wall
+    /// clock.
+    passed_ms: Option<i64>,
+    arrived_ms: u64,
+    /// When the targets arrived, or a peer last confirmed that one of them exists.
+    confirmed_ms: u64,
+}
+
+/// What a batch needs next, while no message about it is under way.
+enum Stage {
+    /// The previous owner has lent these.
+    Lent(Vec<Lent>),
+    /// The jobs have taken them.
+    Borrowed,
+    /// The peers are asked at this time.
+    Waiting(u64),
+    /// What each peer knows of each target; nothing if it has not answered.
+    Answered(Vec<Vec<Owner>>),
+}
+
+impl Batch {
+    pub(super) fn new(from: String, id: u64, scrapes: Scrapes, now: Now) -> Self {
+        Self {
+            from,
+            id,
+            scrapes,
+            may_forward: false,
+            stage: Stage::Waiting(now.monotonic_ms + PAUSE_MS),
+            has_loans: false,
+            passed_ms: None,
+            arrived_ms: now.monotonic_ms,
+            confirmed_ms: now.monotonic_ms,
+        }
+    }
+
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        match self.stage {
+            Stage::Waiting(at_ms) => Some(at_ms),
+            _ => None,
+        }
+    }
+
+    fn hurry(&mut self, now: Now) {
+        if let Stage::Waiting(at_ms) = &mut self.stage {
+            *at_ms = (*at_ms).min(now.monotonic_ms + SPREAD_MS);
+        }
+    }
+}
+
+/// The current view, and those that are agreed for later.
+fn coming(timeline: &Timeline, now: Now) -> impl Iterator<Item = &View> {
+    let times = std::iter::successors(Some(now.unix_ms), |at| timeline.next_change_ms(*at));
+    times.map(|at_ms| &**timeline.view_at(at_ms))
+}
+
+impl Custody {
+    /// Asks the peers about unknown targets soon, because those may get another owner.
+    pub fn expect_new_owners(&mut self, now: Now) {
+        self.unclaimed.iter_mut().for_each(|batch| batch.hurry(now));
+    }
+
+    /// The targets that the jobs are to borrow. Call `settle` once they have.
+    pub fn take_lent(&mut self) -> Vec<Lent> {
+        let mut all = Vec::new();
+        for batch in &mut self.unclaimed {
+            if let Stage::Lent(lent) = &mut batch.stage {
+                all.append(lent);
+                batch.stage = Stage::Borrowed;
+            }
+        }
+        all
+    }
+
+    /// Goes on with the unknown targets about which other nodes have answered. Returns the keys of
+    /// the borrowed ones that the jobs are to give back.
+    pub fn settle(&mut self, jobs: &mut dyn Catalog, timeline: &Timeline, now: Now) -> Vec<u64> {
+        self.now = now;
+        let mut needless = Vec::new();
+        for mut batch in std::mem::take(&mut self.unclaimed) {
+            match &mut batch.stage {
+                Stage::Borrowed => self.begin_loan(&mut batch, jobs, timeline),
+                Stage::Answered(answers) => {
+                    let answers = std::mem::take(answers);
+                    needless.extend(self.decide(&mut batch, &answers, jobs, timeline));
+                }
+                Stage::Lent(_) | Stage::Waiting(_) => {}
+            }
+            self.keep_unclaimed(batch);
+        }
+        needless
+    }
+
+    pub(super) fn keep_unclaimed(&mut self, batch: Batch) {
+        if !batch.scrapes.is_empty() {
+            (self.effects).extend(batch.due_ms().is_none().then_some(Effect::Settle));
+            self.unclaimed.push(batch);
+        }
+    }
+
+    /// Asks the previous owner to lend the targets, and goes on when it has answered.
+    pub(super) fn borrow(
+        &mut self,
+        mut batch: Batch,
+        then: impl FnOnce(&mut Self) + Send + 'static,
+    ) {
+        if batch.scrapes.is_empty() {
+            return then(self);
+        }
+        let (from, targets) = (batch.from.clone(), keys_and_jobs(&batch.scrapes));
+        let effect = |ticket| Effect::Borrow(ticket, from, targets);
+        self.cause(effect, |this, reply| {
+            (batch.has_loans, batch.stage) = match reply {
+                Reply::Lent(lent) => (!lent.is_empty(), Stage::Lent(lent)),
+                _ => (false, Stage::Borrowed),
+            };
+            this.keep_unclaimed(batch);
+            then(this);
+        });
+    }
+
+    /// Counts the slots that have passed before the jobs had the targets.
+    fn begin_loan(&mut self, batch: &mut Batch, jobs: &mut dyn Catalog, timeline: &Timeline) {
+        if batch.may_forward {
+            self.forward_passing(batch, jobs, timeline);
+        }
+        let owners = jobs.next_owners(&batch.scrapes, timeline);
+        let all = (batch.scrapes.iter().zip(jobs.loans(&batch.scrapes))).zip(owners);
+        let own = all.filter(|((_, loan), owner)| loan.is_some() && *owner == Some(&self.me));
+        jobs.count_missed(&Vec::from_iter(own.map(|((it, _), _)| it.clone())));
+        batch.stage = Stage::Waiting(batch.arrived_ms + PAUSE_MS);
+        let is_foreign = |it: &View| jobs.owners(&batch.scrapes, it).contains(&Owner::Undecided);
+        // If the job keeps other settings than this node's, the handover was meant for a change
+        // that has been called off. After the next one, no peer could name the owner.
+        if coming(timeline, self.now).all(is_foreign) {
+            batch.hurry(self.now);
+        }
+    }
+
+    /// The previous owner may be the late one, so it is asked only about its loans, and only as the
+    /// sole peer.
+    pub(super) fn ask_owners_if_due(&mut self) {
+        let is_due = |it: &mut Batch| it.due_ms().is_some_and(|at| at <= self.now.monotonic_ms);
+        for mut batch in Vec::from_iter(self.unclaimed.extract_if(.., is_due)) {
+            self.with_members(|this, members| {
+                let running = members.into_iter().flatten().filter(|one| one.is_running);
+                let mut peers = Vec::from_iter(running.map(|one| one.name));
+                if peers.len() > 1 || !batch.has_loans {
+                    peers.retain(|name| *name != batch.from);
+                }
+                peers.truncate(PEERS_MAX);
+                let targets = keys_and_jobs(&batch.scrapes);
+                let effect = |ticket| Effect::AskOwners(ticket, peers, targets);
+                this.cause(effect, |this, reply| {
+                    batch.stage = Stage::Answered(match reply {
+                        Reply::Owners(answers) => answers,
+                        _ => vec![Vec::new()],
+                    });
+                    this.keep_unclaimed(batch);
+                });
+            });
+        }
+    }
+
+    /// Marks the batch's targets as stale, passes them to their owners, or leaves them in it.
+    /// Returns the keys of those to give back.
+    fn decide(
+        &mut self,
+        batch: &mut Batch,
+        answers: &[Vec<Owner>],
+        jobs: &mut dyn Catalog,
+        timeline: &Timeline,
+    ) -> Vec<u64> {
+        let (now_ms, scrapes) = (self.now.monotonic_ms, std::mem::take(&mut batch.scrapes));
+        let ages = Ages {
+            arrived_ms: now_ms - batch.arrived_ms,
+            confirmed_ms: now_ms - batch.confirmed_ms,
+        };
+        batch.stage = Stage::Waiting(now_ms + unclaimed::pause_ms(ages.arrived_ms));
+        let views = Vec::from_iter(coming(timeline, self.now).map(|it| jobs.owners(&scrapes, it)));
+        let (own, earlier) = views.split_last().expect("BUG: there is no current view");
+        let (loans, mut by_owner) = (jobs.loans(&scrapes), BTreeMap::<&str, Scrapes>::new());
+        let (mut ended, mut needless) = (Vec::new(), Vec::new());
+        for (index, scrape) in scrapes.into_iter().enumerate() {
+            let of_peers = Vec::from_iter(answers.iter().map(|all| all.get(index)));
+            // Peers answer for the last view. Until that, other settings may bring the target back.
+            let may_return = own[index] == Owner::NotFound
+                && earlier.iter().any(|all| all[index] == Owner::Undecided);
+            match unclaimed::decide((&self.me, &own[index]), loans[index], &of_peers, ages) {
+                Verdict::GiveBack => needless.push(scrape.target.key),
+                Verdict::GoesTo(owner) => by_owner.entry(owner).or_default().push(scrape),
+                Verdict::Exists => {
+                    batch.confirmed_ms = now_ms;
+                    batch.scrapes.push(scrape);
+                }
+                Verdict::Open => batch.scrapes.push(scrape),
+                Verdict::Ended if may_return => batch.scrapes.push(scrape),
+                Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
+                Verdict::Ended | Verdict::Dropped => {}
+            }
+        }
+        self.end_series(ended, jobs);
+        for (owner, scrapes) in by_owner {
+            match owner == self.me {
+                true => jobs.count_missed(&scrapes),
+                false => self.pass_on(owner, batch, scrapes),
+            }
+        }
+        needless
+    }
+
+    /// Sends last scrapes to their targets' owner. If it does not answer, they are kept.
+    fn pass_on(&mut self, owner: &str, batch: &Batch, scrapes: Scrapes) {
+        let at_ms = batch.passed_ms.unwrap_or(self.now.unix_ms);
+        if batch.passed_ms.is_none() {
+            self.tell_shards(ShardNews::PassedOn(at_ms), scrapes.clone());
+        }
+        let passed = Vec::from_iter(scrapes.iter().map(|last| passed_on(last, at_ms)));
+        let kept = Batch {
+            has_loans: batch.has_loans,
+            passed_ms: Some(at_ms),
+            arrived_ms: batch.arrived_ms,
+            ..Batch::new(batch.from.clone(), batch.id, scrapes, self.now)
+        };
+        // This node's log waits for the previous owner's.
+        let (id, unsent_in) = (batch.id, Some(Source::own_log_of(&self.me)));
+        let passage = Passage::PassOn { id, unsent_in };
+        let effect = |ticket| Effect::Deliver(ticket, owner.into(), passage, encode(&passed));
+        self.cause(effect, |this, reply| {
+            let is_recent = this.now.monotonic_ms < kept.arrived_ms + KEPT_MS_MAX;
+            if matches!(reply, Reply::Undelivered(_)) && is_recent {
+                this.keep_unclaimed(kept);
+            }
+        });
+    }
+
+    /// A handover from an older release does not say which endpoints get the series, so they are
+    /// marked stale only if all jobs here send to the same endpoints.
+    fn end_series(&mut self, mut scrapes: Scrapes, jobs: &dyn Catalog) {
+        if let Some(route) = scrapes.first().and_then(|_| jobs.only_route()) {
+            let unrouted = (scrapes.iter_mut()).filter(|it| it.route.endpoints.is_empty());
+            unrouted.for_each(|last| Arc::make_mut(last).route = route.clone());
+        }
+        scrapes.retain(|last| !last.route.endpoints.is_empty());
+        self.tell_shards(ShardNews::Ended, scrapes);
+    }
+}
