@@ -10,12 +10,14 @@ use crate::report::Report;
 use crate::run;
 
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
-const RUNS: [(&str, &str); 5] = [
-    ("10,000 seeds of overlapping faults", "drill --seeds 10000"),
+const RUNS: [(&str, &str); 7] = [
+    ("2,000 seeds of overlapping faults", "drill --seeds 2000"),
     (
         "2,000 seeds with aggregation",
         "drill --shaped --seeds 2000",
     ),
+    ("200 seeds of long faults", "drill --long --seeds 200"),
+    ("a week", "drill --week"),
     (
         "50 nodes, 300 faults",
         "--nodes 50 --spares 5 --targets 20000 --rounds 0 --faults 300 --seed 301",
@@ -34,8 +36,21 @@ const RUNS: [(&str, &str); 5] = [
 /// Random seeds for the simulations of small clusters with many faults.
 const SEEDS: std::ops::Range<u32> = 31..131;
 
+/// The drills' first seed. It follows from the commit, so that no code has been fitted to it.
+fn first_seed(root: &Path) -> Result<u32, String> {
+    let commit = run::output(
+        Command::new("git")
+            .current_dir(root)
+            .args(["rev-parse", "HEAD"]),
+    )?;
+    let seed = commit
+        .get(..7)
+        .and_then(|it| u32::from_str_radix(it, 16).ok());
+    seed.ok_or_else(|| format!("{commit:?} is not a commit"))
+}
+
 /// Runs all simulations, each for at most `limit`. `programs` is the simulator binary's directory.
-pub(crate) fn run(programs: &Path, limit: Duration, report: &mut Report) {
+pub(crate) fn run(root: &Path, programs: &Path, limit: Duration, report: &mut Report) {
     let simulate = |flags: &str| -> Vec<String> {
         let mut command = Command::new(programs.join("ringscrape-simulator"));
         command.args(flags.split_whitespace());
@@ -44,8 +59,16 @@ pub(crate) fn run(programs: &Path, limit: Duration, report: &mut Report) {
             (output, _) => vec![output],
         }
     };
+    let seed = match first_seed(root) {
+        Ok(seed) => seed,
+        Err(error) => return report.step("the seeds of the drills", &[error]),
+    };
     for (name, flags) in RUNS {
-        report.timed(name, |report| report.step(name, &simulate(flags)));
+        let flags = match flags.starts_with("drill") {
+            true => format!("{flags} --seed {seed}"),
+            false => flags.to_owned(),
+        };
+        report.timed(name, |report| report.step(name, &simulate(&flags)));
     }
     let name = "small clusters, 100 faults each";
     report.timed(name, |report| {

@@ -140,7 +140,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
         if is_built && extent == Extent::Deep {
             lanes.push(scope.spawn(|| {
                 let mut report = Report::default();
-                simulations::run(&programs(root), limit, &mut report);
+                simulations::run(root, &programs(root), limit, &mut report);
                 report
             }));
             report.timed("instructions", |report| {
