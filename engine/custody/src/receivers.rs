@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
+/// An older response says nothing. Its queue may have paused until a fence opens.
+const OUTDATED_AFTER_MS: i64 = 120_000;
 /// An endpoint with less lag is not behind.
 pub(crate) const USUAL_LAG_MS: i64 = 10_000;
 
@@ -60,13 +62,14 @@ pub fn is_waiting_futile(parts: &[QueueState], now_ms: i64) -> bool {
 
 /// The endpoints and tenants to which new samples cannot be sent yet, because requests fail or
 /// older samples go first. Unless it `goes_by_tenant`, one tenant's failure counts for all.
-pub(crate) fn behind(shards: &[ShardState], goes_by_tenant: bool) -> Vec<String> {
+pub(crate) fn behind(shards: &[ShardState], goes_by_tenant: bool, now_ms: i64) -> Vec<String> {
     let mut behind = Vec::from_iter(shards.iter().flat_map(|one| one.behind.iter().cloned()));
     // The latest response also speaks for the tenants that have had no request from this node. But
     // if all new samples are held back, only those that are behind make requests.
     let parts = shards.iter().flat_map(|one| &one.endpoints);
     let mut failing = latest(parts, |part| part.stats.batches_pending > 0);
-    failing.retain(|_, answer| answer.is_some_and(is_retried));
+    let is_failure = |one: &LastAnswer| is_retried(one) && one.at_ms > now_ms - OUTDATED_AFTER_MS;
+    failing.retain(|_, answer| answer.is_some_and(is_failure));
     for entry in behind.iter().filter(|_| goes_by_tenant) {
         failing.remove(split_lacking(entry).0);
     }
@@ -127,7 +130,27 @@ mod tests {
             behind: failing.clone(),
             endpoints: vec![endpoint],
         };
-        assert_eq!(behind(&[shard], false), failing);
+        assert_eq!(behind(&[shard], false, 0), failing);
+    }
+
+    #[test]
+    fn a_failed_request_that_is_not_repeated_keeps_no_fence_closed() {
+        let mut endpoint = QueueState {
+            answer: Some(LastAnswer {
+                status: 429,
+                text: "".into(),
+                since_ms: 0,
+                at_ms: 0,
+            }),
+            ..QueueState::default()
+        };
+        endpoint.stats.batches_pending = 1;
+        let shards = [ShardState {
+            behind: Vec::new(),
+            endpoints: vec![endpoint],
+        }];
+        let counts = [1_000, 600_000].map(|now_ms| behind(&shards, false, now_ms).len());
+        assert_eq!(counts, [1, 0]);
     }
 
     #[test]

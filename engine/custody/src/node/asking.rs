@@ -368,7 +368,11 @@ impl Custody {
                 let own = this.fences(&id).filter(|one| due.contains_key(&one.number));
                 let silent_ms = own.filter_map(|one| one.unanswered_since_ms).max();
                 let is_long = silent_ms.is_some_and(|at| now.unix_ms.abs_diff(at) > UNTRIED_MS_MAX);
-                kept.extend(receivers::behind(&shards, are_all_held || is_long));
+                kept.extend(receivers::behind(
+                    &shards,
+                    are_all_held || is_long,
+                    now.unix_ms,
+                ));
                 // The holder may have answered meanwhile.
                 let is_due = |one: &Fence| {
                     due.contains_key(&one.number)

@@ -95,7 +95,7 @@ impl Custody {
     }
 
     fn count_stalls(&mut self, pair: &Pair, all: &BTreeMap<String, Progress>, own: &[ShardState]) {
-        let mut blocked = receivers::behind(own, true);
+        let mut blocked = receivers::behind(own, true, self.now.unix_ms);
         blocked.extend(self.unreached.iter().cloned());
         let since_ms = self.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
         let stalls = self.inquiry(pair).into_iter().flat_map(|it| &mut it.stalls);
