@@ -237,20 +237,24 @@ impl Custody {
         let guesses = BTreeSet::from_iter(guesses);
         let close = move |this: &mut Self, logs: Logs| {
             for (place, targets) in guesses {
-                let mut logs = logs.clone();
-                for one in &this.logs[&OWN].fences {
-                    if (one.id, &one.targets) == (place.0, &targets) {
-                        logs.remove(&one.source);
-                    }
+                for log in logs.clone() {
+                    this.close_at(&place, log, targets.clone(), true);
                 }
-                (logs.into_iter())
-                    .for_each(|log| this.close_at(&place, log, targets.clone(), true));
             }
         };
         self.inherit_notices(|this| this.with_all_logs(close));
     }
 
     fn close_at(&mut self, place: &Place, log: (Source, u64), targets: Targets, is_guess: bool) {
+        // Otherwise each crash during an outage would multiply the fences.
+        let is_same = |one: &Fence| {
+            (one.id, &one.source, &one.targets) == (place.0, &log.0, &targets)
+                && one.from.as_ref() == Some(&place.1)
+                && (is_guess || !one.is_guess)
+        };
+        if self.own().fences.iter().any(is_same) {
+            return;
+        }
         let mut fence = self.new_fence(log.0, place.0, targets);
         (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
         fence.set_unheard_for(log.1, self.now);
