@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{self, Answer, Recorder};
 use ringscrape_tests::{net, wait};
 
 /// Timeout for every wait in these tests.
@@ -124,6 +124,47 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
     );
     let told = check();
     assert!(!told.status.success() && String::from_utf8_lossy(&told.stdout).contains("has lost"));
+}
+
+#[test]
+fn retention_counts_only_the_samples_of_the_series_that_kept_the_segment() {
+    let exporter = crate::noisy_exporter(SERIES);
+    let recorder = Recorder::judging(|request| {
+        let series = recorder::decode(request).unwrap();
+        let mut labels = series.iter().flat_map(|one| one.labels.iter());
+        let is_bad = labels.any(|(_, value)| value == "bad");
+        Answer::status(if is_bad { 500 } else { 204 })
+    });
+    let small = crate::noisy_exporter(1);
+    let config = format!(
+        "global: {{scrape_interval: 250ms, scrape_timeout: 250ms}}\n\
+         remote_write: [{{url: '{}', queue_config: {{max_backoff: 200ms}}}}]\n\
+         scrape_configs:\n\
+         - {{job_name: good, static_configs: [{{targets: ['{}']}}]}}\n\
+         - {{job_name: bad, static_configs: [{{targets: ['{}']}}]}}\n",
+        recorder.url("w"),
+        exporter.address(),
+        small.address()
+    );
+    let cap = format!("--storage.retention-bytes={CAP_BYTES}");
+    let running = Running::start_temp(Engine::Ringscrape, &config, &["--shards=1", &cap]).ready();
+    let lost = || running.metric("ringscrape_wal_lost_samples_total", &[]);
+    let booked = || running.metric("ringscrape_remote_storage_books", &["lost"]);
+    let state = || format!("{} lost, {} booked", lost(), booked());
+    // Until the bad series are found, the good ones wait with them.
+    let mut before = 0.0;
+    wait::until(
+        "a segment goes with less than a scrape",
+        LIMIT,
+        state,
+        || {
+            let now = Some(lost()).filter(|lost| *lost == booked())?;
+            let step = now - std::mem::replace(&mut before, now);
+            (1.0..SERIES as f64).contains(&step).then_some(())
+        },
+    );
+    let unaccounted = running.metric("ringscrape_remote_storage_unaccounted_samples", &[]);
+    assert_eq!(unaccounted, 0.0);
 }
 
 /// Series per scrape, including the `number` series that counts scrapes.

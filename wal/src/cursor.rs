@@ -3,6 +3,7 @@
 use crate::moved::{Rewrite, Rewrites};
 use crate::scrape::Position;
 
+pub(crate) mod backlogs;
 mod marks;
 #[doc(hidden)]
 pub mod orphans;
@@ -58,6 +59,7 @@ pub struct CursorSet {
     /// ones, because senders may still use the old positions.
     moved: Rewrites,
     orphans: orphans::Orphans,
+    pub(crate) backlogs: backlogs::Backlogs,
     /// The endpoints whose requests all fail. This set is not saved to disk.
     stalled: std::collections::BTreeSet<Box<str>>,
 }
@@ -254,6 +256,7 @@ impl CursorSet {
         self.generation = self.generation.max(found.generation);
         self.saved_doublings = self.saved_doublings.max(found.saved_doublings);
         self.doublings = self.doublings.max(found.doublings);
+        self.backlogs = found.backlogs;
         for cursor in found.cursors {
             if let Err(index) = self.find(&cursor.endpoint) {
                 self.cursors.insert(index, cursor);

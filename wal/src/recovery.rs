@@ -4,6 +4,7 @@
 mod repair;
 
 use crate::codec::record::access_record;
+use crate::cursor::backlogs::Backlogs;
 use crate::cursor::{self, CursorFile, CursorSet};
 use crate::error::{Damage, ReadError};
 use crate::format::{
@@ -135,7 +136,9 @@ fn recover_or(
     let gaps = files.windows(2).map(|pair| (pair[0].0 + 1, pair[1].0 - 1));
     recovered.missing = gaps.filter(|(first, last)| first <= last).collect();
     let replaced = replaced(storage, dir, &mut files, on_unreadable)?;
+    recovered.cursors.backlogs = Backlogs::new(&recovered.cursors);
     let mut repair = Repair {
+        backlogs: &mut recovered.cursors.backlogs,
         storage,
         dir,
         changed: false,

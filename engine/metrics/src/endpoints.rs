@@ -126,6 +126,7 @@ pub fn write_all<'a>(
                 samples as f64,
             );
         }
+        out.sample(&RW_UNACCOUNTED, &labels, books.difference() as f64);
         out.sample(&RW_RESENT, &labels, resent as f64);
         let doubtful = parts.sum(&|p| p.stats.samples_resent) - resent;
         out.sample(&RW_DOUBTFUL, &labels, doubtful as f64);

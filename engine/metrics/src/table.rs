@@ -309,6 +309,8 @@ metrics! {
         "Samples refused as out of order that may have arrived before a crash or with a lost response.";
     RW_BOOKS = Gauge "ringscrape_remote_storage_books" ["remote_name", "url", "account"]
         "The endpoint's samples in this node's own and adopted WALs since the start, by account: logged = acknowledged + pending + filtered + lost + doubtful. A backlog from before the start or from another node is estimated until it is sent.";
+    RW_UNACCOUNTED = Gauge "ringscrape_remote_storage_unaccounted_samples" ["remote_name", "url"]
+        "Logged samples that are in no other account of ringscrape_remote_storage_books. Anything but 0 is a bug, and may be a loss.";
     RW_BYTES = Counter "prometheus_remote_storage_bytes_total" ["remote_name", "url"]
         "Compressed bytes of requests, including retries.";
     RW_REQUESTS = Counter "ringscrape_remote_storage_requests_total" ["remote_name", "url", "result"]

@@ -135,6 +135,40 @@ groups:
     annotations:
       summary: "{{ $labels.url }} may lack samples."
       description: "They were refused as out of order, but may have arrived before a crash or a timeout."
+  - alert: RingscrapeSamplesUnaccounted
+    expr: |
+      ringscrape_remote_storage_unaccounted_samples > 0
+      unless ringscrape_remote_storage_unaccounted_samples == ringscrape_remote_storage_unaccounted_samples offset 1h
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} samples for {{ $labels.url }} are neither sent, pending nor counted as lost."
+      description: "Check the receiver for gaps, and report this as a bug."
+  - alert: RingscrapeSamplesStranded
+    # The peer that shows a backlog changes in a rollout.
+    expr: sum without (instance, pod) (ringscrape_cluster_stranded_samples) > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $value }} unsent samples are on the disks of nodes that are down."
+      description: "`ringscrape cluster status` names the nodes. Start them with their disks before the receiver returns."
+  - alert: RingscrapeSamplesUnaccounted
+    expr: |
+      ringscrape_remote_storage_unaccounted_samples > 0
+      unless ringscrape_remote_storage_unaccounted_samples == ringscrape_remote_storage_unaccounted_samples offset 1h
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} samples for {{ $labels.url }} are neither sent, pending nor counted as lost."
+      description: "Check the receiver for gaps, and report this as a bug."
+  - alert: RingscrapeSamplesStranded
+    # The peer that shows a backlog changes in a rollout.
+    expr: sum without (instance, pod) (ringscrape_cluster_stranded_samples) > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $value }} unsent samples are on the disks of nodes that are down."
+      description: "`ringscrape cluster status` names the nodes. Start them with their disks before the receiver returns."
   - alert: RingscrapeBacklogWithoutEndpoint
     expr: ringscrape_wal_orphaned_samples > 0
     for: 10m

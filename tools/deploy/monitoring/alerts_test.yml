@@ -13,6 +13,9 @@ tests:
   - {series: 'ringscrape_kubernetes_monitor_problem{object="probe/a/c",state="refused",instance="b"}', values: _x31 1x29}
   - {series: 'ringscrape_wal_cap_ratio', values: 0.5x30 0.9x30}
   - {series: 'ringscrape_wal_lost_samples_total', values: 0x30 1+1x30}
+  - {series: 'ringscrape_remote_storage_unaccounted_samples', values: 0x30 1x30}
+  - {series: 'ringscrape_cluster_stranded_samples{instance="a"}', values: 0x30 500x28 0}
+  - {series: 'ringscrape_cluster_stranded_samples{instance="b"}', values: 0x59 500}
   - {series: 'ringscrape_wal_orphaned_samples', values: _x31 500x29}
   - {series: 'ringscrape_wal_not_durable_records_total', values: 0x30 1+1x30}
   - {series: 'ringscrape_storage_faults_total{cause="deleted"}', values: 0x55 1x5}
@@ -43,6 +46,8 @@ tests:
     - {labels: '{alertname="RingscrapeScrapesMissed"}', value: 1}
     - {labels: '{alertname="RingscrapeLogNearCap"}', value: 1}
     - {labels: '{alertname="RingscrapeSamplesLost"}', value: 1}
+    - {labels: '{alertname="RingscrapeSamplesUnaccounted"}', value: 1}
+    - {labels: '{alertname="RingscrapeSamplesStranded"}', value: 1}
     - {labels: '{alertname="RingscrapeBacklogWithoutEndpoint"}', value: 1}
     - {labels: '{alertname="RingscrapeLogNotWritten"}', value: 1}
     - {labels: '{alertname="RingscrapeStorageFault"}', value: 1}

@@ -1,6 +1,7 @@
 //! Repairs a log directory after a crash: truncates incomplete final writes, copies damaged bytes
 //! to a quarantine directory and deletes leftover temporary files.
 
+use crate::cursor::backlogs::Backlogs;
 use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FRAMES_START, QUARANTINE_DIR, TRIAL_FILE};
 use crate::segment::file::{FrameError, SegmentFile, Window};
@@ -19,6 +20,7 @@ const QUARANTINE_BYTES_MAX: u32 = 16 << 20;
 pub(super) struct Repair<'a> {
     pub(super) storage: &'a dyn Storage,
     pub(super) dir: &'a Path,
+    pub(super) backlogs: &'a mut Backlogs,
     pub(super) changed: bool,
     pub(super) damage: &'a mut Vec<Damage>,
     pub(super) unrepaired: &'a mut Vec<ReadError>,
@@ -117,6 +119,7 @@ impl Repair<'_> {
             info.records = index.records();
             info.samples = index.samples_from(0);
             info.timestamp_ms_max = index.timestamp_ms_max;
+            self.backlogs.add(&file, &index, data_end);
             return Ok(Some(info));
         }
         let found = scan(&file, bytes)?;
@@ -139,6 +142,7 @@ impl Repair<'_> {
         info.records = found.index.records();
         info.samples = found.index.samples();
         info.timestamp_ms_max = found.index.timestamp_ms_max();
+        (self.backlogs).add(&file, &found.index.finish(), found.data_end);
         self.damage.extend(found.damage);
         Ok(Some(info))
     }

@@ -7,7 +7,7 @@ use super::stats::QueueStats;
 /// What has become of an endpoint's samples.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Books {
-    /// Counted at the log, and so independent of the other accounts, which add up to it.
+    /// Counted at the log, and so independent of the other accounts, which should add up to it.
     pub logged: u64,
     /// The receiver has said that it has them.
     pub acknowledged: u64,
@@ -45,6 +45,11 @@ impl Books {
     /// The samples that will not be sent again.
     pub fn settled(&self) -> u64 {
         self.acknowledged + self.filtered + self.lost + self.doubtful
+    }
+
+    /// The logged samples that are in no other account.
+    pub fn difference(&self) -> u64 {
+        self.logged.saturating_sub(self.settled() + self.pending)
     }
 
     /// Adds the books of another queue.

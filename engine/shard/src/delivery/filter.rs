@@ -2,11 +2,13 @@
 
 use ringscrape_aggregation::{Coverage, RawFilter, is_own};
 use ringscrape_config::Endpoint;
+use ringscrape_remote_write::encode::positions;
 use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// How many of the settings that records state keep their filters.
@@ -23,6 +25,9 @@ pub(super) struct Filter {
     stated: Vec<(Box<str>, RawFilter)>,
     /// That of the endpoint's present settings, for records that state none.
     present: Option<RawFilter>,
+    /// The parts of the log that have been read, so that no record counts twice in `hidden`.
+    seen: Vec<Range<Position>>,
+    hidden: u64,
 }
 
 impl Filter {
@@ -41,14 +46,28 @@ impl Filter {
         Filtered(self, source)
     }
 
-    pub(super) fn sweep(&mut self) {
+    pub(super) fn sweep(&mut self, low_water: Position) {
+        self.seen.retain(|range| range.end >= low_water);
         let stated = self.stated.iter_mut().map(|(_, filter)| filter);
         stated.chain(&mut self.present).for_each(RawFilter::sweep);
     }
 
-    /// Whether samples may have been left out.
-    pub(super) fn is_shaping(&self) -> bool {
-        self.present.is_some() || !self.stated.is_empty()
+    /// The samples that have been left out since the last call.
+    pub(super) fn take_hidden(&mut self) -> u64 {
+        std::mem::take(&mut self.hidden)
+    }
+
+    /// Notes that a range has been read, and that these samples of its last record were `hidden`.
+    #[inline]
+    fn note_read(&mut self, Range { start, end }: Range<Position>, hidden: u32) {
+        let is_seen = self.seen.iter().any(|it| it.start < end && end <= it.end);
+        if is_seen || (self.seen.is_empty() && hidden == 0) {
+            return;
+        }
+        self.hidden += u64::from(hidden);
+        let touching = (self.seen).extract_if(.., |it| it.start <= end && start <= it.end);
+        let joined = touching.fold(start..end, |a, b| a.start.min(b.start)..a.end.max(b.end));
+        self.seen.push(joined);
     }
 
     /// The filter of the records with this route, unless they pass unchanged.
@@ -82,17 +101,23 @@ pub(super) struct Filtered<'a, S>(&'a mut Filter, S);
 
 impl<S> Filtered<'_, S> {
     #[inline]
-    fn filter(&mut self, next: Next) -> Next {
-        let Next::Record(entry) = next else {
-            return next;
+    fn filter(&mut self, from: Position, next: Next) -> Next {
+        let entry = match next {
+            Next::Record(entry) if !self.0.is_foreign(&entry.scrape) => entry,
+            Next::Record(Entry { end: next, .. }) | Next::Skip { next } => {
+                self.0.note_read(from..next, 0);
+                return Next::Skip { next };
+            }
+            Next::End | Next::Pending => return next,
         };
-        if self.0.is_foreign(&entry.scrape) {
-            return Next::Skip { next: entry.end };
-        }
         let Some(filter) = self.0.of(&entry.scrape.route) else {
+            self.0.note_read(from..entry.end, 0);
             return Next::Record(entry);
         };
-        match filter.apply(&entry.scrape) {
+        let sent = filter.apply(&entry.scrape);
+        let hidden = positions(&entry.scrape) - sent.as_deref().map_or(0, positions);
+        self.0.note_read(from..entry.end, hidden);
+        match sent {
             Some(scrape) => Next::Record(Entry { scrape, ..entry }),
             None => Next::Skip { next: entry.end },
         }
@@ -103,18 +128,20 @@ impl<S: LogSource> LogSource for Filtered<'_, S> {
     #[inline]
     fn next(&mut self, from: Position) -> Next {
         let next = self.1.next(from);
-        self.filter(next)
+        self.filter(from, next)
     }
 
     fn next_by(&mut self, reader: usize, from: Position) -> Next {
         let next = self.1.next_by(reader, from);
-        self.filter(next)
+        self.filter(from, next)
     }
 
     fn outline(&mut self, reader: Option<usize>, from: Position) -> Option<Outline> {
         let may_pass = self.0.present.is_none() && !self.0.is_backfilled;
         let outline = may_pass.then(|| self.1.outline(reader, from))??;
-        self.0.of(&outline.route).is_none().then_some(outline)
+        let outline = self.0.of(&outline.route).is_none().then_some(outline)?;
+        self.0.note_read(from..outline.end, 0);
+        Some(outline)
     }
 
     fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
@@ -144,6 +171,15 @@ mod tests {
     use super::*;
     use ringscrape_aggregation::NOTES_ROUTE;
     use ringscrape_wal::definition::{Layout, Target};
+
+    #[test]
+    fn hidden_samples_count_once_in_whatever_order_records_are_read() {
+        let mut filter = Filter::default();
+        for record in [5, 5, 6, 1, 2, 1, 3, 4, 5, 7] {
+            filter.note_read(Position::new(1, record)..Position::new(1, record + 1), 10);
+        }
+        assert_eq!((filter.take_hidden(), filter.seen.len()), (70, 1));
+    }
 
     #[test]
     fn a_backfill_leaves_out_what_aggregation_has_logged_for_others() {

@@ -265,6 +265,7 @@ impl Delivery {
                     (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
                     outlet.ledger =
                         Ledger::new(outlet.left(log, &self.old_logs).samples, log.end());
+                    (outlet.ledger).add_recovered(log.cursors_mut().take_backlog(identity));
                     outlet
                 }
                 (None, None) => {
@@ -500,7 +501,7 @@ impl Delivery {
     /// Frees the queues' cached data for `Block`s (shared series definitions) that no longer exist.
     pub fn sweep(&mut self) {
         for feeder in self.feeders_mut() {
-            feeder.filter.sweep();
+            feeder.filter.sweep(feeder.queue.cursor().0);
             feeder.queue.sweep_derived();
         }
     }

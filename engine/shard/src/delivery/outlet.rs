@@ -194,15 +194,20 @@ impl Outlet {
             name == self.endpoint.identity || self.former.iter().any(|one| **one == *name)
         };
         (self.ledger).count(log, |route| route.endpoints.iter().any(|name| is_its(name)));
-        // A stop leaves the records at fences unread.
-        let is_drained = self.is_drained(old_logs) && !site.is_flushing;
-        if self.ledger.is_due(is_drained, now.monotonic_ms) {
-            let has_only_live = self.sent.len() == old_logs.dirs.len();
+        let (queue, has_only_live) = (&self.live.queue, self.sent.len() == old_logs.dirs.len());
+        // The first test saves a look at each tenant. A stop leaves the records at fences unread.
+        let has_read_all = self.ledger.is_due(true, now.monotonic_ms)
+            && self.live.at_end
+            && !site.is_flushing
+            && queue.has_read_all();
+        if self.ledger.is_due(has_read_all, now.monotonic_ms) {
+            let mut books = Books::of(&self.stats(), &self.routing_stats(now));
+            books.pending -= queue.deferred_before(log.begin().segment);
             let standing = Standing {
-                books: Books::of(&self.stats(), &self.routing_stats(now)),
-                low_water: has_only_live.then(|| self.live.queue.cursor().0),
-                is_drained,
-                is_shaped: self.live.filter.is_shaping(),
+                books,
+                low_water: has_only_live.then(|| queue.cursor().0),
+                has_read_all,
+                segments_missing: self.segments_missing(),
             };
             self.ledger.balance(log, standing, now.monotonic_ms);
         }
@@ -308,6 +313,7 @@ impl Outlet {
         let entry = dir
             .shard
             .filter(|_| log.end().segment <= live.begin().segment);
+        (self.ledger).add_recovered(log.cursors_mut().take_backlog(identity));
         // The run that wrote the log may have sent any of its records.
         let place = (&*dir.path, log.cursors_mut(), BEYOND);
         let Some(mut feeder) = site.feeder(&self.endpoint, self.form, place, now) else {
@@ -403,6 +409,7 @@ impl Outlet {
         };
         let free = self.line.throttle.allows(free, now.monotonic_ms);
         let polled = feeder.read((&self.endpoint, source), now, free, &mut self.polled);
+        self.ledger.shaped += feeder.filter.take_hidden();
         let is_sealed = !matches!(source, Source::Live(log) if log.end() > site.run_start);
         let mut wake_at_ms = self
             .line
@@ -436,6 +443,7 @@ impl Outlet {
 
     /// Tells the queue of `log` about samples that a size or age limit has deleted.
     pub(super) fn lose(&mut self, log: LogIndex, loss: &Loss, until: Position) {
+        self.ledger.note_harm();
         let cause = match loss.cap {
             Cap::EndpointAge => Cause::TooOld,
             _ => Cause::DiskUsage,

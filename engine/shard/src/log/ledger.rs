@@ -1,17 +1,19 @@
 //! Counts the samples that are logged for one endpoint, and balances its queue's books with that.
 //!
-//! A queue knows only what it has read. The rest is pending, until the cursor has passed it or the
-//! log is too small to hold it. Then it has gone unread: to aggregation, or with a part of the log.
+//! The pending samples are counted by the queue if it has read everything. Otherwise they are at
+//! most those that the log has after the cursor. What is then in no account is lost if the log has
+//! suffered harm, and otherwise stays as the books' difference.
 
 use ringscrape_remote_write::encode::positions;
 use ringscrape_remote_write::internal::{Books, left};
 use ringscrape_wal::definition::Route;
+use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 
-/// How often the books are balanced if the queue is drained, and how often if it never is.
-const DRAINED_PAUSE_MS: u64 = 1_000;
-const BUSY_PAUSE_MS: u64 = 3_000;
+/// How often the books are balanced if the queue has read everything, and how often if not.
+const READ_PAUSE_MS: u64 = 1_000;
+const BEHIND_PAUSE_MS: u64 = 3_000;
 
 /// Where a queue stands.
 #[derive(Debug, Clone, Copy)]
@@ -20,9 +22,9 @@ pub(crate) struct Standing {
     pub(crate) books: Books,
     /// Its cursor, unless it is sending an older log.
     pub(crate) low_water: Option<Position>,
-    pub(crate) is_drained: bool,
-    /// Whether aggregation or downsampling keeps records from it.
-    pub(crate) is_shaped: bool,
+    pub(crate) has_read_all: bool,
+    /// The files that its readers have not found.
+    pub(crate) segments_missing: u64,
 }
 
 /// The log's side of one queue's books.
@@ -30,15 +32,22 @@ pub(crate) struct Standing {
 pub(crate) struct Ledger {
     /// The backlog that the queue began with.
     opening: u64,
-    /// Whether `opening` is still estimated from the size of the logs.
-    is_estimated: bool,
+    /// The part of it that recovery has counted. The rest is estimated from the size of the logs.
+    opening_min: u64,
+    /// Where that backlog ends, until it is sent.
+    estimated_until: Option<Position>,
     appended: u64,
     counted_until: Position,
     /// A position that the cursor is to pass, and `appended` there.
     checkpoint: (Position, u64),
-    /// The samples that have gone unread.
-    shaped: u64,
-    missing: u64,
+    /// The samples that aggregation or downsampling has kept from the queue.
+    pub(crate) shaped: u64,
+    /// A number that rises whenever unsent records are deleted or damaged.
+    harms: u64,
+    /// Where the log ended at the latest harm, until the cursor is there.
+    harmed_until: Option<Position>,
+    lost: u64,
+    difference: u64,
     balanced_ms: u64,
 }
 
@@ -47,11 +56,22 @@ impl Ledger {
     pub(crate) fn new(backlog: u64, end: Position) -> Self {
         Self {
             opening: backlog,
-            is_estimated: true,
+            estimated_until: Some(end),
             counted_until: end,
             checkpoint: (end, 0),
             ..Self::default()
         }
+    }
+
+    /// Notes that one of the logs had at least this backlog when it was opened.
+    pub(crate) fn add_recovered(&mut self, samples: u64) {
+        self.opening_min += samples;
+        self.opening = self.opening.max(self.opening_min);
+    }
+
+    /// Notes that some of the records so far are gone, for a cause that has its own counter.
+    pub(crate) fn note_harm(&mut self) {
+        self.harmed_until = Some(self.counted_until);
     }
 
     /// Counts the new records whose route `is_own`. They must still be in memory.
@@ -66,67 +86,88 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn is_due(&self, is_drained: bool, now_ms: u64) -> bool {
-        now_ms
-            >= self.balanced_ms
-                + if is_drained {
-                    DRAINED_PAUSE_MS
-                } else {
-                    BUSY_PAUSE_MS
-                }
+    pub(crate) fn is_due(&self, has_read_all: bool, now_ms: u64) -> bool {
+        match has_read_all {
+            true => now_ms >= self.balanced_ms + READ_PAUSE_MS,
+            false => now_ms >= self.balanced_ms + BEHIND_PAUSE_MS,
+        }
     }
 
-    /// Finds out how many samples have gone unread.
+    /// Counts the pending samples, and books those that have gone unread.
     pub(crate) fn balance(&mut self, log: &ShardLog, queue: Standing, now_ms: u64) {
         self.balanced_ms = now_ms;
         let Some(low_water) = queue.low_water.map(|at| log.place_of(at)) else {
             return;
         };
+        let harms = harms(log) + queue.segments_missing;
+        if std::mem::replace(&mut self.harms, harms) != harms {
+            self.note_harm();
+        }
         let (settled, pending) = (queue.books.settled(), queue.books.pending);
-        let known = settled + pending + self.shaped + self.missing;
-        if self.is_estimated {
-            self.opening = self.opening.max(known.saturating_sub(self.appended));
-        }
-        let whole_segments = left(log.segments().iter(), Position::new(low_water.segment, 0));
-        let room = whole_segments.samples + log.unwritten_samples_from(low_water) + pending;
-        let mut gone = match queue.is_drained {
-            true => self.logged(),
-            false => self.logged().saturating_sub(room),
+        let pending_max = match queue.has_read_all {
+            true => pending,
+            false => self.samples_from(log, low_water) + pending,
         };
-        if low_water >= log.place_of(self.checkpoint.0) {
-            gone = gone.max(self.opening + self.checkpoint.1);
-            self.checkpoint = (self.counted_until, self.appended);
+        if self.estimated_until.is_some() {
+            let known = settled + self.shaped + self.lost;
+            let [least, most] = [pending, pending_max]
+                .map(|pending| (known + pending).saturating_sub(self.appended));
+            self.opening = self.opening.clamp(least, most).max(self.opening_min);
         }
-        let mut unread = gone.saturating_sub(settled + self.shaped + self.missing);
-        if self.is_estimated {
-            let excess = unread.min(self.opening);
-            (self.opening, unread) = (self.opening - excess, unread - excess);
-            self.is_estimated = !queue.is_drained;
+        // A cap counts whole records as lost, also what shaping has taken from them before.
+        let unsettled = self.logged().saturating_sub(settled);
+        self.shaped = self.shaped.min(unsettled);
+        let unsettled = unsettled - self.shaped;
+        let mut gone = unsettled.saturating_sub(pending_max);
+        if !queue.has_read_all {
+            gone = (self.lost + self.difference).clamp(gone, unsettled);
         }
-        match queue.is_shaped {
-            true => self.shaped += unread,
-            false => self.missing += unread,
+        self.lost = match self.harmed_until {
+            Some(_) => gone.saturating_sub(self.difference),
+            None => self.lost.min(unsettled),
+        };
+        self.difference = gone.saturating_sub(self.lost);
+        let is_sent = |end: &mut Position| queue.has_read_all && low_water >= log.place_of(*end);
+        self.estimated_until.take_if(is_sent);
+        self.harmed_until.take_if(is_sent);
+    }
+
+    /// The most samples that the log can have for the endpoint from `low_water` on.
+    fn samples_from(&mut self, log: &ShardLog, low_water: Position) -> u64 {
+        let whole_segments = left(log.segments().iter(), Position::new(low_water.segment, 0));
+        let samples = whole_segments.samples + log.unwritten_samples_from(low_water);
+        let (position, appended) = self.checkpoint;
+        if low_water < log.place_of(position) {
+            return samples;
         }
-        // A cap moves the cursor first, and tells the queue the number of samples afterwards.
-        let twice = (settled + self.shaped + self.missing).saturating_sub(self.logged());
-        self.missing = self.missing.saturating_sub(twice);
+        self.checkpoint = (self.counted_until, self.appended);
+        samples.min(self.appended - appended)
     }
 
     fn logged(&self) -> u64 {
         self.opening + self.appended
     }
 
-    /// Completes the books of the queue.
+    /// Completes the books of the queue. `pending` is the latest count, plus what has been logged
+    /// since, less what has been settled.
     pub(crate) fn books(&self, mut books: Books) -> Books {
         books.filtered += self.shaped;
-        books.lost += self.missing;
+        books.lost += self.lost;
         books.logged = self.logged();
-        if self.is_estimated {
+        if self.estimated_until.is_some() {
             books.logged = books.logged.max(books.settled() + books.pending);
         }
-        books.pending = books.logged.saturating_sub(books.settled());
+        books.pending = (books.logged).saturating_sub(books.settled() + self.difference);
         books
     }
+}
+
+fn harms(log: &ShardLog) -> u64 {
+    let stats = log.stats();
+    let segments = stats.segments_dropped_bytes + stats.segments_dropped_age;
+    let samples = stats.samples_dropped_bytes + stats.samples_dropped_age;
+    let damaged = stats.damaged_places - stats.damage[DamageKind::TornTail as usize];
+    segments + samples + damaged + stats.segments_missing + stats.samples_dropped_not_durable
 }
 
 #[cfg(test)]
@@ -134,29 +175,52 @@ mod tests {
     use super::*;
     use ringscrape_wal::log::LogOptions;
 
+    fn log() -> ShardLog {
+        ShardLog::new(LogOptions::default(), 1)
+    }
+
+    /// Returns `logged`, `pending`, `lost` and the difference, once a queue has read everything.
+    fn balance(ledger: &mut Ledger, appended: u64, acknowledged: u64, pending: u64) -> [u64; 4] {
+        let books = Books {
+            acknowledged,
+            pending,
+            ..Books::default()
+        };
+        let queue = Standing {
+            books,
+            low_water: Some(log().end()),
+            has_read_all: true,
+            segments_missing: 0,
+        };
+        ledger.appended += appended;
+        ledger.balance(&log(), queue, 0);
+        let books = ledger.books(books);
+        [books.logged, books.pending, books.lost, books.difference()]
+    }
+
     #[test]
-    fn a_wrong_estimate_is_no_loss_but_what_goes_unread_later_is() {
+    fn a_wrong_estimate_is_no_loss_but_one_sample_that_vanishes_later_shows() {
         for estimate in [0, 70, 130] {
-            let log = ShardLog::new(LogOptions::default(), 1);
-            let mut ledger = Ledger::new(estimate, log.end());
-            let mut drain = |appended, acknowledged| {
-                let books = Books {
-                    acknowledged,
-                    ..Books::default()
-                };
-                let queue = Standing {
-                    books,
-                    low_water: Some(log.end()),
-                    is_drained: true,
-                    is_shaped: false,
-                };
-                ledger.appended += appended;
-                ledger.balance(&log, queue, 0);
-                let books = ledger.books(books);
-                (books.logged, books.pending, books.lost)
-            };
-            assert_eq!(drain(10, 110), (110, 0, 0));
-            assert_eq!(drain(50, 140), (160, 0, 20));
+            let ledger = &mut Ledger::new(estimate, log().end());
+            assert_eq!(balance(ledger, 10, 105, 5), [110, 5, 0, 0]);
+            assert_eq!(balance(ledger, 50, 140, 19), [160, 19, 0, 1]);
         }
+    }
+
+    #[test]
+    fn neither_a_restart_nor_shaping_hides_a_sample_that_vanishes() {
+        let ledger = &mut Ledger::new(130, log().end());
+        ledger.add_recovered(100);
+        ledger.shaped += 30;
+        assert_eq!(balance(ledger, 0, 69, 0), [100, 0, 0, 1]);
+    }
+
+    #[test]
+    fn harm_explains_only_what_has_gone_with_it() {
+        let ledger = &mut Ledger::new(0, log().end());
+        assert_eq!(balance(ledger, 10, 9, 0), [10, 0, 0, 1]);
+        ledger.note_harm();
+        assert_eq!(balance(ledger, 10, 12, 0), [20, 0, 7, 1]);
+        assert_eq!(balance(ledger, 10, 20, 0), [30, 0, 7, 3]);
     }
 }

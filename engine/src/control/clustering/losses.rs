@@ -35,6 +35,7 @@ struct Seen {
     lost: Rising,
     doubtful: Rising,
     damaged: Rising,
+    unaccounted: Rising,
     /// The backlogs of nodes that are gone.
     abandoned: Rising,
     /// Those of nodes that may yet return, by their names.
@@ -92,6 +93,10 @@ impl Losses {
             (node.problems).push(format!(
                 "has lost {samples} samples, some within the last hour"
             ));
+        }
+        if seen.unaccounted.is_recent(books.difference(), now_ms) {
+            let samples = books.difference();
+            (node.problems).push(format!("cannot account for {samples} samples of its WAL"));
         }
         let abandoned = seen.abandoned.0;
         node.samples_lost += abandoned;

@@ -493,6 +493,7 @@ impl OpenLog {
             let all = part.delivery.routing_figures(now(now_ms));
             for (figures, outlet) in all.iter().zip(&part.outlets) {
                 let (_, own, resent) = figures.books();
+                assert_eq!(own.difference(), 0, "the books do not balance: {own:?}");
                 let counters = &mut books.counters[address_of(&outlet.endpoint.url).0];
                 apply(&mut counters.sent, own.acknowledged - resent);
                 apply(&mut counters.resent, resent);

@@ -100,6 +100,22 @@ impl EndpointQueue {
         })
     }
 
+    /// Whether `samples_pending` has each unsent sample exactly once, given that the last poll has
+    /// reached the end of the log.
+    pub fn has_read_all(&self) -> bool {
+        let is_counted = |Stream { lanes, inbox, .. }: &Stream| {
+            let taken = (inbox.first()).map_or(0, |it| inbox.read.samples_taken_of(it.position));
+            lanes.oldest().is_none() && taken == 0
+        };
+        !self.dealer.is_fenced && self.streams().all(is_counted)
+    }
+
+    /// How many of `samples_pending` were deferred in the segments before this one.
+    pub fn deferred_before(&self, segment: u64) -> u64 {
+        let all = (self.streams()).flat_map(|one| one.sending().deferred.samples.range(..segment));
+        all.map(|(_, samples)| samples).sum()
+    }
+
     /// Whether a fence is closed, or a lane has yet to merge.
     pub(in crate::queue) fn is_holding(&self) -> bool {
         !self.fences.is_empty() || self.streams().any(|one| one.lanes.oldest().is_some())

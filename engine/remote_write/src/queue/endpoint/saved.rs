@@ -112,6 +112,16 @@ pub fn is_unsent(parts: &[Part], target: &Target, position: Position, by_cursor:
     is_unsent && !later.any(|(end, (low, highest))| (end..low.max(highest)).contains(&position))
 }
 
+/// How many samples of deferred series wait in a segment, by the `parts` of an endpoint's cursor.
+pub fn deferred_in(parts: &[Part], segment: u64) -> u64 {
+    let samples = |part: &Part| {
+        let (_, count) = part.name.rsplit_once("deferred ")?.1.split_once(' ')?;
+        u64::from_str_radix(count, 16).ok()
+    };
+    let own = parts.iter().filter(|one| one.low_water.segment == segment);
+    own.filter_map(samples).sum()
+}
+
 impl EndpointQueue {
     /// The log position before which everything is acknowledged, and the end of the latest record
     /// that was put in a request in its turn.

@@ -36,7 +36,8 @@ impl Figures {
 
     /// Keeps only the counters, for a log that is sent. Its backlog is then no longer an estimate.
     pub fn close(&mut self) {
-        (self.books.logged, self.books.pending) = (self.books.settled(), 0);
+        self.books.logged = self.books.settled() + self.books.difference();
+        self.books.pending = 0;
         (self.stats.order, self.stats.tenants) = (None, 0);
         self.stats.late_tenants.clear();
     }

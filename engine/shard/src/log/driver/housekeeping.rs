@@ -2,13 +2,13 @@
 
 use super::Shared;
 use crate::log::disk::{Disk, Failed};
+use crate::log::lacking::Lacking;
 use crate::log::{SyncPolicy, note_orphan};
 use ringscrape_remote_write::internal::is_unsent;
 use ringscrape_wal::caps::{Cap, CapAlarm};
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::format::CURSOR_FILE;
 use ringscrape_wal::log::{Cut, ShardLog};
-use ringscrape_wal::recovery;
 use ringscrape_wal::segments::{Deletion, DeletionCause};
 use ringscrape_wal::share::samples_for;
 use ringscrape_wal::storage::Storage;
@@ -154,9 +154,8 @@ impl<D: Disk> Shared<D> {
             return;
         };
         let (dir, segment) = (self.options.dir.clone(), deletion.segment);
-        let count = move |storage: &dyn Storage| {
-            recovery::samples_between(storage, &dir, segment, from, to)
-        };
+        let lacking = Lacking::of(self.log.borrow().cursors(), segment);
+        let count = move |storage: &dyn Storage| lacking.count(storage, &dir, from..to);
         let counted = self.disk.blocking(count).await;
         // If the segment cannot be read, count all of its samples as lost.
         let samples = counted.unwrap_or(deletion.samples);
