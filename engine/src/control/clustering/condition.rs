@@ -93,6 +93,10 @@ impl Condition {
                     node.problems.push(LOG_FAILS.to_owned());
                 }
             }
+            if node.is_unfit && node.problems.is_empty() {
+                let text = "writes its WAL again, and waits before it takes its targets back";
+                node.warnings.push(text.to_owned());
+            }
             let (shards, queues) = self.adopted.and(figures.await?);
             for (endpoint, samples) in shared.orphans().backlogs() {
                 node.problems.push(format!(

@@ -265,6 +265,8 @@ impl Fitness {
                 faults.insert(Fault::Receiver(link.identity.clone()));
             }
         }
+        // The node keeps away from targets for a while after its disk has recovered.
+        faults.remove(&Fault::Log);
         faults.extend(self.is_log_failing.then_some(Fault::Log));
         faults.extend(self.runs.is_crash_looping().then_some(Fault::CrashLoop));
         let shrunk = |id: JobId| Fault::Discovery(id.0, Symptom::Shrunk);
