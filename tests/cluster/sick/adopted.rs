@@ -188,6 +188,10 @@ fn a_dead_nodes_backlog_outlasts_its_witness_and_is_cleared_when_the_disk_return
     bed.start(0);
     bed.nodes[1].stop();
     bed.wait_problem(&format!("{samples} samples stranded on c"));
+    bed.nodes[0].stop();
+    bed.spawn(1);
+    bed.start(0);
+    bed.wait_problem(&format!("{samples} samples stranded on c"));
     bed.start(2);
     wait::until_true("it is cleared", LIMIT, || stranded(&bed.nodes[0]) == 0.0);
     let lost = bed.nodes[0].metric("ringscrape_wal_lost_samples_total", &["node_gone"]);

@@ -56,7 +56,7 @@ impl Fitness {
         let losses = Losses::default();
         Self {
             checks: Checks::new(runs.is_crash_looping(), clock::monotonic_ms()),
-            backlogs: Backlogs::new(peers.clone(), runs.disk(), losses.clone()),
+            backlogs: Backlogs::new(peers.clone(), runs.clone(), losses.clone()),
             losses,
             peers,
             links,

@@ -4,14 +4,15 @@ use super::relay::Links;
 use crate::storage::{read_json, replace_unsynced};
 use crate::task;
 use ringscrape_cluster::Now;
+use ringscrape_cluster::fitness::witness::Backlog;
 use ringscrape_custody::{Custody, Peers};
 use ringscrape_runtime::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::repeat;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tracing::debug;
@@ -49,6 +50,8 @@ struct Saved {
     peers_ago_ms: Vec<u64>,
     /// See `Custody::with_results`.
     with_results: BTreeMap<String, i64>,
+    /// The backlogs of dead nodes, if no peer was there to take them at the stop.
+    stranded: Vec<Backlog>,
 }
 
 /// `Custody::peers` and `Custody::with_results`.
@@ -73,6 +76,7 @@ struct Shared {
     is_last: AtomicBool,
     is_scraping: AtomicBool,
     has_failures: AtomicBool,
+    stranded: OnceLock<Vec<Backlog>>,
     /// Whether the run has ended. The mutex is also held while the file is being written.
     has_ended: Mutex<bool>,
 }
@@ -96,6 +100,7 @@ impl Runs {
             scraping_until_ms: before.scraping_until_ms.into(),
             before,
             is_last: false.into(),
+            stranded: OnceLock::new(),
             is_scraping: false.into(),
             has_ended: Mutex::new(false),
         }))
@@ -177,6 +182,15 @@ impl Runs {
         (until_ms > 0).then(|| until_ms.saturating_add(WRITE_PAUSE_MS / 2))
     }
 
+    /// Leaves the backlogs of dead nodes to the next run.
+    pub(super) fn leave_stranded(&self, backlogs: Vec<Backlog>) {
+        self.0.stranded.get_or_init(|| backlogs);
+    }
+
+    pub(super) fn stranded_before(&self) -> Vec<Backlog> {
+        self.0.before.stranded.clone()
+    }
+
     pub(super) fn disk(&self) -> u64 {
         self.0.before.disk.unwrap_or_default()
     }
@@ -202,6 +216,7 @@ impl Shared {
             peers_ago_ms: peers.values().copied().collect(),
             peers: peers.into_keys().collect(),
             with_results,
+            stranded: self.stranded.get().cloned().unwrap_or_default(),
             ..Saved::default()
         }
     }

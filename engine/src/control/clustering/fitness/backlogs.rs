@@ -5,6 +5,7 @@ use crate::control::clustering::custodian::Custodian;
 use crate::control::clustering::gossip::GossipPeers;
 use crate::control::clustering::losses::Losses;
 use crate::control::clustering::requests::{self, Request};
+use crate::control::clustering::runs::Runs;
 use crate::control::endpoints::log_sender::LogFigures;
 use crate::control::shards::{Shards, collect};
 use crate::task;
@@ -37,7 +38,7 @@ pub(in crate::control) struct Backlogs(Arc<Shared>);
 
 struct Shared {
     peers: Arc<GossipPeers>,
-    disk: u64,
+    runs: Runs,
     losses: Losses,
     witness: Mutex<Witness>,
     /// The peers that have this node's report. It is locked during a round.
@@ -45,12 +46,16 @@ struct Shared {
 }
 
 impl Backlogs {
-    pub(super) fn new(peers: Arc<GossipPeers>, disk: u64, losses: Losses) -> Self {
+    pub(super) fn new(peers: Arc<GossipPeers>, runs: Runs, losses: Losses) -> Self {
+        let mut witness = Witness::default();
+        for backlog in runs.stranded_before() {
+            witness.hear(backlog, clock::monotonic_ms());
+        }
         Self(Arc::new(Shared {
             peers,
-            disk,
+            runs,
             losses,
-            witness: Mutex::default(),
+            witness: Mutex::new(witness),
             told: Arc::default(),
         }))
     }
@@ -60,7 +65,7 @@ impl Backlogs {
         if let Some(backlog) = backlog {
             self.0.witness().hear(backlog, clock::monotonic_ms());
         }
-        self.0.disk
+        self.0.runs.disk()
     }
 
     /// Starts a round, unless one is running. A node that keeps up sends nothing.
@@ -86,7 +91,7 @@ impl Backlogs {
             }
             let backlog = Backlog {
                 node: this.peers.me.to_string(),
-                disk: this.disk,
+                disk: this.runs.disk(),
                 samples,
                 before: Vec::new(),
             };
@@ -95,17 +100,20 @@ impl Backlogs {
         });
     }
 
-    /// Gives the reports that have ceased to new witnesses, because this node stops.
+    /// Gives the reports that have ceased to new witnesses, or else to this node's next run.
     pub(in crate::control) async fn pass_on(&self, custodian: &Custodian) {
+        let mut left = self.0.ceased(custodian).await;
         let passing = async {
-            for backlog in self.0.ceased(custodian).await {
+            for backlog in left.clone() {
                 let told = self.0.tell(&backlog, Vec::new()).await;
                 if !told.is_empty() {
+                    left.retain(|one| *one != backlog);
                     self.0.withdraw(backlog, &told).await;
                 }
             }
         };
         let _ = tokio::time::timeout(PASS_ON_TIMEOUT, passing).await;
+        self.0.runs.leave_stranded(left);
     }
 }
 
@@ -180,7 +188,7 @@ impl Shared {
     async fn finds_disk(&self, disk: u64, nodes: &[String]) -> bool {
         let some = nodes.iter().take(CANDIDATES_MAX);
         let disks = join_all(Vec::from_iter(some.map(|node| self.ask(node, None)))).await;
-        disk == self.disk || disks.iter().flatten().any(|it| *it == disk)
+        disk == self.runs.disk() || disks.iter().flatten().any(|it| *it == disk)
     }
 
     /// Finds out what has become of the nodes whose reports have ceased.
