@@ -116,6 +116,12 @@ impl Contacts {
         self.peers.contains_key(name)
     }
 
+    /// Whether this name is known for another run at another address.
+    pub(super) fn is_namesake(&self, name: &str, incarnation: u64, from: SocketAddr) -> bool {
+        let known = self.peers.get(name);
+        known.is_some_and(|it| it.incarnation != incarnation && it.address != Some(from))
+    }
+
     pub(super) fn address_of(&self, name: &str) -> Option<SocketAddr> {
         self.peers.get(name)?.address
     }

@@ -190,6 +190,12 @@ impl Node {
         if !is_incarnation(datagram.incarnation, now.unix_ms) {
             return Err(Cause::Malformed);
         }
+        // Another cluster may use the same names. A member that has moved is learnt from a table.
+        if datagram.to == 0
+            && (self.contacts).is_namesake(datagram.name, datagram.incarnation, from)
+        {
+            return Ok(());
+        }
         let sender = self
             .replays
             .take(datagram.name, datagram.incarnation, datagram.sequence)?

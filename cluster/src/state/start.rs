@@ -138,13 +138,14 @@ impl State {
     /// that of the member `meant`, or else a join address.
     pub(crate) fn is_stranger(&self, theirs: &Summary, meant: Option<&str>) -> bool {
         let founder = theirs.cluster.map(|it| it.founder);
-        if founder == self.founder() || self.peers.get(&theirs.name).is_some() {
+        if founder == self.founder() {
             return false;
         }
         // A member's replacement founds a cluster if it has no join addresses of its own.
         let has_founded = founder.is_some_and(|it| it.founded_ms >= theirs.incarnation as i64);
         match meant {
             Some(name) => *name != *theirs.name,
+            None if self.peers.get(&theirs.name).is_some() => false,
             None => !has_founded && self.start.addresses.contains(&theirs.gossip_address),
         }
     }

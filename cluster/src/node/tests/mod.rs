@@ -271,3 +271,23 @@ fn a_run_that_ends_before_it_joins_does_not_keep_the_one_before_it_alive() {
         });
     }
 }
+
+#[test]
+fn clusters_with_the_same_node_names_do_not_merge_through_a_reused_address() {
+    for unused_ms in [0, 1_500, 10_000] {
+        let mut network = Network::joined(3, unused_ms);
+        let other = network.add("n0", &[KEY]);
+        network.start(other, &[]);
+        network.run_for(1_000);
+        network.kill(2);
+        network.run_for(unused_ms);
+        network.rename(2, "n1");
+        network.start(2, &[other]);
+        network.run_for(30_000);
+        for host in &network.hosts {
+            assert_eq!(host.active(network.unix_ms()), ["n0", "n1"], "{unused_ms}");
+            assert!(!host.has_seen(|it| matches!(it, Event::Died { .. })));
+            assert_eq!(host.node.as_ref().unwrap().alive_count(), 1);
+        }
+    }
+}
