@@ -4,6 +4,7 @@ pub(crate) mod destinations;
 mod watch;
 
 use ringscrape_shard::OldShardLog;
+use ringscrape_shard::internal::{NEWER_FOLDER, keep_newer};
 use ringscrape_shard::log::shard_dir;
 use ringscrape_wal::recovery::{next_segment, segment_path};
 use ringscrape_wal::storage::FsStorage;
@@ -144,6 +145,13 @@ impl Storage {
                 holder,
             });
         }
+        if path.join(NEWER_FOLDER).exists() {
+            warn!(
+                path = %path.join(NEWER_FOLDER).display(),
+                "an older ringscrape could not read these files: run `ringscrape wal send` of the \
+                 release that wrote them on this folder, and then delete it"
+            );
+        }
         // The pid only improves an error message, so it does not matter if a full disk prevents
         // writing it.
         let _ = lock.set_len(0).and_then(|()| lock.rewind());
@@ -266,7 +274,11 @@ fn parse_shard_count(text: &str) -> std::io::Result<usize> {
 pub(crate) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> T {
     let read = || -> std::io::Result<T> { Ok(serde_json::from_slice(&std::fs::read(path)?)?) };
     read().unwrap_or_else(|error| {
-        if error.kind() != std::io::ErrorKind::NotFound {
+        let json = error.get_ref().and_then(|it| it.downcast_ref());
+        // Damage does not leave valid JSON of another shape.
+        if json.is_some_and(serde_json::Error::is_data) {
+            keep_newer(path);
+        } else         if error.kind() != std::io::ErrorKind::NotFound {
             warn!(
                 path = %path.display(), %error,
                 "cannot read what the previous run has saved, and going on without it; check the disk"

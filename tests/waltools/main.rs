@@ -6,6 +6,7 @@ mod endpoints;
 mod fixture;
 mod golden;
 mod live;
+mod newer;
 mod thin;
 
 use std::path::Path;

@@ -50,8 +50,8 @@ mod tests;
 mod want;
 
 pub use aggregator::Aggregator;
-pub use checkpoint::Checkpoints;
 pub use checkpoint::list::LIST_FILE;
+pub use checkpoint::{Checkpoints, is_of_newer_release};
 pub use collector::{Counts, Damaged};
 pub use coverage::Coverage;
 pub use inquiry::{keys_in_question, question_pause_ms};

@@ -34,6 +34,7 @@ pub mod internal {
     pub use crate::inspection::{questions, trial_scrape};
     pub use crate::interface::*;
     pub use crate::log::folder::{Folder, copy_back, is_at};
+    pub use crate::log::newer::{NEWER_FOLDER, keep_newer};
     pub use crate::memory::budget::{Budget, Limit, REMEDY, Source};
     pub use crate::memory::heap::quick_heap_bytes;
     pub use crate::scraping::access::AccessLoader;

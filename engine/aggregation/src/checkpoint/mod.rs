@@ -65,6 +65,15 @@ pub(crate) fn write(
     out.write_all(&chunk)
 }
 
+/// Whether a file that cannot be read is whole, and so comes from a newer release.
+#[doc(hidden)]
+pub fn is_of_newer_release(bytes: &[u8]) -> bool {
+    match bytes.strip_prefix(MAGIC) {
+        Some(rest) => rest.first() > Some(&VERSION),
+        None => serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok(),
+    }
+}
+
 /// Continues a collector that was just made.
 ///
 /// # Errors

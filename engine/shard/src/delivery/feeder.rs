@@ -2,12 +2,13 @@
 
 use super::filter::Filter;
 use super::old_logs::UNREADABLE_WAIT_MS;
+use crate::log::newer;
 use ringscrape_config::Endpoint;
 use ringscrape_remote_write::internal::{
     Asker, EVERY_TARGET, EndpointQueue, EndpointReader, Fronts, Outgoing,
 };
 use ringscrape_remote_write::{Now, Polled};
-use ringscrape_wal::error::{Damage, ReadError};
+use ringscrape_wal::error::{Damage, DamageKind, ReadError};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::Segments;
@@ -166,7 +167,8 @@ impl Feeder {
     /// Logs and returns the damage that the reader has skipped.
     pub(super) fn take_damage(&mut self, dir: &std::path::Path) -> Vec<Damage> {
         let all = self.reader.take_damage();
-        for damage in &all {
+        newer::keep_segments(dir, &all);
+        for damage in all.iter().filter(|it| it.kind != DamageKind::Version) {
             warn!(
                 dir = %dir.display(), segment = damage.segment, from = damage.from,
                 to = damage.to, kind = ?damage.kind, "skipped a damaged part of the WAL"

@@ -8,6 +8,7 @@ mod gate;
 mod lacking;
 pub(crate) mod ledger;
 pub(crate) mod live;
+pub(crate) mod newer;
 mod pace;
 pub(crate) mod reads;
 pub(crate) mod resting;

@@ -1,6 +1,7 @@
 //! Keeps the rules' checkpoints in the folder `aggregation`.
 
-use ringscrape_aggregation::{Checkpoints, Damaged, LIST_FILE};
+use crate::log::newer::keep_newer;
+use ringscrape_aggregation::{Checkpoints, Damaged, LIST_FILE, is_of_newer_release};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -50,7 +51,14 @@ impl Files {
 impl Checkpoints for Files {
     fn load(&mut self, rule: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
         let path = self.path_of(file);
-        match fs::read(&path).and_then(|bytes| read(&bytes).map_err(io::Error::other)) {
+        let loaded = fs::read(&path).and_then(|bytes| match read(&bytes) {
+            Err(Damaged) if is_of_newer_release(&bytes) => {
+                keep_newer(&path);
+                Err(io::Error::other("it has a newer format"))
+            }
+            read => read.map_err(io::Error::other),
+        });
+        match loaded {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) if file == LIST_FILE => warn!(
                 path = %path.display(), %error,

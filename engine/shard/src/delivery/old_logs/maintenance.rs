@@ -3,6 +3,7 @@
 //! These functions block on the disk.
 
 use crate::log::live::CURSOR_KEEP_MS;
+use crate::log::newer;
 use crate::log::note_orphan;
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::error::{Damage, ReadError};
@@ -110,6 +111,8 @@ fn open_dir(
         "sending the WAL of a previous shard count before any new samples"
     );
     let damage = backlog.take_damage();
+    newer::keep_cursors(path);
+    newer::keep_segments(path, &damage);
     report_damage(path, &damage);
     JobDone {
         last: last.unwrap_or_default(),

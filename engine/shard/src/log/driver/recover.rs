@@ -2,6 +2,7 @@
 
 use super::Shared;
 use crate::log::disk::Disk;
+use crate::log::newer;
 use crate::log::resting::Resting;
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::recovery;
@@ -17,7 +18,15 @@ impl<D: Disk> Shared<D> {
     pub(super) async fn recover(&self) {
         loop {
             let (dir, before) = (self.options.dir.clone(), self.options.first_segment);
-            let recover = move |storage: &dyn Storage| recovery::recover(storage, &dir, before);
+            let recover = move |storage: &dyn Storage| {
+                let found = recovery::recover(storage, &dir, before);
+                found.inspect(|found| {
+                    if found.cursor_slots_damaged > 0 {
+                        newer::keep_cursors(&dir);
+                    }
+                    newer::keep_segments(&dir, &found.damage);
+                })
+            };
             let recovered = self.disk.blocking(recover).await;
             match recovered {
                 Ok(recovered) => {
