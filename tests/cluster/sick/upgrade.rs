@@ -1,10 +1,10 @@
-//! Tests that an upgrade from `f3ba5ddf` during an outage loses no sample.
+//! Tests that upgrades and rollbacks during an outage lose no sample.
 
 use ringscrape_tests::files::write_file;
-use ringscrape_tests::{debian, node};
+use ringscrape_tests::{debian, node, wait};
 use serde_json::{Value, json};
 
-use super::bed::{Bed, NAMES, TARGETS};
+use super::bed::{Bed, LIMIT, NAMES, TARGETS};
 
 /// Nodes of the release that are not started yet, and make a tenant of each target.
 fn released() -> Option<Bed> {
@@ -127,4 +127,54 @@ fn a_wal_with_shared_timestamps_stays_after_a_rollback() {
     bed.start(1);
     bed.cut(&[]);
     bed.wait_all_arrived();
+}
+
+/// Asserts that no alert on a loss would fire for this node.
+fn assert_no_alarm(node: &node::Node) {
+    for name in [
+        "ringscrape_wal_lost_samples_total",
+        "ringscrape_wal_damage_total",
+        "ringscrape_wal_orphaned_samples",
+        "ringscrape_remote_storage_samples_refused_total",
+        "ringscrape_remote_storage_samples_doubtful_total",
+        "ringscrape_remote_storage_unaccounted_samples",
+        "ringscrape_cluster_stranded_samples",
+    ] {
+        assert_eq!(node.metric(name, &[]), 0.0, "{name} of {}", node.name);
+    }
+}
+
+#[test]
+#[ignore = "needs a build of that release"]
+fn a_cluster_of_66294411_is_upgraded_and_rolled_back_during_an_outage_with_empty_disks() {
+    let Some((program, mut bed)) = debian::released("66294411").zip(Bed::exposing(stamped_page))
+    else {
+        return;
+    };
+    for index in 0..NAMES.len() {
+        bed.nodes[index].set_program(Some(program.clone()));
+        bed.start(index);
+    }
+    node::wait_shared(&bed.nodes, TARGETS);
+    bed.wait_rounds(2);
+    bed.cut(&NAMES);
+    for program in [None, Some(program)] {
+        for (index, name) in NAMES.into_iter().enumerate() {
+            bed.nodes.iter().for_each(assert_no_alarm);
+            stop_with(&mut bed, index, "another node has adopted");
+            std::fs::remove_dir_all(bed.file(name, "data")).unwrap();
+            bed.nodes[index].set_program(program.clone());
+            bed.start(index);
+        }
+    }
+    bed.wait_rounds(2);
+    bed.cut(&[]);
+    bed.wait_all_arrived();
+    // By then witnesses have asked what became of each backlog.
+    bed.wait_rounds(8);
+    bed.nodes.iter().for_each(assert_no_alarm);
+    let status = || bed.nodes[0].command(&["status"]).text();
+    wait::until("no problem is left", LIMIT, status, || {
+        (!status().contains("\n! ")).then_some(())
+    });
 }
