@@ -439,3 +439,17 @@ fn wal_send_delivers_what_the_disk_of_a_stopped_node_holds() {
     send(&bed, "data", "60s").expect(0);
     bed.wait_arrived(0..scraped);
 }
+
+#[test]
+fn a_node_whose_disk_hangs_after_its_last_record_still_stops() {
+    let dir = ringscrape_tests::files::temp_dir();
+    let mut nodes = node::on_loopback(dir.path(), &["a"], "{}", &["--remote.flush-deadline=1s"]);
+    // Opening a pipe blocks for as long as nobody reads it.
+    std::fs::create_dir(dir.path().join("a/data")).unwrap();
+    run(std::process::Command::new("mkfifo").arg(dir.path().join("a/data/runs.new"))).expect(0);
+    let own = node::addresses(&nodes);
+    nodes[0].start(&own);
+    nodes[0].signal(libc::SIGTERM);
+    let has_ended = || (nodes[0].process().log()).contains("ringscrape: cannot write");
+    wait::until_true("it gives up", LIMIT, has_ended);
+}

@@ -479,8 +479,21 @@ impl Clustering {
     /// unsent logs are moved to its peers, unless `signal` completes first.
     ///
     /// # Errors
-    /// A shard did not stop cleanly.
+    /// A shard did not stop cleanly, or the disk hangs.
     pub(super) async fn stop(
+        self,
+        shards: (Shards, Vec<u64>),
+        flush: Flush,
+        signal: impl Future<Output = ()>,
+    ) -> Result<(), RunError> {
+        let (runs, patience) = (self.runs.clone(), Duration::from_millis(flush.deadline_ms));
+        tokio::select! {
+            result = self.wind_up(shards, flush, signal) => result,
+            error = runs.hung(patience) => Err(error),
+        }
+    }
+
+    async fn wind_up(
         self,
         (shards, kept_keys): (Shards, Vec<u64>),
         mut flush: Flush,

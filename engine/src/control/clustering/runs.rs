@@ -1,7 +1,8 @@
 //! Keeps `runs.json`, from which the next run learns whether this one crashed, and in what state.
 
 use super::relay::Links;
-use crate::storage::{read_json, replace_unsynced};
+use crate::options::RunError;
+use crate::storage::{StorageError, read_json, replace_unsynced};
 use crate::task;
 use ringscrape_cluster::Now;
 use ringscrape_cluster::fitness::witness::Backlog;
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 use tracing::debug;
 
 /// The file's name in the storage directory.
@@ -27,6 +29,8 @@ const CRASHES_KEPT_MS: i64 = 300_000;
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// How long a failed request counts as recent. That is longer than a stop takes.
 const RECENT: Duration = Duration::from_secs(120);
+/// As long as shards get to write their last records.
+const HUNG_AFTER: Duration = Duration::from_secs(30);
 
 /// The content of `runs.json`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -129,6 +133,19 @@ impl Runs {
                 tokio::time::sleep(Duration::from_millis(WRITE_PAUSE_MS as u64)).await;
             }
         });
+    }
+
+    /// Completes once `patience` has passed, and the disk has then not answered for `HUNG_AFTER`.
+    pub(super) async fn hung(&self, patience: Duration) -> RunError {
+        tokio::time::sleep(patience).await;
+        while timeout(HUNG_AFTER, self.0.has_ended.lock()).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(WRITE_PAUSE_MS as u64)).await;
+        }
+        RunError::Storage(StorageError::Io {
+            action: "write",
+            path: self.0.path.clone(),
+            source: std::io::Error::other("the disk does not answer; keep it for the next start"),
+        })
     }
 
     /// Records a clean stop.
