@@ -233,15 +233,20 @@ fn a_rollout_during_an_outage_loses_nothing_and_ends_the_series_with_the_old_lab
 
 #[test]
 fn a_node_that_is_killed_during_an_outage_and_returns_before_the_receiver_loses_nothing() {
-    kill_during_outage(503);
+    kill_during_outage(503, "c");
 }
 
 #[test]
 fn a_rate_limit_counts_as_an_outage_when_a_node_is_killed() {
-    kill_during_outage(429);
+    kill_during_outage(429, "c");
 }
 
-fn kill_during_outage(status: u16) {
+#[test]
+fn a_killed_node_may_return_with_its_disk_under_a_new_name() {
+    kill_during_outage(503, "d");
+}
+
+fn kill_during_outage(status: u16, next_name: &str) {
     let Some(mut bed) = Bed::running() else {
         return;
     };
@@ -257,8 +262,10 @@ fn kill_during_outage(status: u16) {
     node::wait_shared(&bed.nodes[..2], TARGETS);
     let killed = bed.scrapes();
     bed.wait_rounds(1);
+    bed.nodes[2].name = next_name.to_owned();
     bed.start(2);
-    bed.wait_rounds(1);
+    // By then nobody waits for the former name.
+    bed.wait_rounds(if next_name == "c" { 1 } else { 12 });
     bed.cut(&["c"]);
     bed.wait_rounds(2);
     bed.cut(&[]);

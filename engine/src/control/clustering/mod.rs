@@ -125,7 +125,10 @@ impl Clustering {
     ) -> Self {
         let nobody = vec![(i64::MIN, Arc::default())];
         let timeline = Arc::new(Timeline::new(gossip.thread.name.clone(), nobody));
-        let (peers, runs) = (gossip.peers(), Runs::open(storage_path));
+        let (peers, runs) = (
+            gossip.peers(),
+            Runs::open(storage_path, &gossip.thread.name),
+        );
         let links = Links::new(peers.clone(), network);
         let custodian = Custodian::new(storage_path, shards.len(), peers.clone(), &runs);
         let shared = shards.shared().clone();

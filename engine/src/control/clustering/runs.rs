@@ -36,6 +36,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Saved {
+    name: Option<String>,
     is_running: bool,
     /// Whether the run stopped together with all other nodes, or after them.
     is_last: bool,
@@ -72,6 +73,7 @@ pub(super) struct Runs(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
+    name: String,
     started: Instant,
     before: Saved,
     /// The latest time at which the node is known to have scraped. Until this run scrapes, it keeps
@@ -87,7 +89,7 @@ struct Shared {
 
 impl Runs {
     /// Reads the file. Blocks on the disk.
-    pub(super) fn open(storage_path: &Path) -> Self {
+    pub(super) fn open(storage_path: &Path, name: &str) -> Self {
         let (path, now_ms) = (storage_path.join(FILE), clock::now_ms());
         let mut before: Saved = read_json(&path);
         before
@@ -100,6 +102,7 @@ impl Runs {
         Self(Arc::new(Shared {
             has_failures: false.into(),
             path,
+            name: name.to_owned(),
             started: Instant::now(),
             scraping_until_ms: before.scraping_until_ms.into(),
             before,
@@ -170,6 +173,12 @@ impl Runs {
         self.0.before.has_failures
     }
 
+    /// The name of the previous run, if that was another and may have left unsent samples.
+    pub(super) fn former_name(&self) -> Option<String> {
+        let name = self.0.before.name.clone();
+        name.filter(|name| *name != self.0.name && (self.has_crashed() || self.had_failures()))
+    }
+
     /// Whether the previous run ended without a clean stop.
     pub(super) fn has_crashed(&self) -> bool {
         self.0.before.is_running
@@ -227,6 +236,7 @@ impl Shared {
     /// What a clean stop leaves in the file.
     fn at_stop(&self, (peers, with_results): Others) -> Saved {
         Saved {
+            name: Some(self.name.clone()),
             is_last: self.is_last.load(Relaxed),
             disk: self.before.disk,
             has_failures: self.has_failures.load(Relaxed),
@@ -262,16 +272,16 @@ mod tests {
     async fn three_crashes_are_a_loop_and_a_clean_stop_ends_it() {
         let dir = tempfile::tempdir().unwrap();
         for crashes in 0..5 {
-            let runs = Runs::open(dir.path());
+            let runs = Runs::open(dir.path(), "a");
             assert_eq!(runs.recent_crashes(), crashes);
             assert_eq!(runs.is_crash_looping(), crashes >= 3);
             let mut saved = runs.0.before.clone();
             saved.is_running = true;
             runs.0.write(&saved).await;
         }
-        Runs::open(dir.path()).end(Others::default()).await;
-        assert_eq!(Runs::open(dir.path()).recent_crashes(), 0);
+        Runs::open(dir.path(), "a").end(Others::default()).await;
+        assert_eq!(Runs::open(dir.path(), "a").recent_crashes(), 0);
         std::fs::write(dir.path().join(FILE), "{\"is_run").unwrap();
-        assert_eq!(Runs::open(dir.path()).crashed_ms(), None);
+        assert_eq!(Runs::open(dir.path(), "a").crashed_ms(), None);
     }
 }

@@ -79,6 +79,7 @@ impl Custodian {
         runs: &Runs,
     ) -> Self {
         let earlier = Earlier {
+            name: runs.former_name(),
             was_last: runs.was_last(),
             had_failures: runs.had_failures(),
             has_crashed: runs.has_crashed(),
