@@ -152,17 +152,14 @@ fn retention_counts_only_the_samples_of_the_series_that_kept_the_segment() {
     let booked = || running.metric("ringscrape_remote_storage_books", &["lost"]);
     let state = || format!("{} lost, {} booked", lost(), booked());
     // Until the bad series are found, the good ones wait with them.
-    let mut before = 0.0;
-    wait::until(
-        "a segment goes with less than a scrape",
-        LIMIT,
-        state,
-        || {
-            let now = Some(lost()).filter(|lost| *lost == booked())?;
+    for count in [&lost as &dyn Fn() -> f64, &booked] {
+        let mut before = count();
+        wait::until("less than a scrape is lost", LIMIT, state, || {
+            let now = count();
             let step = now - std::mem::replace(&mut before, now);
             (1.0..SERIES as f64).contains(&step).then_some(())
-        },
-    );
+        });
+    }
     let unaccounted = running.metric("ringscrape_remote_storage_unaccounted_samples", &[]);
     assert_eq!(unaccounted, 0.0);
 }

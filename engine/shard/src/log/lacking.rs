@@ -37,10 +37,15 @@ impl Lacking {
         }
         let deferred = (self.cursors.iter()).map(|(_, parts)| deferred_in(parts, self.segment));
         let mut samples = deferred.max().unwrap_or(0);
+        // Those counts are up to a second old. What was read since may have been deferred too.
+        let parts = self.cursors.iter().flat_map(|(_, parts)| parts);
+        let counts = parts.filter(|part| part.name.contains("deferred "));
+        let counted_until = counts.map(|part| part.highest_sent).min();
         walk(storage, dir, self.segment, &mut |head: &RecordHead| {
             let lacks = |(cursor, parts): &(Cursor, Vec<Part>)| {
                 let by_cursor = head.position >= cursor.low_water.max(cursor.highest_sent);
                 is_unsent(parts, &head.target, head.position, by_cursor)
+                    || counted_until.is_some_and(|until| head.position >= until)
             };
             if offsets.contains(&head.position.offset) && self.cursors.iter().any(lacks) {
                 samples += u64::from(head.samples);
