@@ -281,9 +281,8 @@ impl BodyReader {
         (limit == 0 || u64::from(layout.counted()) <= limit).then_some(layout)
     }
 
-    /// A limit on series has its own way to drop lines early, for which it needs their text.
     fn is_seal_due(&self) -> bool {
-        self.matcher.scratch.fresh.is_seal_due() && self.admission.is_none()
+        self.matcher.scratch.fresh.is_seal_due()
     }
 
     pub(crate) fn seal(&mut self, tables: &mut Tables, state: &mut TargetState) {

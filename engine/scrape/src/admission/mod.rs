@@ -224,6 +224,8 @@ pub(crate) struct Admission {
     target: Arc<Target>,
     /// Set once the body may have too many series.
     filtering: Option<Box<(Filter, Selection)>>,
+    /// The number of lines that remained when refused ones were last removed.
+    remaining: usize,
 }
 
 impl Admission {
@@ -239,6 +241,7 @@ impl Admission {
             derivation,
             target,
             filtering: None,
+            remaining: 0,
         })
     }
 
@@ -257,9 +260,8 @@ impl Admission {
 
     /// Removes refused lines from a body that is still being read, if many new ones have gathered.
     pub(crate) fn filter_if_due(&mut self, matcher: &mut Matcher) {
-        // Filtering copies the remaining lines, so the parts grow with them.
-        let remaining = self.filtering.as_ref().map_or(0, |both| both.0.len());
-        let is_due = matcher.scratch.fresh.len() as usize >= PART_LINES_MIN.max(remaining / 2);
+        let fresh = &matcher.scratch.fresh;
+        let is_due = fresh.len() as usize >= PART_LINES_MIN || fresh.is_seal_due();
         if is_due && self.may_exceed(matcher) {
             self.filter(matcher, false);
         }
@@ -275,8 +277,14 @@ impl Admission {
         filter.take(matcher, &self.derivation, &mut |block, index| {
             selection.add(block, index)
         });
-        selection.cut(self.limit);
-        filter.retain(matcher, is_last, |group| selection.keeps(group));
+        // Removing lines copies the remaining ones, so it gets rarer as they grow.
+        if is_last || filter.len() >= self.remaining + self.remaining / 2 {
+            selection.cut(self.limit);
+            filter.retain(matcher, &self.derivation, is_last, |group| {
+                selection.keeps(group)
+            });
+            self.remaining = filter.len();
+        }
     }
 
     /// Removes the refused lines from a body that has ended. Returns what was refused and the

@@ -5,15 +5,18 @@
 
 use super::derive::Derivation;
 use super::derived_block::DerivedBlock;
+use super::hashed::Syntaxes;
 use super::inherit::name_of;
 use super::kinds;
 use super::layout::Layout;
 use super::orphans::Orphans;
 use super::scratch::{Segment, Source};
+use super::seal::seal;
 use super::text_block::{EntryKind, Fresh, TextBlock, prefix_hash};
 use super::walk::Matcher;
 use crate::need::Need;
-use ringscrape_exposition::Piece;
+use ahash::RandomState;
+use ringscrape_exposition::{Dialect, Piece};
 use ringscrape_wal::definition::{Block, FamilyKind};
 use std::ops::Range;
 use std::rc::Rc;
@@ -83,6 +86,7 @@ pub(crate) struct Filter {
     lines: Vec<Line>,
     fresh: Fresh,
     orphans: Orphans,
+    syntaxes: Syntaxes,
     in_force: FamilyKind,
     /// Whether a line fails the scrape, so that later ones do not matter.
     has_reject: bool,
@@ -122,6 +126,7 @@ impl Filter {
                         let place = (segment.at + offset, Source::New(self.fresh.len()));
                         if self.push(place, kind, (&derived, entry), judge) {
                             self.fresh.push_from(fresh, from + offset);
+                            self.seal_if_due(derivation, matcher.dialect, &matcher.hasher);
                         }
                     }
                 }
@@ -160,6 +165,19 @@ impl Filter {
         scratch.segments.clear();
     }
 
+    /// Lines that relabelling drops need no place, so any number of them may remain.
+    fn seal_if_due(&mut self, derivation: &Derivation, dialect: Dialect, hasher: &RandomState) {
+        if self.fresh.is_seal_due() {
+            seal(
+                &mut self.fresh,
+                derivation,
+                dialect,
+                hasher,
+                &mut self.syntaxes,
+            );
+        }
+    }
+
     /// Adds line `entry` of a block, and returns whether it did.
     fn push(
         &mut self,
@@ -191,9 +209,14 @@ impl Filter {
     pub(crate) fn retain(
         &mut self,
         matcher: &mut Matcher,
+        derivation: &Derivation,
         is_last: bool,
         keeps: impl Fn(u64) -> bool,
     ) {
+        let stays = |line: &Line| line.group.is_none_or(&keeps);
+        if self.lines.iter().all(stays) && (!is_last || self.orphans.is_empty()) {
+            return;
+        }
         let (mut lines, fresh) = (
             std::mem::take(&mut self.lines),
             std::mem::take(&mut self.fresh),
@@ -204,7 +227,7 @@ impl Filter {
             fresh: &fresh,
             buffer: Vec::new(),
         };
-        for line in lines.extract_if(.., |line| !line.group.is_none_or(&keeps)) {
+        for line in lines.extract_if(.., |line| !stays(line)) {
             if texts.has_comments(line) {
                 self.orphans.add(dialect, texts.prefix(line).0, line.raw);
             }
@@ -216,6 +239,7 @@ impl Filter {
             }));
         }
         for line in lines {
+            self.seal_if_due(derivation, dialect, &matcher.hasher);
             let has_orphans = is_last && !self.orphans.is_empty();
             if has_orphans && texts.has_comments(line) {
                 self.orphans.pass(dialect, texts.prefix(line).0);

@@ -6,11 +6,13 @@
 
 use super::derive::Derivation;
 use super::derived_block::DerivedBlock;
+use super::hashed::Syntaxes;
 use super::tables::Tables;
 use super::text_block::{Form, Fresh};
 use super::walk::Matcher;
 use super::{inherit, kinds};
 use crate::need::Need;
+use ahash::RandomState;
 use ringscrape_exposition::Dialect;
 use std::rc::Rc;
 
@@ -20,33 +22,45 @@ const SEALED_LINE_BYTES: usize = 16;
 impl Tables {
     /// Seals the complete blocks of `fresh`, whose metric types must be resolved.
     pub(super) fn seal(&mut self, fresh: &mut Fresh, derivation: &Derivation, dialect: Dialect) {
-        let (mut searched, mut last) = (0, None);
-        fresh.seal(dialect, |block, fresh, from| {
-            // This is a guess, and `derive` notices what the block lacks.
-            let inherited = derivation.rules.types_each_block.then(|| {
-                let mut lines = std::mem::replace(&mut searched, from)..=from;
-                last = lines
-                    .rfind(|at| fresh.declared_kind(*at).is_some())
-                    .or(last);
-                let prefix = fresh.prefix(last.filter(|at| *at < from)?);
-                inherit::in_force(dialect, &prefix, &fresh.series(from))
-            });
-            let derived = Rc::new(DerivedBlock {
-                sealed_by: Some(derivation.id),
-                ..derivation.derive(block, inherited.flatten().as_slice(), self.hasher())
-            });
-            let label_bytes = derived.blocks[0].labels.get().bytes.len();
-            block.drop_text(&derived, &mut self.syntaxes);
-            let text_bytes = match block.form() {
-                Form::Text(_) => block.memory_bytes().0,
-                Form::Hashed(hashed) => hashed.unshared_bytes(),
-            };
-            let need = Need::buffer(text_bytes + derived.memory_bytes())
-                + Need::labels(label_bytes)
-                + Need::later(block.len() as usize * SEALED_LINE_BYTES);
-            (need, derived.ids.len())
-        });
+        let hasher = self.hasher().clone();
+        seal(fresh, derivation, dialect, &hasher, &mut self.syntaxes);
     }
+}
+
+/// Like `Tables::seal`, where the tables are not at hand.
+pub(super) fn seal(
+    fresh: &mut Fresh,
+    derivation: &Derivation,
+    dialect: Dialect,
+    hasher: &RandomState,
+    syntaxes: &mut Syntaxes,
+) {
+    let (mut searched, mut last) = (0, None);
+    fresh.seal(dialect, |block, fresh, from| {
+        // This is a guess, and `derive` notices what the block lacks.
+        let inherited = derivation.rules.types_each_block.then(|| {
+            let mut lines = std::mem::replace(&mut searched, from)..=from;
+            last = lines
+                .rfind(|at| fresh.declared_kind(*at).is_some())
+                .or(last);
+            let prefix = fresh.prefix(last.filter(|at| *at < from)?);
+            inherit::in_force(dialect, &prefix, &fresh.series(from))
+        });
+        let derived = Rc::new(DerivedBlock {
+            sealed_by: Some(derivation.id),
+            ..derivation.derive(block, inherited.flatten().as_slice(), hasher)
+        });
+        let label_bytes = derived.blocks[0].labels.get().bytes.len();
+        block.drop_text(&derived, syntaxes);
+        let text_bytes = match block.form() {
+            Form::Text(_) => block.memory_bytes().0,
+            Form::Hashed(hashed) => hashed.unshared_bytes(),
+        };
+        let need = Need::buffer(text_bytes + derived.memory_bytes())
+            + Need::labels(label_bytes)
+            + Need::later(block.len() as usize * SEALED_LINE_BYTES);
+        (need, derived.ids.len())
+    });
 }
 
 impl Matcher {

@@ -44,6 +44,39 @@ fn dropped_lines_of_a_large_body_need_less_than_their_text() {
 }
 
 #[test]
+fn a_limit_on_series_does_not_keep_the_text_of_dropped_lines() {
+    let pair = |number| format!("a{{n=\"{number:08000}\"}} 1\nb{{n=\"{number}\"}} 1\n");
+    let lines = Vec::from_iter((0..2_400).map(pair));
+    // The limits are below the kept lines, below all lines, and above them.
+    for limit in [5, 3_000, 9_000] {
+        let mut h = Harness::new(super::admission::limited(limit, rules("a")));
+        for _ in 0..2 {
+            let mut reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
+            let mut window = Vec::new();
+            for line in &lines {
+                window.extend(line.bytes());
+                window.drain(..reader.feed(&window, false).unwrap());
+                if reader.is_check_due(reader.need()) {
+                    assert_eq!(reader.check(&mut h.tables, &mut h.state), None);
+                }
+                assert!(reader.need().now_bytes < 12 << 20, "{limit}");
+            }
+            reader.feed(&window, true).unwrap();
+            let report = h.report(b"");
+            let outcome = reader.finish(&mut h.tables, &mut h.state, &report);
+            assert_eq!(
+                (outcome.error, outcome.stats.samples_scraped),
+                (None, 4_800)
+            );
+            assert_eq!(
+                crate::admission::exposed_series(&outcome.layout),
+                limit.min(2_400)
+            );
+        }
+    }
+}
+
+#[test]
 fn new_rules_restore_no_text_and_free_the_old_labels() {
     let mut h = Harness::new(rules("a"));
     let body = family((0, 0)) + &family((2, 0));
