@@ -149,6 +149,9 @@ impl HeavyTarget {
     /// The reserved job ID that marks the node's budget: the most samples per second that it
     /// accepts.
     pub const BUDGET: JobId = JobId(u64::MAX);
+    /// The `key` of a `BUDGET` entry whose node gives up the heaviest targets first. Releases up to
+    /// `66294411` write 0, and ignore it.
+    pub(crate) const SHEDS_HEAVIEST: u64 = 1;
     /// The reserved job ID of an entry whose `key` is a hash of the settings that decide which
     /// targets the node's jobs have. Releases up to `66294411` take it for a target without cost.
     /// A `DesiredState` gives the hash as its last job.
@@ -172,7 +175,7 @@ impl HeavyTarget {
     /// budget are not scraped.
     pub fn budget(samples_per_s: u32) -> Self {
         Self {
-            key: 0,
+            key: Self::SHEDS_HEAVIEST,
             job: Self::BUDGET,
             zone: ZoneId::NONE,
             replica: Replica::ONLY,

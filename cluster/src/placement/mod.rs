@@ -11,6 +11,9 @@
 //! compute the same result from the membership table. For some seconds after a crash, members may
 //! exceed these limits (`view/interim.rs`).
 //!
+//! If the budgets together are too small, the heaviest targets are refused first, so that one that
+//! swells does not push out many others.
+//!
 //! No member gets two replicas of a target: each bucket is assigned once per replica index, to a
 //! member that has no lower-numbered replica of it.
 //!
@@ -109,13 +112,14 @@ impl Costs {
         let level = self.total(|_| true) / loads.weights.iter().sum::<f64>().max(1.0);
         let level_of_zone = self.levels_of_zones(members, &loads);
         let mut owners = HashMap::<JobId, HashMap<u64, u32>>::new();
-        for target in &self.heavy {
+        let shed = self.shed_count(members, &group_of);
+        for (rank, target) in self.heavy.iter().enumerate() {
             let Some(group) = group_of(target.job).filter(|group| !group.whole.indexes.is_empty())
             else {
                 continue;
             };
             let of_job = owners.entry(target.job).or_default();
-            if !group.has_member_for(target.replica.index) {
+            if rank < shed || !group.has_member_for(target.replica.index) {
                 of_job.insert(target.key, NOBODY);
                 continue;
             }
@@ -151,6 +155,31 @@ impl Costs {
             of_job.insert(target.key, owner);
         }
         (owners, loads)
+    }
+
+    /// How many of the heaviest targets are refused so that the others fit into the budgets.
+    fn shed_count<'a>(
+        &self,
+        members: &[Active],
+        group_of: impl Fn(JobId) -> Option<&'a Group>,
+    ) -> usize {
+        let sheds = |one: &HeavyTarget| {
+            one.job == HeavyTarget::BUDGET && one.key == HeavyTarget::SHEDS_HEAVIEST
+        };
+        let takers = || members.iter().filter(|member| member.stage.weight > 0);
+        // A member of an older release would compute other owners.
+        if !takers().all(|member| member.stage.heavy.iter().any(sheds)) {
+            return 0;
+        }
+        let mut room = takers().map(budget).sum::<f64>() - self.rest.values().sum::<f64>();
+        let lightest_refused = self.heavy.iter().rposition(|target| {
+            if group_of(target.job).is_some_and(|group| group.has_member_for(target.replica.index))
+            {
+                room -= f64::from(target.samples_per_s);
+            }
+            room < 0.0
+        });
+        lightest_refused.map_or(0, |rank| rank + 1)
     }
 
     /// Distributes the targets whose cost is reported only in total among `group`, the members that

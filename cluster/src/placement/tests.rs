@@ -328,13 +328,14 @@ fn what_is_above_all_budgets_is_refused() {
     let mut targets = zoned(10_000, "", 10);
     targets.extend(zoned(1, "x", 50_000));
     let view = zoned_view(&[("", 40_000), ("", 40_000), ("", 60_000)], &targets, 1_000);
+    // The large target would fit the largest budget, but only in place of a thousand others.
+    assert_eq!(loads(&view, &targets).1, 50_000.0);
+    let view = zoned_view(&[("", 30_000), ("", 40_000)], &targets, 1_000);
     let (loads, refused) = loads(&view, &targets);
-    // The large target fits only the largest budget, and uses most of it.
     assert!(loads.iter().sum::<f64>() + refused == 150_000.0);
-    for (load, budget) in loads.iter().zip([40_000.0, 40_000.0, 60_000.0]) {
+    for (load, budget) in loads.iter().zip([30_000.0, 40_000.0]) {
         assert!((0.9..1.04).contains(&(load / budget)), "{loads:?}");
     }
-    let view = zoned_view(&[("", 30_000), ("", 40_000)], &targets, 1_000);
     let huge = targets[10_000];
     let place = view.job(JOB).unwrap().place(&placement(&huge));
     assert_eq!((place.owner, place.by), (None, PlacedBy::Budget));
@@ -404,4 +405,25 @@ fn a_job_that_few_members_have_is_not_refused_as_if_all_were_theirs() {
         let owner = view.owner(of_few, key);
         assert!(matches!(owner, Some("node-0" | "node-1")), "{owner:?}");
     }
+}
+
+#[test]
+fn a_full_cluster_gives_up_its_heaviest_target_unless_an_older_member_would_disagree() {
+    let mut targets = zoned(1_500, "", 10);
+    (targets[0].cost, targets[1].cost) = (9_000, 2_000);
+    let refused = |budget| loads(&zoned_view(&[("", budget); 2], &targets, 1_000), &targets).1;
+    assert_eq!(
+        [14_000, 10_000, 8_000].map(refused),
+        [0.0, 9_000.0, 11_000.0]
+    );
+
+    let mut members = zoned_view(&[("", 10_000); 2], &targets, 1_000)
+        .members()
+        .to_vec();
+    members[1].stage.heavy = [HeavyTarget {
+        key: 0,
+        ..HeavyTarget::budget(10_000)
+    }]
+    .into();
+    assert!(View::new(members).owner(JOB, targets[0].key).is_some());
 }
