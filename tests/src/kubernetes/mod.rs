@@ -51,6 +51,8 @@ pub struct State {
     /// The maximum items per list page. If unset, the request's `limit` applies, except that
     /// `resourceVersion=0` returns everything, like the real watch cache.
     pub page_max: Option<usize>,
+    /// Whether lists are compressed. Clients that do not accept gzip then get 406.
+    pub compresses: bool,
     /// If set, requests without this bearer token get 401.
     pub token: Option<String>,
     /// The requests to the API so far, percent-decoded.
@@ -280,14 +282,18 @@ impl Shared {
         };
         drop(state);
         match query.get("watch") {
-            "" => self.list(&query, stream),
+            "" => self.list(
+                &query,
+                request.header("accept-encoding") == Some("gzip"),
+                stream,
+            ),
             _ => self.watch(&request.target, &query, stream),
         }
     }
 
     /// Serves one page of a list. All pages report the first page's resource version, so the
     /// following watch replays any changes made during paging.
-    fn list(&self, query: &Query, stream: &mut TcpStream) -> io::Result<()> {
+    fn list(&self, query: &Query, takes_gzip: bool, stream: &mut TcpStream) -> io::Result<()> {
         let state = self.lock();
         let (version, first) = match (query.get("continue").split_once(' '), state.fault) {
             (None, _) => (state.version().to_string(), &*query.prefix),
@@ -311,8 +317,23 @@ impl Shared {
         let page: Vec<_> = page.map(|(_, text)| text.clone()).collect();
         let next = objects.next().map(|(key, _)| format!("{version} {key}"));
         let is_cut = state.fault == Some(Fault::HalfList);
+        let compresses = state.compresses;
         drop(state);
         let metadata = json!({"resourceVersion": version, "continue": next});
+        if compresses {
+            if !takes_gzip {
+                return refuse(stream, 406);
+            }
+            let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            write!(
+                gzip,
+                r#"{{"metadata":{metadata},"items":[{}]}}"#,
+                page.join(",")
+            )?;
+            let body = gzip.finish()?;
+            stream.write_all(b"HTTP/1.0 200 OK\r\nContent-Encoding: gzip\r\n\r\n")?;
+            return stream.write_all(&body[..body.len() >> u8::from(is_cut)]);
+        }
         answer(
             stream,
             200,

@@ -126,3 +126,22 @@ fn a_hanging_watch_and_a_hanging_list_are_given_up() {
         .process
         .wait_for_log("has sent nothing for");
 }
+
+#[test]
+fn a_list_comes_compressed_and_a_cut_one_is_asked_for_again() {
+    let pod = |n| serde_json::json!({"kind": "Pod", "metadata": {"namespace": "n", "name": format!("p{n}")}});
+    let server = ApiServer::start(&Vec::from_iter((0..3_000).map(pod)));
+    server.state().compresses = true;
+    server.state().fault = Some(Fault::HalfList);
+    let config = format!(
+        "scrape_configs: [{{job_name: j, kubernetes_sd_configs: [{{role: pod, api_server: '{}'}}]}}]",
+        server.url()
+    );
+    let running = Running::start_temp(Engine::Ringscrape, &config, &[]);
+    running
+        .process
+        .wait_for_log("the compressed list is damaged");
+    server.state().fault = None;
+    let added = running.wait_for_metric("prometheus_sd_kubernetes_events_total", &["add"], 1.0);
+    assert_eq!(added, 3_000.0);
+}

@@ -4,13 +4,17 @@
 use super::access::{Cluster, Connections};
 use crate::objects::splitter::OBJECT_BYTES_MAX;
 use bytes::Bytes;
+use flate2::write::GzDecoder;
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::http_client::{Auth, Source as Credential};
+use std::io::Write;
 use std::sync::Weak;
 
 pub(super) const JSON: &str = "application/json";
 /// The idle timeout before and during a response, except for watches.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// This much is inflated at a time, which gives at most a thousand times as much.
+const GZIP_STEP_BYTES: usize = 4 << 10;
 
 pub(super) struct ApiClient {
     cluster: Arc<Cluster>,
@@ -50,7 +54,7 @@ impl ApiClient {
         &mut self,
         path: &str,
         query: &[(&str, &str)],
-        accept: &str,
+        (accept, encoding): (&str, &str),
     ) -> Result<Response> {
         let login = self.cluster.login().await?;
         let mut http = HttpClientConfig::clone(&login.http);
@@ -61,6 +65,7 @@ impl ApiClient {
             connections.api.at(&login.server)
         };
         let api = api.timeout(SILENCE_MAX).header("Accept", accept);
+        let api = api.header("Accept-Encoding", encoding);
         let api = api.header("Authorization", token.expose());
         let response = api.open(api.request(path, query)?).await;
         if response
@@ -74,7 +79,7 @@ impl ApiClient {
 
     /// Gets one object.
     pub(super) async fn get(&mut self, path: &str) -> Result<Vec<u8>> {
-        let (mut response, mut body) = (self.open(path, &[], JSON).await?, Vec::new());
+        let (mut response, mut body) = (self.open(path, &[], (JSON, "")).await?, Vec::new());
         let read = tokio::time::timeout(SILENCE_MAX, response.read(&mut body, OBJECT_BYTES_MAX));
         read.await.map_err(|_| silent(SILENCE_MAX))??;
         Ok(body)
@@ -96,12 +101,44 @@ fn take_token(http: &mut HttpClientConfig) -> Secret {
     header
 }
 
-/// Reads the next chunk of a body. Yields to other discovery tasks first, as a list request can
-/// take many seconds.
-pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>> {
-    tokio::task::yield_now().await;
-    let chunk = tokio::time::timeout(SILENCE_MAX, response.chunk()).await;
-    Ok(chunk.map_err(|_| silent(SILENCE_MAX))??)
+/// The body of a list, which the server compresses if it is large.
+pub(super) struct ListBody {
+    response: Response,
+    gzip: Option<GzDecoder<Vec<u8>>>,
+    unread: Bytes,
+}
+
+impl ListBody {
+    pub(super) fn new(response: Response) -> Self {
+        let is_gzip = response.header("content-encoding") == Some("gzip");
+        let (gzip, unread) = (is_gzip.then(|| GzDecoder::new(Vec::new())), Bytes::new());
+        Self {
+            response,
+            gzip,
+            unread,
+        }
+    }
+
+    /// Reads the next chunk, which may be empty. Yields to other discovery tasks first, as a list
+    /// request can take many seconds.
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>> {
+        let damaged = |error| format!("the compressed list is damaged: {error}");
+        tokio::task::yield_now().await;
+        if self.unread.is_empty() {
+            let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
+            let Some(chunk) = chunk.map_err(|_| silent(SILENCE_MAX))?? else {
+                let rest = self.gzip.take().map(GzDecoder::finish).transpose();
+                return Ok(rest.map_err(damaged)?.map(Bytes::from));
+            };
+            self.unread = chunk;
+        }
+        let Some(gzip) = &mut self.gzip else {
+            return Ok(Some(std::mem::take(&mut self.unread)));
+        };
+        let step = self.unread.split_to(self.unread.len().min(GZIP_STEP_BYTES));
+        gzip.write_all(&step).map_err(damaged)?;
+        Ok(Some(std::mem::take(gzip.get_mut()).into()))
+    }
 }
 
 pub(super) fn silent(time: Duration) -> String {

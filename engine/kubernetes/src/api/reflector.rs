@@ -1,9 +1,11 @@
 //! Keeps a local cache of objects (`Store`) in sync with the API server: one list request, then
 //! watches that each resume from the last resource version.
 //!
+//! The list is not streamed through a watch (`sendInitialEvents`), which servers do not compress.
+//!
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
-use super::client::{ApiClient, JSON, next_chunk, silent};
+use super::client::{ApiClient, JSON, ListBody, silent};
 use super::list_reader::ListReader;
 use super::store::Store;
 use crate::objects::json::{Json, Parser};
@@ -243,7 +245,7 @@ impl<'a> Reflector<'a> {
             .open(
                 &query.resource.path(&query.namespace),
                 &[&selectors, parameters].concat(),
-                accept,
+                (accept, if self.must_list { "gzip" } else { "" }),
             )
             .await?;
         self.is_multiplexed = response.is_multiplexed();
@@ -295,12 +297,13 @@ impl<'a> Reflector<'a> {
 
     async fn read_page(
         &mut self,
-        mut response: Response,
+        response: Response,
         records: &mut Vec<Arc<Record>>,
     ) -> Result<Value> {
         let mut splitter = Splitter::of_list();
         let mut reader = ListReader::new(self.store.query.resource);
-        while let Some(chunk) = next_chunk(&mut response).await? {
+        let mut body = ListBody::new(response);
+        while let Some(chunk) = body.next().await? {
             let mut rest = &*chunk;
             while let Some(text) = splitter.next(&mut rest)? {
                 self.admit_all(reader.push(text).await?, records)?;
