@@ -1,11 +1,28 @@
-//! Bounds the number of an endpoint's tenants over all shards.
+//! Bounds the number of an endpoint's tenants, and counts their requests, over all shards.
 
 use ahash::AHashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// An endpoint's tenants, each with the number of shards that have it.
 #[derive(Debug, Default)]
-pub struct Seats(Mutex<AHashMap<Arc<str>, u32>>);
+pub struct Seats {
+    tenants: Mutex<AHashMap<Arc<str>, u32>>,
+    /// The queues that have requests in flight.
+    pub(super) senders: Count,
+    /// Their requests, and those among them that do not hang.
+    pub(super) requests: Count,
+    pub(super) prompt_requests: Count,
+}
+
+/// Counts its clones, so that what is dropped cannot stay counted.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Count(Arc<()>);
+
+impl Count {
+    pub(super) fn get(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
+}
 
 /// One shard's claim for a tenant, which ends when it is dropped.
 #[derive(Debug)]
@@ -33,7 +50,7 @@ impl Seats {
     }
 
     fn lock(&self) -> MutexGuard<'_, AHashMap<Arc<str>, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,11 @@
 //! Gives the tenants turns at sending, so that none uses up the requests of the others.
 //!
-//! A shard has a fixed *allowance* of requests in flight. A request that takes long stops counting
-//! against it, and its tenant starts no more. Tenants whose requests fail go last, with one each.
+//! The shards that are sending share `max_shards`, so each has an *allowance* of requests in
+//! flight. A request that takes long stops counting against it, and its tenant starts no more.
+//! Tenants whose requests fail go last, with one each.
 
 use super::EndpointQueue;
+use super::seats::Count;
 use super::tenant::{Tenant, gate};
 use crate::compress::request::Message;
 use crate::encode::metadata::Metadata;
@@ -16,7 +18,9 @@ use std::sync::{Arc, Weak};
 
 /// From this age on, a request counts as hanging.
 const HANGING_MS: u64 = 1_000;
-/// With the hanging ones, at most this many times the allowance are in flight. Failing tenants get
+/// A shard has this allowance whatever the others use.
+const ALLOWANCE_MIN: usize = 2;
+/// With the hanging ones, at most this many times all allowances are in flight. Failing tenants get
 /// half of that.
 const ALLOWANCES_MAX: usize = 4;
 /// About the most samples that one poll encodes.
@@ -29,6 +33,10 @@ pub(super) struct InFlight {
     id: RequestId,
     tenant: Arc<str>,
     since_ms: u64,
+    /// Its entries in the counts of `Seats`. All requests of a queue share that of the sender.
+    sender: Arc<Count>,
+    _request: Count,
+    prompt: Option<Count>,
 }
 
 #[derive(Debug, Default)]
@@ -61,9 +69,10 @@ impl EndpointQueue {
         out: &mut Vec<Request>,
     ) -> Polled {
         let mut hanging = 0;
-        for request in &self.turns.in_flight {
+        for request in &mut self.turns.in_flight {
             if now.monotonic_ms >= request.since_ms + HANGING_MS {
                 self.tenants[self.dealer.indexes[&request.tenant]].is_hanging = true;
+                request.prompt = None;
                 hanging += 1;
             }
         }
@@ -161,16 +170,26 @@ impl EndpointQueue {
     /// How many requests the stream may start while so many of all tenants are `hanging`.
     fn free_for(&self, tenant: &Tenant, stream: &Stream, hanging: usize) -> usize {
         let requests_max = self.options.endpoint.queue.requests_in_flight_max as usize;
-        let allowance = requests_max.div_ceil(self.turns.shard_count).max(2);
+        let (seats, in_flight) = (&self.dealer.seats, self.turns.in_flight.len());
+        let senders = seats.senders.get() + usize::from(in_flight == 0);
+        let of_others = seats
+            .prompt_requests
+            .get()
+            .saturating_sub(in_flight - hanging);
+        let unused = requests_max.saturating_sub(of_others);
+        let allowance = requests_max
+            .div_ceil(senders)
+            .min(unused)
+            .max(ALLOWANCE_MIN);
+        let all_max = requests_max.max(ALLOWANCE_MIN * self.turns.shard_count) * ALLOWANCES_MAX;
         let (own_max, all_max) = match (tenant.is_hanging, stream.is_failing) {
             (true, _) => return 0,
-            (false, true) => (1, allowance * ALLOWANCES_MAX / 2),
-            (false, false) => (allowance / 2, allowance * ALLOWANCES_MAX),
+            (false, true) => (1, all_max / 2),
+            (false, false) => (allowance / 2, all_max),
         };
-        let in_flight = self.turns.in_flight.len();
         (own_max.saturating_sub(tenant.in_flight))
             .min(allowance.saturating_sub(in_flight - hanging))
-            .min(all_max.saturating_sub(in_flight))
+            .min(all_max.saturating_sub(seats.requests.get()))
     }
 
     /// Sends the due requests of a tenant's stream. Returns how many samples have left its inbox.
@@ -206,10 +225,15 @@ impl EndpointQueue {
         }
         tenant.in_flight += out.len() - before;
         for request in &out[before..] {
+            let seats = &self.dealer.seats;
+            let sender = self.turns.in_flight.first().map(|one| one.sender.clone());
             self.turns.in_flight.push(InFlight {
                 id: request.id,
                 tenant: tenant.id.clone(),
                 since_ms: now.monotonic_ms,
+                sender: sender.unwrap_or_else(|| Arc::new(seats.senders.clone())),
+                _request: seats.requests.clone(),
+                prompt: Some(seats.prompt_requests.clone()),
             });
         }
         let samples = samples - stream.inbox.samples();
