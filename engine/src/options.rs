@@ -52,8 +52,10 @@ pub struct Options {
     pub config_tokens_file: Option<PathBuf>,
     /// How long to keep sending the backlog at shutdown.
     pub flush_deadline_ms: u64,
-    /// The number of shard threads; `None` means one per usable core.
+    /// The number of shard threads; `None` means that it follows the load.
     pub shards: Option<usize>,
+    /// The most shards that the load can ask for; `None` means one per usable core.
+    pub shards_max: Option<usize>,
     /// The cluster options; `None` means that this node scrapes all targets.
     pub cluster: Option<ClusterOptions>,
     /// What stands in for a missing `cluster` if the file has `lifecycler.ring`.

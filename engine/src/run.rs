@@ -2,12 +2,12 @@
 //! until shutdown.
 
 use crate::control::{
-    Control, Gossip, Listeners, LogSender, Service, Shards, Threads, has_saved_fences,
+    Control, Gossip, Launcher, Listeners, LogSender, Scaling, Service, Threads, has_saved_fences,
 };
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
-use crate::options::{Options, RunError, files_for_shards};
+use crate::options::{Options, RunError};
 use crate::server::Sites;
-use crate::storage::{Storage, StorageError, WatchedFolder, destinations};
+use crate::storage::{Storage, StorageError, WatchedFolder, destinations, former_logs};
 use crate::{follow, task};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
@@ -16,11 +16,8 @@ use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::Io;
-use ringscrape_shard::internal::{
-    Folder, FromShard, MAILBOX_MESSAGES_MAX, Message, ShardHandle, ShardIndex, Shared,
-    uring_refused_for,
-};
-use ringscrape_shard::{OldShardLog, ShardOptions, memory};
+use ringscrape_shard::internal::{Folder, Shared, uring_refused_for};
+use ringscrape_shard::memory;
 use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -54,14 +51,10 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     crate::discovery_kinds::register_kinds();
     let shared = Shared::of_process();
     let cores = usable_cores();
-    let shard_count = options
-        .shards
-        .unwrap_or_else(|| shards_default(&cores))
-        .max(1);
-    // Pin shards to cores only if there is a shard for every core. Otherwise several processes
-    // might all pin their shards to the same few cores.
-    let are_pinned = shard_count >= cores.len();
-    let uring_refused = || uring_refused_for(shard_count, are_pinned);
+    raise_nofile_limit();
+    let scaling = Scaling::new(&options, cores_in_quota(&cores), shared.clone());
+    let shard_count = scaling.first_count(has_saved_fences(&options.storage_path));
+    let uring_refused = || uring_refused_for(scaling.max, scaling.max >= cores.len());
     let (io, refused) = match options.io {
         Some(Io::Uring) => match uring_refused() {
             None => (Io::Uring, None),
@@ -73,7 +66,6 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     let mut config = options.load_config()?;
     let sites = Sites::load(options.web_config_file.as_deref());
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
-    raise_nofile_limit();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -110,36 +102,21 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
         // The service knows the file's endpoints as they are configured, as after a reload.
         let known = destinations::resume(storage.path(), &mut config.remote_write);
         let is_holding = options.cluster.is_some() && has_saved_fences(storage.path());
-        let former = storage.former_logs(shard_count, is_holding)?;
-        let former: Arc<[OldShardLog]> = former.into();
-        let (reports, reported) = mpsc::channel::<(ShardIndex, FromShard)>(MAILBOX_MESSAGES_MAX);
-        let connections_max = connections_max(shard_count);
-        // Pause scraping after a stall of half the failure detection time, the earliest at which
-        // other nodes can declare this node dead.
-        let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
-        let standstill_ms = detection_ms / 2;
-        let mut shards = Vec::with_capacity(shard_count);
-        for shard in 0..shard_count {
-            let options = ShardOptions {
-                shard,
-                shard_count,
-                io,
-                core: are_pinned.then(|| cores[shard % cores.len()]),
-                former: former.clone(),
-                storage_path: storage.path().to_owned(),
-                sync: options.sync,
-                retention_bytes_max: options.retention_bytes_max.div_ceil(shard_count as u64),
-                retention_age_ms_max: options.retention_age_ms_max,
-                connections_max,
-                standstill_ms,
-            };
-            let thread = ShardHandle::start(options, shared.clone(), reports.clone());
-            let failed = |reason| RunError::start(&format!("shard {shard}"), &reason);
-            shards.push(thread.map_err(failed)?);
-        }
-        drop(reports);
+        let former = former_logs(storage.path(), shard_count, is_holding)?.into();
+        warn_of_few_files();
         let storage_path = storage.path().to_owned();
-        let folder = watch(storage, &shards).await?;
+        let folder = WatchedFolder::new(storage);
+        let launcher = Launcher {
+            io,
+            cores,
+            shared: shared.clone(),
+            folder: folder.clone(),
+        };
+        let shards = launcher.start(&options, (shard_count, former), || None)?;
+        // Open the files that are there already. `claim` logs its errors.
+        let _ = folder.claim();
+        let watched = folder.watch();
+        watched.map_err(|error| RunError::start("the storage thread", &error))?;
         let scheme = if sites.current().has_tls() {
             "https"
         } else {
@@ -168,9 +145,10 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
         }
         let threads = Threads {
             network,
-            shards: Shards::new(shards, reported, shared.clone()).inspected(options.shows_bodies),
+            shards: shards.inspected(options.shows_bodies),
             gossip,
-            folder: folder.clone(),
+            launcher,
+            scaling,
         };
         Control::new(Arc::new(options), (config, known), sites, threads, service)
             .run(listeners)
@@ -187,22 +165,6 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
     // Do not wait for blocking threads: a hung call must not delay the exit.
     runtime.shutdown_background();
     result
-}
-
-/// Starts to watch the storage folder and the shards' logs.
-async fn watch(storage: Storage, shards: &[ShardHandle]) -> Result<Arc<WatchedFolder>, RunError> {
-    // Segments are kept open with up to a hundredth of the descriptors.
-    let share = nofile_limits().0 as usize / 100 / shards.len();
-    let folder = WatchedFolder::new(storage, share.clamp(4, 256));
-    // Open the files that are there already. `claim` logs its errors.
-    let _ = folder.claim();
-    for shard in shards {
-        // A shard that has ended reports that by itself.
-        let _ = shard.mailbox.send(Message::WatchLog(folder.clone())).await;
-    }
-    let watched = folder.watch();
-    watched.map_err(|error| RunError::start("the storage thread", &error))?;
-    Ok(folder)
 }
 
 /// The listen backlog: how many connections may wait to be accepted.
@@ -280,15 +242,8 @@ fn serve(
     service.map_err(|reason| RunError::start("the scraping service", &reason))
 }
 
-/// Open files that each shard needs besides its connections to targets.
-const FILES_PER_SHARD: u64 = 24;
-
-/// How many connections one shard may keep open: its share of the process's open file limit, after
-/// reserving descriptors for the log, the API, remote write and lookups of host names.
-fn connections_max(shard_count: usize) -> usize {
+fn warn_of_few_files() {
     let (limit, _) = nofile_limits();
-    let reserved = FILES_PER_SHARD * shard_count as u64;
-    let usable = files_for_shards(limit).saturating_sub(reserved) as usize;
     if limit < 1024 {
         warn!(
             limit,
@@ -296,11 +251,10 @@ fn connections_max(shard_count: usize) -> usize {
              unit) to more than the number of targets"
         );
     }
-    (usable / shard_count).max(1)
 }
 
-/// The default shard count: one for each usable core, or fewer if the cgroup has a CPU quota.
-fn shards_default(cores: &[usize]) -> usize {
+/// The number of usable cores, or fewer if the cgroup has a CPU quota.
+fn cores_in_quota(cores: &[usize]) -> usize {
     let usable = std::thread::available_parallelism().map_or(cores.len(), usize::from);
     usable.min(cores.len())
 }
@@ -328,19 +282,8 @@ mod tests {
             set.set(last).unwrap();
             nix::sched::sched_setaffinity(Pid::from_raw(0), &set).unwrap();
             let cores = usable_cores();
-            (shards_default(&cores), cores)
+            (cores_in_quota(&cores), cores)
         });
         assert_eq!(pinned.join().unwrap(), (1, vec![last]));
-    }
-
-    #[test]
-    fn scrapes_leave_descriptors_for_lookups_and_the_log() {
-        let (limit, _) = nofile_limits();
-        let lookups = ringscrape_shard::internal::lookup_sockets_max(limit);
-        assert!(connections_max(1) as u64 + lookups + 192 <= limit);
-        assert_eq!(
-            [100, 1_024, 262_144].map(files_for_shards),
-            [0, 768, 253_760]
-        );
     }
 }

@@ -162,88 +162,6 @@ impl Storage {
         })
     }
 
-    /// Prepares the directory for `shard_count` shards, and returns the logs that were written with
-    /// a different shard count, oldest first.
-    ///
-    /// A target's records are in its shard's log, and its samples must be sent in order. When the
-    /// shard count changes, a target may move to another log while its old one is still unsent. So
-    /// the old directories are set aside, to be sent before the new ones.
-    ///
-    /// With `keeps_url_keys`, logs in which target keys include the URL stay in use. That suits a
-    /// process that only sends, and a node that holds samples back, which it can do only in its
-    /// current logs.
-    ///
-    /// # Errors
-    /// The saved shard count cannot be read or written, or a directory cannot be moved.
-    pub(crate) fn former_logs(
-        &self,
-        shard_count: usize,
-        keeps_url_keys: bool,
-    ) -> Result<Vec<OldShardLog>, StorageError> {
-        let wal = self.path.join("wal");
-        let file = wal.join("shards");
-        std::fs::create_dir_all(&wal).map_err(io("create", &wal))?;
-        let present = format!("{shard_count} {SHARING}");
-        let mut is_same = false;
-        let before = match std::fs::read_to_string(&file) {
-            Ok(text) => {
-                let is_by_url = text.trim() == format!("{shard_count} {SHARING_BY_URL}");
-                is_same = text.trim() == present || is_by_url && keeps_url_keys;
-                Some(parse_shard_count(&text).map_err(io("parse", &file))?)
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(io("read", &file)(error)),
-        };
-        if !is_same {
-            if let Some(before) = before {
-                let generation = set_aside(&wal)?;
-                info!(
-                    shards = shard_count,
-                    before,
-                    former = %generation.display(),
-                    "the number of shards or the mapping of targets to shards has changed; the old \
-                     WALs are sent first and then deleted"
-                );
-            }
-            // Write the shard count last, and atomically. After a crash before this point, the next
-            // start still sees the old count and finishes moving the directories.
-            write_synced(&file, format!("{present}\n").as_bytes(), USUAL_MODE)
-                .map_err(io("write", &file))?;
-        }
-        let mut former = Vec::new();
-        for (name, dir) in folders(&wal)? {
-            let Some(generation) = number_after(&name, GENERATION_PREFIX) else {
-                continue;
-            };
-            for (name, dir) in folders(&dir)? {
-                if number_after(&name, "shard-").is_some() {
-                    former.push(OldShardLog { generation, dir });
-                }
-            }
-        }
-        former.sort_unstable_by(|a, b| (a.generation, &a.dir).cmp(&(b.generation, &b.dir)));
-        self.number_on(&former, shard_count)?;
-        Ok(former)
-    }
-
-    /// Makes the segment numbers of new logs begin above those of the `former` ones, so that saved
-    /// fences and other nodes' marks keep their meaning. An empty segment file does that.
-    fn number_on(&self, former: &[OldShardLog], shard_count: usize) -> Result<(), StorageError> {
-        // The shard that has to read a directory reports it if it cannot.
-        let next = |dir: &Path| next_segment(&FsStorage, dir).ok();
-        let Some(above) = former.iter().filter_map(|log| next(&log.dir)).max() else {
-            return Ok(());
-        };
-        for dir in (0..shard_count).map(|shard| shard_dir(&self.path, shard)) {
-            std::fs::create_dir_all(&dir).map_err(io("create", &dir))?;
-            if next(&dir) == Some(1) {
-                let file = segment_path(&dir, above.saturating_add(1));
-                File::create(&file).map_err(io("create", &file))?;
-            }
-        }
-        Ok(())
-    }
-
     /// The shard count with which the log in `path` was written.
     ///
     /// # Errors
@@ -258,6 +176,88 @@ impl Storage {
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Prepares a locked `path` for `shard_count` shards, and returns the logs that were written with
+/// a different shard count, oldest first.
+///
+/// A target's records are in its shard's log, and its samples must be sent in order. When the
+/// shard count changes, a target may move to another log while its old one is still unsent. So
+/// the old directories are set aside, to be sent before the new ones.
+///
+/// With `keeps_url_keys`, logs in which target keys include the URL stay in use. That suits a
+/// process that only sends, and a node that holds samples back, which it can do only in its
+/// current logs.
+///
+/// # Errors
+/// The saved shard count cannot be read or written, or a directory cannot be moved.
+pub(crate) fn former_logs(
+    path: &Path,
+    shard_count: usize,
+    keeps_url_keys: bool,
+) -> Result<Vec<OldShardLog>, StorageError> {
+    let wal = path.join("wal");
+    let file = wal.join("shards");
+    std::fs::create_dir_all(&wal).map_err(io("create", &wal))?;
+    let present = format!("{shard_count} {SHARING}");
+    let mut is_same = false;
+    let before = match std::fs::read_to_string(&file) {
+        Ok(text) => {
+            let is_by_url = text.trim() == format!("{shard_count} {SHARING_BY_URL}");
+            is_same = text.trim() == present || is_by_url && keeps_url_keys;
+            Some(parse_shard_count(&text).map_err(io("parse", &file))?)
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => return Err(io("read", &file)(error)),
+    };
+    if !is_same {
+        if let Some(before) = before {
+            let generation = set_aside(&wal)?;
+            info!(
+                shards = shard_count,
+                before,
+                former = %generation.display(),
+                "the number of shards or the mapping of targets to shards has changed; the old \
+                 WALs are sent first and then deleted"
+            );
+        }
+        // Write the shard count last, and atomically. After a crash before this point, the next
+        // start still sees the old count and finishes moving the directories.
+        write_synced(&file, format!("{present}\n").as_bytes(), USUAL_MODE)
+            .map_err(io("write", &file))?;
+    }
+    let mut former = Vec::new();
+    for (name, dir) in folders(&wal)? {
+        let Some(generation) = number_after(&name, GENERATION_PREFIX) else {
+            continue;
+        };
+        for (name, dir) in folders(&dir)? {
+            if number_after(&name, "shard-").is_some() {
+                former.push(OldShardLog { generation, dir });
+            }
+        }
+    }
+    former.sort_unstable_by(|a, b| (a.generation, &a.dir).cmp(&(b.generation, &b.dir)));
+    number_on(path, &former, shard_count)?;
+    Ok(former)
+}
+
+/// Makes the segment numbers of new logs begin above those of the `former` ones, so that saved
+/// fences and other nodes' marks keep their meaning. An empty segment file does that.
+fn number_on(path: &Path, former: &[OldShardLog], shard_count: usize) -> Result<(), StorageError> {
+    // The shard that has to read a directory reports it if it cannot.
+    let next = |dir: &Path| next_segment(&FsStorage, dir).ok();
+    let Some(above) = former.iter().filter_map(|log| next(&log.dir)).max() else {
+        return Ok(());
+    };
+    for dir in (0..shard_count).map(|shard| shard_dir(path, shard)) {
+        std::fs::create_dir_all(&dir).map_err(io("create", &dir))?;
+        if next(&dir) == Some(1) {
+            let file = segment_path(&dir, above.saturating_add(1));
+            File::create(&file).map_err(io("create", &file))?;
+        }
+    }
+    Ok(())
 }
 
 fn parse_shard_count(text: &str) -> std::io::Result<usize> {
@@ -379,7 +379,7 @@ mod tests {
         let storage = Storage::lock(dir.path()).unwrap();
         let mut highest = 0;
         for shard_count in [2, 3, 1] {
-            storage.former_logs(shard_count, false).unwrap();
+            former_logs(storage.path(), shard_count, false).unwrap();
             let dirs = Vec::from_iter((0..shard_count).map(|shard| shard_dir(dir.path(), shard)));
             let first = |dir: &PathBuf| ringscrape_shard::log::prepare(dir).unwrap();
             assert!(dirs.iter().all(|dir| first(dir) > highest));
@@ -413,7 +413,7 @@ mod tests {
             }
         };
         let former = |shards| {
-            let logs = storage.former_logs(shards, false).unwrap();
+            let logs = former_logs(storage.path(), shards, false).unwrap();
             let name = |log: &OldShardLog| {
                 let dir = log.dir.strip_prefix(&wal).unwrap();
                 (log.generation, dir.display().to_string())
@@ -447,7 +447,9 @@ mod tests {
         std::fs::write(folder.path().join("wal/shards"), "1\n").unwrap();
         assert_eq!(former(1).last(), Some(&log(4, 0)));
         std::fs::write(folder.path().join("wal/shards"), "x").unwrap();
-        let error = storage.former_logs(8, false).unwrap_err().to_string();
+        let error = former_logs(storage.path(), 8, false)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("not a shard count"), "{error}");
     }
 

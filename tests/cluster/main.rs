@@ -12,6 +12,7 @@ mod demo;
 mod discovery;
 mod faults;
 mod forgetting;
+mod growth;
 mod names;
 mod pages;
 mod planned;

@@ -19,6 +19,7 @@ mod histograms;
 mod io;
 mod kubernetes;
 mod lifecycle;
+mod limits;
 mod listed;
 mod liveness;
 mod memory;

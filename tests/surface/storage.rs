@@ -16,11 +16,11 @@ use ringscrape_tests::{net, wait};
 use crate::{LIMIT, one_job, ringscrape, subject};
 
 /// A memory file system of a fixed size; unmounted when dropped.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// `None`, with the reason printed, where mounting is not permitted.
-    fn mount(at: &Path, bytes: u64) -> Option<Self> {
+    pub(crate) fn mount(at: &Path, bytes: u64) -> Option<Self> {
         std::fs::create_dir_all(at).expect("cannot make a directory");
         let target = CString::new(at.as_os_str().as_bytes()).expect("a path without NUL");
         let size = CString::new(format!("size={bytes}")).expect("no NUL");
@@ -43,7 +43,7 @@ impl SmallDisk {
     }
 
     /// Fills all space with one file.
-    fn fill(&self) -> PathBuf {
+    pub(crate) fn fill(&self) -> PathBuf {
         let path = self.0.join("filler");
         let mut file = std::fs::File::create(&path).expect("cannot create a file");
         let piece = [0; 4096];

@@ -5,7 +5,8 @@ use crate::caps::Cap;
 use crate::cursor::CursorSet;
 use crate::error::{Damage, ReadError};
 use crate::format::{CURSOR_FILE, QUARANTINE_DIR};
-use crate::log::{EndpointCap, Loss};
+use crate::log::{EndpointCap, Loss, ShardLog};
+use crate::quota::{Measure, Quota};
 use crate::recovery::{Recovered, recover, recover_readable, samples_between, write_cursors};
 use crate::scrape::Position;
 use crate::segment::header::file_name;
@@ -34,6 +35,7 @@ pub struct Backlog {
     end: Position,
     /// An endpoint's samples in a segment, once `cut` has counted them.
     counted: BTreeMap<(Box<str>, u64), u64>,
+    quota: Quota,
 }
 
 impl Backlog {
@@ -70,7 +72,14 @@ impl Backlog {
             set_aside: BTreeSet::new(),
             unreadable: found.unreadable,
             counted: BTreeMap::new(),
+            quota: Quota::default(),
         }
+    }
+
+    /// Makes size limits apply to this log together with `live` and the logs that share its limits.
+    #[doc(hidden)]
+    pub fn share_limits_with(&mut self, live: &ShardLog) {
+        self.quota = live.quota.sibling();
     }
 
     /// The path of the log directory.
@@ -165,6 +174,12 @@ impl Backlog {
         let Some(low_water) = self.cursors.low_water(self.end) else {
             return Vec::new();
         };
+        let bytes_max = bytes_max.map(|max| self.segments.allowance(&self.quota, max));
+        for cursor in self.cursors.holding() {
+            let (bytes, _) = self.segments.held(cursor.low_water);
+            self.quota
+                .total(Measure::HeldBy(cursor.endpoint.clone()), bytes);
+        }
         let deletions = self
             .segments
             .retain(bytes_max, oldest_ms, low_water, self.end);
@@ -211,10 +226,15 @@ impl Backlog {
         let is_held = |info: &&SegmentInfo| Position::new(info.segment, info.data_end) > low_water;
         let held = || self.segments.iter().filter(is_held);
         let mut bytes: u64 = cap.bytes_max.map_or(0, |_| held().map(&mut bytes_of).sum());
+        let bytes_max = cap.bytes_max.map(|max| {
+            let sizes = held().map(|info| (info.last_ms(), bytes_of(info)));
+            self.quota
+                .allowance(cap.measure(), (bytes, sizes.collect()), max)
+        });
         let mut losses = Vec::new();
         for info in held() {
             let is_old = |max| now_ms.saturating_sub(info.last_ms()) > max;
-            let cap = match cap.bytes_max.is_some_and(|max| bytes > max) {
+            let cap = match bytes_max.is_some_and(|max| bytes > max) {
                 true => Cap::EndpointBytes,
                 false if cap.age_ms_max.is_some_and(is_old) => Cap::EndpointAge,
                 false => break,

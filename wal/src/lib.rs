@@ -18,6 +18,8 @@ pub mod cursor;
 pub mod log;
 mod moved;
 pub mod pool;
+#[doc(hidden)]
+pub mod quota;
 pub mod segments;
 pub mod share;
 pub mod tail;

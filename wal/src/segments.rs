@@ -1,6 +1,7 @@
 //! Tracks the segments of a directory, how far each can be read, and which can be deleted.
 
 use crate::format::FRAMES_START;
+use crate::quota::{Measure, Quota};
 use crate::scrape::Position;
 use std::collections::BTreeMap;
 
@@ -283,6 +284,13 @@ impl Segments {
                 lost: None,
             })
             .collect()
+    }
+
+    /// The bytes that these segments may keep of a limit on all logs of `quota`.
+    pub(crate) fn allowance(&self, quota: &Quota, bytes_max: u64) -> u64 {
+        let settled = self.iter().take_while(|info| info.settled);
+        let sizes = settled.map(|info| (info.last_ms(), info.bytes.into()));
+        quota.allowance(Measure::Disk, (self.bytes, sizes.collect()), bytes_max)
     }
 
     /// Removes the oldest closed, fully written segments until the log is within its size and age

@@ -43,6 +43,8 @@ pub struct Aggregator {
     is_list_old: bool,
     swept_ms: i64,
     has_stopped: bool,
+    /// Whether the shards stop only to be replaced.
+    expects_new_shards: bool,
 }
 
 impl Aggregator {
@@ -70,6 +72,7 @@ impl Aggregator {
             is_list_old: false,
             swept_ms: now_ms,
             has_stopped: false,
+            expects_new_shards: false,
         }
     }
 
@@ -111,6 +114,29 @@ impl Aggregator {
             .collect()
     }
 
+    /// Lets the rules go on past the next stop of the shards, until `replace_shards`. Returns false
+    /// and does nothing while a rule is beginning, ending or behind.
+    #[doc(hidden)]
+    pub fn expect_new_shards(&mut self) -> bool {
+        let oldest_ms = self.process.now_ms - LEAD_MS_MAX;
+        let is_current = |shard: &Shard| shard.behind_ms.is_none_or(|at_ms| at_ms > oldest_ms);
+        self.expects_new_shards =
+            self.shards.iter().all(is_current) && self.rules.iter().all(Running::is_steady);
+        self.expects_new_shards
+    }
+
+    /// Goes on in the new logs of `count` shards, and returns the first messages for those.
+    #[doc(hidden)]
+    pub fn replace_shards(&mut self, count: usize) -> Vec<(usize, Reply)> {
+        (self.has_stopped, self.expects_new_shards) = (false, false);
+        self.shards = vec![Shard::default(); count];
+        self.rules
+            .iter_mut()
+            .for_each(|rule| rule.replace_shards(count));
+        let reply = |shard| Some((shard, self.complete(shard, Reply::default())?));
+        (0..count).filter_map(reply).collect()
+    }
+
     /// Whether it has settings, and no rule is left.
     pub fn is_idle(&self) -> bool {
         self.settings.generation > 0 && self.rules.is_empty()
@@ -150,8 +176,8 @@ impl Aggregator {
     ) -> Vec<u8> {
         let question: Question = inquiry::decode(question).unwrap_or_default();
         let (mut answer, mut room_bytes) = (Answer::new(), PARCEL_BYTES_MAX);
-        for own in (self.rules.iter_mut()).filter(|own| own.removed.is_none() && !self.has_stopped)
-        {
+        let goes_on = !self.has_stopped || self.expects_new_shards;
+        for own in (self.rules.iter_mut()).filter(|own| own.removed.is_none() && goes_on) {
             let id = own.rule.parcel_id();
             if let Some(asked) = question.get(&id) {
                 own.set_time(now_ms);
@@ -293,6 +319,10 @@ impl Aggregator {
             let last = rule.end_if_removed(checkpoints);
             let goes_on = last.is_none();
             records.extend(last.unwrap_or_else(|| match self.has_stopped {
+                true if self.expects_new_shards => {
+                    rule.save(false, jobs_hash, checkpoints);
+                    Vec::new()
+                }
                 true => rule.stop(jobs_hash, checkpoints),
                 false => rule.advance(jobs_hash, checkpoints),
             }));

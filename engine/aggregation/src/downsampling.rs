@@ -21,7 +21,7 @@ pub(crate) enum Kept {
 }
 
 /// What one target has had kept in its present interval.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Thinning {
     /// The number of the interval, whether the last scrape succeeded, and its series.
     last: Option<(i64, bool, Arc<Layout>)>,

@@ -38,7 +38,7 @@ pub struct Scraped {
 }
 
 /// What is known of one target.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Known {
     /// Those of the last successful scrape.
     settings: u64,
@@ -96,6 +96,17 @@ impl Intake {
             usual.for_each(|own| (own.standing, own.usual_for) = (Standing::First, before));
         }
         self.notes = serial.map(|_| self.notes.take().unwrap_or_default());
+    }
+
+    /// Takes over what a retired shard knew of the targets whose key `is_own`. Call it after
+    /// `configure`.
+    #[doc(hidden)]
+    pub fn inherit(&mut self, old: &Self, is_own: &dyn Fn(u64) -> bool) {
+        let known = old.targets.iter().filter(|(key, _)| is_own(**key));
+        self.targets
+            .extend(known.map(|(key, known)| (*key, known.clone())));
+        self.unassigned
+            .extend(old.unassigned.iter().filter(|(key, _)| is_own(*key)));
     }
 
     /// Whether any endpoint has a rule.

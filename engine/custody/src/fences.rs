@@ -2,6 +2,7 @@
 
 use crate::marks::{id_at, number_of, time_of};
 use crate::protocol::{Mark, Notice, Source};
+use ringscrape_assignment::shard_of;
 use ringscrape_cluster::Now;
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
@@ -21,6 +22,17 @@ pub(crate) const START_MS: u64 = 10_000;
 
 /// The keys of targets, by shard.
 pub type Targets = Arc<[Arc<[u64]>]>;
+
+pub(crate) fn by_shard(keys: &[u64], shard_count: usize) -> Targets {
+    if keys.first() == Some(&EVERY_TARGET) {
+        return vec![Arc::from([EVERY_TARGET]); shard_count].into();
+    }
+    let mut targets = vec![Vec::new(); shard_count];
+    for key in keys {
+        targets[shard_of(*key, shard_count)].push(*key);
+    }
+    targets.into_iter().map(Arc::from).collect()
+}
 
 /// Holds back the records of some targets until another log has been sent up to a mark.
 #[derive(Debug)]
@@ -187,6 +199,11 @@ impl SavedFences {
             let Some(from) = &fence.from else {
                 continue;
             };
+            // The number of shards may have changed while the fence was being closed.
+            let targets = match fence.targets.len() == from.len() {
+                true => fence.targets.clone(),
+                false => by_shard(&Vec::from_iter(fence.keys()), from.len()),
+            };
             let part = |(targets, from): (&Arc<[u64]>, &Position)| Part {
                 targets: targets.clone(),
                 segment: from.segment,
@@ -195,7 +212,7 @@ impl SavedFences {
             (file.0.entry(fence.source.node.clone()).or_default()).push(Saved {
                 id: fence.id,
                 mark: fence.mark.clone(),
-                parts: fence.targets.iter().zip(&**from).map(part).collect(),
+                parts: targets.iter().zip(&**from).map(part).collect(),
                 log: fence.source.log.clone(),
                 is_after_crash: fence.is_after_crash,
                 since_ms: Some(fence.source_since_ms),

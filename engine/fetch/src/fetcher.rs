@@ -250,6 +250,13 @@ impl<D: Driver> Fetcher<D> {
         Some(exchange.phase())
     }
 
+    /// Replaces `FetcherLimits::connections_max`, and closes idle connections beyond it.
+    #[doc(hidden)]
+    pub fn set_connections_max(&mut self, connections_max: usize) {
+        self.limits.connections_max = connections_max;
+        while self.connections > connections_max && self.close_an_idle_connection() {}
+    }
+
     /// Connections open or being made, idle ones included.
     pub fn connections(&self) -> usize {
         self.connections

@@ -257,7 +257,7 @@ metrics! {
     WAL_ORPHANED = Gauge "ringscrape_wal_orphaned_samples" ["remote_name"]
         "Unsent samples of an endpoint that was removed without a successor. After 24 hours they are deleted and counted in ringscrape_wal_lost_samples_total with the cause no_successor. Absent if there are none.";
     WAL_CAP_RATIO = Gauge "ringscrape_wal_cap_ratio" ["remote_name", "cause"]
-        "The endpoint's backlog as a fraction of a configured limit, in the shard where it is highest. The cause names the limit: retention_bytes (--storage.retention-bytes), retention_age (--storage.retention-hours), or max_disk_usage and sample_age_limit from queue_config. A warning is logged from 0.8. Above 1 the oldest samples are deleted and counted in ringscrape_wal_lost_samples_total (retention limits) or prometheus_remote_storage_samples_dropped_total (queue_config limits). Absent if no limit is set.";
+        "The endpoint's backlog as a fraction of a configured limit. The cause names the limit: retention_bytes (--storage.retention-bytes), retention_age (--storage.retention-hours), or max_disk_usage and sample_age_limit from queue_config. A warning is logged from 0.8. Above 1 the oldest samples are deleted and counted in ringscrape_wal_lost_samples_total (retention limits) or prometheus_remote_storage_samples_dropped_total (queue_config limits). Absent if no limit is set.";
     WAL_SYNC_SECONDS = Counter "ringscrape_wal_sync_seconds_total" []
         "Time spent waiting for syncs, in seconds.";
     WAL_SYNCS = Counter "ringscrape_wal_syncs_total" []

@@ -23,7 +23,16 @@ pub fn monotonic_ms() -> u64 {
 
 /// Microseconds on the monotonic clock, counted from an arbitrary starting point.
 pub fn monotonic_us() -> u64 {
-    let time = ClockId::CLOCK_MONOTONIC.now();
-    let time = time.expect("BUG: Linux always has CLOCK_MONOTONIC");
+    read_us(ClockId::CLOCK_MONOTONIC)
+}
+
+/// The CPU time that the calling thread has used, in microseconds.
+#[doc(hidden)]
+pub fn thread_cpu_us() -> u64 {
+    read_us(ClockId::CLOCK_THREAD_CPUTIME_ID)
+}
+
+fn read_us(clock: ClockId) -> u64 {
+    let time = clock.now().expect("BUG: Linux always has this clock");
     time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }

@@ -6,18 +6,21 @@
 //!
 //! A shard stops when its mailbox closes. So what may outlive the control loop has a weak sender.
 
+use crate::delivery::retired::RetiredDelivery;
 use crate::delivery::{aggregating, routing};
 use crate::inspection::{Task, questions};
 use crate::interface::figures::ShardFigures;
 use crate::interface::status::{TargetMetadata, TargetStatus};
 use crate::interface::{AccessAnswer, CompactAssignment, Condition, CostReport, Link, Removal};
 use crate::log::folder::Folder;
+use crate::scraping::retired::RetiredScrapes;
 use crate::scraping::series_limits;
 use futures_util::future::BoxFuture;
 use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::task;
 use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::stats::LogStats;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -95,6 +98,12 @@ pub enum Message {
     /// Shut down: send pending samples until the deadline (milliseconds since the Unix epoch), then
     /// exit.
     Stop { deadline_ms: i64 },
+    /// Asks whether the shard can retire now. Fences are in the way unless it is urgent (`true`).
+    CanRetire(bool, oneshot::Sender<bool>),
+    /// Asks for what the next shards need of this one, once it has stopped.
+    Retire(oneshot::Sender<Retired>),
+    /// Go on from these shards, with these settings of aggregation. It must be the first message.
+    Inherit(Arc<[Retired]>, aggregating::Message),
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
@@ -130,6 +139,14 @@ pub enum Message {
     Aggregation(aggregating::Message),
     /// A message from [`Questions`], with the place that it takes.
     Question(Box<Message>, OwnedSemaphorePermit),
+}
+
+/// What a shard leaves to those that replace it, besides its log.
+#[derive(Debug)]
+pub struct Retired {
+    pub(crate) scrapes: RetiredScrapes,
+    pub(crate) delivery: RetiredDelivery,
+    pub(crate) log: LogStats,
 }
 
 impl Message {

@@ -13,7 +13,7 @@ use crate::clock;
 use crate::delivery::aggregating::Aggregating;
 use crate::delivery::{Delivery, JobDone, routing};
 use crate::executor::{self, Sleeper};
-use crate::inbox::{Inbox, Message};
+use crate::inbox::{Inbox, Message, Retired};
 use crate::inspection::{Inspection, View};
 use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
@@ -23,18 +23,21 @@ use crate::log::reads::Reads;
 use crate::log::shard_dir;
 use crate::memory::budget::Budget;
 use crate::memory::heap;
+use crate::scraping::open_files::OpenFiles;
 use crate::scraping::ticks::{TICK_MS, Ticks};
 use crate::scraping::{self, Fetcher, Scrapes};
 use crate::shared::Shared;
 use crate::targets::totals::Totals;
-use ringscrape_fetch::FetcherLimits;
+use ringscrape_assignment::shard_of;
 use ringscrape_runtime::task;
 use ringscrape_wal::log::{LogOptions, ShardLog};
+use ringscrape_wal::quota::Quota;
 use ringscrape_wal::storage::FsStorage;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -55,12 +58,16 @@ const FREED_BYTES_MIN: usize = 1 << 20;
 /// The rooms of one shard, and the state of its loop.
 pub(crate) struct Shard {
     index: ShardIndex,
+    shard_count: usize,
+    /// The CPU time of all shards, and that of this thread when it was last looked at.
+    cpu_us: (Arc<AtomicU64>, u64),
     budget: Arc<Budget>,
     inbox: Box<dyn Inbox>,
     /// A message received just before sleeping, to be handled in the next iteration.
     message: Option<Message>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     fetcher: Fetcher,
+    open_files: OpenFiles,
     ticks: Ticks,
     scrapes: Scrapes,
     log: Rc<RefCell<ShardLog>>,
@@ -75,6 +82,7 @@ pub(crate) struct Shard {
     sleeper: Sleeper,
     /// Receives the shard's final counters and gauges when it stops.
     last_figures: Option<oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>>,
+    retiring: Option<oneshot::Sender<Retired>>,
     stop_deadline_ms: Option<i64>,
     sweep_at_ms: u64,
     /// Bytes freed since memory was last returned to the operating system.
@@ -93,17 +101,17 @@ impl Shard {
         inbox: Box<dyn Inbox>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
     ) -> Result<Self, String> {
-        let limits = FetcherLimits {
-            connections_max: options.connections_max,
-            ..FetcherLimits::default()
-        };
-        let fetcher = Fetcher::with_driver(scraping::sockets(options.io)?, limits);
+        let shard_count = options.shard_count.max(1);
+        let fetcher = Fetcher::with_driver(scraping::sockets(options.io)?, Default::default());
+        let all_targets = routing::shared(&shared.target_counts, options.storage_path.clone());
+        let connections_max = options.connections_max.saturating_mul(shard_count);
         let sleeper = Sleeper::new().map_err(|error| format!("cannot create a timer: {error}"))?;
         let dir = shard_dir(&options.storage_path, options.shard);
         // While the disk fails, the unsent records of all shards may take an eighth of the memory.
-        let share = shared.budget.limit().bytes / 8 / options.shard_count.max(1) as u64;
+        let share = shared.budget.limit().bytes / 8 / shard_count as u64;
+        let disk_bytes = (options.retention_bytes_max).saturating_mul(shard_count as u64);
         let log_options = LogOptions {
-            retention_bytes_max: Some(options.retention_bytes_max).filter(|max| *max > 0),
+            retention_bytes_max: Some(disk_bytes).filter(|max| *max > 0),
             retention_age_ms_max: i64::try_from(options.retention_age_ms_max)
                 .ok()
                 .filter(|max| *max > 0),
@@ -111,6 +119,9 @@ impl Shard {
             ..LogOptions::default()
         };
         let (log, log_tasks) = LogTasks::open(dir, options.sync, log_options)?;
+        let usage = routing::shared(&shared.usages, options.storage_path.clone());
+        log.borrow_mut()
+            .share_limits(Quota::new(usage, shard_count as u64));
         let (index, run_start) = (options.shard, log.borrow().end());
         let reads = Reads::default();
         let delivery = Delivery::new(
@@ -123,6 +134,8 @@ impl Shard {
         .reading_from(Arc::new(reads.clone()));
         Ok(Self {
             index,
+            shard_count,
+            cpu_us: (shared.cpu_us, 0),
             budget: shared.budget.clone(),
             aggregating: Aggregating::new(&delivery),
             delivery,
@@ -139,6 +152,7 @@ impl Shard {
             message: None,
             reports,
             fetcher,
+            open_files: OpenFiles::new(connections_max, all_targets),
             ticks: Ticks::default(),
             log,
             log_tasks,
@@ -147,6 +161,7 @@ impl Shard {
             totals: Totals::default(),
             sleeper,
             last_figures: None,
+            retiring: None,
             stop_deadline_ms: None,
             sweep_at_ms: 0,
             bytes_freed: 0,
@@ -182,6 +197,8 @@ impl Shard {
                     .apply_endpoints(&mut self.log.borrow_mut(), sending_now());
             }
             if self.stop_deadline_ms.is_none() {
+                let share = self.open_files.share_for(self.scrapes.targets().len());
+                self.fetcher.set_connections_max(share);
                 self.scrapes.advance(&mut self.fetcher, now);
             }
             let mut more = self
@@ -231,6 +248,17 @@ impl Shard {
             self.sleep(Duration::from_millis(1)).await?;
         }
         self.delivery.finish(sending_now());
+        if let Some(answer) = self.retiring.take() {
+            let mut log = self.log.borrow_mut();
+            // The next shards count its segments, perhaps before it is dropped.
+            log.share_limits(Quota::default());
+            let _ = answer.send(Retired {
+                scrapes: self.scrapes.retire(),
+                delivery: self.delivery.retire(&log, sending_now()),
+                log: log.stats(),
+            });
+            return self.aggregating.check();
+        }
         for (endpoint, samples) in self.delivery.orphans(&self.log.borrow()) {
             tracing::warn!(
                 endpoint,
@@ -375,6 +403,12 @@ impl Shard {
             Message::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
             Message::LastFigures(answer) => self.last_figures = Some(answer),
             Message::Question(message, _place) => self.take(*message),
+            Message::CanRetire(is_urgent, answer) => drop(answer.send(self.can_retire(is_urgent))),
+            Message::Retire(answer) => self.retiring = Some(answer),
+            Message::Inherit(all, settings) => {
+                self.take(Message::Aggregation(settings));
+                self.inherit(&all);
+            }
             Message::Stop { deadline_ms } => {
                 self.stop_deadline_ms = Some(deadline_ms);
                 self.scrapes.cancel_running(&mut self.fetcher);
@@ -382,6 +416,34 @@ impl Shard {
                 self.aggregating.stop();
                 self.delivery.flush();
             }
+        }
+    }
+
+    fn can_retire(&self, is_urgent: bool) -> bool {
+        let log = self.log.borrow();
+        let is_written = !log.suspended() && !log.is_stalled() && !self.log_tasks.is_restoring();
+        // New logs wait for all of this one, so a fence would then hold back every target.
+        is_written && self.scrapes.remaining() == 0 && (is_urgent || !self.delivery.has_fences())
+    }
+
+    fn inherit(&mut self, all: &[Retired]) {
+        if let Some(own) = all.get(self.index) {
+            self.log.borrow_mut().continue_stats(own.log);
+        }
+        let deliveries = Vec::from_iter(all.iter().map(|old| &old.delivery));
+        self.delivery.inherit(&deliveries, &self.log.borrow());
+        let is_own = |key| shard_of(key, self.shard_count) == self.index;
+        for (index, old) in all.iter().enumerate() {
+            self.scrapes.inherit(index, &old.scrapes, &is_own);
+        }
+    }
+
+    /// Counts this thread's work, unless it only sends a log, which more shards would not speed up.
+    fn count_cpu(&mut self) {
+        let (all_us, own_us) = &mut self.cpu_us;
+        let before_us = std::mem::replace(own_us, clock::thread_cpu_us());
+        if self.scrapes.targets().len() > 0 {
+            all_us.fetch_add(*own_us - before_us, Relaxed);
         }
     }
 
@@ -405,6 +467,7 @@ impl Shard {
                 heap::trim();
             }
             self.scrapes.measure_memory(self.turn_began_ms);
+            self.count_cpu();
         }
     }
 

@@ -1,10 +1,14 @@
 //! Holds what all shards of a process have in common, also those that send an adopted log.
 
+use crate::delivery::routing::Registry;
 use crate::delivery::{Commons, Orphans};
 use crate::memory::budget::Budget;
 use crate::scraping::appended::Appended;
 use crate::scraping::malformed::MalformedLines;
 use ringscrape_remote_write::internal::Fronts;
+use ringscrape_wal::quota::Usage;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, LazyLock};
 
 /// The state that shards share. Clones refer to the same state.
@@ -16,7 +20,12 @@ pub struct Shared {
     pub malformed: Arc<MalformedLines>,
     /// The samples of all scrapes.
     pub appended: Arc<Appended>,
+    /// The CPU time that shards with targets have used, in microseconds.
+    pub cpu_us: Arc<AtomicU64>,
     pub(crate) delivery: Commons,
+    /// By storage path, the sizes of its logs and the number of its shards' targets.
+    pub(crate) usages: Arc<Registry<PathBuf, Usage>>,
+    pub(crate) target_counts: Arc<Registry<PathBuf, AtomicUsize>>,
 }
 
 impl Shared {

@@ -1,7 +1,7 @@
 //! Starts a shard's thread and returns its mailbox.
 
 use crate::executor::{self, Io, Thread, panic_text};
-use crate::inbox::{Inbox, Mailbox, Questions};
+use crate::inbox::{Inbox, Mailbox, Message, Questions};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use crate::shard::Shard;
@@ -22,7 +22,7 @@ pub struct ShardHandle {
 
 impl ShardHandle {
     /// Starts the thread. It sends `FromShard::Ready` once it runs, and always ends with
-    /// `FromShard::Stopped`.
+    /// `FromShard::Stopped`. It takes the few `first` messages before it does anything else.
     ///
     /// # Errors
     /// The thread or its io_uring instance cannot be created.
@@ -30,8 +30,14 @@ impl ShardHandle {
         options: ShardOptions,
         shared: Shared,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
+        first: impl IntoIterator<Item = Message>,
     ) -> Result<Self, String> {
         let (mailbox, inbox) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        for message in first {
+            mailbox
+                .try_send(message)
+                .map_err(|error| error.to_string())?;
+        }
         let thread = start(options, shared, Box::new(inbox), reports)?;
         Ok(Self {
             questions: Questions::new(&mailbox),

@@ -110,6 +110,7 @@ pub fn run_or_join_ring(
         config_tokens_file: options.config_tokens_file,
         flush_deadline_ms: options.flush_deadline_ms,
         shards: options.shards,
+        shards_max: None,
         cluster: options.cluster,
         io: more.io,
         mount: more.mount,

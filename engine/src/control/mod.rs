@@ -9,6 +9,7 @@ mod clustering;
 mod costs;
 mod desired;
 mod endpoints;
+mod growth;
 mod jobs;
 mod reconcile;
 mod reports;
@@ -20,7 +21,6 @@ mod web;
 
 use crate::options::{Options, RunError};
 use crate::server::Sites;
-use crate::storage::WatchedFolder;
 use clustering::{Adopted, ClusterEvent, Clustering, Flush};
 pub(crate) use clustering::{Gossip, has_saved_fences};
 use desired::Routes;
@@ -37,8 +37,8 @@ use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::{Aggregation, Node, name_without_cluster};
 use series_budgets::SeriesBudgets;
-pub(crate) use shards::Shards;
 use shards::{ClockSteps, ForCluster, ShardEvent, flatten, reply_with};
+pub(crate) use shards::{Launcher, Scaling, Shards};
 pub(crate) use sources::Service;
 use sources::{SourceEvent, Sources};
 use std::collections::VecDeque;
@@ -65,7 +65,8 @@ pub(crate) struct Threads {
     pub(crate) shards: Shards,
     /// `None` without a cluster.
     pub(crate) gossip: Option<Gossip>,
-    pub(crate) folder: Arc<WatchedFolder>,
+    pub(crate) launcher: Launcher,
+    pub(crate) scaling: Scaling,
 }
 
 /// Connects the rooms of the control plane.
@@ -89,7 +90,8 @@ pub(crate) struct Control {
     adopted: Option<Adopted>,
     clock_steps: ClockSteps,
     series_budgets: SeriesBudgets,
-    folder: Arc<WatchedFolder>,
+    launcher: Launcher,
+    scaling: Scaling,
 
     // The API and what it shows.
     web: Web,
@@ -118,6 +120,8 @@ enum Event {
     ClockSetBack,
     /// It is time to share out the budgets of series again.
     SeriesBudgets,
+    /// It is time to look at the load of the shards.
+    Load,
     Query(Query),
     MoreQuery(MoreQuery),
     Hangup,
@@ -154,7 +158,8 @@ impl Control {
             network,
             shards,
             gossip,
-            folder,
+            launcher,
+            scaling,
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
@@ -199,7 +204,8 @@ impl Control {
             adopted: None,
             clock_steps: ClockSteps::new(&shards),
             series_budgets: SeriesBudgets::new(),
-            folder,
+            launcher,
+            scaling,
             shards,
             web,
             asked,
@@ -238,6 +244,7 @@ impl Control {
                 () = monitors.changed() => Event::Monitors,
                 () = self.clock_steps.next_large() => Event::ClockSetBack,
                 () = self.series_budgets.due() => Event::SeriesBudgets,
+                () = self.scaling.due() => Event::Load,
                 Some(query) = self.asked.recv() => Event::Query(query),
                 Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
                 _ = hangup.recv() => Event::Hangup,
@@ -381,6 +388,7 @@ impl Control {
                 let peers = self.clustering.as_ref().map(Clustering::peers_now);
                 self.series_budgets.start_round(&self.shards, peers);
             }
+            Event::Load => self.grow_if_busy().await?,
             Event::Query(query) => self.answer(query).await,
             Event::MoreQuery(query) => self.reporter().answer_more(query).await,
             Event::Hangup => self.sources.request_reload(None),
@@ -465,7 +473,7 @@ impl Control {
             aggregation: &self.aggregation,
             shards: &self.shards,
             clock_steps: self.clock_steps.count,
-            folder: &self.folder,
+            folder: &self.launcher.folder,
             web: &self.web,
         }
     }

@@ -17,7 +17,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tracing::{error, warn};
@@ -37,7 +37,7 @@ const SKIPPED_EXTENSIONS: [&str; 4] = ["new", "part", "partial", "replaced"];
 #[derive(Debug)]
 pub(crate) struct WatchedFolder {
     path: PathBuf,
-    open_files_max: usize,
+    open_files_max: AtomicUsize,
     /// Locked during disk I/O, so only blocking threads take it.
     handles: Mutex<Handles>,
     is_usable: AtomicBool,
@@ -87,11 +87,15 @@ type DirState = ([u32; 2], u64, (i64, u32));
 impl WatchedFolder {
     /// `open_files_max` bounds the segments that are kept open, for each shard and once more for
     /// the logs of earlier shard counts and of other nodes.
-    pub(crate) fn new(storage: Storage, open_files_max: usize) -> Arc<Self> {
+    pub(crate) fn set_open_files_max(&self, open_files_max: usize) {
+        self.open_files_max.store(open_files_max, Relaxed);
+    }
+
+    pub(crate) fn new(storage: Storage) -> Arc<Self> {
         note_storage_lock(&storage.path, &storage.lock);
         Arc::new(Self {
             path: storage.path,
-            open_files_max,
+            open_files_max: AtomicUsize::new(0),
             handles: Mutex::new(Handles {
                 lock: storage.lock,
                 files: BTreeMap::new(),
@@ -228,7 +232,7 @@ impl WatchedFolder {
     /// Opens the files that are new or were replaced, and closes those that are gone.
     fn open_files(&self, handles: &mut Handles) {
         let mut before = std::mem::take(&mut handles.files);
-        let (files, dirs) = list(&self.path, STATE_FILES_MAX + self.open_files_max);
+        let (files, dirs) = list(&self.path, STATE_FILES_MAX + self.open_files_max());
         handles.dirs = dirs;
         for path in files {
             let file = match before.remove(&path).map(|open| open.file) {
@@ -272,7 +276,7 @@ impl Folder for WatchedFolder {
     }
 
     fn open_files_max(&self) -> usize {
-        self.open_files_max
+        self.open_files_max.load(Relaxed)
     }
 
     fn count_fault(&self) {

@@ -295,7 +295,7 @@ pub(crate) struct RunArguments {
     storage_path: PathBuf,
     /// Maximum size of the WAL, in bytes or with a unit such as 10GB. 0 means no limit.
     ///
-    /// The limit is split evenly among the shards. Above it, the oldest unsent samples are deleted
+    /// The limit is for all shards together. Above it, the oldest unsent samples are deleted
     /// and counted in the metrics.
     #[arg(
         long = "storage.retention-bytes",
@@ -417,12 +417,17 @@ pub(crate) struct RunArguments {
     /// I/O interface for scrapes and the WAL.
     #[arg(long, value_enum, default_value = "auto")]
     io: IoChoice,
-    /// Number of shards, the threads that scrape and send. Defaults to one per available core.
+    /// Number of shards, the threads that scrape and send. By default it follows the load.
     ///
-    /// If the number changes between runs, unsent samples in the old shards' WALs are sent first,
-    /// and those WALs are then deleted.
+    /// If the number changes, unsent samples in the old shards' WALs are sent first, and
+    /// those WALs are then deleted.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
+    /// Maximum number of shards, unless --shards fixes it. Defaults to one per available core.
+    ///
+    /// On Prometheus' command line, it defaults to the variable GOMAXPROCS if that is set.
+    #[arg(long = "shards.max", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    shards_max: Option<u16>,
     #[command(flatten)]
     pub(crate) cluster: ClusterFlags,
     /// Only log messages with this severity or higher.
@@ -447,6 +452,7 @@ impl RunArguments {
         let skips_crash_wait = self.cluster.skips_crash_wait;
         let has_ring = || self.reading.has_ring(&self.config_file);
         let Clustering { enabled, implied } = self.cluster.into_options(given_flags, has_ring)?;
+        let go_threads = crate::stand_in::threads_max().filter(|_| filtered.stands_in);
         Ok(Options {
             config_file: self.config_file,
             storage_path: own_folder(&self.storage_path, filtered.stands_in),
@@ -467,6 +473,7 @@ impl RunArguments {
             config_tokens_file: self.config_tokens_file,
             flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),
             shards: self.shards.map(usize::from),
+            shards_max: self.shards_max.or(go_threads).map(usize::from),
             cluster: enabled,
             implied_cluster: implied,
             mount,

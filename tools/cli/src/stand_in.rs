@@ -26,6 +26,12 @@ pub(crate) fn with_defaults(program: clap::Command) -> clap::Command {
     program.mut_subcommand("run", |run| DEFAULTS.into_iter().fold(run, set))
 }
 
+/// How many threads Prometheus would run at once. Go ignores a value that is not a positive number.
+pub(crate) fn threads_max() -> Option<u16> {
+    let count: u16 = std::env::var("GOMAXPROCS").ok()?.parse().ok()?;
+    (count > 0).then_some(count.min(1024))
+}
+
 /// Takes the name and the working directory that Prometheus would have.
 pub(crate) fn take_place() {
     // The Prometheus Operator's reloader sends SIGHUP to the process of this name.

@@ -174,7 +174,7 @@ extraObjects: []
 # HTTPS if `extraArgs` gives a --web.config.file with TLS. It has no effect with `web.config`.
 probeScheme: HTTP
 
-# Scrape threads. Without the flag there would be one for each core of the host.
+# Scrape threads. Without the flag, their number would follow the load.
 shards: 2
 # The agent finds its memory limit by itself, and fails the largest scrapes to stay below it.
 resources:

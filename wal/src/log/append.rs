@@ -1,6 +1,7 @@
 //! Adds a scrape to the open segment, or keeps it only in memory while the disk is failing.
 
 use super::{ShardLog, Write};
+use crate::quota::Measure;
 use crate::scrape::{Position, Scrape};
 use crate::segment::header::SegmentHeader;
 use crate::segment::writer::SegmentWriter;
@@ -40,7 +41,7 @@ impl ShardLog {
                 && running >= fixed * u64::from(self.options.definition_ratio))
             // Size limits are enforced by deleting whole segments, so several segments must fit
             // within the smallest limit.
-            || (u64::from(end) >= self.capped.segment_bytes && running >= fixed);
+            || (u64::from(end) >= self.capped.segment_bytes(self.quota.writers) && running >= fixed);
         self.segments.update(segment, |info| {
             info.bytes = end;
             info.data_end = end;
@@ -139,7 +140,7 @@ impl ShardLog {
             let Some(front) = self.tail.front() else {
                 return;
             };
-            let is_over = self.tail.bytes() > self.options.tail_bytes_max;
+            let is_over = self.is_tail_over();
             let is_old = front.scrape.timestamp_ms < oldest_ms
                 && self.tail.bytes() > self.options.tail_bytes_min;
             match self.segments.holds(front.end) {
@@ -167,6 +168,14 @@ impl ShardLog {
                 }
             }
         }
+    }
+
+    /// While the disk fails, a log may also use the memory that the other logs leave.
+    fn is_tail_over(&self) -> bool {
+        let (bytes, bytes_max) = (self.tail.bytes(), self.options.tail_bytes_max);
+        let all_max = bytes_max.saturating_mul(self.quota.writers);
+        let may_borrow = self.suspended() && self.quota.total(Measure::Unwritten, bytes) <= all_max;
+        bytes > bytes_max && !may_borrow
     }
 
     /// Sets whether neighbours in later records share an explicit timestamp. At first they do not,

@@ -7,6 +7,7 @@
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
 use crate::cursor::Cursor;
+use crate::quota::Measure;
 use crate::scrape::Position;
 use crate::segments::{SegmentInfo, start_of};
 use crate::share::Owner;
@@ -30,6 +31,12 @@ pub struct EndpointCap {
     pub bytes_max: Option<u64>,
     /// The endpoint skips a segment once the segment's newest record is older than this.
     pub age_ms_max: Option<i64>,
+}
+
+impl EndpointCap {
+    pub(crate) fn measure(&self) -> Measure {
+        Measure::BacklogOf(self.endpoint.clone())
+    }
 }
 
 /// A segment whose samples have not yet been counted by endpoint.
@@ -81,9 +88,8 @@ pub struct Loss {
 pub(super) struct EndpointCaps {
     all: Vec<CappedEndpoint>,
     losses: Vec<Loss>,
-    /// The size from which a segment may be closed early, so that several segments fit within the
-    /// smallest size limit.
-    pub(super) segment_bytes: u64,
+    /// The smallest of these size limits and that of the whole log.
+    smallest_bytes: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -100,16 +106,17 @@ impl EndpointCaps {
         Self {
             all: Vec::new(),
             losses: Vec::new(),
-            segment_bytes: segment_bytes(retention_bytes_max),
+            smallest_bytes: retention_bytes_max,
         }
     }
-}
 
-/// The segment size at which several segments fit within the smallest size limit.
-fn segment_bytes(cap_bytes_min: Option<u64>) -> u64 {
-    cap_bytes_min.map_or(u64::MAX, |max| {
-        (max / SEGMENTS_PER_CAP).max(SEGMENT_BYTES_MIN)
-    })
+    /// The size from which a segment may be closed early, so that several segments of each of
+    /// `writers` logs fit within the smallest size limit.
+    pub(super) fn segment_bytes(&self, writers: u64) -> u64 {
+        self.smallest_bytes.map_or(u64::MAX, |max| {
+            (max / writers / SEGMENTS_PER_CAP).max(SEGMENT_BYTES_MIN)
+        })
+    }
 }
 
 impl ShardLog {
@@ -128,8 +135,7 @@ impl ShardLog {
         });
         self.capped.all = all.collect();
         let caps = self.capped.all.iter().filter_map(|one| one.cap.bytes_max);
-        let smallest = caps.chain(self.options.retention_bytes_max).min();
-        self.capped.segment_bytes = segment_bytes(smallest);
+        self.capped.smallest_bytes = caps.chain(self.options.retention_bytes_max).min();
     }
 
     /// The next segment whose samples must be counted per endpoint, to enforce the endpoints' size
@@ -179,8 +185,15 @@ impl ShardLog {
                 continue;
             };
             let mut bytes = self.bytes_for(one, cursor);
+            let bytes_max = one.cap.bytes_max.map(|max| {
+                let sizes = self
+                    .held_for(cursor)
+                    .map(|info| (info.last_ms(), one.bytes_of(info)));
+                self.quota
+                    .allowance(one.cap.measure(), (bytes, sizes.collect()), max)
+            });
             for info in self.held_for(cursor) {
-                let is_over = one.cap.bytes_max.is_some_and(|max| bytes > max);
+                let is_over = bytes_max.is_some_and(|max| bytes > max);
                 let is_old = |max| now_ms.saturating_sub(info.last_ms()) > max;
                 let cap = match is_over {
                     true => Cap::EndpointBytes,
@@ -255,7 +268,7 @@ impl ShardLog {
                 });
             };
             if let Some(max) = one.cap.bytes_max {
-                let bytes = self.bytes_for(one, cursor);
+                let bytes = self.bytes_for(one, cursor) + self.quota.others(&one.cap.measure());
                 add(Cap::EndpointBytes, bytes as f64, max as f64);
             }
             if let Some(max) = one.cap.age_ms_max {

@@ -9,6 +9,7 @@ use crate::definition::Id;
 use crate::error::{Damage, WriteFailure};
 use crate::moved::Rewrite;
 use crate::pool::ScrapePool;
+use crate::quota::{Measure, Quota};
 use crate::recovery::Recovered;
 use crate::scrape::{Position, Scrape};
 use crate::segment::header::Replaced;
@@ -81,10 +82,14 @@ pub struct ShardLog {
     thinning_search: thin::ThinningSearch,
     /// The size and age limits of individual endpoints' backlogs.
     capped: endpoints::EndpointCaps,
+    pub(crate) quota: Quota,
 }
 
 /// How many write buffers are kept.
 const BUFFERS_KEPT: usize = 4;
+/// After a failure, records are written again in steps of this size. If the disk has room for only
+/// some of them, those are kept.
+const REWRITE_STEP_BYTES: usize = 256 << 10;
 
 impl ShardLog {
     /// Creates a log whose first segment is `next_segment`. Get that number from
@@ -95,6 +100,7 @@ impl ShardLog {
         let capped = endpoints::EndpointCaps::none(options.retention_bytes_max);
         Self {
             capped,
+            quota: Quota::default(),
             options,
             encoder: Encoder::new(),
             pool: Rc::default(),
@@ -407,6 +413,7 @@ impl ShardLog {
     pub fn resume(&mut self, now_ms: i64) {
         let to = self.end();
         self.memory_only = None;
+        self.quota.total(Measure::Unwritten, 0);
         let Some(from) = self.rewrite_from.take() else {
             return;
         };
@@ -430,6 +437,13 @@ impl ShardLog {
             let again = self.place_record(entry.scrape, now_ms);
             records.push((entry.position, again.position));
             self.tail.push(again);
+            if self
+                .open
+                .as_ref()
+                .is_some_and(|open| open.pending_bytes() >= REWRITE_STEP_BYTES)
+            {
+                self.flush_open();
+            }
         }
         self.stats.records_rewritten += records.len() as u64;
         self.rewriting_bytes = self.pending_bytes();
@@ -489,6 +503,12 @@ impl ShardLog {
             segment_bytes: self.segments.bytes(),
             ..self.stats
         }
+    }
+
+    /// Continues the counters of the log that this one replaces.
+    #[doc(hidden)]
+    pub fn continue_stats(&mut self, stats: LogStats) {
+        self.stats = stats;
     }
 
     /// Counts damaged ranges that recovery or a reader skipped.

@@ -3,6 +3,7 @@
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
+use crate::quota::{Measure, Quota};
 use crate::scrape::Position;
 use crate::segments::{Deletion, DeletionCause};
 
@@ -42,6 +43,9 @@ impl ShardLog {
                 });
             };
             if let Some(max) = bytes_max {
+                let bytes = self
+                    .quota
+                    .total(Measure::HeldBy(cursor.endpoint.clone()), bytes);
                 add(Cap::Bytes, bytes as f64 / max.max(1) as f64);
             }
             if let Some(max) = age_ms_max {
@@ -59,12 +63,11 @@ impl ShardLog {
             .options
             .retention_age_ms_max
             .map(|age| now_ms.saturating_sub(age));
-        let deletions = self.segments.retain(
-            self.options.retention_bytes_max,
-            oldest_ms,
-            self.low_water,
-            self.tail.start(),
-        );
+        let allowance = |max| self.segments.allowance(&self.quota, max);
+        let bytes_max = self.options.retention_bytes_max.map(allowance);
+        let deletions =
+            self.segments
+                .retain(bytes_max, oldest_ms, self.low_water, self.tail.start());
         for deletion in &deletions {
             match deletion.cause {
                 DeletionCause::RetentionBytes => self.stats.segments_dropped_bytes += 1,
@@ -87,6 +90,16 @@ impl ShardLog {
 
 #[doc(hidden)]
 impl ShardLog {
+    /// Makes the limits on disk space apply to all logs of `quota` together.
+    pub fn share_limits(&mut self, quota: Quota) {
+        self.quota = quota;
+    }
+
+    /// The limit on the size of those logs.
+    pub fn retention_bytes(&self) -> Option<u64> {
+        self.options.retention_bytes_max
+    }
+
     /// Replaces the size limit of a log that gets no more records.
     #[doc(hidden)]
     pub fn set_retention_bytes(&mut self, bytes_max: u64) {

@@ -182,6 +182,15 @@ impl Running {
         (reading.beginning, reading.next, reading.saved) = (Some(beginning), next, next);
     }
 
+    /// Whether it needs nothing of the logs but their new records.
+    pub(crate) fn is_steady(&self) -> bool {
+        self.removed.is_none() && self.logged.is_none() && self.is_replayed()
+    }
+
+    pub(crate) fn replace_shards(&mut self, count: usize) {
+        self.shards = vec![Reading::default(); count];
+    }
+
     /// Where the rule goes on in a shard's log, once that has it.
     pub(crate) fn next(&self, shard: usize) -> Option<Position> {
         let reading = &self.shards[shard];
@@ -445,7 +454,12 @@ impl Running {
     /// Saves the rule before its new results are logged, so that no restart goes on from a lower
     /// total than the receiver has. For the same reason, an older checkpoint is given up in any
     /// case.
-    fn save(&mut self, are_results_new: bool, jobs_hash: u64, checkpoints: &mut dyn Checkpoints) {
+    pub(crate) fn save(
+        &mut self,
+        are_results_new: bool,
+        jobs_hash: u64,
+        checkpoints: &mut dyn Checkpoints,
+    ) {
         // Until the last results are known to be logged, they are looked for from the old
         // positions.
         if self.removed.is_some() || self.logged.is_some() {

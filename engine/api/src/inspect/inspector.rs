@@ -221,7 +221,8 @@ impl Inspector {
             tokio::time::sleep(Duration::from_millis(at_ms.abs_diff(now_ms))).await;
             let readings = self.liveness.watch(&self.shards, self.shards.readings());
             let Ok(readings) = readings.await else {
-                return;
+                // The shards may just be being replaced.
+                continue;
             };
             let samples: u64 = readings.iter().map(|one| one.samples).sum();
             let (then, before) = std::mem::replace(&mut last, (Instant::now(), samples));

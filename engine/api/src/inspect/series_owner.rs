@@ -35,7 +35,7 @@ pub(super) struct Explain {
 
 /// The first `limit` series that `is_wanted`, or fewer once they have `SERIES_BYTES_MAX`.
 pub(super) async fn select(
-    mut all: SeriesBatches<'_>,
+    mut all: SeriesBatches,
     (limit, lane): (usize, &'static Lane),
     is_wanted: impl Fn(&Labels) -> bool + Clone + Send + 'static,
 ) -> Result<Vec<(Labels, Fate)>, Refusal> {

@@ -3,10 +3,9 @@
 use super::{Custody, OWN, hold};
 use crate::arrivals::Peers;
 use crate::effects::{Effect, Reply, Ticket};
-use crate::fences::{Fence, PATIENCE_MS, START_MS, Targets};
+use crate::fences::{Fence, PATIENCE_MS, START_MS, Targets, by_shard};
 use crate::marks::{id_at, restart_id};
 use crate::protocol::Source;
-use ringscrape_assignment::shard_of;
 use ringscrape_cluster::{Now, View};
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
@@ -92,15 +91,13 @@ impl Custody {
         (self.effects).extend(due.map(|(ticket, _)| Effect::Finished(ticket, Reply::Done)));
     }
 
+    /// Notes that other shards have replaced those of the node's own log, with all their fences.
+    pub fn set_shard_count(&mut self, count: usize) {
+        self.shard_count = count;
+    }
+
     pub(super) fn by_shard(&self, keys: &[u64]) -> Targets {
-        if keys == [EVERY_TARGET] {
-            return vec![Arc::from(keys); self.shard_count].into();
-        }
-        let mut targets = vec![Vec::new(); self.shard_count];
-        for key in keys {
-            targets[shard_of(*key, self.shard_count)].push(*key);
-        }
-        targets.into_iter().map(Arc::from).collect()
+        by_shard(keys, self.shard_count)
     }
 
     pub(super) fn new_fence(&mut self, source: Source, id: u64, targets: Targets) -> Fence {
@@ -132,7 +129,6 @@ impl Custody {
             // Holding too much after a restart only delays samples.
             _ => vec![Position::default(); self.shard_count],
         };
-        assert_eq!(from.len(), self.shard_count, "BUG: a fence lacks a shard");
         from.into()
     }
 }

@@ -108,6 +108,11 @@ impl Custody {
         queue.gathering.extend(scrapes);
     }
 
+    /// Whether any handover is still in progress.
+    pub fn is_handing_over(&self) -> bool {
+        self.outgoing.is_busy()
+    }
+
     /// The number of targets whose handover has failed.
     pub fn failed_handovers(&self) -> u64 {
         self.outgoing.failed

@@ -307,7 +307,7 @@ impl<D: Driver> Fetcher<D> {
 
     /// Frees a descriptor by closing the most recently used idle connection. Targets are scraped
     /// round-robin, so that connection is the last to be needed again.
-    fn close_an_idle_connection(&mut self) -> bool {
+    pub(super) fn close_an_idle_connection(&mut self) -> bool {
         while let Some(id) = self.idle.pop() {
             let entry = &mut self.entries[id as usize];
             entry.in_idle = false;

@@ -15,6 +15,7 @@ pub(super) const BEYOND: Position = Position {
 };
 
 /// Targets whose records wait for their previous owner.
+#[derive(Debug)]
 pub(super) struct Fence {
     pub(super) targets: Vec<Arc<[u64]>>,
     /// Empty if this run has made the fence.

@@ -12,6 +12,7 @@ mod order;
 mod orphans;
 mod outlet;
 pub(crate) mod receivers;
+pub(crate) mod retired;
 pub mod routing;
 mod succession;
 #[cfg(test)]
@@ -83,6 +84,8 @@ pub struct Delivery {
     /// The number of missing segments that were skipped for endpoints that are gone.
     skipped: u64,
     outlets: Vec<Outlet>,
+    /// Those of the shard that this one has replaced.
+    earlier: retired::Counters,
     equal_endpoints: EqualEndpoints,
     /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
     /// positions.
@@ -175,6 +178,7 @@ impl Delivery {
             links: None,
             skipped: 0,
             outlets: Vec::new(),
+            earlier: BTreeMap::new(),
             equal_endpoints: EqualEndpoints::default(),
         }
     }
@@ -287,29 +291,28 @@ impl Delivery {
             );
             self.outlets.push(outlet);
         }
+
         log.set_endpoint_caps(self.endpoint_caps());
         self.old_logs.set_endpoint_caps(self.endpoint_caps());
         for gone in before {
             self.skipped += gone.segments_missing();
             let identity = &gone.endpoint.identity;
+            self.earlier.remove(identity);
             if gone.is_drained(&self.old_logs) && log.cursors().get(identity).is_some() {
                 log.cursors_mut().let_go(identity);
             }
         }
     }
 
-    /// This shard's share of each endpoint's size and age limits.
+    /// Each endpoint's size and age limits.
     fn endpoint_caps(&self) -> Vec<EndpointCap> {
         let caps = self.outlets.iter().map(|outlet| {
             let queue = &outlet.endpoint.queue;
-            let bytes_max = queue
-                .disk_usage_bytes_max
-                .div_ceil(self.site.shard_count as u64);
             let age_ms_max = i64::try_from(queue.sample_age_limit_ms).ok();
             EndpointCap {
                 endpoint: outlet.endpoint.identity.as_str().into(),
                 former: outlet.former.clone(),
-                bytes_max: Some(bytes_max).filter(|max| *max > 0),
+                bytes_max: Some(queue.disk_usage_bytes_max).filter(|max| *max > 0),
                 age_ms_max: age_ms_max.filter(|max| *max > 0),
             }
         });
@@ -395,7 +398,10 @@ impl Delivery {
     /// The counters and gauges of each endpoint.
     pub fn endpoint_figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
         let figures = |outlet: &Outlet| {
-            let stats = outlet.stats();
+            let mut stats = outlet.stats();
+            if let Some((earlier, _)) = self.earlier.get(&outlet.endpoint.identity) {
+                totals::add_counters(&mut stats, earlier);
+            }
             let queue = &outlet.endpoint.queue;
             EndpointFigures {
                 left: outlet.left(log, &self.old_logs),
@@ -431,6 +437,7 @@ impl Delivery {
         let lost = lost.sum::<u64>() + log.cursors().orphaned_samples_lost();
         (self.site.commons.orphans).set(&self.site.dir, self.orphans(log), lost);
         figures.former_dirs = self.old_logs.dirs_left();
+        figures.log.segment_bytes += self.old_logs.bytes();
         let feeders = self.outlets.iter().flat_map(Outlet::feeders);
         let cached_bytes = feeders.map(|one| one.queue.memory_bytes() as u64).sum();
         figures.memory.insert("remote_write", cached_bytes);
@@ -451,12 +458,18 @@ impl Delivery {
     pub fn routing_figures(&self, now: Now) -> Vec<routing::Figures> {
         let figures = |outlet: &Outlet| {
             let stats = outlet.routing_stats(now);
-            routing::Figures {
+            let mut figures = routing::Figures {
                 endpoint: outlet.endpoint.clone(),
                 books: outlet.ledger.books(Books::of(&outlet.stats(), &stats)),
                 stats,
                 limit_reached: outlet.line.throttle.reached,
+            };
+            if let Some((_, earlier)) = self.earlier.get(&outlet.endpoint.identity) {
+                totals::add_routing_counters(&mut figures.stats, &earlier.stats);
+                figures.books.add(&earlier.books);
+                figures.limit_reached += earlier.limit_reached;
             }
+            figures
         };
         self.outlets.iter().map(figures).collect()
     }

@@ -27,7 +27,7 @@ use ringscrape_cluster::member::JobId;
 use ringscrape_target::{CompactTarget, Target};
 use std::collections::HashSet;
 use std::num::NonZeroI64;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// How many places of the table of targets one step visits.
@@ -110,12 +110,28 @@ impl LastScrape {
 
 /// The shards of this process.
 #[derive(Debug, Clone, Default)]
-pub struct Shards(Arc<[Box<dyn Recipient>]>);
+pub struct Shards(Arc<Mutex<Vec<Arc<dyn Recipient>>>>);
 
 impl Shards {
     /// `shards` has the way to each shard, in order.
     pub fn new(shards: impl Iterator<Item = Box<dyn Recipient>>) -> Self {
-        Self(shards.collect())
+        Self(Arc::new(Mutex::new(shards.map(Arc::from).collect())))
+    }
+
+    /// Makes all clones ask these shards from now on.
+    pub fn replace(&self, shards: impl Iterator<Item = Box<dyn Recipient>>) {
+        *self.all() = shards.map(Arc::from).collect();
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Arc<dyn Recipient>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get(&self, shard: usize) -> Result<Arc<dyn Recipient>, InspectError> {
+        self.all()
+            .get(shard)
+            .cloned()
+            .ok_or(InspectError::NoSuchTarget)
     }
 
     /// Each shard's part of the answer to `question`.
@@ -143,10 +159,8 @@ impl Shards {
     }
 
     /// The series of the target's last scrape.
-    pub async fn series(&self, key: u64, stage: Stage) -> Result<SeriesBatches<'_>, InspectError> {
-        let shard = self.0.get(self.shard_of(key));
-        let shard = shard.ok_or(InspectError::NoSuchTarget)?;
-        Ok(SeriesBatches::ask(&**shard, key, stage).await)
+    pub async fn series(&self, key: u64, stage: Stage) -> Result<SeriesBatches, InspectError> {
+        Ok(SeriesBatches::ask(self.get(self.shard_of(key))?, key, stage).await)
     }
 
     /// Fetches the target `key` now. The body may hold secrets.
@@ -221,7 +235,7 @@ impl Shards {
 
     /// Whether there is no shard to ask.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all().is_empty()
     }
 
     /// The last scrapes of all targets, by key. Of those that have had none, each shard gives the
@@ -316,7 +330,7 @@ impl Shards {
     }
 
     fn shard_of(&self, key: u64) -> usize {
-        shard_of(key, self.0.len().max(1))
+        shard_of(key, self.all().len().max(1))
     }
 
     async fn ask<T: Send + 'static, Step: FnMut(&View) -> Option<T> + 'static>(
@@ -325,8 +339,7 @@ impl Shards {
         begin: impl FnOnce() -> Step + Send + 'static,
     ) -> Result<T, InspectError> {
         let (task, answered) = Task::new(begin);
-        let shard = self.0.get(shard).ok_or(InspectError::NoSuchTarget)?;
-        shard.send(task).await;
+        self.get(shard)?.send(task).await;
         answered.await.or(Err(InspectError::Stopping))
     }
 
@@ -334,7 +347,7 @@ impl Shards {
         &self,
         begin: impl FnOnce() -> Step + Clone + Send + 'static,
     ) -> Result<Vec<T>, InspectError> {
-        let asked = (0..self.0.len()).map(|shard| self.ask(shard, begin.clone()));
+        let asked = (0..self.all().len()).map(|shard| self.ask(shard, begin.clone()));
         join_all(asked).await.into_iter().collect()
     }
 }

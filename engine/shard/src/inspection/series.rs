@@ -16,13 +16,13 @@ type Batch = Result<Vec<(Labels, Fate)>, InspectError>;
 
 /// The series of one scrape. The shard reads one batch ahead, and stops when this is dropped.
 #[derive(Debug)]
-pub struct SeriesBatches<'a> {
-    shard: &'a dyn Recipient,
+pub struct SeriesBatches {
+    shard: Arc<dyn Recipient>,
     batches: mpsc::Receiver<Batch>,
 }
 
-impl<'a> SeriesBatches<'a> {
-    pub(super) async fn ask(shard: &'a dyn Recipient, key: u64, stage: Stage) -> Self {
+impl SeriesBatches {
+    pub(super) async fn ask(shard: Arc<dyn Recipient>, key: u64, stage: Stage) -> Self {
         let (out, batches) = mpsc::channel(1);
         shard
             .send(Task(Box::new(move || listing(key, stage, out))))

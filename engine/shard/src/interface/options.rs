@@ -23,11 +23,11 @@ pub struct ShardOptions {
     pub storage_path: PathBuf,
     /// When the log is synced.
     pub sync: SyncPolicy,
-    /// Cap on the bytes of this shard's log; 0 = none.
+    /// Cap on the bytes of the logs, for each shard; 0 = none. The shards share the sum.
     pub retention_bytes_max: u64,
     /// Cap on the age of unsent samples; 0 = none.
     pub retention_age_ms_max: u64,
-    /// The most connections that are kept open.
+    /// The most connections that are kept open, for each shard. The shards share the sum.
     pub connections_max: usize,
     /// If the loop runs this much later than planned, the shard pauses scraping until
     /// the message `Resume`. 0 turns the check off.

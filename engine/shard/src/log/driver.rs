@@ -362,7 +362,6 @@ impl<D: Disk> Shared<D> {
                 return;
             }
         }
-        self.retry.set(None);
         if self.options.sync == SyncPolicy::Always {
             self.sync_all().await;
         } else if self.options.sync == SyncPolicy::Never {
@@ -409,6 +408,7 @@ impl<D: Disk> Shared<D> {
                 }
                 let end = Position::new(segment, end);
                 self.log.borrow_mut().written(end);
+                self.retry.set(None);
             }
             Write::Close { segment } => {
                 let open = self.current.borrow_mut().take();

@@ -113,6 +113,12 @@ impl Handovers {
             .max_by_key(|scrape| scrape.timestamp_ms)
     }
 
+    /// Like `take`, for all targets.
+    pub(super) fn take_all(&mut self) -> Vec<Arc<Scrape>> {
+        let keys = Vec::from_iter(self.received.keys().chain(self.restored.keys()).copied());
+        keys.into_iter().filter_map(|key| self.take(key)).collect()
+    }
+
     pub(crate) fn push(&mut self, to: &Arc<str>, scrape: Arc<Scrape>) {
         match self.outgoing.iter_mut().find(|(node, _)| node == to) {
             Some((_, scrapes)) => scrapes.push(scrape),

@@ -6,6 +6,7 @@ use crate::interface::HostPort;
 use crate::interface::status::Health;
 use crate::memory::budget::Claim;
 use crate::targets::recent::BodyStart;
+use crate::targets::schedule::SlotProgress;
 use crate::targets::{Lifecycle, NameState, RunningScrape, Start, TargetEntry};
 use ringscrape_exposition::Dialect;
 use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now, Phase};
@@ -22,6 +23,8 @@ use std::sync::Arc;
 
 /// How long a timeout waits at most while the sockets have more to read.
 const GRACE_MS: u64 = 100;
+/// A target has caught up once a scrape is late by no more than this part of its interval.
+const ON_TIME_ONE_IN: u64 = 20;
 
 impl Scrapes {
     /// Handles the expired timers: starts scrapes, notes overdue ones and drops finished targets.
@@ -105,10 +108,13 @@ impl Scrapes {
         entry.timer = Some(self.wheel.set(index as u32, deadline_ms));
     }
 
-    /// Cancels the running scrapes at shutdown, without logging them as failed.
+    /// Cancels the running scrapes at shutdown, without logging them as failed. Their slots are
+    /// open again for a shard that replaces this one.
     pub(crate) fn cancel_running(&mut self, fetcher: &mut Fetcher) {
         for (index, entry) in self.targets.iter_mut() {
-            if entry.running.is_some() {
+            if let Some(running) = &entry.running {
+                let before_ms = running.timestamp_ms - entry.slots.interval_ms() as i64;
+                entry.progress = SlotProgress::after(&entry.slots, before_ms);
                 entry.running = None;
                 fetcher.forget(index as u32);
             }
@@ -208,13 +214,14 @@ impl Scrapes {
             let inherited = self.handovers.inherited(entry.target.key.0);
             let inherited_ms = inherited.map(|last| last.timestamp_ms);
             if self.handovers.restore(entry.state()) {
-                self.figures.handovers_used += 1;
+                self.figures.handovers_used += u64::from(!entry.is_catching_up);
                 entry.recent.was_there = last.is_none();
                 entry.recent.layout = last.map(|last| last.layout.clone());
             }
             self.limits.copies.restore(entry.state(), inherited_ms);
         }
         let entry = &mut self.targets[index];
+        entry.is_catching_up &= begun.late_ms > entry.slots.interval_ms() / ON_TIME_ONE_IN;
         self.limits.claims.apply(entry);
         let start = Start {
             timestamp_ms: begun.timestamp_ms,
@@ -440,6 +447,9 @@ impl Scrapes {
         }
         let entry = &mut self.targets[index];
         entry.rest();
+        if entry.is_catching_up {
+            return self.schedule(index);
+        }
         let until_ms = entry.lifecycle.until_ms();
         let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);
         self.figures.slots_missed_overrun += finished.overrun;

@@ -33,6 +33,9 @@ pub(crate) struct TargetEntry {
     pub(crate) lifecycle: Lifecycle,
     /// Whether a scrape came due while scraping was paused.
     pub(crate) was_paused: bool,
+    /// Whether a change of shards may have delayed its scrapes. Until one begins on time, a scrape
+    /// that reaches into the next slot does not cancel that.
+    pub(crate) is_catching_up: bool,
     /// The target's timer: the timeout of its running scrape, or else the time of its next scrape,
     /// handover or removal. `None` while scraping is paused.
     pub(crate) timer: Option<Timer>,
@@ -212,6 +215,7 @@ impl TargetEntry {
             from_ms: assignment.slots.from_ms,
             lifecycle: Lifecycle::Assigned,
             was_paused: false,
+            is_catching_up: false,
             timer: None,
             activity: None,
         };

@@ -81,7 +81,6 @@ impl Targets {
         self.slab.iter_mut()
     }
 
-    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.slab.len()
     }

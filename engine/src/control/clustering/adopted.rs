@@ -267,16 +267,15 @@ impl Adopted {
             let Some(figures) = sender.poll().await? else {
                 continue;
             };
-            let (has_backlog, sizes) = (figures.has_backlog(), figures.shard_bytes.clone());
+            let (has_backlog, bytes) = (figures.has_backlog(), figures.bytes);
             if let Some(log) = self.table().logs.get_mut(id) {
                 log.figures = figures;
             }
-            let bytes = sizes.iter().sum();
             if (self.custodian).with(|it, now| it.note_sending(id, has_backlog, bytes, now)) {
                 return Ok(true);
             } else if let Some(room) = self.room().await {
                 let room = self.custodian.with(|it, _| it.room_for(id, room));
-                sender.limit(room, &sizes).await;
+                sender.limit(room).await;
             }
         }
         Ok(false)

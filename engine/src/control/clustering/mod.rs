@@ -196,6 +196,16 @@ impl Clustering {
         self.serving.adopted.clone()
     }
 
+    /// Whether the node stays, and no handover needs the present shards.
+    pub(super) fn can_replace_shards(&self) -> bool {
+        self.leaving.is_none() && !self.serving.custodian.with(|it, _| it.is_handing_over())
+    }
+
+    pub(super) async fn replace_shards(&self, shards: &Shards) {
+        let shares = self.upgrade.may_share_timestamps();
+        shards.broadcast(|| Message::ShareTimestamps(shares)).await;
+    }
+
     /// Waits for the next event; never completes without a cluster. Cancel safe.
     pub(super) async fn next(clustering: &mut Option<Self>) -> ClusterEvent {
         let Some(this) = clustering else {

@@ -4,7 +4,7 @@
 use super::Endpoints;
 use crate::control::shards::{Shards, collect};
 use crate::options::RunError;
-use crate::storage::Storage;
+use crate::storage::{Storage, former_logs};
 use ringscrape_config::Endpoint;
 use ringscrape_metrics::{EndpointFigures, ShardFigures};
 use ringscrape_runtime::clock;
@@ -28,8 +28,8 @@ pub(crate) struct LogFigures {
     pub(crate) endpoints: Vec<EndpointFigures>,
     pub(crate) queues: Vec<Figures>,
     pub(crate) caps: Vec<CapUse>,
-    /// The size of each shard's segments, in a single log.
-    pub(crate) shard_bytes: Vec<u64>,
+    /// The size of a single log.
+    pub(crate) bytes: u64,
     /// The samples that retention has deleted, by size and by age.
     pub(crate) deleted: (u64, u64),
 }
@@ -41,7 +41,7 @@ impl LogFigures {
             all.endpoints.extend(shard.endpoints);
             all.queues.extend(queues);
             all.caps.extend(shard.caps);
-            all.shard_bytes.push(shard.log.segment_bytes);
+            all.bytes += shard.log.segment_bytes;
             all.add_deleted((
                 shard.log.samples_dropped_bytes,
                 shard.log.samples_dropped_age,
@@ -119,7 +119,7 @@ impl LogSender {
     pub(crate) fn open(path: &Path, shared: &Shared, age_ms_max: u64) -> Result<Self, RunError> {
         let shard_count = Storage::shard_count(path)?;
         let storage = Storage::lock(path)?;
-        let former: Arc<[OldShardLog]> = storage.former_logs(shard_count, true)?.into();
+        let former: Arc<[OldShardLog]> = former_logs(path, shard_count, true)?.into();
         let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         let start = |shard| {
             let options = ShardOptions {
@@ -136,7 +136,7 @@ impl LogSender {
                 connections_max: 1,
                 standstill_ms: 0,
             };
-            let thread = ShardHandle::start(options, shared.clone(), reports.clone());
+            let thread = ShardHandle::start(options, shared.clone(), reports.clone(), []);
             thread.map_err(|reason| RunError::start("a sender", &reason))
         };
         let threads = (0..shard_count).map(start).collect::<Result<_, _>>()?;
@@ -186,14 +186,11 @@ impl LogSender {
         self.shards.broadcast(|| Message::KeepRefused).await;
     }
 
-    /// Has the log's oldest segments deleted while it exceeds `bytes_max`. The shards have these
-    /// `sizes`, and give up equal shares of them.
-    pub(crate) async fn limit(&mut self, bytes_max: u64, sizes: &[u64]) {
-        let total = u128::from(sizes.iter().sum::<u64>().max(1));
-        for (shard, size) in sizes.iter().enumerate() {
-            let max = (u128::from(bytes_max) * u128::from(*size) / total) as u64;
-            self.shards.send(shard, Message::RetentionBytes(max)).await;
-        }
+    /// Has the log's oldest segments deleted while it exceeds `bytes_max`.
+    pub(crate) async fn limit(&mut self, bytes_max: u64) {
+        self.shards
+            .broadcast(|| Message::RetentionBytes(bytes_max))
+            .await;
     }
 
     /// Sends to these endpoints from now on.

@@ -22,6 +22,8 @@ const REQUESTS_WAITING_MAX: usize = 16;
 /// configuration has stopped using it.
 const LINGER_MS: i64 = 10 * 60_000;
 
+/// The endpoints, with a `Poster` for each that is new or has changed.
+type Wanted = Vec<(Arc<Endpoint>, Option<Poster>)>;
 type Prepare = Box<dyn Fn(&Endpoint, &mut Poster) + Send>;
 
 /// The endpoints that have a running task that sends their requests.
@@ -110,6 +112,20 @@ impl Endpoints {
         if is_same && wanted.len() == before.len() && self.has_sent_links {
             return Ok(None);
         }
+        Ok(Some(self.link(wanted, shard_count)))
+    }
+
+    /// A new `Poster` for each endpoint, with which `link` can serve new shards.
+    ///
+    /// # Errors
+    /// An endpoint has become unusable.
+    pub(super) fn renewed(&self) -> Result<Wanted, PostError> {
+        let poster = |one: &Endpoint| Poster::new(one, env!("CARGO_PKG_VERSION"));
+        let renew = |one: &Arc<Endpoint>| Ok((one.clone(), Some(poster(one)?)));
+        self.in_force.iter().map(renew).collect()
+    }
+
+    pub(super) fn link(&mut self, wanted: Wanted, shard_count: usize) -> Vec<ShardLinks> {
         self.has_sent_links = true;
         self.in_force.clear();
         let mut links = Vec::from_iter((0..shard_count).map(|_| ShardLinks::default()));
@@ -132,7 +148,7 @@ impl Endpoints {
             }
             self.in_force.push(endpoint);
         }
-        Ok(Some(links))
+        links
     }
 
     /// Records `wanted` as the endpoints that stored configurations use. Other recorded endpoints

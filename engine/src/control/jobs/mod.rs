@@ -39,7 +39,7 @@ const CHECKED_PER_TURN_MAX: usize = 4_000;
 
 /// All jobs and their targets.
 pub(super) struct Jobs {
-    shard_count: usize,
+    pub(super) shard_count: usize,
     /// Unordered. A removed job stays until its targets are no longer scraped.
     jobs: Vec<Job>,
     /// The position in `jobs` of each job name.

@@ -3,12 +3,16 @@
 
 mod batching;
 mod clock_steps;
+mod launcher;
 pub(super) mod outage;
+mod scaling;
 
 use super::jobs::Change;
 use crate::options::{RunError, files_for_shards};
 pub(super) use batching::merged;
 pub(super) use clock_steps::ClockSteps;
+use futures_util::future::try_join_all;
+pub(crate) use launcher::Launcher;
 use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
@@ -16,11 +20,12 @@ use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::{
-    AccessLoader, FromShard, Link, MAILBOX_MESSAGES_MAX, Mailbox, Message, ShardHandle, ShardIndex,
-    Shared, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
+    AccessLoader, FromShard, Link, MAILBOX_MESSAGES_MAX, Mailbox, Message, Retired, ShardHandle,
+    ShardIndex, Shared, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
 };
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
+pub(crate) use scaling::Scaling;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -29,6 +34,8 @@ use tracing::{error, warn};
 
 /// How long shards may take to finish their logs after the flush deadline: an fsync may be slow.
 const STOP_TIMEOUT_MS: u64 = 30_000;
+/// How long retiring shards go on sending. Nothing is scraped meanwhile.
+const RETIRE_FLUSH_MS: u64 = 200;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A large change puts about this many messages into a mailbox at a time. A question to the shard,
 /// such as that of `/metrics`, waits behind them.
@@ -88,10 +95,43 @@ impl Shards {
 
     /// Lets the API and other nodes ask these shards about their targets and series.
     pub(crate) fn inspected(mut self, shows_bodies: bool) -> Self {
-        let recipient = |one: &ShardHandle| Box::new(one.questions.clone()) as _;
-        let shards = questions::Shards::new(self.threads.iter().map(recipient));
-        self.inspector = Inspector::new(shards, shows_bodies);
+        self.inspector = Inspector::new(questions::Shards::new(self.for_questions()), shows_bodies);
         self
+    }
+
+    fn for_questions(&self) -> impl Iterator<Item = Box<dyn questions::Recipient>> {
+        self.threads
+            .iter()
+            .map(|one| Box::new(one.questions.clone()) as _)
+    }
+
+    /// See `Message::CanRetire`. The answer holds until they are sent targets.
+    pub(super) async fn can_retire(&self, is_urgent: bool) -> bool {
+        let question = |answer| Message::CanRetire(is_urgent, answer);
+        let answers = collect(self.ask(question).await).await;
+        // An unread report may be a handover.
+        answers.is_some_and(|all| !all.contains(&false)) && self.reports.is_empty()
+    }
+
+    /// Stops the shards, and returns what the next ones need of them.
+    ///
+    /// # Errors
+    /// A shard did not stop cleanly.
+    pub(super) async fn retire(&mut self) -> Result<Arc<[Retired]>, RunError> {
+        let asked = self.ask(Message::Retire).await;
+        let deadline_ms = clock::now_ms().saturating_add_unsigned(RETIRE_FLUSH_MS);
+        self.broadcast(|| Message::Stop { deadline_ms }).await;
+        // They answer once their files are closed, and take a while longer to free their memory.
+        let answers = timeout(Duration::from_millis(STOP_TIMEOUT_MS), try_join_all(asked)).await;
+        let (retired, running) = (answers.ok().and_then(Result::ok), self.running);
+        retired.map(Arc::from).ok_or(RunError::Stop { running })
+    }
+
+    /// Puts `new` shards in the place of retired ones. The process stays ready.
+    pub(super) fn replace_with(&mut self, new: Self) {
+        self.inspector.shards().replace(new.for_questions());
+        self.ready.resize(new.len(), true);
+        (self.threads, self.reports, self.running) = (new.threads, new.reports, new.running);
     }
 
     /// Lets `stop` also judge by these shards whether a receiver is down, since samples that wait

@@ -17,7 +17,8 @@ fn write(folder: &Path, name: &str, text: &str) {
 }
 
 fn watched(path: &Path) -> Arc<WatchedFolder> {
-    let folder = WatchedFolder::new(Storage::lock(path).expect("it is free"), 4);
+    let folder = WatchedFolder::new(Storage::lock(path).expect("it is free"));
+    folder.set_open_files_max(4);
     for name in KEPT
         .into_iter()
         .chain(["had-peers", "wal/shard-000/cursors"])

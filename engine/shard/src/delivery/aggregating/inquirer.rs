@@ -48,7 +48,7 @@ impl Inquirer {
         self.call(|it| it.owes_inputs(crate::clock::now_ms())).await == Some(true)
     }
 
-    async fn call<T: Send + 'static>(
+    pub(super) async fn call<T: Send + 'static>(
         &self,
         action: impl FnOnce(&mut Aggregator) -> T + Send + 'static,
     ) -> Option<T> {

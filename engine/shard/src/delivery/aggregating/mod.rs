@@ -66,6 +66,8 @@ enum Content {
 enum Work {
     Input(Input),
     Call(Box<dyn FnOnce(&mut Aggregator) + Send>),
+    /// These shards have replaced all others.
+    Shards(Vec<Arc<dyn Recipient>>),
 }
 
 /// One shard's end of the aggregator's messages.

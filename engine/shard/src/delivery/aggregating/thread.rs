@@ -75,8 +75,7 @@ impl Aggregation {
         }
         self.send(Input::Settings(settings.clone()));
         for shard in &self.shards {
-            let content = Content::Settings(settings.clone(), self.inquirer.thread.get().cloned());
-            shard.send(Message(content)).await;
+            shard.send(self.settings()).await;
         }
     }
 
@@ -88,6 +87,27 @@ impl Aggregation {
             self.send(Input::Takeovers(takeovers.clone()));
             self.takeovers = Some(takeovers);
         }
+    }
+
+    /// See `Aggregator::expect_new_shards`.
+    pub async fn expect_new_shards(&self) -> bool {
+        self.inquirer.call(Aggregator::expect_new_shards).await != Some(false)
+    }
+
+    /// Goes on with these shards, once all earlier ones have stopped. Each must have got `settings`
+    /// before its first scrape, and gets its endpoints afterwards.
+    pub fn replace_shards(&mut self, shards: Vec<Arc<dyn Recipient>>) {
+        if let Some(aggregator) = self.inquirer.thread.get() {
+            // Ignore the error: a thread that could not be started has been reported.
+            let _ = aggregator.send(Work::Shards(shards.clone()));
+        }
+        self.shards = shards;
+    }
+
+    /// The message that gives a shard the present rules.
+    pub fn settings(&self) -> Message {
+        let aggregator = self.inquirer.thread.get().cloned();
+        Message(Content::Settings(self.rules.settings().clone(), aggregator))
     }
 
     /// For the questions between nodes.
@@ -151,19 +171,23 @@ fn start(
     has_question: Arc<Notify>,
 ) -> (mpsc::Sender<Work>, oneshot::Receiver<()>) {
     let ((sender, inputs), (busy, idle)) = (mpsc::channel(), oneshot::channel());
-    let (shards, mut files) = (shards.to_vec(), Files::new(storage_path));
+    let (mut shards, mut files) = (shards.to_vec(), Files::new(storage_path));
     let mut aggregator = Aggregator::new((shards.len(), shard_of), is_clustered, started_ms);
-    let work = move |shards: &[Arc<dyn Recipient>]| {
+    let work = move |shards: &mut Vec<Arc<dyn Recipient>>| {
         let mut busy = Some(busy);
         for work in inputs {
-            let input = match work {
-                Work::Input(input) => input,
+            let replies = match work {
+                Work::Input(input) => aggregator.take(input, &mut files, clock::now_ms()),
+                Work::Shards(new) => {
+                    *shards = new;
+                    aggregator.replace_shards(shards.len())
+                }
                 Work::Call(call) => {
                     call(&mut aggregator);
                     continue;
                 }
             };
-            for (shard, reply) in aggregator.take(input, &mut files, clock::now_ms()) {
+            for (shard, reply) in replies {
                 shards[shard].blocking_send(Message(Content::Reply(reply)));
             }
             if aggregator.has_question() {
@@ -175,7 +199,7 @@ fn start(
         }
     };
     let run = move || {
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(&shards))) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(&mut shards))) {
             for shard in &shards {
                 shard.blocking_send(Message(Content::Failed(panic_text(&*panic))));
             }

@@ -11,7 +11,6 @@ pub(crate) struct Board(Mutex<BTreeMap<PathBuf, Entry>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Entry {
-    pub(super) bytes: u64,
     /// For each endpoint, the tenants with unsent records. One that is missing lacks everything.
     pub(super) lacking: BTreeMap<String, Vec<String>>,
     /// For each endpoint with `fresh_first`, a time before which no record is unsent, once known.
@@ -27,8 +26,8 @@ impl Board {
         change(self.lock().entry(dir.to_owned()).or_default());
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.lock().values().map(|entry| entry.bytes).sum()
+    pub(crate) fn forget(&self, dir: &Path) {
+        self.lock().remove(dir);
     }
 
     /// The time of the endpoint's oldest unsent record in these logs, if that is known of all.

@@ -19,6 +19,8 @@ pub(crate) struct Dir {
     pub(crate) path: PathBuf,
     /// The open log. `None` before it is opened, during maintenance, and after it is fully sent.
     pub(crate) log: Option<Backlog>,
+    /// Its size at the last maintenance, once it has been opened.
+    pub(super) bytes: Option<u64>,
     /// The shard that wrote it.
     pub(crate) shard: Option<usize>,
     /// The endpoints that have all its records.
@@ -46,6 +48,7 @@ impl Dir {
             generation,
             path: path.to_owned(),
             log: None,
+            bytes: None,
             shard: name.and_then(|name| name.strip_prefix("shard-")?.parse().ok()),
             sent_to: BTreeSet::new(),
             lacks_segments: false,

@@ -38,7 +38,7 @@ pub(super) enum Work {
     },
 }
 
-/// The size and age limits for one directory.
+/// The size and age limits, which a directory shares with the other logs.
 #[derive(Debug, Default)]
 pub(super) struct Limits {
     pub(super) bytes_max: Option<u64>,

@@ -25,7 +25,6 @@ use maintenance::{Limits, Work};
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Left;
 use ringscrape_wal::backlog::Backlog;
-use ringscrape_wal::caps::{Cap, CapUse};
 use ringscrape_wal::log::{EndpointCap, ShardLog};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::storage::Storage;
@@ -41,25 +40,16 @@ pub use maintenance::{Job, JobDone};
 /// How often cursors are saved and segments deleted in old directories.
 const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
 
-/// The retention limits that apply to old logs.
-#[derive(Debug, Clone, Copy)]
-struct Caps {
-    /// The size limit for all logs of the process together, in bytes; 0 = no limit.
-    bytes_max: u64,
-    /// The age limit for samples, in milliseconds; 0 = no limit.
-    age_ms_max: u64,
-}
-
 /// One shard's state for sending the logs written with an earlier shard count.
 #[derive(Debug)]
 pub(crate) struct OldShardLogs {
     storage: Arc<dyn Storage>,
     shard: ShardIndex,
-    shard_count: usize,
-    caps: Caps,
+    /// The age limit for samples, in milliseconds; 0 = no limit.
+    age_ms_max: u64,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     endpoint_caps: Vec<EndpointCap>,
-    board: Arc<Board>,
+    pub(super) board: Arc<Board>,
     /// The logs of all shards, oldest first.
     all: Arc<[OldShardLog]>,
     /// The directories that this shard sends, oldest first.
@@ -71,6 +61,8 @@ pub(crate) struct OldShardLogs {
     reported: BTreeSet<(String, u64)>,
     /// The last scrapes of targets, waiting to be forwarded to the targets' new shards.
     last: Vec<Arc<Scrape>>,
+    /// False if the shards that wrote the newest logs have passed those on themselves.
+    pub(super) needs_last_scrapes: bool,
     /// The number of jobs running on the blocking thread.
     working: u32,
 }
@@ -85,17 +77,11 @@ impl OldShardLogs {
         let (shard, shard_count) = (options.shard, options.shard_count);
         let own = options.former.iter().skip(shard).step_by(shard_count);
         let dirs = Vec::from_iter(own.map(|log| Dir::new(log.generation, &log.dir)));
-        for dir in &dirs {
-            board.change(&dir.path, |entry| *entry = Default::default());
-        }
+        dirs.iter().for_each(|dir| board.forget(&dir.path));
         Self {
             storage,
             shard,
-            shard_count,
-            caps: Caps {
-                bytes_max: options.retention_bytes_max * shard_count as u64,
-                age_ms_max: options.retention_age_ms_max,
-            },
+            age_ms_max: options.retention_age_ms_max,
             reports,
             endpoint_caps: Vec::new(),
             board,
@@ -105,6 +91,7 @@ impl OldShardLogs {
             has_endpoints: false,
             reported: BTreeSet::new(),
             last: Vec::new(),
+            needs_last_scrapes: true,
             working: 0,
         }
     }
@@ -117,6 +104,11 @@ impl OldShardLogs {
     /// For each directory, its backlogs without a successor and the samples of expired ones.
     pub(super) fn orphans(&self) -> impl Iterator<Item = &(Vec<(String, u64)>, u64)> {
         self.dirs.iter().map(|dir| &dir.orphans)
+    }
+
+    /// The size of this shard's old directories.
+    pub(super) fn bytes(&self) -> u64 {
+        self.dirs.iter().filter_map(|dir| dir.bytes).sum()
     }
 
     /// The number of unreadable old directories and files.
@@ -138,7 +130,7 @@ impl OldShardLogs {
         }
     }
 
-    /// Sets this shard's share of each endpoint's size and age limits.
+    /// Sets each endpoint's size and age limits.
     pub(super) fn set_endpoint_caps(&mut self, caps: Vec<EndpointCap>) {
         self.endpoint_caps = caps;
     }
@@ -265,8 +257,11 @@ impl OldShardLogs {
             }
         }
         dir.lacks_segments = maintained.log.as_ref().is_some_and(Backlog::lacks_segments);
-        let bytes = (maintained.log.as_ref()).map_or(0, |log| log.segments().bytes());
-        self.board.change(&dir.path, |entry| entry.bytes = bytes);
+        if let Some(log) = &mut maintained.log
+            && dir.bytes.replace(log.segments().bytes()).is_none()
+        {
+            log.share_limits_with(live);
+        }
         if maintained.is_done {
             let as_far = match dir.lacks_segments {
                 true => ", except for its unreadable segments",
@@ -313,12 +308,13 @@ impl OldShardLogs {
         let is_newest = self.all.last().map(|log| log.generation) == Some(dir.generation);
         let work = match log {
             Some(backlog) => Work::Maintain {
-                limits: self.limits(&backlog, live, now),
+                limits: self.limits(live, now),
                 backlog: Box::new(backlog),
             },
             None => Work::Open {
                 path: dir.path.clone(),
-                last_ms: is_newest.then_some(now.unix_ms - RESTORE_AGE_MS_MAX),
+                last_ms: (is_newest && self.needs_last_scrapes)
+                    .then_some(now.unix_ms - RESTORE_AGE_MS_MAX),
                 without_unreadable: dir.is_wait_over(now.monotonic_ms),
             },
         };
@@ -332,31 +328,14 @@ impl OldShardLogs {
         })
     }
 
-    /// The limits for one sealed log. The sealed logs share, by their sizes, what the live logs
-    /// leave of each size limit. This shard's `live` log stands for the others.
-    fn limits(&self, log: &Backlog, live: &ShardLog, now: Now) -> Limits {
-        let share = log.segments().bytes() as f64 / self.board.bytes().max(1) as f64;
-        let part_of = |rest: u64| (rest as f64 * share).ceil() as u64;
-        let (shards, uses) = (self.shard_count as u64, live.cap_uses(now.unix_ms));
-        let of_endpoint = |cap: &EndpointCap| {
-            let is_its =
-                |one: &&CapUse| one.cap == Cap::EndpointBytes && one.endpoint == cap.endpoint;
-            let free = 1.0 - uses.iter().find(is_its).map_or(0.0, |one| one.ratio);
-            EndpointCap {
-                bytes_max: (cap.bytes_max)
-                    .map(|max| part_of((max as f64 * shards as f64 * free) as u64)),
-                ..cap.clone()
-            }
-        };
+    fn limits(&self, live: &ShardLog, now: Now) -> Limits {
         Limits {
-            bytes_max: Some(self.caps.bytes_max)
-                .filter(|max| *max > 0)
-                .map(|max| part_of(max.saturating_sub(live.segments().bytes() * shards))),
-            oldest_ms: i64::try_from(self.caps.age_ms_max)
+            bytes_max: live.retention_bytes(),
+            oldest_ms: i64::try_from(self.age_ms_max)
                 .ok()
                 .filter(|age| *age > 0)
                 .map(|age| now.unix_ms.saturating_sub(age)),
-            endpoints: self.endpoint_caps.iter().map(of_endpoint).collect(),
+            endpoints: self.endpoint_caps.clone(),
         }
     }
 }

@@ -19,7 +19,7 @@ const LACKING_MAX: usize = 100;
 const SEPARATOR: char = '\0';
 
 /// Values that the shards share, also with those that send an adopted log.
-pub(super) type Registry<K, V> = Mutex<Vec<(K, Weak<V>)>>;
+pub(crate) type Registry<K, V> = Mutex<Vec<(K, Weak<V>)>>;
 
 /// What the endpoints have used of their rate limits, and of their limits on tenants.
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub(crate) struct Throttle {
     pub(crate) reached: u64,
 }
 
-pub(super) fn shared<K: PartialEq, V: Default>(registry: &Registry<K, V>, key: K) -> Arc<V> {
+pub(crate) fn shared<K: PartialEq, V: Default>(registry: &Registry<K, V>, key: K) -> Arc<V> {
     let mut all = registry.lock().unwrap_or_else(PoisonError::into_inner);
     all.retain(|(_, value)| value.strong_count() > 0);
     let known = all.iter().filter(|(have, _)| *have == key);

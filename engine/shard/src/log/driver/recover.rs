@@ -29,7 +29,12 @@ impl<D: Disk> Shared<D> {
             };
             let recovered = self.disk.blocking(recover).await;
             match recovered {
-                Ok(recovered) => {
+                Ok(mut recovered) => {
+                    // The logs of a new shard count begin with an empty file, which is no damage.
+                    if recovered.segments.count() == 0 && recovered.cursors.iter().count() == 0 {
+                        (recovered.damage)
+                            .retain(|it| it.kind != DamageKind::TornTail || it.to > 0);
+                    }
                     report_damage(self.dir(), &recovered.damage);
                     for (first, last) in &recovered.missing {
                         warn!(

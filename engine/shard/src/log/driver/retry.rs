@@ -1,7 +1,8 @@
 //! Suspends writing after a failed write or sync, and resumes it in a new segment once the disk
 //! works.
 //!
-//! After each pause the disk is probed with a scratch file as large as the waiting records.
+//! After each pause the disk is probed with a scratch file. If it then has room for only some of
+//! the waiting records, those are written, and the rest is tried again soon.
 
 use super::Shared;
 use crate::log::SyncPolicy;
@@ -16,9 +17,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Bounds on the size of the scratch file that is written to test whether the disk works again.
 const PROBE_BYTES_MIN: u64 = 64 << 10;
-const PROBE_BYTES_MAX: u64 = 64 << 20;
-/// The size of each write to the scratch file that tests whether the disk works again.
-const PROBE_STEP_BYTES: u64 = 1 << 20;
+const PROBE_BYTES_MAX: u64 = 1 << 20;
+
 impl<D: Disk> Shared<D> {
     /// Abandons the open segment. The log continues in memory.
     pub(super) fn suspend(&self, verb: &str, failed: Failed) {
@@ -81,23 +81,18 @@ impl<D: Disk> Shared<D> {
         true
     }
 
-    /// Tests the disk by writing and deleting a scratch file about as large as the waiting records,
-    /// since a full disk may still accept a small write. Testing with the records themselves would
-    /// change their log positions on every attempt.
+    /// Tests the disk by writing and deleting a scratch file, which is not tiny, since a full disk
+    /// may still accept a small write. Testing with the records themselves would change their log
+    /// positions on every attempt.
     async fn probe_disk(&self) -> Result<(), Failed> {
         let path = self.dir().join(TRIAL_FILE);
         let waiting = self.log.borrow().bytes_to_write_again();
         let bytes = waiting.clamp(PROBE_BYTES_MIN, PROBE_BYTES_MAX);
         let file = self.disk.open_or_create(&path).await?;
         let tried = async {
-            let mut offset = 0;
-            while offset < bytes {
-                let step = PROBE_STEP_BYTES.min(bytes - offset);
-                self.disk
-                    .write_all(&file, offset, vec![0x55; step as usize])
-                    .await?;
-                offset += step;
-            }
+            self.disk
+                .write_all(&file, 0, vec![0x55; bytes as usize])
+                .await?;
             match self.options.sync {
                 SyncPolicy::Never => Ok(()),
                 _ => self.disk.sync(&file).await,

@@ -20,7 +20,7 @@ const TAKEN_SERIES_MAX: u64 = 100_000;
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     /// By target key, each with its monotonic arrival time.
-    waiting: AHashMap<u64, (Arc<Scrape>, u64)>,
+    pub(super) waiting: AHashMap<u64, (Arc<Scrape>, u64)>,
     /// No handover has carried on the places of a record from before this time.
     pub(super) interrupted_ms: Option<i64>,
 }

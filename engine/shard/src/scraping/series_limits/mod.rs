@@ -139,6 +139,20 @@ impl Limits {
         self.may_have_budgets |= budgets(target).next().is_some();
     }
 
+    /// Takes over what a retired shard had for the targets whose key `is_own`.
+    pub(crate) fn inherit(&mut self, old: &Self, is_own: &dyn Fn(u64) -> bool) {
+        fn own<T: Clone>(all: &AHashMap<u64, T>, is_own: &dyn Fn(u64) -> bool) -> Vec<(u64, T)> {
+            let own = all.iter().filter(|(key, _)| is_own(**key));
+            own.map(|(key, value)| (*key, value.clone())).collect()
+        }
+        self.may_have_budgets |= old.may_have_budgets;
+        self.allowances.extend(old.allowances.clone());
+        self.counted.extend(own(&old.counted, is_own));
+        self.copies.0.extend(own(&old.copies.0, is_own));
+        self.claims.waiting.extend(own(&old.claims.waiting, is_own));
+        self.claims.interrupted_ms = old.claims.interrupted_ms;
+    }
+
     /// When to try a due scrape again, if it must first be known which series have a place.
     pub(crate) fn put_off(&self, entry: &mut TargetEntry, now_ms: i64) -> Option<i64> {
         if self.has_read_log || entry.last_scrape_ms().is_some() {

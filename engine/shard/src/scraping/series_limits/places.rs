@@ -54,7 +54,7 @@ impl Places {
 
 /// The places of other nodes' targets, with their monotonic arrival times, by target key.
 #[derive(Debug, Default)]
-pub(crate) struct Copies(AHashMap<u64, (Arc<Scrape>, u64)>);
+pub(crate) struct Copies(pub(super) AHashMap<u64, (Arc<Scrape>, u64)>);
 
 impl Copies {
     pub(crate) fn keep(&mut self, copies: Vec<Arc<Scrape>>, now_ms: u64) {

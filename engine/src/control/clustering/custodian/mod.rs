@@ -181,6 +181,15 @@ impl Custodian {
         let _ = has_reached.await;
     }
 
+    /// Keeps all effects from the node's own shards, until the result is given `count` new ones.
+    pub(crate) async fn expect_new_shards(&self, count: usize) -> oneshot::Sender<Vec<Mailbox>> {
+        let ((reached, has_reached), (shards, next)) = (oneshot::channel(), oneshot::channel());
+        let _ = self.lock().queues[&None].send(Job::Replace(reached, next));
+        self.with(|custody, _| custody.set_shard_count(count));
+        let _ = has_reached.await;
+        shards
+    }
+
     /// Calls a method of the `Custody`, and starts its effects.
     pub(in crate::control) fn with<T>(&self, call: impl FnOnce(&mut Custody, Now) -> T) -> T {
         let mut state = self.lock();

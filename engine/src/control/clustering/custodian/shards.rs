@@ -18,10 +18,12 @@ pub(super) enum Job {
     News(ShardNews, Scrapes),
     /// Confirm that the earlier jobs are in the mailboxes.
     Confirm(oneshot::Sender<()>),
+    /// Confirm that too, and keep the later jobs for the shards that replace the present ones.
+    Replace(oneshot::Sender<()>, oneshot::Receiver<Vec<Mailbox>>),
 }
 
 /// Starts the task that works on a queue until that is dropped.
-pub(super) fn start(shards: Vec<Mailbox>) -> Queue {
+pub(super) fn start(mut shards: Vec<Mailbox>) -> Queue {
     let (queue, mut jobs) = mpsc::unbounded_channel();
     task::spawn(async move {
         // Errors are ignored: a shard that has ended is reported elsewhere.
@@ -33,6 +35,10 @@ pub(super) fn start(shards: Vec<Mailbox>) -> Queue {
                     for (shard, message) in messages(news, scrapes, shards.len()) {
                         let _ = shards[shard].send(message).await;
                     }
+                }
+                Job::Replace(reached, next) => {
+                    let _ = reached.send(());
+                    shards = next.await.unwrap_or(shards);
                 }
                 Job::Tell(message) => {
                     for shard in &shards {

@@ -1,0 +1,55 @@
+//! Carries the fences and counters of retiring shards over to the shards that replace them.
+
+use super::fence::Fence;
+use super::{Delivery, routing};
+use ringscrape_remote_write::{Now, QueueStats};
+use ringscrape_wal::log::ShardLog;
+use std::collections::BTreeMap;
+
+/// By the endpoint's identity, the counters of queues that have ended.
+pub(super) type Counters = BTreeMap<String, (QueueStats, routing::Figures)>;
+
+/// What a shard knew of its endpoints when it stopped sending.
+#[derive(Debug)]
+pub(crate) struct RetiredDelivery {
+    fences: BTreeMap<u64, Fence>,
+    counters: Counters,
+}
+
+impl Delivery {
+    /// Whether any records wait for another node.
+    pub(crate) fn has_fences(&self) -> bool {
+        !self.site.fences.is_empty()
+    }
+
+    pub(crate) fn retire(&mut self, log: &ShardLog, now: Now) -> RetiredDelivery {
+        let (mut fences, mut counters) = (std::mem::take(&mut self.site.fences), Counters::new());
+        for fence in fences.values_mut() {
+            fence.live_from = log.place_of(fence.live_from);
+        }
+        // The live logs may be set aside under the names of logs that have been sent.
+        (self.old_logs.dirs.iter()).for_each(|dir| self.old_logs.board.forget(&dir.path));
+        let endpoints = self.endpoint_figures(log, now.unix_ms).into_iter();
+        for (endpoint, mut routed) in endpoints.zip(self.routing_figures(now)) {
+            routed.close();
+            counters.insert(endpoint.identity, (endpoint.stats, routed));
+        }
+        RetiredDelivery { fences, counters }
+    }
+
+    /// Goes on from `all` retired shards, which have the same fences. Call it before any other
+    /// method.
+    pub(crate) fn inherit(&mut self, all: &[&RetiredDelivery], log: &ShardLog) {
+        self.old_logs.needs_last_scrapes = false;
+        if let Some(own) = all.get(self.site.shard) {
+            self.earlier = own.counters.clone();
+        }
+        for (id, fence) in &all[0].fences {
+            let from = match fence.from.is_empty() {
+                true => all.iter().map(|it| it.fences[id].live_from).collect(),
+                false => fence.from.clone(),
+            };
+            self.hold_back(*id, &fence.targets, Some(&from), log);
+        }
+    }
+}

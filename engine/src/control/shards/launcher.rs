@@ -1,0 +1,92 @@
+//! Starts the shards of the node's own log, at first and whenever their number grows.
+
+use super::Shards;
+use crate::options::{Options, RunError, files_for_shards};
+use crate::storage::WatchedFolder;
+use ringscrape_metrics::nofile_limits;
+use ringscrape_shard::executor::Io;
+use ringscrape_shard::internal::{MAILBOX_MESSAGES_MAX, Message, ShardHandle, Shared};
+use ringscrape_shard::{OldShardLog, ShardOptions};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// Open files that each shard needs besides its connections to targets.
+const FILES_PER_SHARD: u64 = 24;
+
+/// What shards get whatever their number is.
+pub(crate) struct Launcher {
+    pub(crate) io: Io,
+    pub(crate) cores: Vec<usize>,
+    pub(crate) shared: Shared,
+    pub(crate) folder: Arc<WatchedFolder>,
+}
+
+impl Launcher {
+    /// Starts `shard_count` shards that send the `former` logs first, each with a `first` message.
+    ///
+    /// # Errors
+    /// A thread cannot be started.
+    pub(crate) fn start(
+        &self,
+        options: &Options,
+        (shard_count, former): (usize, Arc<[OldShardLog]>),
+        first: impl Fn() -> Option<Message>,
+    ) -> Result<Shards, RunError> {
+        let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
+        // Pin shards to cores only if there is a shard for every core. Otherwise several processes
+        // might all pin their shards to the same few cores.
+        let are_pinned = shard_count >= self.cores.len();
+        // Pause scraping after a stall of half the failure detection time, the earliest at which
+        // other nodes can declare this node dead.
+        let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
+        // Segments are kept open with up to a hundredth of the descriptors.
+        let segments = nofile_limits().0 as usize / 100 / shard_count;
+        self.folder.set_open_files_max(segments.clamp(4, 256));
+        let start = |shard: usize| {
+            let options = ShardOptions {
+                shard,
+                shard_count,
+                io: self.io,
+                core: are_pinned.then(|| self.cores[shard % self.cores.len()]),
+                former: former.clone(),
+                storage_path: options.storage_path.clone(),
+                sync: options.sync,
+                retention_bytes_max: options.retention_bytes_max.div_ceil(shard_count as u64),
+                retention_age_ms_max: options.retention_age_ms_max,
+                connections_max: connections_max(shard_count),
+                standstill_ms: detection_ms / 2,
+            };
+            let first = first()
+                .into_iter()
+                .chain([Message::WatchLog(self.folder.clone())]);
+            let thread = ShardHandle::start(options, self.shared.clone(), reports.clone(), first);
+            thread.map_err(|reason| RunError::start(&format!("shard {shard}"), &reason))
+        };
+        let threads = (0..shard_count).map(start).collect::<Result<_, _>>()?;
+        Ok(Shards::new(threads, reported, self.shared.clone()))
+    }
+}
+
+/// How many connections may be open for each shard, after reserving descriptors for the log, the
+/// API, remote write and lookups of host names.
+fn connections_max(shard_count: usize) -> usize {
+    let reserved = FILES_PER_SHARD * shard_count as u64;
+    let usable = files_for_shards(nofile_limits().0).saturating_sub(reserved) as usize;
+    (usable / shard_count).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scrapes_leave_descriptors_for_lookups_and_the_log() {
+        let (limit, _) = nofile_limits();
+        let lookups = ringscrape_shard::internal::lookup_sockets_max(limit);
+        assert!(connections_max(1) as u64 + lookups + 192 <= limit);
+        assert_eq!(
+            [100, 1_024, 262_144].map(files_for_shards),
+            [0, 768, 253_760]
+        );
+    }
+}
