@@ -10,8 +10,13 @@ use ringscrape_wal::scrape::STALE_NAN_BITS;
 pub(crate) const NAME: &str = "ringscrape_canary";
 
 /// The canary's labels. Of those of a `refused` series, it has the ones by which a receiver may
-/// refuse a whole sender or tenant.
-pub(crate) fn labels<'a>(refused: &'a [u8], endpoint: &Endpoint) -> Vec<(&'a str, &'a str)> {
+/// refuse a whole sender or tenant. An old one has its `age`, so that it is not out of order
+/// behind a younger one.
+pub(crate) fn labels<'a>(
+    refused: &'a [u8],
+    age: Option<&'a str>,
+    endpoint: &Endpoint,
+) -> Vec<(&'a str, &'a str)> {
     let (mut at, mut labels) = (0, vec![("__name__", NAME)]);
     while let Ok((name, value)) = get_label(refused, &mut at) {
         let is_added = !endpoint.external_labels.get(name).is_empty()
@@ -25,6 +30,7 @@ pub(crate) fn labels<'a>(refused: &'a [u8], endpoint: &Endpoint) -> Vec<(&'a str
             labels.push((name, value));
         }
     }
+    labels.extend(age.map(|age| ("ringscrape_age", age)));
     labels.sort_unstable();
     labels
 }

@@ -130,13 +130,15 @@ pub(crate) struct Payload {
     /// Whether an attempt to send the payload ended without a clear response, so the receiver may
     /// already have the samples.
     pub(crate) may_have_arrived: bool,
+    /// Whether it was in a refused request with later records, of which the rest may be stored.
+    pub(crate) may_be_superseded: bool,
+    /// Whether it is one sample that has gone ahead, to show if the others are too old.
+    pub(crate) is_age_test: bool,
     pub(crate) test: Option<ArrivalTest>,
     /// Whether the receiver has accepted a test from the payload's only record.
     pub(crate) has_passed_test: bool,
     /// The status with which it has failed, as it is now.
     pub(crate) failed_with: Option<u16>,
-    /// Whether one of its samples has gone ahead, to show whether they are too old.
-    pub(crate) awaits_age_test: bool,
     /// Whether the samples have been in a refused request before.
     pub(crate) repeat: Repeat,
     pub(crate) history: History,
@@ -161,11 +163,11 @@ impl Payload {
             is_merged: false,
             slices,
             may_have_arrived: false,
+            may_be_superseded: false,
+            is_age_test: false,
             test: None,
             has_passed_test: false,
             failed_with: None,
-            awaits_age_test: false,
-
             repeat: Repeat::No,
             raw_len: 0,
             history: History::default(),
@@ -373,9 +375,8 @@ impl Payload {
                         })
                     }),
                     may_have_arrived: self.may_have_arrived,
+                    may_be_superseded: self.may_be_superseded,
                     has_passed_test: self.has_passed_test,
-                    awaits_age_test: self.awaits_age_test,
-
                     repeat: self.repeat,
                     raw_len: raw.len(),
                     history: self.history.clone(),
@@ -423,27 +424,17 @@ impl Payload {
         self.slices.iter().flat_map(of_slice).collect()
     }
 
-    /// Splits the payload by target: the targets for which `in_first` returns true, and the rest.
-    pub(crate) fn split_targets(
-        self,
-        compressor: &mut Compressor,
-        in_first: impl Fn(u64) -> bool,
-    ) -> [Option<Self>; 2] {
-        let are_first = Vec::from_iter(self.target_of_each().into_iter().map(in_first));
-        self.divide(compressor, &are_first)
-    }
-
     /// Splits the payload between log records: the record parts for which `in_first` returns true,
     /// and the rest.
     pub(crate) fn split_slices(
-        &self,
+        self,
         compressor: &mut Compressor,
         in_first: impl Fn(&RecordSlice) -> bool,
     ) -> [Option<Self>; 2] {
         let of_slice =
             |slice: &RecordSlice| std::iter::repeat_n(in_first(slice), slice.series as usize);
         let are_first: Vec<bool> = self.slices.iter().flat_map(of_slice).collect();
-        self.split(compressor, |index, _| are_first[index as usize])
+        self.divide(compressor, &are_first)
     }
 
     /// Splits the payload in half. The second half is `None` if there is only one series.
@@ -519,7 +510,7 @@ mod tests {
         };
         let [Some(odd_targets), Some(other)] = whole
             .clone()
-            .split_targets(&mut compressor, |key| key % 2 == 1)
+            .split_slices(&mut compressor, |one| one.target % 2 == 1)
         else {
             panic!("targets of both kinds")
         };

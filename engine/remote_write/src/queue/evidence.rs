@@ -75,6 +75,11 @@ impl History {
         self.latest.as_ref().map(|one| &one.kind)
     }
 
+    /// Whether the payload is a step of a search, for whatever error.
+    pub(crate) fn is_searched(&self) -> bool {
+        self.first_at.is_some()
+    }
+
     pub(crate) fn is_refused(&self) -> bool {
         self.latest.is_some()
     }

@@ -18,8 +18,8 @@ const LEAD_MS: i64 = 15 * 60_000;
 const STRIDE_MS: i64 = 5 * 60_000;
 /// Waiting cannot save what is this much older than the newest sample in Prometheus.
 const OVERTAKEN_MS: i64 = 60 * 60_000;
-const TRY_MS: u64 = 1_000;
-/// A try that meets the receiver's return may overtake the backlog, so tries become rare.
+pub(super) const TRY_MS: u64 = 1_000;
+/// Tries become rare in an outage.
 const DOUBLINGS_MAX: u32 = 4;
 /// How long the front of a silent node or a stopped queue counts. It may be restarting or moving.
 const LINGER_MS: u64 = 60_000;

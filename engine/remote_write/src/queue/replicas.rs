@@ -27,7 +27,7 @@ pub(crate) fn separate(
         [] | [_] => vec![[payload].into()],
         _ => {
             let middle = kinds[kinds.len() / 2];
-            let halves = payload.split_targets(compressor, |target| of_target(target) < middle);
+            let halves = payload.split_slices(compressor, |one| of_target(one.target) < middle);
             let halves = halves.into_iter().flatten();
             Vec::from_iter(halves.flat_map(|half| separate(half, replicas, compressor)))
         }

@@ -241,6 +241,9 @@ impl Stream {
         let beyond_ms = self.oldest_unheld_ms().filter(is_beyond);
         let tried_ms = beyond_ms.filter(|_| limit.is_some_and(|limit| limit.may_try));
         let limit_ms = tried_ms.or(limit.map(|limit| limit.until_ms));
+        let tried = tried_ms.zip(limit);
+        self.batches.closed.tries.canary_ms =
+            tried.and_then(|(at_ms, limit)| self.step.canary_for(at_ms, limit.until_ms));
         self.step.is_ahead = beyond_ms != tried_ms && !self.lanes.has_unknown_time();
         if std::mem::replace(&mut self.step.limit_ms, limit_ms) != limit_ms {
             self.step.waits_at_ms = None;

@@ -71,7 +71,8 @@ impl Case {
         while !self.bench.is_done() {
             for request in self.bench.after_ms(100) {
                 requests += 1;
-                let series = decode_body(&request.body).series;
+                let mut series = decode_body(&request.body).series;
+                series.retain(|one| super::bench::name(one) != crate::encode::canary::NAME);
                 let (code, text) = match series.iter().find_map(&refusal) {
                     Some(text) => (400, text),
                     None => self.receiver.take(request.form, &series),

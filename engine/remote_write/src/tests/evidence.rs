@@ -271,8 +271,13 @@ fn the_canary_shows_that_all_samples_at_hand_are_invalid() {
                 [one] if one.samples[0].0 == STALE_NAN_BITS => {
                     let labels = [("Site", "a"), ("__name__", canary::NAME)];
                     assert_eq!(
-                        one.labels,
+                        one.labels[..2],
                         labels.map(|(name, value)| (name.into(), value.into()))
+                    );
+                    assert!(
+                        one.labels[2..]
+                            .iter()
+                            .all(|(name, _)| name == "ringscrape_age")
                     );
                     written(204, "", 1)
                 }

@@ -36,7 +36,8 @@ fn lags(refused: Refused, series: u64) -> (BTreeMap<u64, u64>, Bench) {
         }
         let now_ms = bench.now_ms;
         for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
-            let series = decode_body(&request.body).series;
+            let mut series = decode_body(&request.body).series;
+            series.retain(|one| name(one) != crate::encode::canary::NAME);
             let place = |one: &super::decode::TimeSeries| {
                 let target: u64 = one.labels[1].1[1..].parse().unwrap();
                 let series: u64 = name(one)[1..].parse().unwrap();

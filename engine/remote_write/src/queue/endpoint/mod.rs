@@ -322,10 +322,11 @@ impl EndpointQueue {
             (stream.batches).enter(&mut self.pipeline, |Pipeline { sender, .. }| {
                 sender.on_result(id, result, elapsed_us, now);
             });
-            if self.pipeline.sender.counted().samples_sent > sent {
-                let step = &mut stream.step;
-                step.newest_taken_ms = step.newest_taken_ms.max(step.admitted_ms);
-            }
+            let taken_ms = match self.pipeline.sender.counted().samples_sent > sent {
+                true => stream.step.admitted_ms,
+                false => std::mem::take(&mut stream.batches.closed.tries.taken_ms),
+            };
+            stream.step.newest_taken_ms = stream.step.newest_taken_ms.max(taken_ms);
             stream.wake();
         }
         if self.tenants[index]

@@ -1,142 +1,101 @@
 //! Divides a refused request by age, if it has older samples than the receiver has taken lately.
 //!
-//! One sample that is too old speaks for all before it. So single samples go ahead as tests, each
-//! the newest that overtakes nothing of its series, until one of them passes.
-//!
-//! A test may be invalid instead. So unless the error speaks of age, tests count only once the
-//! canary has been refused with an old timestamp and accepted with a newer one.
+//! Of old scrapes, one sample goes ahead as a test. If that is refused too, an `age_probe` finds
+//! what is too old. Samples with old timestamps of their own are only set apart, because they come
+//! again in every scrape.
 
 use super::Sender;
+use super::age_probe::{Edge, Next, Probe};
 use super::culprits::dividing;
 use super::window::Question;
 use crate::queue::Now;
 use crate::queue::batch::Series;
 use crate::queue::causes::Cause;
-use crate::queue::evidence::{ErrorKind, speaks_of_age};
-use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
-use ahash::AHashSet;
+use crate::queue::evidence::ErrorKind;
+use crate::queue::retry::{Action, SendResult, is_about_age, is_out_of_order};
 
 /// For this long a response tells which ages the receiver takes.
 const EVIDENCE_MS: u64 = 60_000;
+/// Every receiver takes this age.
+const YOUNG_MS: i64 = 20_000;
 /// Ages that differ by less count as the same, since the parts of a request go one after the other.
 const SLACK_MS: i64 = 10_000;
 /// No receiver refuses samples for being less far in the future.
 const AHEAD_MS: i64 = 60_000;
-/// A test may overtake the samples that would become too old within this many requests anyway.
-const LEAP_REQUESTS: i64 = 25;
-
-/// A time or an age that a response has shown, and until when that holds.
-#[derive(Debug, Default, Clone, Copy)]
-struct Shown(i64, u64);
-
-impl Shown {
-    fn get(self, now: Now) -> Option<i64> {
-        (now.monotonic_ms < self.1).then_some(self.0)
-    }
-
-    fn raise(&mut self, value: i64, now: Now) {
-        if Some(value) >= self.get(now) {
-            *self = Self(value, now.monotonic_ms + EVIDENCE_MS);
-        }
-    }
-}
+/// Samples that would become too old within this many requests go with those that are.
+const MARGIN_REQUESTS: i64 = 8;
+/// The least pause between two tests for one error, also as the time of so many requests.
+const TEST_PAUSE_MS: u64 = 500;
+const TEST_PAUSE_REQUESTS: u64 = 10;
 
 /// What one receiver's responses have lately shown about the age of samples.
 #[derive(Debug, Default)]
 pub(super) struct Ages {
-    /// The greatest age that it has accepted.
-    taken: Shown,
-    /// The latest timestamp that is too old, and the error that it got.
-    too_old: Shown,
-    error: Option<ErrorKind>,
-    /// The metric of the latest test, if that was refused and nothing has been accepted since.
-    tested: Option<u64>,
-    /// The latest timestamp with which the canary was refused. A test may leap that far.
-    canary: Shown,
-    /// Whether the canary has shown that age matters, and when.
-    has_window: Option<(bool, u64)>,
+    /// The greatest age that it has accepted, and when.
+    taken: Option<(i64, u64)>,
+    edge: Option<(Edge, u64)>,
+    /// The error for which the latest tests were made, when the first began and the last ended.
+    tested: Option<(ErrorKind, u64, u64)>,
+}
+
+fn fresh<T>(shown: Option<(T, u64)>, now: Now) -> Option<T> {
+    shown.and_then(|(value, at_ms)| (now.monotonic_ms < at_ms + EVIDENCE_MS).then_some(value))
 }
 
 impl Ages {
-    pub(super) fn note_taken(&mut self, timestamp_ms: i64, now: Now) {
-        self.taken
-            .raise(now.unix_ms.saturating_sub(timestamp_ms), now);
-        self.tested = None;
-        for refused in [&mut self.too_old, &mut self.canary] {
-            if timestamp_ms <= refused.0 {
-                *refused = Shown::default();
-            }
+    /// Notes an accepted request that has lasted for `elapsed_ms`.
+    pub(super) fn note_taken(&mut self, timestamp_ms: i64, elapsed_ms: u64, now: Now) {
+        let age_ms = (now.unix_ms - timestamp_ms).saturating_sub_unsigned(elapsed_ms);
+        if Some(age_ms) >= fresh(self.taken, now) {
+            self.taken = Some((age_ms, now.monotonic_ms));
         }
-    }
-
-    pub(super) fn note_canary(&mut self, timestamp_ms: i64, is_taken: bool, now: Now) {
-        let has_window = match is_taken {
-            true => self
-                .canary
-                .get(now)
-                .is_some_and(|refused_ms| refused_ms < timestamp_ms),
-            false => self.has_window(now) == Some(true),
-        };
-        self.has_window = Some((has_window, now.monotonic_ms));
-        match is_taken {
-            true => self.note_taken(timestamp_ms, now),
-            false => self.canary = Shown(timestamp_ms, now.monotonic_ms + EVIDENCE_MS),
-        }
-    }
-
-    /// Notes that the canary is about to be sent, which may get no answer that says anything.
-    fn await_canary(&mut self, now: Now) {
-        self.has_window = Some((false, now.monotonic_ms));
-    }
-
-    fn has_window(&self, now: Now) -> Option<bool> {
-        let (has_window, at_ms) = self.has_window?;
-        (now.monotonic_ms < at_ms + EVIDENCE_MS).then_some(has_window)
+        self.edge
+            .take_if(|(edge, _)| timestamp_ms <= edge.refused_ms);
     }
 
     /// Whether the sample's age may be the reason for this refusal.
     pub(super) fn is_old(&self, timestamp_ms: i64, result: &SendResult, now: Now) -> bool {
-        timestamp_ms < self.young_from_ms(result, now)
-    }
-
-    /// Whether this refusal of `all` these samples needs no further evidence.
-    pub(super) fn explain(&self, all: &[Series], result: &SendResult, now: Now) -> bool {
-        self.too_old.get(now).is_some()
-            && self.error == Some(ErrorKind::of(result))
-            && (self.taken.get(now).is_some() || speaks_of_age(result))
-            && all
-                .iter()
-                .any(|one| self.is_old(one.timestamp_ms, result, now))
-    }
-
-    fn young_from_ms(&self, result: &SendResult, now: Now) -> i64 {
-        match result.text() {
-            text if is_out_of_order(text) && !is_about_age(text) => i64::MIN,
-            _ => {
-                // Near the end of the receiver's window, seconds matter.
-                let slack_ms = self.too_old.get(now).map_or(SLACK_MS, |_| 0);
-                now.unix_ms - (slack_ms + self.taken.get(now).unwrap_or(0)).max(2 * SLACK_MS)
-            }
-        }
+        let taken_ms = fresh(self.taken, now).unwrap_or(0);
+        !is_about_order(result) && timestamp_ms < now.unix_ms - (taken_ms + SLACK_MS).max(YOUNG_MS)
     }
 
     /// Whether the sample is as young as one that the receiver has taken, and not from the future.
     pub(super) fn is_cleared(&self, series: &Series, now: Now) -> bool {
         let age_ms = now.unix_ms.saturating_sub(series.timestamp_ms);
-        let is_near_end =
-            self.too_old.get(now) >= Some(series.timestamp_ms.saturating_sub(AHEAD_MS));
-        !is_near_end
-            && (self.taken.get(now))
-                .is_some_and(|taken| (-AHEAD_MS..=taken + SLACK_MS).contains(&age_ms))
+        fresh(self.taken, now).is_some_and(|taken| (-AHEAD_MS..=taken + SLACK_MS).contains(&age_ms))
+    }
+
+    /// Whether a scrape of this time is older than any that the receiver is known to take.
+    fn is_doubtful(&self, timestamp_ms: i64, result: &SendResult, now: Now) -> bool {
+        // The window may have moved, as Prometheus' does when another sender is faster.
+        let taken_ms = fresh(self.taken, now).filter(|_| !is_about_age(result.text()));
+        now.unix_ms - timestamp_ms > taken_ms.unwrap_or(0).max(YOUNG_MS)
+    }
+
+    /// Whether it is time for another test, which is then expected.
+    fn begin_test(&mut self, result: &SendResult, elapsed_ms: u64, now: Now) -> bool {
+        let (kind, now_ms, mut since_ms) =
+            (ErrorKind::of(result), now.monotonic_ms, now.monotonic_ms);
+        let least_ms = (TEST_PAUSE_REQUESTS * elapsed_ms).max(TEST_PAUSE_MS);
+        if let Some((before, first_ms, last_ms)) = &self.tested
+            && *before == kind
+        {
+            // They become rare in an outage, whose end could let a canary overtake the backlog.
+            let most_ms = fresh(self.taken, now).map_or(u64::MAX, |_| SLACK_MS as u64);
+            let due_ms = last_ms + ((last_ms - first_ms) / 2).min(most_ms).max(least_ms);
+            if now_ms < due_ms {
+                return false;
+            } else if now_ms < due_ms + EVIDENCE_MS {
+                since_ms = *first_ms;
+            }
+        }
+        self.tested = Some((kind, since_ms, now_ms));
+        true
     }
 }
 
-fn span_ms(all: &[Series]) -> (i64, i64) {
-    let times = all.iter().map(|one| one.timestamp_ms);
-    (
-        times.clone().fold(i64::MAX, i64::min),
-        times.fold(i64::MIN, i64::max),
-    )
+fn is_about_order(result: &SendResult) -> bool {
+    is_out_of_order(result.text()) && !is_about_age(result.text())
 }
 
 fn has_own_time(series: &Series) -> bool {
@@ -144,8 +103,149 @@ fn has_own_time(series: &Series) -> bool {
 }
 
 impl Sender {
+    fn may_be_about_age(&self, result: &SendResult) -> bool {
+        matches!(self.action(result), Action::Refused | Action::OutOfOrder)
+            && !is_about_order(result)
+    }
+
+    /// Whether a response to the canary shows that the receiver takes samples of its time. It is
+    /// out of order only behind that of another queue.
+    pub(super) fn has_taken_canary(&self, result: &SendResult) -> bool {
+        self.action(result) == Action::Done || (is_about_order(result) && !result.is_unclear())
+    }
+
+    /// Begins a test or a probe if the batch may have been refused for its age. Returns whether its
+    /// first payload has to wait for that.
+    pub(super) fn probe_age(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
+        if !self.may_be_about_age(result) {
+            return false;
+        } else if self.lane.is_probing() {
+            return true;
+        }
+        let (ages, batch) = (&mut self.lane.ages, self.lane.window.get_mut(sequence));
+        let payload = &mut batch.payloads[0];
+        let (oldest_ms, is_single) = (payload.timestamp_ms, payload.series == 1);
+        let is_doubtful = match is_single {
+            true => ages.is_old(oldest_ms, result, now),
+            false => ages.is_doubtful(oldest_ms, result, now),
+        };
+        if !(std::mem::take(&mut payload.is_age_test)
+            || (is_doubtful && ages.begin_test(result, batch.elapsed_ms, now)))
+        {
+            return false;
+        }
+        payload.note_refused(result);
+        if is_single {
+            // If this one passes, age is no reason for as long as that counts as evidence.
+            let first_ms = (oldest_ms - EVIDENCE_MS as i64).max(1);
+            self.ask(
+                sequence,
+                Question::Age(Probe::new(first_ms, now.unix_ms)),
+                result,
+            );
+        } else {
+            // A scrape's last series is one that the engine adds, and so the most likely to be valid.
+            let (all, first) = (payload.list(), payload.first);
+            let test = all
+                .iter()
+                .rposition(|one| Some(one.record.position) == first);
+            self.split_first(
+                sequence,
+                &Vec::from_iter((0..all.len()).map(|at| Some(at) == test)),
+            );
+            self.lane.window.get_mut(sequence).payloads[0].is_age_test = true;
+        }
+        true
+    }
+
+    /// Handles the response to a probe's request `id`, which was made to understand `refusal`.
+    pub(super) fn on_probe_result(
+        &mut self,
+        (sequence, id): (u64, u64),
+        probe: Probe,
+        result: &SendResult,
+        refusal: &SendResult,
+        now: Now,
+    ) {
+        let (is_taken, elapsed_ms) = (
+            self.has_taken_canary(result),
+            self.lane.window.get(sequence).elapsed_ms,
+        );
+        if is_taken {
+            self.lane
+                .ages
+                .note_taken(probe.timestamp_ms, elapsed_ms, now);
+            self.lane.evidence.note_samples_taken(id);
+        }
+        if let Some((_, _, last_ms)) = &mut self.lane.ages.tested {
+            *last_ms = now.monotonic_ms;
+        }
+        if !is_taken && result.status() != refusal.status() {
+            return;
+        }
+        match probe.answered(is_taken, elapsed_ms as i64, now.unix_ms) {
+            Next::Ask(next) => self.ask(sequence, Question::Age(next), refusal),
+            Next::Found(edge) => {
+                self.lane.ages.edge = Some((edge, now.monotonic_ms));
+                if self.drop_too_old(sequence, refusal, now) {
+                    self.lane.ages.tested = None;
+                }
+            }
+            Next::NoEdge => {}
+        }
+    }
+
+    /// Drops the samples of a refused batch that are beyond a known edge. Returns whether its
+    /// first payload had any.
+    pub(super) fn drop_too_old(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
+        let Some(edge) = fresh(self.lane.ages.edge, now).filter(|_| self.may_be_about_age(result))
+        else {
+            return false;
+        };
+        let batch = self.lane.window.get(sequence);
+        let (first, elapsed_ms) = (&batch.payloads[0], batch.elapsed_ms);
+        // Most edges move with the clock, but that is assumed only when it must be.
+        let until_ms = match first.timestamp_ms <= edge.refused_ms {
+            true => edge.refused_ms,
+            false => now.unix_ms - edge.taken_age_ms,
+        };
+        if first.timestamp_ms > until_ms {
+            return false;
+        }
+        let until_ms = until_ms + (MARGIN_REQUESTS * elapsed_ms as i64).min(SLACK_MS);
+        self.lane
+            .size
+            .accepted(first.series, elapsed_ms, now.monotonic_ms);
+        self.lane.reports.note_answer(result, now);
+        self.lane.note_progress(now);
+        let batch = self.lane.window.get_mut(sequence);
+        batch.payloads[0].note_refused(result);
+        batch.begin_payload();
+        let cause = if is_about_age(result.text()) {
+            Cause::OutOfOrder
+        } else {
+            Cause::Refused
+        };
+        for payload in std::mem::take(&mut batch.payloads) {
+            let [old, rest] =
+                payload.split_slices(&mut self.compressor, |one| one.timestamp_ms <= until_ms);
+            self.lane.window.get_mut(sequence).payloads.extend(rest);
+            let Some(old) = old else { continue };
+            let [resent, lost] = old.split_slices(&mut self.compressor, |one| {
+                self.lane.sent.was_sent(one.position)
+            });
+            self.stats.samples_resent += resent.map_or(0, |one| u64::from(one.samples()));
+            if let Some(lost) = lost {
+                self.report_refused(&lost, cause, result, now);
+            }
+        }
+        self.end_payload(sequence);
+        true
+    }
+
     /// Takes the next step for the batch's first payload, which has `all` these series and was
-    /// refused. Returns false if age is not the reason. `cause` is set if samples may be dropped.
+    /// refused. Returns false if their own timestamps are not the reason. `cause` is set if samples
+    /// may be dropped.
     pub(super) fn divide_by_age(
         &mut self,
         sequence: u64,
@@ -155,147 +255,32 @@ impl Sender {
         now: Now,
     ) -> bool {
         let lane = &mut *self.lane;
-        let (oldest_ms, newest_ms) = span_ms(all);
-        if is_about_age(result.text())
-            && newest_ms <= now.unix_ms
-            && !lane.ages.is_old(oldest_ms, result, now)
-        {
-            // The window has moved, as Prometheus' does when another sender gives it newer samples.
-            lane.ages.taken = Shown::default();
-        }
-        let young_ms = lane.ages.young_from_ms(result, now);
-        let by_youth = dividing(all, |one| one.timestamp_ms < young_ms)
-            .or_else(|| dividing(all, |one| one.timestamp_ms <= now.unix_ms + AHEAD_MS));
-        if let Some(are_older) = by_youth {
+        let is_old =
+            |one: &Series| has_own_time(one) && lane.ages.is_old(one.timestamp_ms, result, now);
+        let is_past = |one: &Series| one.timestamp_ms <= now.unix_ms + AHEAD_MS;
+        if let Some(are_older) = dividing(all, is_old).or_else(|| dividing(all, is_past)) {
             return self.split_first(sequence, &are_older);
-        } else if oldest_ms >= young_ms {
+        }
+        let Some(cause) = cause.filter(|_| is_old(&all[0])) else {
+            return false;
+        };
+        let times = || all.iter().map(|one| one.timestamp_ms);
+        let (oldest_ms, newest_ms) = (
+            times().fold(i64::MAX, i64::min),
+            times().fold(i64::MIN, i64::max),
+        );
+        let are_suspects = all.iter().all(|one| lane.refusals.is_suspect(one));
+        if newest_ms.saturating_sub(oldest_ms) > if are_suspects { AHEAD_MS } else { 0 } {
+            let middle_ms = oldest_ms.midpoint(newest_ms - 1);
+            return self.split_first(sequence, &Vec::from_iter(times().map(|ms| ms <= middle_ms)));
+        } else if !(are_suspects || all.len() == 1 || is_about_age(result.text())) {
             return false;
         }
-        let (too_old_ms, payloads) = (
-            lane.ages.too_old.get(now),
-            &mut lane.window.get_mut(sequence).payloads,
-        );
-        let are_always_old = newest_ms.saturating_sub(oldest_ms) < AHEAD_MS
-            && all
-                .iter()
-                .all(|one| has_own_time(one) && lane.refusals.is_suspect(one));
-        let has_window = match is_about_age(result.text()) || speaks_of_age(result) {
-            _ if lane.ages.too_old.get(now).is_some()
-                && lane.ages.error == Some(ErrorKind::of(result)) =>
-            {
-                Some(true)
-            }
-            true => Some(true),
-            false if all.iter().all(has_own_time) => Some(false),
-            false => lane.ages.has_window(now),
-        };
-        let is_test = all.len() == 1 && payloads.iter().skip(1).any(|rest| rest.awaits_age_test);
-        match cause {
-            Some(cause) if are_always_old => self.drop_first(sequence, cause, result, now),
-            _ if has_window == Some(false) => return false,
-            Some(_) if is_test && has_window.is_none() => {
-                lane.ages.await_canary(now);
-                let earliest_ms = lane.evidence.canary().map_or(0, |one| one.timestamp_ms + 1);
-                lane.window.get_mut(sequence).question =
-                    Some((Question::Canary(newest_ms.max(earliest_ms)), result.clone()));
-            }
-            Some(cause) if is_test => {
-                // One metric alone may be at fault, so it takes two in a row.
-                if lane
-                    .ages
-                    .tested
-                    .replace(all[0].name)
-                    .is_some_and(|name| name != all[0].name)
-                {
-                    lane.ages.too_old.raise(newest_ms, now);
-                    lane.ages.error = Some(ErrorKind::of(result));
-                }
-                self.drop_first(sequence, cause, result, now);
-                self.drop_too_old(sequence, cause, result, now);
-            }
-            Some(cause) if has_window.is_some() && Some(oldest_ms) <= too_old_ms => {
-                self.drop_too_old(sequence, cause, result, now)
-            }
-            Some(cause) if all.len() == 1 && has_window.is_some() => {
-                self.drop_first(sequence, cause, result, now)
-            }
-            _ if all.len() == 1 => return false,
-            _ if std::mem::take(&mut payloads[0].awaits_age_test) => {
-                // The test has passed, so the end of the window is within these samples.
-                let are_older =
-                    dividing(all, |one| one.timestamp_ms <= oldest_ms.midpoint(newest_ms));
-                return are_older.is_some_and(|are_older| self.split_first(sequence, &are_older));
-            }
-            _ => self.send_age_test(sequence, all, now),
-        }
-        true
-    }
-
-    /// Puts one of `all` the first payload's samples in front of the others.
-    fn send_age_test(&mut self, sequence: u64, all: &[Series], now: Now) {
-        let (ages, elapsed_ms) = (
-            &self.lane.ages,
-            self.lane.window.get(sequence).elapsed_ms as i64,
-        );
-        let (mut seen, (oldest_ms, _)) = (AHashSet::new(), span_ms(all));
-        let leap_ms = (ages.canary.get(now))
-            .max(oldest_ms.checked_add((LEAP_REQUESTS * elapsed_ms).min(AHEAD_MS / 2)));
-        // It does not leap to where it is expected to pass.
-        let young_ms = ages
-            .taken
-            .get(now)
-            .map_or(i64::MAX, |age_ms| now.unix_ms - age_ms);
-        let may_go = |(_, one): &(usize, &Series)| match ages.too_old.get(now) {
-            None => one.timestamp_ms == oldest_ms,
-            Some(_) => {
-                let is_first = seen.insert(one.hash);
-                one.timestamp_ms == oldest_ms
-                    || (one.timestamp_ms < young_ms
-                        && (is_first || Some(one.timestamp_ms) <= leap_ms))
-            }
-        };
-        // A scrape's last series is one that the engine adds, and so the most likely to be valid.
-        let test = all
-            .iter()
-            .enumerate()
-            .filter(may_go)
-            .max_by_key(|(_, one)| (Some(one.name) != ages.tested, one.timestamp_ms));
-        let is_test = |index| test.is_some_and(|(at, _)| at == index);
-        if self.split_first(sequence, &Vec::from_iter((0..all.len()).map(is_test))) {
-            self.lane.window.get_mut(sequence).payloads[1].awaits_age_test = true;
-        }
-    }
-
-    /// Drops the samples at the front of the batch that are known to be too old, and tests the
-    /// next.
-    fn drop_too_old(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
-        let until_ms = self.lane.ages.too_old.get(now);
-        while self.lane.window.active().contains(&sequence) {
-            let all = self.lane.window.get(sequence).payloads[0].list();
-            let are_too_old =
-                Vec::from_iter(all.iter().map(|one| Some(one.timestamp_ms) <= until_ms));
-            if !are_too_old.contains(&true) {
-                if self.lane.ages.is_old(span_ms(&all).1, result, now) {
-                    self.send_age_test(sequence, &all, now);
-                }
-                return;
-            }
-            self.split_first(sequence, &are_too_old);
-            self.drop_first(sequence, cause, result, now);
-        }
-    }
-
-    fn drop_first(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
-        let lane = &mut *self.lane;
         lane.note_progress(now);
-        // A series whose own timestamps are old will have such a one in the next scrape too.
-        for series in lane.window.get(sequence).payloads[0]
-            .list()
-            .iter()
-            .filter(|one| has_own_time(one))
-        {
+        for series in all {
             lane.refusals.suspect(series, now.monotonic_ms);
         }
         self.give_up(sequence, cause, result, now);
+        true
     }
 }

@@ -140,36 +140,45 @@ impl Sender {
             batch.accepted_again.clear();
         }
         let asked_after = match batch.question.take() {
-            Some((question @ (Question::Empty | Question::Canary(_)), refusal)) => {
-                return self.on_stand_in_result((sequence, id.0), question, result, &refusal, now);
+            Some((Question::Form(_), failure)) => Some(failure),
+            Some((question, failure)) => {
+                return self.on_question_result((sequence, id.0), question, result, &failure, now);
             }
-            question => question.map(|(_, failure)| failure),
+            None => None,
         };
         self.stats.latency.record(elapsed_us);
+        if self.drop_too_old(sequence, result, now) {
+            return;
+        }
         let message = self.form().message;
         let reading = self.negotiate(sequence, result, now);
-        if (message, self.form().message) == (Message::V2, Message::V1) {
-            self.lane
-                .reports
-                .note_fallback(asked_after.as_ref().unwrap_or(result));
-        }
+        self.note_fallback(message, asked_after.as_ref().unwrap_or(result));
         // If the form that failed has been given up meanwhile, the failure says nothing more.
         let is_plain = self.lane.window.get(sequence).form == self.negotiation.plain();
         match (reading, asked_after.filter(|_| !is_plain)) {
             (Reading::Read, _) => self.act(sequence, id, result, now),
             // A 2.0 that only gets errors hides what the receiver says of the samples.
-            (_, Some(failure))
-                if failure.is_unclear()
+            (_, Some(_))
+                if message == Message::V2
                     && (!self.negotiation.has_worked() || self.lane.is_stalled())
-                    && message == Message::V2
-                    && self.action(result) == Action::Refused =>
+                    && !matches!(result.status(), Some(406 | 415)) =>
             {
                 self.act(sequence, id, result, now)
             }
-            (_, Some(failure)) => self.act(sequence, id, &failure, now),
+            (_, Some(failure)) => {
+                self.lane.window.get_mut(sequence).form = self.negotiation.plain();
+                self.act(sequence, id, &failure, now)
+            }
             (Reading::Unsupported, None) => {}
             (Reading::Unknown, None) if self.try_other_form(sequence, result, now) => {}
             (Reading::Unknown, None) => self.act(sequence, id, result, now),
+        }
+    }
+
+    /// Tells the operator if this failure has ended the use of 2.0.
+    pub(super) fn note_fallback(&mut self, before: Message, failure: &SendResult) {
+        if (before, self.form().message) == (Message::V2, Message::V1) {
+            self.lane.reports.note_fallback(failure);
         }
     }
 
@@ -193,8 +202,17 @@ impl Sender {
             batch.payloads[0].may_have_arrived |= action == Action::Done;
             return Reading::Unsupported;
         }
-        batch.payloads[0].may_have_arrived |= result.is_unclear();
-        if is_judgement(action) || (action == Action::Refused && result.written().is_some()) {
+        let payload = &mut batch.payloads[0];
+        payload.may_have_arrived |= result.is_unclear();
+        payload.may_be_superseded |= !is_judgement(action)
+            && result.status().is_some()
+            && result.written().is_none()
+            && payload.has_a_target_twice();
+        let has_got_further = !self.negotiation.has_worked()
+            && matches!(batch.failure, Some((form, Some(500))) if form.message != batch.form.message);
+        if is_judgement(action)
+            || (action == Action::Refused && (result.written().is_some() || has_got_further))
+        {
             self.negotiation
                 .was_read(batch.form, batch.failure.take(), now_ms);
             return Reading::Read;
@@ -242,6 +260,7 @@ impl Sender {
             }
             Action::RateLimited => self.give_up(sequence, Cause::RateLimited, result, now),
             Action::TooLarge => self.too_large(sequence, result, now),
+            Action::OutOfOrder if self.probe_age(sequence, result, now) => {}
             Action::OutOfOrder => {
                 let batch = self.lane.window.get_mut(sequence);
                 batch.payloads[0].history.note_explained(id.0);
@@ -252,6 +271,7 @@ impl Sender {
             {
                 self.lane.window.get_mut(sequence).payloads[0].note_refused(result);
             }
+            Action::Refused if self.probe_age(sequence, result, now) => {}
             Action::Refused => self.refused(sequence, Cause::Refused, result, now),
         }
     }
@@ -360,15 +380,25 @@ impl Sender {
         has_two
     }
 
-    /// Drops the samples of the batch's first request body. Reports that in a rate-limited log
-    /// message that names one of their series.
+    /// Drops the samples of the batch's first request body.
     pub(super) fn give_up(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
         let payload = self.take_payload(sequence);
+        self.report_refused(&payload, cause, result, now);
+        self.end_payload(sequence);
+    }
+
+    /// Counts a payload as dropped, and names one of its series in a rate-limited log message.
+    pub(super) fn report_refused(
+        &mut self,
+        payload: &Payload,
+        cause: Cause,
+        result: &SendResult,
+        now: Now,
+    ) {
         self.report_dropped(cause, payload.samples(), now, || {
             let series = labels_text(&payload.first_labels(), SHOWN_BYTES_MAX);
             (series, answer_text(result))
         });
-        self.end_payload(sequence);
     }
 
     /// Counts dropped samples, and gives a notice unless there was one for `cause` lately.

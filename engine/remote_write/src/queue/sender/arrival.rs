@@ -44,6 +44,14 @@ impl Sender {
         if let Some(test) = payload.test {
             return self.test_refused(sequence, test, result, now);
         }
+        if payload.may_be_superseded
+            && payload
+                .slices
+                .iter()
+                .all(|one| batch.superseded.contains(&one.position))
+        {
+            return self.drop_resent(sequence, result, now);
+        }
         let is_from_earlier_run = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
         if payload.may_have_arrived
             && !is_too_old(result)
@@ -55,6 +63,7 @@ impl Sender {
         let later = batch.latest_sent_behind();
         let may_be_stored = |slice: &&RecordSlice| {
             is_from_earlier_run(slice)
+                || payload.may_be_superseded && !is_too_old(result)
                 || payload.may_have_arrived && later.get(&slice.target) > Some(&slice.position)
         };
         let doubtful = payload.slices.iter().filter(may_be_stored);
@@ -141,7 +150,11 @@ impl Sender {
         }
         let rest = &self.lane.window.get(sequence).payloads[0];
         match (test.scope, test.refused) {
-            (Scope::Record, _) if is_believed => self.drop_resent(sequence, result, now),
+            (Scope::Record, _) if is_believed => {
+                let record = rest.first.filter(|_| rest.may_be_superseded);
+                self.lane.window.get_mut(sequence).superseded.extend(record);
+                self.drop_resent(sequence, result, now)
+            }
             (Scope::Record, _) => {
                 if let [_, .., last] = all_series(rest)[..] {
                     self.send_test(sequence, last, Scope::Record, Some(target));

@@ -13,9 +13,10 @@ use super::sent::Sent;
 use super::size::SizeLimit;
 use super::trial::Trials;
 use super::trouble::Trouble;
-use super::window::{Batch, Kind, State, Window};
+use super::window::{Batch, Kind, Question, State, Window};
 use crate::queue::evidence::Evidence;
 use crate::queue::stats::{LastAnswer, QueueStats};
+use crate::queue::step::Tries;
 use crate::queue::{Notice, Now, QueueOptions, RequestId};
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
@@ -43,6 +44,7 @@ pub(crate) struct Lane {
     pub(super) trouble: Trouble,
     pub(crate) deferred: Deferred,
     pub(super) retries: Retries,
+    pub(crate) tries: Tries,
     /// The batch that alone may send, for one request.
     pub(super) alone: Option<u64>,
     /// Monotonic.
@@ -69,6 +71,7 @@ impl Lane {
             trouble: Trouble::default(),
             deferred: Deferred::default(),
             retries: Retries::default(),
+            tries: Tries::default(),
             alone: None,
             paused_until_ms: 0,
         };
@@ -134,6 +137,12 @@ impl Lane {
     fn batches(&self) -> impl Iterator<Item = &Batch> {
         self.all_batches()
             .filter(|batch| batch.kind != Kind::Deferred)
+    }
+
+    /// Whether a batch is finding out which samples are too old.
+    pub(super) fn is_probing(&self) -> bool {
+        self.all_batches()
+            .any(|batch| matches!(batch.question, Some((Question::Age(_), _))))
     }
 
     /// The target and the position of each record in a batch.

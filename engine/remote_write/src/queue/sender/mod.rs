@@ -11,6 +11,7 @@
 //! whether searching is needed at all. The other modules hold state for these.
 
 mod age;
+mod age_probe;
 mod answer;
 mod arrival;
 mod budget;
@@ -21,6 +22,7 @@ mod lane;
 mod metadata_requests;
 mod negotiation;
 mod plain;
+mod questions;
 mod refusals;
 mod reports;
 mod retries;

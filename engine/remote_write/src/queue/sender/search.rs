@@ -70,7 +70,10 @@ impl Sender {
 
     /// Notes what the receiver's acceptance of a whole payload shows about it.
     pub(super) fn accepted(&mut self, sequence: u64, payload: &Payload, now: Now) {
-        self.lane.ages.note_taken(payload.timestamp_ms, now);
+        let elapsed_ms = self.lane.window.get(sequence).elapsed_ms;
+        self.lane
+            .ages
+            .note_taken(payload.timestamp_ms, elapsed_ms, now);
         if self.lane.trials.is_due()
             && let Some(last) = payload.slices.last()
         {
@@ -135,7 +138,6 @@ impl Sender {
         let is_last_step = payload.series == 1 || is_saving || is_spent;
         let may_drop = match cause {
             Cause::OutOfOrder => Some(true),
-            _ if self.lane.ages.explain(&all, result, now) => Some(true),
             _ => self.weigh_refusal(sequence, (is_last_step, are_suspects), result, now),
         };
         let Some(may_drop) = may_drop else { return };

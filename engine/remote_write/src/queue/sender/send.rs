@@ -4,15 +4,13 @@ use super::Sender;
 use super::window::{Closed, Kind, Question, State};
 use super::witness::QUIET_MS;
 use crate::compress::request::{Compression, Form, Message};
-use crate::compress::v2::rewrite::{as_second_version, fit_first_version};
-use crate::encode::canary;
+use crate::compress::v2::rewrite::fit_first_version;
 use crate::encode::metadata::Metadata;
-use crate::otlp;
 use crate::queue::batch::{Payload, Series};
 use crate::queue::causes::Cause;
+use crate::queue::retry::SendResult;
 use crate::queue::{Now, Request, replicas};
 use ahash::AHashSet;
-use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// A queue with deferred series is polled at least this often.
@@ -137,7 +135,7 @@ impl Sender {
         }
         let sequence = lane.window.push(closed, payloads, backoff, now_ms);
         if !out.is_full() && self.prepare(sequence) && !self.waits_for_quiet(sequence, now) {
-            self.start(sequence, out);
+            self.start(sequence, now, out);
         }
     }
 
@@ -162,7 +160,8 @@ impl Sender {
             // They take turns, so that a long search does not hold up a short one.
             active.sort_by_key(|sequence| self.lane.window.get(*sequence).state);
         }
-        for sequence in active {
+        active.reverse();
+        while let Some(sequence) = active.pop() {
             let batch = self.lane.window.get(sequence);
             let State::Due(due_ms) = batch.state else {
                 continue;
@@ -182,12 +181,29 @@ impl Sender {
                     later(now.monotonic_ms + QUIET_MS);
                 } else if let Some(later_ms) = self.search_wait(sequence, now) {
                     later(later_ms);
+                } else if let Some(first) = self.fork(sequence, now) {
+                    self.start(first, now, out);
+                    active.push(sequence);
                 } else {
-                    self.start(sequence, out);
+                    self.start(sequence, now, out);
                 }
             }
         }
         next_due_ms
+    }
+
+    /// See `Window::fork`. In an outage, one request at a time is enough.
+    fn fork(&mut self, sequence: u64, now: Now) -> Option<u64> {
+        let batch = self.lane.window.get(sequence);
+        if batch.kind != Kind::Aside
+            || batch.question.is_some()
+            || self.lane.outage.is_some()
+            || self.lane.alone.is_some()
+        {
+            return None;
+        }
+        self.fit_payload(sequence);
+        self.lane.window.fork(sequence, now.monotonic_ms)
     }
 
     /// Takes out of the batch's first payload what is not to be sent with it. Returns false if the
@@ -212,8 +228,9 @@ impl Sender {
                 batch.is_uneven |= are_clear.contains(&false) && payload.has_a_target_twice();
                 let [clear, mut suspects] = payload.divide(compressor, &are_clear);
                 // Their refusal is expected, and no reason to try another form.
-                for payload in suspects.iter_mut().filter(|_| clear.is_some()) {
-                    (payload.is_plain, payload.has_tried_other_form) = (true, true);
+                if let Some(payload) = &mut suspects {
+                    payload.is_plain = true;
+                    payload.has_tried_other_form |= clear.is_some();
                 }
                 let is_sent = |series: &Series| {
                     let is_left_out = refusals.is_left_out(series);
@@ -238,43 +255,27 @@ impl Sender {
 
     /// Uses a free slot of `out` to put the first payload of a batch in flight. During a trial the
     /// payload stays due instead.
-    fn start(&mut self, sequence: u64, out: &mut Outbox<'_>) {
+    fn start(&mut self, sequence: u64, now: Now, out: &mut Outbox<'_>) {
         out.free -= 1;
         if self.waits_for_trial(sequence) {
             return;
         }
-        let batch = self.lane.window.get(sequence);
-        let question = batch.question.as_ref().map(|(question, _)| *question);
-        if question.is_none() {
-            self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
+        let (tries, batch) = (&mut self.lane.tries, self.lane.window.get_mut(sequence));
+        if let Some(at_ms) = tries
+            .canary_ms
+            .filter(|_| !std::mem::take(&mut tries.needs_record))
+        {
+            batch.question = Some((Question::Try(at_ms), SendResult::TimedOut));
         }
-        let (batch, compressor) = (self.lane.window.get_mut(sequence), &mut self.compressor);
-        let payload = &batch.payloads[0];
-        let (body, form, samples) = match question {
-            None => (payload.body.clone(), payload.form, payload.samples()),
-            Some(Question::Canary(timestamp_ms)) => {
-                let refused = payload.first_labels();
-                let labels = canary::labels(&refused, &self.endpoint);
-                let raw = match payload.form.message {
-                    _ if payload.otlp.is_some() => otlp::request::marker(&labels, timestamp_ms),
-                    Message::V1 => canary::request(&labels, timestamp_ms),
-                    Message::V2 => as_second_version(&canary::request(&labels, timestamp_ms)),
-                };
-                (payload.compress(&raw, compressor), payload.form, 1)
-            }
-            Some(Question::Empty) if payload.otlp.is_some() => (Bytes::new(), payload.form, 0),
-            Some(Question::Empty) => (
-                compressor.compress(&[], payload.form.compression),
-                payload.form,
-                0,
-            ),
-            Some(Question::Form(form)) => {
-                // The payload itself keeps what only 2.0 can carry.
-                let mut copy = payload.clone();
-                copy.transform(form, compressor);
-                (copy.body, form, copy.series)
+        let (body, form, samples) = match batch.question {
+            Some((question, _)) => self.encode_question(sequence, question, now),
+            None => {
+                self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
+                let payload = &self.lane.window.get(sequence).payloads[0];
+                (payload.body.clone(), payload.form, payload.samples())
             }
         };
+        let batch = self.lane.window.get_mut(sequence);
         let id = self.ids.take();
         self.lane.budget.note_started(batch.kind != Kind::Plain);
         self.stats.bytes_sent += body.len() as u64;
@@ -290,7 +291,7 @@ impl Sender {
             is_form_known: form == self.negotiation.form() && self.negotiation.is_known(),
         });
         (batch.state, batch.form) = (State::InFlight(id), form);
-        batch.taken = self.lane.evidence.taken();
+        (batch.taken, batch.passed_at) = (self.lane.evidence.taken(), self.lane.trouble.passed_at);
     }
 
     /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.

@@ -423,9 +423,9 @@ impl Sender {
         }
         self.lane.budget.restore_credit();
         let firsts = payload.first_records();
+        let payload = self.take_payload(sequence);
         let parts =
             payload.split_slices(&mut self.compressor, |one| firsts.contains(&one.position));
-        self.take_payload(sequence);
         self.put_parts(sequence, parts);
     }
 

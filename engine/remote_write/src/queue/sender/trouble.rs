@@ -15,7 +15,7 @@ use crate::queue::causes::Cause;
 use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 /// For this long a failure may be a passing one, or be mended by a `plain` request.
@@ -30,11 +30,19 @@ const LIMITED_BATCHES: usize = 2;
 const LIMITED_PAUSE_MS: u64 = 3_000;
 const HALVINGS_MAX: u32 = 8;
 
+/// How any of a batch's payloads have failed.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Failures {
+    /// For each status: when it first came, and the number of the next request then.
+    first: BTreeMap<u16, (u64, u64)>,
+    latest: Option<u16>,
+}
+
 /// What a lane knows of its failures.
 #[derive(Debug, Default)]
 pub(super) struct Trouble {
     /// When the latest request began that did not fail.
-    passed_at: Option<u64>,
+    pub(super) passed_at: Option<u64>,
     /// The least lag in the present series of failures, and the time of the latest.
     lag: Option<(i64, u64)>,
     /// When the next empty request may be sent.
@@ -89,6 +97,10 @@ impl Sender {
         let lane = &mut *self.lane;
         lane.trouble.note_answered(at);
         lane.retries.failures = 0;
+        if lane.is_stalled() && lane.size.samples() == 1 {
+            // A 413 that even single samples got was not about their size.
+            lane.size = SizeLimit::new(&self.endpoint);
+        }
         if lane.window.get(sequence).is_limited {
             lane.trouble.limited_ms = Some(now.monotonic_ms);
         }
@@ -115,12 +127,7 @@ impl Sender {
         );
         let batch = lane.window.get_mut(sequence);
         if matches!(result, SendResult::Unreached(_) | SendResult::TimedOut) {
-            (
-                batch.first_failure_ms,
-                batch.same_since,
-                batch.stuck_since_ms,
-                lane.trouble.lag,
-            ) = (None, None, None, None);
+            (batch.failures, batch.stuck_since_ms, lane.trouble.lag) = Default::default();
             return false;
         }
         batch.payloads[0].failed_with = Some(status);
@@ -134,8 +141,11 @@ impl Sender {
         if is_expected && self.is_limited(sequence, status, stuck_ms, now) {
             self.retry(sequence, result, now);
             let batch = self.lane.window.get_mut(sequence);
-            batch.is_limited = true;
-            if let State::Due(due_ms) = &mut batch.state {
+            // One error may be chance.
+            batch.is_limited = status == 429 || batch.attempt > 2;
+            if batch.is_limited
+                && let State::Due(due_ms) = &mut batch.state
+            {
                 (*due_ms, batch.earliest_retry_ms) =
                     (*due_ms + LIMITED_PAUSE_MS + stuck_ms.min(PATIENCE_MS), None);
             }
@@ -168,11 +178,19 @@ impl Sender {
                 .all(|one| lane.deferred.has_failed_alone(one))
     }
 
-    /// Ends a batch by giving its samples to `deferred` and `retries`.
+    /// Gives a batch's samples to `deferred` and `retries`, but none that wait for another batch.
     fn defer_batch(&mut self, sequence: u64, now: Now) {
         let (lane, compressor) = (&mut *self.lane, &mut self.compressor);
+        let all = lane.window.get(sequence).payloads.iter();
+        let count = all
+            .take_while(|one| !lane.window.has_older(sequence, one))
+            .count();
         let batch = lane.window.get_mut(sequence);
-        let (mut payloads, is_uneven) = (Vec::from_iter(batch.payloads.drain(..)), batch.is_uneven);
+        let (mut payloads, is_uneven) = (
+            Vec::from_iter(batch.payloads.drain(..count)),
+            batch.is_uneven,
+        );
+        batch.begin_payload();
         if batch.kind == Kind::Deferred {
             lane.trouble.halvings = (lane.trouble.halvings + 2).min(HALVINGS_MAX);
         } else {
@@ -185,7 +203,6 @@ impl Sender {
                 lane.budget.restore_credit();
             }
         }
-        lane.window.finish(sequence);
         // The receiver may have stored a part, and then refuses the first records as out of order.
         let ends = payloads
             .iter()
@@ -199,6 +216,7 @@ impl Sender {
                 .map(|_| now.monotonic_ms);
             lane.retries.add(payload, now.monotonic_ms).failed_ms = failed_ms;
         }
+        self.end_payload(sequence);
     }
 
     /// Whether the batch's failures hold up samples that could pass. If that is not known, its next
@@ -220,23 +238,34 @@ impl Sender {
         let before = trouble.lag.filter(|(_, at_ms)| now_ms < at_ms + APART_MS);
         let least_ms = before.map_or(lag_ms, |(least_ms, _)| least_ms.min(lag_ms));
         trouble.lag = Some((least_ms, now_ms));
-        let failing_ms = now_ms - *batch.first_failure_ms.get_or_insert(now_ms);
-        let Some((_, failed_at)) = batch.same_since.filter(|(own, _)| *own == status) else {
-            (batch.same_since, batch.failures_alone) = (Some((status, self.ids.count())), 0);
+        let (since_ms, failed_at) = *batch
+            .failures
+            .first
+            .entry(status)
+            .or_insert((now_ms, self.ids.count()));
+        if batch.failures.latest.replace(status) != Some(status) {
             return false;
-        };
+        }
+        let failing_ms = now_ms - since_ms;
         let is_lasting = match trouble.is_passing(status, now) {
             // A tenant that is above its rate lets every batch pass in the end, but ever later.
             true => stuck_ms >= PATIENCE_MS || lag_ms >= 2 * (least_ms + PATIENCE_MS as i64),
-            false => failing_ms >= PATIENCE_MS || trouble.statuses.get(&status) == Some(&true),
+            false => failing_ms >= PATIENCE_MS || trouble.statuses.contains_key(&status),
         };
         let have_others_passed = trouble.passed_at >= Some(failed_at);
-        batch.failures_alone += u32::from(have_others_passed);
-        if is_lasting && !have_others_passed && now_ms >= trouble.empty_ms {
-            trouble.empty_ms = now_ms + (failing_ms / 4).clamp(PATIENCE_MS, APART_MS);
+        let is_soon_lasting = is_lasting
+            || result
+                .retry_after_ms()
+                .is_some_and(|ms| failing_ms + 2 * ms.min(APART_MS) >= PATIENCE_MS);
+        if is_soon_lasting && !have_others_passed && now_ms >= trouble.empty_ms {
+            trouble.empty_ms = now_ms + (failing_ms / 4).min(APART_MS);
+            batch.form = self.negotiation.plain();
             batch.question = Some((Question::Empty, result.clone()));
         }
-        is_lasting && batch.failures_alone > 1 && !lane.retries.is_full()
+        is_lasting
+            && batch.attempt > 0
+            && batch.passed_at >= Some(failed_at)
+            && !lane.retries.is_full()
     }
 
     fn retry_failed(&mut self, sequence: u64, result: &SendResult, now: Now) {

@@ -8,7 +8,9 @@
 //! Two batches in flight never share a target, except for parts of one log record and deferred
 //! series. The low-water mark never passes a record of an unfinished batch.
 
+use super::age_probe::Probe;
 use super::ids::RequestId;
+use super::trouble::Failures;
 use crate::compress::request::{Compressor, Form};
 use crate::encode::replica::Replica;
 use crate::queue::batch::{Payload, RecordSlice, Span};
@@ -48,6 +50,10 @@ pub(super) enum Question {
     Empty,
     /// Does the canary pass, with this timestamp?
     Canary(i64),
+    /// From which age on does it fail?
+    Age(Probe),
+    /// Does the receiver work? The canary asks for samples that are far ahead of other queues.
+    Try(i64),
 }
 
 /// A closed batch whose samples are not all acknowledged or dropped yet.
@@ -71,28 +77,28 @@ pub(super) struct Batch {
     pub(super) accepted_again: AHashSet<u64>,
     /// Since when the first payload has failed at its present size.
     pub(super) failing_since_ms: Option<u64>,
-    /// When any of its payloads first failed.
-    pub(super) first_failure_ms: Option<u64>,
-    /// The status of its latest failure, and the request number since which it has got no other.
-    pub(super) same_since: Option<(u16, u64)>,
+    pub(super) failures: Failures,
+    /// The records of which the receiver has stored later ones, from a request that it refused.
+    pub(super) superseded: AHashSet<Position>,
     /// When the first payload first failed, in any size.
     pub(super) stuck_since_ms: Option<u64>,
     /// Whether it has waited because its targets are above their rate.
     pub(super) is_limited: bool,
     /// Whether some series of a target may have got further than others.
     pub(super) is_uneven: bool,
-    /// How often the first payload has failed although another request had passed.
-    pub(super) failures_alone: u32,
     /// When it was made, and how many refused samples have been found in it.
     pub(super) began_ms: u64,
     pub(super) found: u32,
     /// What the next attempt asks, and the failure that is acted on if it fails too.
     pub(super) question: Option<(Question, SendResult)>,
-    pub(super) has_asked_again: bool,
+    /// How often that question has been repeated.
+    pub(super) repeats: u32,
     /// The latest attempt's form and duration, and what the receiver had taken when it began.
     pub(super) form: Form,
     pub(super) elapsed_ms: u64,
     pub(super) taken: Taken,
+    /// At that time, the latest request that had not failed.
+    pub(super) passed_at: Option<u64>,
     /// The form and status of the latest attempt that failed with the first payload.
     pub(super) failure: Option<(Form, Option<u16>)>,
     pub(super) timestamp_ms_oldest: i64,
@@ -121,19 +127,19 @@ impl Batch {
             is_searched: false,
             accepted_again: AHashSet::new(),
             failing_since_ms: None,
-            first_failure_ms: None,
-            same_since: None,
+            failures: Failures::default(),
+            superseded: AHashSet::new(),
             stuck_since_ms: None,
             is_uneven: kind == Kind::Aside,
-            failures_alone: 0,
             began_ms: now_ms,
             found: 0,
             question: None,
             is_limited: false,
-            has_asked_again: false,
+            repeats: 0,
             form: Form::default(),
             elapsed_ms: 0,
             taken: Taken::default(),
+            passed_at: None,
             failure: None,
             timestamp_ms_oldest: timestamps_ms.0,
             timestamp_ms_newest: timestamps_ms.1,
@@ -161,7 +167,7 @@ impl Batch {
     /// Resets the retry state for a new first payload.
     pub(super) fn begin_payload(&mut self) {
         (self.attempt, self.failing_since_ms, self.failure) = (0, None, None);
-        (self.halvings, self.stuck_since_ms, self.failures_alone) = (0, None, 0);
+        (self.halvings, self.stuck_since_ms) = (0, None);
         self.backoff.reset();
     }
 
@@ -303,27 +309,26 @@ impl Window {
             && !self.aside.contains_key(&target)
     }
 
-    /// Whether a batch that is aside must wait to send its first payload,
-    /// because another batch has older samples of the same targets.
+    /// Whether a batch that is aside must wait to send its first payload.
     pub(super) fn is_ahead(&self, sequence: u64) -> bool {
-        if self.get(sequence).kind != Kind::Aside {
-            return false;
-        }
+        let first = self.get(sequence).payloads.front();
+        first.is_some_and(|payload| self.has_older(sequence, payload))
+    }
+
+    /// Whether another batch has older samples of the targets in a `payload` of this one.
+    pub(super) fn has_older(&self, sequence: u64, payload: &Payload) -> bool {
         let is_shared = |slice: &&RecordSlice| {
             let there = self.targets.get(&slice.target);
             there.is_some_and(|(batches, _)| *batches > 1)
         };
-        let payload = self.get(sequence).payloads.front();
-        let mut shared = payload
-            .into_iter()
-            .flat_map(|payload| &payload.slices)
-            .filter(is_shared);
-        shared.any(|slice| {
+        let is_held = |slice: &RecordSlice| {
             let others = self.active.iter().filter(|other| **other != sequence);
             others
                 .map(|other| self.get(*other))
                 .any(|other| other.kind != Kind::Deferred && other.holds_before(slice))
-        })
+        };
+        self.get(sequence).kind == Kind::Aside
+            && payload.slices.iter().filter(is_shared).any(is_held)
     }
 
     /// Adds an unfinished batch, and returns its sequence number.
@@ -386,6 +391,62 @@ impl Window {
             self.finish(sequence);
         }
         aside
+    }
+
+    /// Moves the first payload of a target that is aside to a batch of its own, if the next is of
+    /// the same record and can then be in flight too. Otherwise a large target might never catch up.
+    pub(super) fn fork(&mut self, sequence: u64, now_ms: u64) -> Option<u64> {
+        let from = self.get_mut(sequence);
+        let (first, next) = (&from.payloads[0], from.payloads.get(1)?);
+        let is_usual = from.attempt == 0
+            && from.question.is_none()
+            && first.test.is_none()
+            && !first.is_age_test
+            && !first.history.is_searched();
+        let ([(key, _)], Kind::Aside, true) = (&from.targets[..], from.kind, is_usual) else {
+            return None;
+        };
+        if next.overtakes(first) || from.payloads.iter().any(|one| first.overtakes(one)) {
+            return None;
+        }
+        let (key, timestamps_ms) = (*key, (from.timestamp_ms_oldest, from.timestamp_ms_newest));
+        let payloads = from.payloads.drain(..1).collect();
+        let batch = Batch {
+            targets: from.targets.clone(),
+            failures: from.failures.clone(),
+            ..Batch::new(Kind::Aside, payloads, from.backoff, timestamps_ms, now_ms)
+        };
+        self.targets
+            .entry(key)
+            .and_modify(|(batches, _)| *batches += 1);
+        Some(self.add(batch))
+    }
+
+    /// Gives a batch the later samples of its only target, if they wait in another one.
+    pub(super) fn rejoin(&mut self, sequence: u64) {
+        let own = self.get(sequence);
+        if let ([(key, _)], Kind::Aside) = (&own.targets[..], own.kind)
+            && let Some(&later) = self.aside.get(key).filter(|at| **at != sequence)
+            && let other = self.get(later)
+            && other.targets.len() == 1
+            && matches!(other.state, State::Due(_))
+            && own
+                .payloads
+                .iter()
+                .flat_map(|one| &one.slices)
+                .all(|one| one.position < other.first())
+        {
+            self.aside.insert(*key, sequence);
+            let other = self.get_mut(later);
+            let (payloads, newest_ms) = (
+                std::mem::take(&mut other.payloads),
+                other.timestamp_ms_newest,
+            );
+            let own = self.get_mut(sequence);
+            own.payloads.extend(payloads);
+            own.timestamp_ms_newest = newest_ms;
+            self.finish(later);
+        }
     }
 
     /// For each target that has a separate batch because of refused series, moves its samples from
@@ -484,7 +545,7 @@ fn take_targets(
 ) -> VecDeque<Payload> {
     let mut taken = VecDeque::new();
     for payload in std::mem::take(payloads) {
-        let [own, other] = payload.split_targets(compressor, |key| wanted.contains(&key));
+        let [own, other] = payload.split_slices(compressor, |one| wanted.contains(&one.target));
         taken.extend(own);
         payloads.extend(other);
     }

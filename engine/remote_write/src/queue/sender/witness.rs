@@ -10,7 +10,7 @@ use super::Sender;
 use super::window::{Kind, Question, State};
 use crate::queue::Now;
 use crate::queue::batch::RecordSlice;
-use crate::queue::evidence::{Canary, ErrorKind, Refused, Verdict, has_own_words, speaks_of_age};
+use crate::queue::evidence::{Canary, Refused, Verdict, has_own_words, speaks_of_age};
 use crate::queue::retry::{Action, SendResult};
 use ahash::{AHashMap, AHashSet};
 use std::iter::repeat_n;
@@ -22,11 +22,6 @@ const REFUSALS_IN_A_ROW_MAX: u32 = 6;
 const REFUSALS_BEFORE_CANARY: u32 = 2 * REFUSALS_IN_A_ROW_MAX;
 /// For this long after an accepted canary, the next one does not wait for them.
 const CANARY_AGAIN_MS: u64 = 60_000;
-/// A canary has the time of the refused samples, and moves towards now by at most this much while
-/// it is refused. Prometheus takes nothing that is an hour older than its newest sample of any
-/// series.
-const CANARY_STEP_MS: i64 = 30 * 60_000;
-const CANARY_STEP_MS_MIN: i64 = 10_000;
 /// How often a request is repeated whole if its error has passed before.
 const PASSING_ATTEMPTS: u32 = 9;
 /// No further batch is set aside for want of evidence if this many are.
@@ -90,9 +85,7 @@ impl Sender {
             false => self.canary(sequence, now).filter(|_| allows_canary),
         };
         match question {
-            Some(question) => {
-                self.lane.window.get_mut(sequence).question = Some((question, result.clone()))
-            }
+            Some(question) => self.ask(sequence, question, result),
             None => self.send_witness(sequence, result, now),
         }
         None
@@ -145,22 +138,8 @@ impl Sender {
         now: Now,
     ) {
         let action = self.action(result);
-        let is_failure = matches!(action, Action::Retry { .. } | Action::ConfigFault);
-        if matches!(
-            self.action(refusal),
-            Action::Retry { .. } | Action::ConfigFault
-        ) {
-            // It has only asked whether every request fails.
-            match is_failure {
-                true => self.retry(sequence, result, now),
-                false => self.lane.trouble.note_answered(id),
-            }
-            return;
-        }
-        self.lane.window.get_mut(sequence).has_asked_again &= is_failure;
         let next = match question {
-            Question::Canary(timestamp_ms) if action == Action::Done => {
-                self.lane.ages.note_canary(timestamp_ms, true, now);
+            Question::Canary(timestamp_ms) if self.has_taken_canary(result) => {
                 let (at, until_ms) = (id, now.monotonic_ms + CANARY_AGAIN_MS);
                 return self.lane.evidence.note_canary(Some(Canary {
                     at,
@@ -168,42 +147,19 @@ impl Sender {
                     until_ms,
                 }));
             }
-            // A passing failure must not end the climb, on which a whole backlog may wait.
-            Question::Canary(_)
-                if is_failure
-                    && result.retry_after_ms().is_none()
-                    && !std::mem::replace(
-                        &mut self.lane.window.get_mut(sequence).has_asked_again,
-                        true,
-                    ) =>
-            {
-                Some(question)
-            }
-            Question::Canary(timestamp_ms) => {
+            Question::Canary(_) => {
                 self.lane.evidence.note_canary(None);
-                if ErrorKind::of(result) == ErrorKind::of(refusal) {
-                    self.lane.ages.note_canary(timestamp_ms, false, now);
-                }
                 if let Some(outage) = &mut self.lane.outage {
                     outage.postpone_canary(now);
                 }
-                let elapsed_ms = self.lane.window.get(sequence).elapsed_ms;
-                let age_ms = (now.unix_ms - timestamp_ms).saturating_sub_unsigned(elapsed_ms);
-                // A backlog of weeks takes larger steps at first.
-                let step_ms = (age_ms / 3)
-                    .clamp(CANARY_STEP_MS_MIN, CANARY_STEP_MS)
-                    .max(age_ms / 48);
-                (!is_failure && age_ms > CANARY_STEP_MS_MIN)
-                    .then(|| Question::Canary((timestamp_ms + step_ms).min(now.unix_ms)))
+                None
             }
             _ if action == Action::Done => return self.lane.evidence.note_empty_taken(id),
             // Some receivers take no empty request.
             _ => self.canary(sequence, now),
         };
         match next {
-            Some(next) => {
-                self.lane.window.get_mut(sequence).question = Some((next, refusal.clone()))
-            }
+            Some(next) => self.ask(sequence, next, refusal),
             None if matches!(action, Action::Retry { .. }) => {
                 self.retry_aloud(sequence, result, now)
             }
@@ -224,6 +180,7 @@ impl Sender {
             let (window, compressor) = (&mut self.lane.window, &mut self.compressor);
             sequence = window.set_aside(sequence, &targets, compressor, now.monotonic_ms);
         }
+        self.lane.window.rejoin(sequence);
         let has_invalid = self.lane.evidence.is_proven(result) || !self.lane.refusals.is_empty();
         self.bring_witness_forward(sequence, has_invalid);
         self.retry(sequence, result, now);

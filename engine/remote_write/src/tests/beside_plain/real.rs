@@ -104,6 +104,14 @@ impl Real {
         }
     }
 
+    /// The request's samples, and the timestamp of the first.
+    fn contents(&self, request: &Request) -> (Vec<Sample>, u64) {
+        match self.point_bytes {
+            Some(_) => points_of(request),
+            None => samples_of(request),
+        }
+    }
+
     pub(super) fn failed(&self) -> u64 {
         self.shards
             .iter()
@@ -150,10 +158,18 @@ impl Sender for Real {
             } = &request;
             let (bytes, status) = (body.len(), result.status().unwrap_or(0));
             eprintln!(
-                "{started_ms}..{now_ms} shard {index}, limit {bound}: {samples} in {bytes} B {:?} {:?}: {status} {}",
+                "{started_ms}..{now_ms} shard {index}, limit {bound}: {samples} in {bytes} B {:?} {:?}: {status} {} @{}",
                 form.message,
                 form.compression,
-                result.text()
+                result.text(),
+                {
+                    let (all, first_ms) = self.contents(&request);
+                    format!(
+                        "{}{}",
+                        if all == [CANARY] { "c" } else { "" },
+                        (self.epoch_ms + started_ms).saturating_sub(first_ms) / 1_000
+                    )
+                }
             );
         }
         self.pace.ended(Ended {
@@ -224,10 +240,7 @@ impl Sender for Real {
         };
         while let Some(((shard, request), start_us)) = self.permitted.pop_front_if(is_due) {
             self.posted += 1;
-            let (samples, first_ms) = match self.point_bytes {
-                Some(_) => points_of(&request),
-                None => samples_of(&request),
-            };
+            let (samples, first_ms) = self.contents(&request);
             assert_eq!(samples.len(), request.samples as usize);
             let post = Post {
                 id: self.posted,
@@ -237,7 +250,7 @@ impl Sender for Real {
                 bytes: self.point_bytes.map_or(request.body.len() as f64, |bytes| {
                     bytes * samples.len() as f64
                 }),
-                canary_ms: (samples == [CANARY]).then(|| first_ms - self.epoch_ms),
+                canary_ms: (samples == [CANARY]).then(|| first_ms as i64 - self.epoch_ms as i64),
                 samples,
                 connected_ms: *self.client.connected_ms.get_or_insert(now_ms),
                 token_ms: *self.client.token_ms.get_or_insert(now_ms),

@@ -6,6 +6,7 @@ use super::{STEP_MS, Sample, World, pick};
 use crate::compress::request::Form;
 use crate::tests::bench::{Rng, retry_after, status, written};
 use crate::{Compression, Message, SendResult};
+use std::collections::HashSet;
 use std::ops::Range;
 
 pub(super) const TIMEOUT_MS: u64 = 30_000;
@@ -137,7 +138,7 @@ pub(super) struct Post {
     pub(super) bytes: f64,
     pub(super) samples: Vec<Sample>,
     /// The timestamp of the canary, if that is its sample.
-    pub(super) canary_ms: Option<u64>,
+    pub(super) canary_ms: Option<i64>,
     /// When its connection was made, and its token fetched.
     pub(super) connected_ms: u64,
     pub(super) token_ms: u64,
@@ -269,15 +270,18 @@ impl<'a> Network<'a> {
     fn refuse(&mut self, post: &Post, now_ms: u64) -> Option<SendResult> {
         let (world, refusal) = (self.world, self.world.refusal.as_ref()?);
         let is_hit = |sample: &Sample| match (post.canary_ms, refusal.content) {
-            (Some(at_ms), Content::Age(age_ms)) => at_ms + age_ms < now_ms,
+            (Some(at_ms), Content::Age(age_ms)) => at_ms < now_ms as i64 - age_ms as i64,
             (Some(_), _) => false,
             (None, _) => refusal.hits(world, *sample, now_ms),
         };
         post.samples.iter().any(is_hit).then_some(())?;
-        let rest = post
-            .samples
-            .iter()
-            .filter(|one| refusal.stores_the_rest && !is_hit(one));
+        // No sender could repeat a sample that the receiver itself has let a later one overtake.
+        let mut retried = HashSet::new();
+        let rest = post.samples.iter().filter(|one| {
+            let series = *one % world.series;
+            retried.extend((is_hit(one) && !refusal.is_final()).then_some(series));
+            refusal.stores_the_rest && !is_hit(one) && !retried.contains(&series)
+        });
         let count = rest
             .filter(|one| self.store(&[**one], now_ms).is_ok())
             .count();

@@ -92,6 +92,11 @@ impl Refusal {
         }
     }
 
+    /// Whether its status lets the samples be dropped.
+    pub(super) fn is_final(&self) -> bool {
+        matches!(self.status, 400 | 409 | 422)
+    }
+
     /// Whether the receiver refuses the sample at this time.
     pub(super) fn hits(&self, world: &World, sample: Sample, now_ms: u64) -> bool {
         let (series, target) = (sample % world.series, world.target_of(sample));

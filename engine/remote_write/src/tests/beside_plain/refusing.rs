@@ -47,7 +47,7 @@ fn check_samples(
         .flatten()
         .filter(|at_ms| **at_ms >= outage_ms.end)
         .min();
-    let is_final = matches!(refusal.status, 400 | 409 | 422);
+    let is_final = refusal.is_final();
     for (sample, (real_ms, plain_ms)) in (0..).zip(real.arrivals_ms.iter().zip(&plain.arrivals_ms))
     {
         let scraped_ms = world.scraped_ms(sample);
