@@ -8,6 +8,7 @@ use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::STALE_NAN_BITS;
 
 pub(crate) const NAME: &str = "ringscrape_canary";
+const AGE: &str = "ringscrape_age";
 
 /// The canary's labels. Of those of a `refused` series, it has the ones by which a receiver may
 /// refuse a whole sender or tenant. An old one has its `age`, so that it is not out of order
@@ -30,9 +31,14 @@ pub(crate) fn labels<'a>(
             labels.push((name, value));
         }
     }
-    labels.extend(age.map(|age| ("ringscrape_age", age)));
+    labels.extend(age.map(|age| (AGE, age)));
     labels.sort_unstable();
     labels
+}
+
+/// Whether the canary has this label whatever series was refused.
+pub(crate) fn is_of_no_target(name: &str, endpoint: &Endpoint) -> bool {
+    matches!(name, "__name__" | AGE) || !endpoint.external_labels.get(name).is_empty()
 }
 
 /// A 1.0 request with the canary.

@@ -176,8 +176,14 @@ pub(crate) fn load(result: &SendResult, is_deferred: bool) -> Load {
     match result {
         SendResult::Status { code, .. } => match code {
             200..=299 => Load::Fine,
-            // A limit on series says nothing about the load, even if it comes as a 429.
-            _ if decide(result, true) == Action::PartlyStored => Load::Fine,
+            // A verdict on samples is no sign of load, even if a limit on series comes as a 429.
+            _ if matches!(
+                decide(result, true),
+                Action::PartlyStored | Action::OutOfOrder | Action::Refused
+            ) =>
+            {
+                Load::Fine
+            }
             _ if is_deferred => Load::Unknown,
             429 => Load::Limited,
             408 | 425 | 500.. => Load::Failing,

@@ -52,6 +52,12 @@ pub(crate) struct Series {
     pub(crate) samples: u32,
 }
 
+impl Series {
+    pub(crate) fn has_own_time(&self) -> bool {
+        self.timestamp_ms < self.record.timestamp_ms
+    }
+}
+
 /// The log positions of one target's first and last record in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {

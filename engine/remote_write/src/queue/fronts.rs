@@ -129,7 +129,9 @@ impl Stores {
             self.sweep_at_ms = now.monotonic_ms + LINGER_MS;
             self.by_key.retain(|_, store| {
                 (store.fronts).retain(|_, (_, until_ms)| now.monotonic_ms < *until_ms);
-                !store.fronts.is_empty() || store.is_current(now)
+                // A queue that has only new samples waits without a front.
+                let is_awaited = now.monotonic_ms < store.since_ms + CURRENT_MS as u64;
+                !store.fronts.is_empty() || store.is_current(now) || is_awaited
             });
         }
         let fronts = &mut self.by_key.entry(key).or_default().fronts;

@@ -2,7 +2,7 @@
 //! good, with a receiver that takes a request whole or not at all.
 
 use super::bench::{Bench, Source, queue_options, source, status};
-use super::decode::{TimeSeries, decode_body};
+use super::decode::{TimeSeries, decode_scraped};
 use super::model::{block, endpoint, map};
 use super::simulation::Receiver;
 use crate::{SendResult, ShardQueue};
@@ -52,7 +52,7 @@ impl Case {
             ..Receiver::default()
         };
         if has_arrived {
-            receiver.take(request.form, &decode_body(&request.body).series);
+            receiver.take(request.form, &decode_scraped(&request.body).series);
         }
         match doubt {
             Doubt::LostResponse => bench.answer(&request, &SendResult::TimedOut),
@@ -71,8 +71,7 @@ impl Case {
         while !self.bench.is_done() {
             for request in self.bench.after_ms(100) {
                 requests += 1;
-                let mut series = decode_body(&request.body).series;
-                series.retain(|one| super::bench::name(one) != crate::encode::canary::NAME);
+                let series = decode_scraped(&request.body).series;
                 let (code, text) = match series.iter().find_map(&refusal) {
                     Some(text) => (400, text),
                     None => self.receiver.take(request.form, &series),

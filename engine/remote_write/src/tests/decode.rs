@@ -310,3 +310,14 @@ pub(super) fn decode_as_sent(body: &[u8]) -> WriteRequest {
     }
     decode_any(&snap::raw::Decoder::new().decompress_vec(body).unwrap())
 }
+
+/// Like `decode_body`, without the canary.
+pub(crate) fn decode_scraped(body: &[u8]) -> WriteRequest {
+    let mut request = decode_body(body);
+    request.series.retain(|one| {
+        one.labels
+            .iter()
+            .all(|(_, value)| value != crate::encode::canary::NAME)
+    });
+    request
+}

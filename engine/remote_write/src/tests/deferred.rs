@@ -1,12 +1,12 @@
 //! Tests that series which keep failing wait in the log, also over a restart, while the rest go on.
 
 use super::bench::{START_MS, name, now_of, queue_options, source, status};
-use super::decode::{TimeSeries, decode_body};
+use super::decode::{TimeSeries, decode_scraped};
 use super::log::Log;
 use super::model::endpoint;
 use super::simulation::Receiver;
 use crate::queue::causes::Cause;
-use crate::queue::endpoint::{Asker, EndpointQueue, Event};
+use crate::queue::endpoint::{Asker, EndpointQueue, Event, Fronts};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::cursor::Part;
@@ -79,7 +79,7 @@ impl World {
                 .into_iter()
                 .for_each(|parts| self.parts = parts);
             for request in out.into_iter().map(|one| one.request) {
-                let series = decode_body(&request.body).series;
+                let series = decode_scraped(&request.body).series;
                 let fails = series.iter().any(is_bad);
                 assert!(fails || self.receiver.take(request.form, &series).0 == 204);
                 self.queue.on_result(
@@ -148,13 +148,36 @@ fn a_fence_stays_closed_only_for_deferred_targets() {
 }
 
 #[test]
-fn a_forbidden_sample_frees_the_log_after_an_hour_but_a_5xx_drops_none() {
+fn a_forbidden_sample_frees_the_log_within_an_hour_but_a_5xx_drops_none() {
     for (code, failed) in [(403, 1), (500, 0)] {
         let mut world = World::new(false);
-        world.run(250, code, |one| {
+        world.run(220, code, |one| {
             A_SERIES(one) && one.samples[0].1 < START_MS as i64 + 1_000
         });
         assert_eq!(world.queue.stats().samples_failed(), failed);
         assert_eq!(world.queue.is_drained(), failed > 0);
     }
+}
+
+#[test]
+fn a_target_goes_on_if_only_its_failing_series_is_left_of_a_scrape() {
+    let mut world = World::new(false);
+    world.endpoint.queue.samples_per_send_max = 1;
+    world.restart();
+    assert_eq!(world.run(20, 403, A_SERIES), 20 * (TARGETS * SERIES - 1));
+}
+
+/// The other queue is nine hours behind, and stands still.
+#[test]
+fn a_try_does_not_overtake_the_backlog_of_another_queue() {
+    let (mut slow, mut fresh, fronts) = (World::new(false), World::new(false), Fronts::default());
+    fresh.now_ms += 9 * 3_600_000;
+    slow.queue
+        .join(&fronts, START_MS as i64, now_of(fresh.now_ms));
+    fresh
+        .queue
+        .join(&fronts, fresh.now_ms as i64, now_of(fresh.now_ms));
+    assert_eq!(fresh.run(5, 500, NOTHING), 0);
+    assert_eq!(fresh.queue.stats().requests[2], 1);
+    assert_eq!(fresh.run(3, 500, NOTHING), 8 * TARGETS * SERIES);
 }

@@ -2,7 +2,7 @@
 
 use super::bench::{Rng, START_MS, Source, expected_series, now_of, queue_options};
 use super::bench::{source, status, written};
-use super::decode::{TimeSeries, decode_body};
+use super::decode::{TimeSeries, decode_scraped};
 use super::log::Log;
 use super::model::endpoint;
 use crate::Request;
@@ -136,7 +136,7 @@ impl World {
             let got = one
                 .accepted
                 .iter()
-                .flat_map(|body| decode_body(body).series);
+                .flat_map(|body| decode_scraped(body).series);
             assert!(by_series(got) == by_series(expected), "{}", NAMES[index]);
         }
     }

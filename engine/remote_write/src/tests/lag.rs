@@ -1,7 +1,7 @@
 //! Makes a receiver refuse some series, and checks how long the other series are delayed.
 
 use super::bench::{Bench, Source, name, source, status};
-use super::decode::decode_body;
+use super::decode::decode_scraped;
 use super::model::endpoint;
 use crate::{DropCause, Request};
 use std::collections::BTreeMap;
@@ -36,8 +36,7 @@ fn lags(refused: Refused, series: u64) -> (BTreeMap<u64, u64>, Bench) {
         }
         let now_ms = bench.now_ms;
         for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
-            let mut series = decode_body(&request.body).series;
-            series.retain(|one| name(one) != crate::encode::canary::NAME);
+            let series = decode_scraped(&request.body).series;
             let place = |one: &super::decode::TimeSeries| {
                 let target: u64 = one.labels[1].1[1..].parse().unwrap();
                 let series: u64 = name(one)[1..].parse().unwrap();

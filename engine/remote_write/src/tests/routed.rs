@@ -1,7 +1,7 @@
 //! Runs the queues for `tenant` and `fresh_first` against a simulated receiver, log and clock.
 
 use super::bench::status;
-use super::decode::decode_body;
+use super::decode::decode_scraped;
 use super::log::{Counted, Log};
 use super::model::{block, endpoint, layout, map, scrape, whole};
 use crate::queue::causes::Cause;
@@ -163,7 +163,7 @@ impl World {
     }
 
     fn store(&mut self, tenant: &str, body: &[u8]) {
-        let request = decode_body(body);
+        let request = decode_scraped(body);
         let families = request.metadata.into_iter();
         (self.metadata).extend(families.map(|one| (tenant.to_owned(), one.name)));
         for series in request.series {

@@ -98,10 +98,6 @@ fn is_about_order(result: &SendResult) -> bool {
     is_out_of_order(result.text()) && !is_about_age(result.text())
 }
 
-fn has_own_time(series: &Series) -> bool {
-    series.timestamp_ms < series.record.timestamp_ms
-}
-
 impl Sender {
     fn may_be_about_age(&self, result: &SendResult) -> bool {
         matches!(self.action(result), Action::Refused | Action::OutOfOrder)
@@ -195,6 +191,20 @@ impl Sender {
         }
     }
 
+    /// Divides the batch's first payload at a known edge, so that young samples are sent only once.
+    pub(super) fn cut_at_edge(&mut self, sequence: u64, now: Now) {
+        let batch = self.lane.window.get_mut(sequence);
+        if let Some(edge) = fresh(self.lane.ages.edge, now)
+            && let edge_ms = now.unix_ms - edge.taken_age_ms + SLACK_MS / 2
+            && let Some(first) = batch
+                .payloads
+                .pop_front_if(|one| one.timestamp_ms <= edge_ms)
+        {
+            let parts = first.split_slices(&mut self.compressor, |one| one.timestamp_ms <= edge_ms);
+            self.put_parts(sequence, parts);
+        }
+    }
+
     /// Drops the samples of a refused batch that are beyond a known edge. Returns whether its
     /// first payload had any.
     pub(super) fn drop_too_old(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
@@ -256,7 +266,7 @@ impl Sender {
     ) -> bool {
         let lane = &mut *self.lane;
         let is_old =
-            |one: &Series| has_own_time(one) && lane.ages.is_old(one.timestamp_ms, result, now);
+            |one: &Series| one.has_own_time() && lane.ages.is_old(one.timestamp_ms, result, now);
         let is_past = |one: &Series| one.timestamp_ms <= now.unix_ms + AHEAD_MS;
         if let Some(are_older) = dividing(all, is_old).or_else(|| dividing(all, is_past)) {
             return self.split_first(sequence, &are_older);

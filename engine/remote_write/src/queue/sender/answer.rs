@@ -147,12 +147,16 @@ impl Sender {
             None => None,
         };
         self.stats.latency.record(elapsed_us);
-        if self.drop_too_old(sequence, result, now) {
-            return;
-        }
+        let is_unexplained = result.status().is_some() && !is_judgement(self.action(result));
+        let payload = &mut self.lane.window.get_mut(sequence).payloads[0];
+        payload.may_be_superseded |=
+            is_unexplained && result.written().is_none() && payload.has_a_target_twice();
         let message = self.form().message;
         let reading = self.negotiate(sequence, result, now);
         self.note_fallback(message, asked_after.as_ref().unwrap_or(result));
+        if self.drop_too_old(sequence, result, now) {
+            return;
+        }
         // If the form that failed has been given up meanwhile, the failure says nothing more.
         let is_plain = self.lane.window.get(sequence).form == self.negotiation.plain();
         match (reading, asked_after.filter(|_| !is_plain)) {
@@ -202,14 +206,17 @@ impl Sender {
             batch.payloads[0].may_have_arrived |= action == Action::Done;
             return Reading::Unsupported;
         }
-        let payload = &mut batch.payloads[0];
-        payload.may_have_arrived |= result.is_unclear();
-        payload.may_be_superseded |= !is_judgement(action)
-            && result.status().is_some()
-            && result.written().is_none()
-            && payload.has_a_target_twice();
-        let has_got_further = !self.negotiation.has_worked()
-            && matches!(batch.failure, Some((form, Some(500))) if form.message != batch.form.message);
+        batch.payloads[0].may_have_arrived |= result.is_unclear();
+        // Another error in the fallback shows that the form was at fault. 2.0 is not given up for that
+        // once it has worked, because 1.0 cannot carry everything.
+        let has_got_further = batch.failure.is_some_and(|(form, status)| {
+            let is_cheap = form.message == Message::V1 || !self.negotiation.has_worked();
+            is_cheap
+                && form == self.negotiation.form()
+                && self.negotiation.is_fallback(batch.form)
+                && form != batch.form
+                && status != result.status()
+        });
         if is_judgement(action)
             || (action == Action::Refused && (result.written().is_some() || has_got_further))
         {

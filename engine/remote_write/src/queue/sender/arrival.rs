@@ -104,6 +104,10 @@ impl Sender {
             // it leaves credit for others.
             self.refused(sequence, Cause::OutOfOrder, result, now);
         } else {
+            let found = payload
+                .may_be_superseded
+                .then(|| xxh3_64(&payload.first_labels()));
+            self.lane.window.get_mut(sequence).found.extend(found);
             self.drop_resent(sequence, result, now);
         }
     }

@@ -89,6 +89,8 @@ impl Target {
 #[derive(Debug, Default)]
 pub(crate) struct Deferred {
     targets: BTreeMap<u64, Target>,
+    /// For some targets, the latest record of which a part has passed.
+    passed: AHashMap<u64, Position>,
     /// How many samples wait in each segment of the log.
     pub(crate) samples: BTreeMap<u64, u64>,
 }
@@ -183,6 +185,35 @@ impl Deferred {
             }
             target.oldest.is_some()
         });
+    }
+
+    /// Notes these `slices` of a payload that has passed. Unless it `is_divided`, only the first and
+    /// the last can be a part of their record. No batch has records before `oldest`.
+    pub(super) fn note_passed(
+        &mut self,
+        slices: &[RecordSlice],
+        is_divided: bool,
+        oldest: Option<Position>,
+    ) {
+        if self.passed.len() == self.passed.capacity() {
+            self.passed
+                .retain(|key, at| Some(*at) >= oldest || self.targets.contains_key(key));
+        }
+        let step = if is_divided {
+            1
+        } else {
+            slices.len().max(2) - 1
+        };
+        for slice in slices.iter().step_by(step) {
+            self.passed.insert(slice.target, slice.position);
+        }
+    }
+
+    /// The targets of which no retry has passed, but another part of the record that is retried.
+    pub(super) fn passed_in_part(&self) -> impl Iterator<Item = u64> {
+        self.targets.iter().filter_map(|(key, one)| {
+            (!one.has_passed && *self.passed.get(key)? >= one.oldest?.acknowledged).then_some(*key)
+        })
     }
 
     /// Notes that retries have passed for some targets, whose `failing` series remain.

@@ -73,6 +73,10 @@ impl ProtocolNegotiation {
         self.has_worked
     }
 
+    pub(super) fn is_fallback(&self, form: Form) -> bool {
+        form == self.fallback
+    }
+
     pub(super) fn is_doubted(&self) -> bool {
         self.choice == Choice::Doubted
     }

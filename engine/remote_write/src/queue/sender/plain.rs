@@ -90,7 +90,9 @@ impl Sender {
             (_, 415) | (Message::V2, 400 | 406) => {
                 !payload.has_tried_other_form || negotiation.is_doubted()
             }
-            (Message::V2, 500) => batch.attempt == 0 && !negotiation.has_worked(),
+            (Message::V2, 500) => {
+                batch.attempt == 0 && (!negotiation.has_worked() || negotiation.is_doubted())
+            }
             _ => false,
         };
         // An ordinary outage is a reason only to try what Prometheus would send.

@@ -43,6 +43,7 @@ impl Sender {
             Question::Empty if payload.otlp.is_some() => return (Bytes::new(), form, 0),
             Question::Empty => return (compressor.compress(&[], form.compression), form, 0),
             Question::Age(probe) => (probe.timestamp_ms, 1),
+            Question::AnySample => (payload.timestamp_ms, 1),
             Question::Canary(timestamp_ms) => (timestamp_ms, 60),
             Question::Try(timestamp_ms) => {
                 form = self.negotiation.plain();
@@ -54,7 +55,10 @@ impl Sender {
             payload.first_labels(),
             (age_s > 0).then(|| format!("{age_s}s")),
         );
-        let labels = canary::labels(&refused, age.as_deref(), &self.endpoint);
+        let mut labels = canary::labels(&refused, age.as_deref(), &self.endpoint);
+        if question == Question::AnySample {
+            labels.retain(|(name, _)| canary::is_of_no_target(name, &self.endpoint));
+        }
         let raw = canary::request(&labels, timestamp_ms);
         let body = match form.message {
             _ if payload.otlp.is_some() => {
@@ -101,11 +105,15 @@ impl Sender {
             // It has only asked whether every request fails.
             _ if had_failed && has_failed => self.retry(sequence, result, now),
             _ if had_failed => {
-                self.lane.trouble.note_answered(id);
+                let may_be_outage = question == Question::Empty && batch.failures.are_new(now);
                 if batch.form.message != self.negotiation.form().message {
                     self.negotiation
                         .was_read(batch.form, batch.failure.take(), now.monotonic_ms);
                     self.note_fallback(Message::V2, failure);
+                }
+                match may_be_outage {
+                    true => self.ask(sequence, Question::AnySample, failure),
+                    false => self.lane.trouble.note_answered(id),
                 }
             }
             _ => self.on_stand_in_result((sequence, id), question, result, failure, now),

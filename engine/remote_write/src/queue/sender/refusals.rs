@@ -84,6 +84,11 @@ impl Refusals {
         self.targets.contains_key(&target)
     }
 
+    /// Whether the target has no suspects, although there is room for them.
+    pub(super) fn could_add_target(&self, target: u64) -> bool {
+        !self.has_target(target) && self.series < SERIES_MAX
+    }
+
     /// Whether any of the payload's targets has suspects.
     pub(super) fn concern(&self, payload: &Payload) -> bool {
         !self.is_empty() && payload.slices.iter().any(|one| self.has_target(one.target))

@@ -36,6 +36,8 @@ pub(super) struct Retry {
     pub(super) batch: Option<u64>,
     /// When its samples were deferred.
     since_ms: u64,
+    /// When it was last sent.
+    sent_ms: u64,
     /// When it has last failed as it is now.
     pub(super) failed_ms: Option<u64>,
     /// How often it has been divided within a target, without anything passing.
@@ -83,6 +85,7 @@ impl Retries {
             payload,
             batch: None,
             since_ms: now_ms,
+            sent_ms: 0,
             failed_ms: None,
             misses: 0,
             pair: None,
@@ -102,6 +105,13 @@ impl Retries {
         self.failures = self.failures.saturating_add(1);
         self.turn_ms = self.turn_ms.max(until_ms.unwrap_or(0));
         self.paused_until_ms = until_ms.filter(|_| self.do_all_fail()).unwrap_or(0);
+    }
+
+    /// Has all payloads sent again, as if they had never failed.
+    pub(super) fn forget_misses(&mut self) {
+        self.all
+            .iter_mut()
+            .for_each(|one| (one.misses, one.failed_ms) = (0, None));
     }
 
     pub(super) fn end_pause(&mut self) {
@@ -126,11 +136,14 @@ impl Retries {
         has_ended: impl Fn(&Retry) -> bool,
     ) -> Vec<Retry> {
         let ended = Vec::from_iter(self.all.extract_if(.., |one| has_ended(one)));
-        if ended.is_empty() {
+        let targets = ended
+            .iter()
+            .flat_map(|one| one.payload.targets())
+            .chain(deferred.passed_in_part());
+        let mut failing = AHashMap::from_iter(targets.map(|key| (key, AHashSet::new())));
+        if failing.is_empty() {
             return ended;
         }
-        let targets = ended.iter().flat_map(|one| one.payload.targets());
-        let mut failing = AHashMap::from_iter(targets.map(|key| (key, AHashSet::new())));
         for retry in &mut self.all {
             let target = retry.payload.slices[0].target;
             let is_first_pass = failing.contains_key(&target)
@@ -187,7 +200,7 @@ impl Retries {
         };
         let rank = |(_, one): &(usize, &Retry)| {
             (
-                is_woken(one),
+                is_woken(one).then_some(one.sent_ms),
                 one.failed_ms.is_some(),
                 one.misses,
                 one.payload.series,
@@ -216,7 +229,7 @@ impl Retries {
             .min()
             .unwrap_or(0);
         self.turn_ms = now_ms + (lasted_ms / 16).clamp(TURN_MS_MIN, TURN_MS_MAX);
-        self.all[index].is_in_turn = is_in_turn;
+        (self.all[index].is_in_turn, self.all[index].sent_ms) = (is_in_turn, now_ms);
         Some(&mut self.all[index])
     }
 

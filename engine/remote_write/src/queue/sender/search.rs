@@ -31,7 +31,7 @@ const PAYLOADS_MAX: usize = 10_000;
 /// It is also abandoned when it has held newer samples back for this long, and has found so many
 /// refused ones that there are probably many more.
 const SEARCH_MS_MAX: u64 = 30_000;
-const FOUND_MANY: u32 = 8;
+const FOUND_MANY: usize = 8;
 
 impl Sender {
     /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
@@ -52,7 +52,8 @@ impl Sender {
         let batch = self.lane.window.get(sequence);
         self.lane.budget.is_spent()
             || batch.payloads.len() > PAYLOADS_MAX
-            || (batch.found >= FOUND_MANY && now.monotonic_ms >= batch.began_ms + SEARCH_MS_MAX)
+            || (batch.found.len() >= FOUND_MANY
+                && now.monotonic_ms >= batch.began_ms + SEARCH_MS_MAX)
     }
 
     /// Notes that the receiver accepted a payload.
@@ -132,8 +133,17 @@ impl Sender {
             .filter(|_| !is_saving && cause != Cause::OutOfOrder);
         let is_in_vain = self.lane.trials.has_stored(payload)
             || (self.lane.culprits.explain(&all) && !(are_suspects && self.lane.budget.is_idle()));
-        // Setting a whole kind apart is always worth a request.
-        let is_free = are_unlike.is_some() && all.iter().any(|one| one.kind != all[0].kind);
+        // Setting a whole kind apart is always worth a request, and so is a target that may be sound.
+        let targets = payload.targets();
+        let has_sound_target = targets.len() > 1
+            && cause == Cause::Refused
+            && !is_in_vain
+            && !budget.is_full()
+            && targets
+                .iter()
+                .any(|key| self.lane.refusals.could_add_target(*key));
+        let is_free = has_sound_target
+            || (are_unlike.is_some() && all.iter().any(|one| one.kind != all[0].kind));
         let is_spent = !is_free && (is_in_vain || self.search_is_spent(sequence, now));
         let is_last_step = payload.series == 1 || is_saving || is_spent;
         let may_drop = match cause {
@@ -153,7 +163,6 @@ impl Sender {
         if may_drop && cause == Cause::Refused {
             (lane.size).accepted(payload.series, batch.elapsed_ms, now.monotonic_ms);
         }
-        let targets = payload.targets();
         if are_suspects && !is_last_step {
             // The longer nothing passes, the less a search among them is worth.
             lane.budget
@@ -166,7 +175,7 @@ impl Sender {
         }
         if may_drop && is_last_step {
             self.lane.note_progress(now);
-            if is_saving || !self.spare_some(sequence) {
+            if is_saving || (are_suspects && is_in_vain) || !self.spare_some(sequence) {
                 self.give_up_refused(sequence, &all, cause, result, now);
             }
         } else if let Some(are_unlike) = are_unlike {
@@ -246,7 +255,9 @@ impl Sender {
         let (payload, is_late) = (&batch.payloads[0], is_out_of_order(result.text()));
         let is_found = all.iter().all(|one| one.hash == all[0].hash)
             || all.iter().all(|one| refusals.is_blamed(one));
-        batch.found += u32::from(!is_late && !refusals.is_suspect(&all[0]));
+        if !refusals.is_suspect(&all[0]) && (!is_late || payload.may_be_superseded) {
+            batch.found.insert(all[0].hash);
+        }
         let is_no_repeat = result.written().is_some() || refusals.tolerates(repeat);
         // The next sample of a series that was out of order may well be accepted.
         let is_narrow = !is_late

@@ -15,6 +15,10 @@ use std::collections::VecDeque;
 
 /// A queue with deferred series is polled at least this often.
 const DEFERRED_LOOK_MS: u64 = 250;
+/// Up to this many suspects are sent one by one.
+const FEW_SUSPECTS: u32 = 4;
+/// A batch that is aside is divided by target if it has more payloads.
+const QUEUED_MAX: usize = 4;
 
 /// Collects the requests of one poll.
 #[derive(Debug)]
@@ -156,9 +160,15 @@ impl Sender {
             next_due_ms = Some(next_due_ms.map_or(at_ms, |next| next.min(at_ms)));
         };
         let mut active = self.lane.window.active().to_vec();
-        if are_apart && !self.lane.deferred.is_empty() {
-            // They take turns, so that a long search does not hold up a short one.
-            active.sort_by_key(|sequence| self.lane.window.get(*sequence).state);
+        if are_apart {
+            // They take turns, and a search within one target holds up no other target.
+            let window = &self.lane.window;
+            active.sort_by_key(|at| {
+                (
+                    window.get(*at).is_searched && window.get(*at).kind == Kind::Aside,
+                    window.get(*at).state,
+                )
+            });
         }
         active.reverse();
         while let Some(sequence) = active.pop() {
@@ -202,6 +212,25 @@ impl Sender {
         {
             return None;
         }
+        if batch.payloads.len() > QUEUED_MAX
+            && batch.attempt == 0
+            && !batch.payloads[0].history.is_searched()
+        {
+            // Targets that share a batch would go one after the other for as long as it lasts.
+            let (first, mut others) = (
+                batch.payloads[0].targets(),
+                batch.payloads[QUEUED_MAX].targets(),
+            );
+            others.retain(|key| !first.contains(key));
+            if !others.is_empty() {
+                self.lane.window.set_aside(
+                    sequence,
+                    &others,
+                    &mut self.compressor,
+                    now.monotonic_ms,
+                );
+            }
+        }
         self.fit_payload(sequence);
         self.lane.window.fork(sequence, now.monotonic_ms)
     }
@@ -244,6 +273,16 @@ impl Sender {
                     clear,
                     suspects.and_then(|all| all.retain(compressor, is_sent)),
                 ];
+                // Only a sample that goes alone at its first attempt shows its series to be at fault.
+                if let [None, Some(few)] = &parts
+                    && (2..=FEW_SUSPECTS).contains(&few.series)
+                    && !few.history.is_searched()
+                    && !few.list().iter().any(Series::has_own_time)
+                    && lane.budget.can_spare(few.series)
+                {
+                    lane.budget.spend_spare(1);
+                    parts = few.split(compressor, |index, _| index == 0);
+                }
             }
             if parts.iter().any(Option::is_some) {
                 self.put_parts(sequence, parts);
@@ -270,6 +309,7 @@ impl Sender {
         let (body, form, samples) = match batch.question {
             Some((question, _)) => self.encode_question(sequence, question, now),
             None => {
+                self.cut_at_edge(sequence, now);
                 self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
                 let payload = &self.lane.window.get(sequence).payloads[0];
                 (payload.body.clone(), payload.form, payload.samples())

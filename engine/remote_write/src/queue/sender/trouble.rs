@@ -1,8 +1,7 @@
 //! Keeps trouble with its samples: a batch that keeps failing while others pass is deferred.
 //!
 //! A 403, a 429 or a 5xx may be what every request gets, or concern one tenant, target or series.
-//! If no other request shows which, an empty one does. Deferring loses nothing, so that is evidence
-//! enough.
+//! If no other request shows which, an empty one and the canary do.
 
 use super::refusals::RefusedSeries;
 use super::reports::answer_text;
@@ -20,11 +19,13 @@ use std::ops::Range;
 
 /// For this long a failure may be a passing one, or be mended by a `plain` request.
 const PATIENCE_MS: u64 = 10_000;
+const OUTAGE_MS: u64 = 5 * 60_000;
 /// Failures that are further apart have nothing to do with each other.
 const APART_MS: u64 = 60_000;
 /// A single series that gets a 403 or the like is refused for good at this age. Otherwise one
-/// sample that a firewall dislikes would keep the whole log on disk for ever.
-const FORBIDDEN_MS: i64 = 60 * 60_000;
+/// sample that a firewall dislikes would keep the whole log on disk for ever. The series' next
+/// samples are then still within Prometheus' hour.
+const FORBIDDEN_MS: i64 = 50 * 60_000;
 /// Targets that are above their rate have this many batches, each with at least this pause.
 const LIMITED_BATCHES: usize = 2;
 const LIMITED_PAUSE_MS: u64 = 3_000;
@@ -35,7 +36,18 @@ const HALVINGS_MAX: u32 = 8;
 pub(super) struct Failures {
     /// For each status: when it first came, and the number of the next request then.
     first: BTreeMap<u16, (u64, u64)>,
-    latest: Option<u16>,
+    /// The latest two statuses.
+    latest: [Option<u16>; 2],
+}
+
+impl Failures {
+    /// Whether only a sample that passes can show that they are no outage. Later an empty request
+    /// will do, because a receiver may never take the canary, and deferring loses nothing.
+    pub(super) fn are_new(&self, now: Now) -> bool {
+        self.first
+            .values()
+            .all(|(at_ms, _)| now.monotonic_ms < at_ms + OUTAGE_MS)
+    }
 }
 
 /// What a lane knows of its failures.
@@ -97,9 +109,19 @@ impl Sender {
         let lane = &mut *self.lane;
         lane.trouble.note_answered(at);
         lane.retries.failures = 0;
-        if lane.is_stalled() && lane.size.samples() == 1 {
-            // A 413 that even single samples got was not about their size.
-            lane.size = SizeLimit::new(&self.endpoint);
+        if lane.is_stalled() {
+            // What has failed in an outage says nothing of its content, nor a 413 of its size.
+            lane.retries.forget_misses();
+            lane.budget.restore_spare();
+            if lane.size.samples() == 1 {
+                lane.size = SizeLimit::new(&self.endpoint);
+            }
+        }
+        let batch = lane.window.get(sequence);
+        if batch.kind != Kind::Deferred {
+            let is_divided = batch.kind == Kind::Aside || batch.payloads.len() > 1;
+            let (slices, oldest) = (&batch.payloads[0].slices, lane.oldest());
+            lane.deferred.note_passed(slices, is_divided, oldest);
         }
         if lane.window.get(sequence).is_limited {
             lane.trouble.limited_ms = Some(now.monotonic_ms);
@@ -140,6 +162,13 @@ impl Sender {
         self.lane.trouble.statuses.entry(status).or_default();
         if is_expected && self.is_limited(sequence, status, stuck_ms, now) {
             self.retry(sequence, result, now);
+            let window = &self.lane.window;
+            let limited = window
+                .active()
+                .iter()
+                .filter(|at| window.get(**at).is_limited)
+                .count();
+            let pause_ms = LIMITED_PAUSE_MS * limited.div_ceil(LIMITED_BATCHES).max(1) as u64;
             let batch = self.lane.window.get_mut(sequence);
             // One error may be chance.
             batch.is_limited = status == 429 || batch.attempt > 2;
@@ -147,7 +176,7 @@ impl Sender {
                 && let State::Due(due_ms) = &mut batch.state
             {
                 (*due_ms, batch.earliest_retry_ms) =
-                    (*due_ms + LIMITED_PAUSE_MS + stuck_ms.min(PATIENCE_MS), None);
+                    (*due_ms + pause_ms + stuck_ms.min(PATIENCE_MS), None);
             }
         } else if self.lane.retries.of_batch(sequence).is_some() {
             self.retry_failed(sequence, result, now);
@@ -243,7 +272,9 @@ impl Sender {
             .first
             .entry(status)
             .or_insert((now_ms, self.ids.count()));
-        if batch.failures.latest.replace(status) != Some(status) {
+        let before = batch.failures.latest;
+        batch.failures.latest = [before[1], Some(status)];
+        if !before.contains(&Some(status)) {
             return false;
         }
         let failing_ms = now_ms - since_ms;
@@ -258,12 +289,12 @@ impl Sender {
                 .retry_after_ms()
                 .is_some_and(|ms| failing_ms + 2 * ms.min(APART_MS) >= PATIENCE_MS);
         if is_soon_lasting && !have_others_passed && now_ms >= trouble.empty_ms {
-            trouble.empty_ms = now_ms + (failing_ms / 4).min(APART_MS);
+            trouble.empty_ms = now_ms + (failing_ms / 4).clamp(PATIENCE_MS / 2, APART_MS);
             batch.form = self.negotiation.plain();
             batch.question = Some((Question::Empty, result.clone()));
         }
         is_lasting
-            && batch.attempt > 0
+            && batch.attempt > u32::from(trouble.is_passing(status, now))
             && batch.passed_at >= Some(failed_at)
             && !lane.retries.is_full()
     }

@@ -50,6 +50,8 @@ pub(super) enum Question {
     Empty,
     /// Does the canary pass, with this timestamp?
     Canary(i64),
+    /// Does it pass without the labels of any target?
+    AnySample,
     /// From which age on does it fail?
     Age(Probe),
     /// Does the receiver work? The canary asks for samples that are far ahead of other queues.
@@ -86,9 +88,9 @@ pub(super) struct Batch {
     pub(super) is_limited: bool,
     /// Whether some series of a target may have got further than others.
     pub(super) is_uneven: bool,
-    /// When it was made, and how many refused samples have been found in it.
+    /// When it was made, and the refused series that have been found in it.
     pub(super) began_ms: u64,
-    pub(super) found: u32,
+    pub(super) found: AHashSet<u64>,
     /// What the next attempt asks, and the failure that is acted on if it fails too.
     pub(super) question: Option<(Question, SendResult)>,
     /// How often that question has been repeated.
@@ -132,7 +134,7 @@ impl Batch {
             stuck_since_ms: None,
             is_uneven: kind == Kind::Aside,
             began_ms: now_ms,
-            found: 0,
+            found: AHashSet::new(),
             question: None,
             is_limited: false,
             repeats: 0,
@@ -399,6 +401,7 @@ impl Window {
         let from = self.get_mut(sequence);
         let (first, next) = (&from.payloads[0], from.payloads.get(1)?);
         let is_usual = from.attempt == 0
+            && from.failure.is_none()
             && from.question.is_none()
             && first.test.is_none()
             && !first.is_age_test

@@ -256,6 +256,19 @@ impl<'a> Network<'a> {
         if let Some(refused) = self.refuse(post, now_ms) {
             return refused;
         }
+        if let Some(refusal) = self
+            .world
+            .refusal
+            .as_ref()
+            .filter(|one| one.stores_the_rest && !one.is_final())
+        {
+            // A receiver that can fail for some series alone stores those in another backend.
+            let is_apart = |one: &Sample| *one != CANARY && refusal.hits_series(self.world, *one);
+            let (apart, rest): (Vec<_>, Vec<_>) = post.samples.iter().copied().partition(is_apart);
+            if rest.iter().any(|one| self.is_late(*one)) {
+                self.store(&apart, now_ms).ok();
+            }
+        }
         let (code, text, count) = match self.store(&post.samples, now_ms) {
             Ok(()) => (204, "", count),
             Err(text) => (400, text, 0),
@@ -291,6 +304,10 @@ impl<'a> Network<'a> {
         })
     }
 
+    fn is_late(&self, sample: Sample) -> bool {
+        self.latest[(sample % self.world.series) as usize] > Some(sample)
+    }
+
     fn store(&mut self, samples: &[Sample], now_ms: u64) -> Result<(), &'static str> {
         if samples == [CANARY] {
             return Ok(());
@@ -299,7 +316,7 @@ impl<'a> Network<'a> {
             let series = sample % self.world.series;
             if self.world.invalid == Some(series) {
                 return Err("invalid label");
-            } else if self.latest[series as usize] > Some(*sample) {
+            } else if self.is_late(*sample) {
                 return Err("out of order sample");
             }
         }

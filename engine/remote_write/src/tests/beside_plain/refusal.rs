@@ -97,6 +97,12 @@ impl Refusal {
         matches!(self.status, 400 | 409 | 422)
     }
 
+    /// Whether the receiver refuses any sample of this one's series for its content.
+    pub(super) fn hits_series(&self, world: &World, sample: Sample) -> bool {
+        self.content == Content::OneSample(sample % world.series)
+            || self.hits(world, sample, self.time_ms.start)
+    }
+
     /// Whether the receiver refuses the sample at this time.
     pub(super) fn hits(&self, world: &World, sample: Sample, now_ms: u64) -> bool {
         let (series, target) = (sample % world.series, world.target_of(sample));
