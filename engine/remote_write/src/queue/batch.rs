@@ -203,6 +203,11 @@ impl Payload {
         self.slices.iter().map(|slice| slice.samples).sum()
     }
 
+    /// Whether it is a test or a step of a search.
+    pub(crate) fn is_examined(&self) -> bool {
+        self.test.is_some() || self.is_age_test || self.history.is_searched()
+    }
+
     /// Compresses another request of the same form.
     pub(crate) fn compress(&self, raw: &[u8], compressor: &mut Compressor) -> Bytes {
         match &self.otlp {

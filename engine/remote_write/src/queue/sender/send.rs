@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 /// A queue with deferred series is polled at least this often.
 const DEFERRED_LOOK_MS: u64 = 250;
 /// Up to this many suspects are sent one by one.
-const FEW_SUSPECTS: u32 = 4;
+const FEW_SUSPECTS: usize = 4;
 /// A batch that is aside is divided by target if it has more payloads.
 const QUEUED_MAX: usize = 4;
 
@@ -45,6 +45,15 @@ impl<'a> Outbox<'a> {
     pub(crate) fn is_full(&self) -> bool {
         self.free == 0
     }
+}
+
+/// Whether these suspects are worth a request each. Those with their own time are never left out.
+fn are_few(suspects: &Payload) -> bool {
+    let all = suspects.list();
+    all.len() > 1
+        && !suspects.is_examined()
+        && !all.iter().any(Series::has_own_time)
+        && AHashSet::from_iter(all.iter().map(|one| one.hash)).len() <= FEW_SUSPECTS
 }
 
 impl Sender {
@@ -202,20 +211,17 @@ impl Sender {
         next_due_ms
     }
 
-    /// See `Window::fork`. In an outage, one request at a time is enough.
+    /// See `Window::fork`. While requests fail or are searched, they go one at a time.
     fn fork(&mut self, sequence: u64, now: Now) -> Option<u64> {
-        let batch = self.lane.window.get(sequence);
-        if batch.kind != Kind::Aside
-            || batch.question.is_some()
-            || self.lane.outage.is_some()
-            || self.lane.alone.is_some()
-        {
+        let (lane, batch) = (&self.lane, self.lane.window.get(sequence));
+        let is_calm = lane.outage.is_none()
+            && lane.alone.is_none()
+            && lane.size.samples() >= lane.size.plain();
+        let is_new = batch.attempt == 0 && batch.failure.is_none() && batch.question.is_none();
+        if !is_calm || !is_new || batch.kind == Kind::Deferred || batch.payloads[0].is_examined() {
             return None;
         }
-        if batch.payloads.len() > QUEUED_MAX
-            && batch.attempt == 0
-            && !batch.payloads[0].history.is_searched()
-        {
+        if batch.kind == Kind::Aside && batch.payloads.len() > QUEUED_MAX {
             // Targets that share a batch would go one after the other for as long as it lasts.
             let (first, mut others) = (
                 batch.payloads[0].targets(),
@@ -275,10 +281,8 @@ impl Sender {
                 ];
                 // Only a sample that goes alone at its first attempt shows its series to be at fault.
                 if let [None, Some(few)] = &parts
-                    && (2..=FEW_SUSPECTS).contains(&few.series)
-                    && !few.history.is_searched()
-                    && !few.list().iter().any(Series::has_own_time)
-                    && lane.budget.can_spare(few.series)
+                    && lane.budget.can_spare(FEW_SUSPECTS as u32)
+                    && are_few(few)
                 {
                     lane.budget.spend_spare(1);
                     parts = few.split(compressor, |index, _| index == 0);

@@ -395,33 +395,46 @@ impl Window {
         aside
     }
 
-    /// Moves the first payload of a target that is aside to a batch of its own, if the next is of
-    /// the same record and can then be in flight too. Otherwise a large target might never catch up.
+    /// Moves a batch's first payload to one of its own, if the next can then be in flight too.
+    /// Otherwise a large target whose requests were divided might never catch up.
     pub(super) fn fork(&mut self, sequence: u64, now_ms: u64) -> Option<u64> {
         let from = self.get_mut(sequence);
-        let (first, next) = (&from.payloads[0], from.payloads.get(1)?);
-        let is_usual = from.attempt == 0
-            && from.failure.is_none()
-            && from.question.is_none()
-            && first.test.is_none()
-            && !first.is_age_test
-            && !first.history.is_searched();
-        let ([(key, _)], Kind::Aside, true) = (&from.targets[..], from.kind, is_usual) else {
-            return None;
+        let first = &from.payloads[0];
+        // Only a batch that is aside can wait for the other when it comes to later records.
+        let beside = match from.kind {
+            Kind::Aside if from.targets.len() == 1 => 2,
+            Kind::Plain => usize::MAX,
+            _ => return None,
         };
-        if next.overtakes(first) || from.payloads.iter().any(|one| first.overtakes(one)) {
+        if from.payloads.len() == 1
+            || from
+                .payloads
+                .iter()
+                .take(beside)
+                .any(|one| one.overtakes(first))
+            || from.payloads.iter().any(|one| first.overtakes(one))
+        {
             return None;
         }
-        let (key, timestamps_ms) = (*key, (from.timestamp_ms_oldest, from.timestamp_ms_newest));
+        let keys = AHashSet::from_iter(first.targets());
+        let timestamps_ms = (from.timestamp_ms_oldest, from.timestamp_ms_newest);
         let payloads = from.payloads.drain(..1).collect();
         let batch = Batch {
-            targets: from.targets.clone(),
+            targets: Vec::from_iter(
+                from.targets
+                    .iter()
+                    .filter(|(key, _)| keys.contains(key))
+                    .copied(),
+            ),
             failures: from.failures.clone(),
-            ..Batch::new(Kind::Aside, payloads, from.backoff, timestamps_ms, now_ms)
+            is_uneven: from.is_uneven,
+            ..Batch::new(from.kind, payloads, from.backoff, timestamps_ms, now_ms)
         };
-        self.targets
-            .entry(key)
-            .and_modify(|(batches, _)| *batches += 1);
+        for (key, _) in &batch.targets {
+            self.targets
+                .entry(*key)
+                .and_modify(|(batches, _)| *batches += 1);
+        }
         Some(self.add(batch))
     }
 
