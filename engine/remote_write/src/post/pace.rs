@@ -75,6 +75,8 @@ pub struct Pace {
     /// The least time between two starts, and the latest start.
     gap_us: u64,
     started_us: u64,
+    /// The latest start while no other request was in flight.
+    first_us: Option<u64>,
     /// The successes since the latest 429 with `Retry-After`.
     successes: u64,
     /// The mean latency without a queue, indexed by log2 of the request size; 0 if not yet
@@ -125,6 +127,7 @@ impl Pace {
             paused_until_us: 0,
             gap_us: 0,
             started_us: 0,
+            first_us: None,
             successes: 0,
             usual_us: [0; SIZES],
             round: Round::default(),
@@ -163,6 +166,9 @@ impl Pace {
     /// Records the start of a request. `on_their_way` counts the requests in flight, including it.
     pub fn started(&mut self, now_us: u64, on_their_way: usize) {
         self.started_us = now_us;
+        if on_their_way == 1 {
+            self.first_us = Some(now_us);
+        }
         self.round.reached |= on_their_way >= self.bound as usize;
         if self.is_at_ceiling(on_their_way) {
             self.probe_us = Some(now_us);
@@ -225,10 +231,16 @@ impl Pace {
             self.usual_us[size] = scaled.fold(took_us, u64::min);
         }
         let usual_us = &mut self.usual_us[size];
-        if self.bound == self.min || took_us < *usual_us / 16 {
+        let had_no_queue = self.bound == self.min || self.first_us == Some(ended.started_us);
+        if had_no_queue || took_us < *usual_us / 16 {
             *usual_us = *usual_us - *usual_us / 4 + took_us / 4;
         }
         let fine_us = usual_us.saturating_add(DELAY_US.max(*usual_us));
+        // A size may have been measured only once, by a response that was fast by chance.
+        let fine_us = self.usual_us[..size]
+            .iter()
+            .map(|us| us.saturating_mul(2))
+            .fold(fine_us, u64::max);
         let round = &mut self.round;
         round.shares += took_us as f64 / fine_us as f64;
         round.taken += 1;

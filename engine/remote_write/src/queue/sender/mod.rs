@@ -8,7 +8,8 @@
 //!   `age` before `search` divides it by series.
 //!
 //! After a refusal, `arrival` tests whether the samples were stored before, and `trial` finds out
-//! whether searching is needed at all. The other modules hold state for these.
+//! whether searching is needed at all. `questions` makes the requests that only ask. The other
+//! modules hold state for these.
 
 mod age;
 mod age_probe;

@@ -154,6 +154,17 @@ impl SizeLimit {
         }
     }
 
+    /// Lets all sizes be tried again, because an outage has ended.
+    pub(super) fn doubt(&mut self) {
+        if self.samples == 1 {
+            // A 413 that even single samples got was not about their size.
+            (self.samples, self.ceilings) = (self.configured, [None; 2]);
+        }
+        for ceiling in self.ceilings.iter_mut().flatten() {
+            (ceiling.until_ms, ceiling.avoided_ms) = (0, ceiling.avoided_ms.min(AVOIDED_MS_MIN));
+        }
+    }
+
     /// Goes further down, because a plain request of this size keeps failing.
     pub(super) fn divide(&mut self, samples: u32, parts: u32) {
         let part = Some(samples.div_ceil(parts)).filter(|part| *part >= 2 * SAMPLES_MIN);

@@ -110,12 +110,10 @@ impl Sender {
         lane.trouble.note_answered(at);
         lane.retries.failures = 0;
         if lane.is_stalled() {
-            // What has failed in an outage says nothing of its content, nor a 413 of its size.
+            // What has failed in an outage says nothing of its content or size.
             lane.retries.forget_misses();
             lane.budget.restore_spare();
-            if lane.size.samples() == 1 {
-                lane.size = SizeLimit::new(&self.endpoint);
-            }
+            lane.size.doubt();
         }
         let batch = lane.window.get(sequence);
         if batch.kind != Kind::Deferred {

@@ -157,19 +157,14 @@ impl Sender for Real {
                 ..
             } = &request;
             let (bytes, status) = (body.len(), result.status().unwrap_or(0));
+            let (all, first_ms) = self.contents(&request);
+            let canary = if all == [CANARY] { "canary " } else { "" };
+            let age_s = (self.epoch_ms + started_ms).saturating_sub(first_ms) / 1_000;
             eprintln!(
-                "{started_ms}..{now_ms} shard {index}, limit {bound}: {samples} in {bytes} B {:?} {:?}: {status} {} @{}",
+                "{started_ms}..{now_ms} shard {index}, limit {bound}: {samples} in {bytes} B {:?} {:?}: {status} {} @{canary}{age_s}",
                 form.message,
                 form.compression,
                 result.text(),
-                {
-                    let (all, first_ms) = self.contents(&request);
-                    format!(
-                        "{}{}",
-                        if all == [CANARY] { "c" } else { "" },
-                        (self.epoch_ms + started_ms).saturating_sub(first_ms) / 1_000
-                    )
-                }
             );
         }
         self.pace.ended(Ended {

@@ -118,3 +118,24 @@ fn a_refusal_holds_up_only_its_own_samples() {
         check(&mut world).map_err(|complaint| format!("{complaint}: {world:?}"))
     });
 }
+
+/// Each of these seeds has a rare coincidence.
+#[test]
+fn rare_refusals_hold_up_only_their_own_samples() {
+    for (seed, what) in [
+        (183, "the window ends just before an accepted sample"),
+        (269, "2.0 gets 500, and a metric 429"),
+        (343, "the rest of two scrapes is stored"),
+        (797, "random errors come between the refusals"),
+        (1_174, "an outage begins during a search"),
+        (2_567, "only the failing series is left of a scrape"),
+        (2_584, "the outage has the refusal's status"),
+        (3_502, "several targets are aside together"),
+        (4_216, "zstd fails while all samples are too old"),
+        (5_491, "other targets have spent the credit"),
+    ] {
+        let mut world = World::new(seed);
+        add_refusal(&mut world);
+        assert_eq!(check(&mut world), Ok(()), "{what}");
+    }
+}
