@@ -16,6 +16,9 @@ const CREDIT_RESERVED: u32 = 16;
 const SPARE_PER_TAKEN: f64 = 0.25;
 /// Spare credit also grows by this share of the rate of a search.
 const SPARE_SHARE: f64 = 0.001;
+/// After this many steps in vain, spare credit lasts for about one path to a single series.
+const IN_VAIN_MAX: u32 = 12;
+const SPARE_IN_VAIN: f64 = 20.0;
 /// The minimum capacity of the token bucket.
 const BURST_MIN: f64 = 5.0;
 /// Bisecting is abandoned if the batches that wait for their refused series to be found exceed this
@@ -33,6 +36,8 @@ pub(super) struct SearchBudget {
     /// How many more requests may be refused.
     credit: u32,
     spare: f64,
+    /// The steps of searches among suspects since one of them has passed.
+    in_vain: u32,
     /// The compressed size of the separate batches that isolate or retry refused series.
     bytes_apart: usize,
     /// Set from a failure until a refusal is proven: how many batches have added samples to them.
@@ -49,6 +54,7 @@ impl SearchBudget {
             refilled_at_ms: now_ms,
             credit: CREDIT,
             spare: CREDIT.into(),
+            in_vain: 0,
             bytes_apart: 0,
             waiting: None,
             was_apart: false,
@@ -94,7 +100,17 @@ impl SearchBudget {
 
     /// Notes that series which had failed have been accepted.
     pub(super) fn note_found(&mut self) {
+        self.in_vain = 0;
         self.earn_spare(CREDIT_PER_TAKEN.into());
+    }
+
+    /// Pays for a step among suspects. The longer none passes, the less it is worth.
+    pub(super) fn spend_on_suspects(&mut self, refusals_in_a_row: u32) {
+        self.in_vain = self.in_vain.saturating_add(1);
+        self.spend_spare(refusals_in_a_row.div_ceil(4).clamp(1, 4));
+        if self.in_vain >= IN_VAIN_MAX {
+            self.spare = self.spare.min(SPARE_IN_VAIN);
+        }
     }
 
     fn earn_spare(&mut self, requests: f64) {

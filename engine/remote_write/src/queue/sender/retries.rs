@@ -228,7 +228,7 @@ impl Retries {
             .map(|one| now_ms - one.since_ms)
             .min()
             .unwrap_or(0);
-        self.turn_ms = now_ms + (lasted_ms / 16).clamp(TURN_MS_MIN, TURN_MS_MAX);
+        self.turn_ms = now_ms + (lasted_ms / 8).clamp(TURN_MS_MIN, TURN_MS_MAX);
         (self.all[index].is_in_turn, self.all[index].sent_ms) = (is_in_turn, now_ms);
         Some(&mut self.all[index])
     }

@@ -164,9 +164,8 @@ impl Sender {
             (lane.size).accepted(payload.series, batch.elapsed_ms, now.monotonic_ms);
         }
         if are_suspects && !is_last_step {
-            // The longer nothing passes, the less a search among them is worth.
             lane.budget
-                .spend_spare(lane.evidence.refusals_in_a_row().div_ceil(4).clamp(1, 4));
+                .spend_on_suspects(lane.evidence.refusals_in_a_row());
         }
         if self.divide_by_age(sequence, &all, may_drop.then_some(cause), result, now) {
             return;

@@ -284,7 +284,7 @@ impl Sender {
                     && lane.budget.can_spare(FEW_SUSPECTS as u32)
                     && are_few(few)
                 {
-                    lane.budget.spend_spare(1);
+                    lane.budget.spend_on_suspects(0);
                     parts = few.split(compressor, |index, _| index == 0);
                 }
             }
