@@ -2,20 +2,32 @@
 //!
 //! Samples must arrive in order, and a target's previous owner may still have unsent ones. So a
 //! fence closes the log for some targets from a position on, until it is opened tenant by tenant.
-//! It stays closed for single targets that the other log has deferred.
+//! It stays closed for single targets and series that the other log has deferred.
 
 use super::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Begins the entry in a list of lacking tenants that has the keys of single targets instead. No
 /// tenant's id has this character.
 const TARGETS: char = '#';
+/// In that entry, it stands between a target's key and the label hash of one series.
+const SERIES: char = '.';
 
-/// The entry for these targets, unless there are none.
-pub(super) fn targets_entry(keys: &[u64]) -> Option<String> {
-    (!keys.is_empty())
-        .then(|| String::from_iter(keys.iter().map(|key| format!("{TARGETS}{key:x}"))))
+/// The position from which single series wait, by target key and label hash.
+pub(super) type HeldSeries = BTreeMap<(u64, u64), Position>;
+
+/// The entry for these targets and series, unless there are none.
+pub(super) fn targets_entry(keys: &[u64], series: &[(u64, u64)]) -> Option<String> {
+    let keys = keys.iter().map(|key| format!("{TARGETS}{key:x}"));
+    let series = series
+        .iter()
+        .map(|(key, hash)| format!("{TARGETS}{key:x}{SERIES}{hash:x}"));
+    Some(String::from_iter(keys.chain(series))).filter(|entry| !entry.is_empty())
+}
+
+fn number(word: &str) -> Option<u64> {
+    u64::from_str_radix(word, 16).ok()
 }
 
 pub(super) fn is_tenant(entry: &str) -> bool {
@@ -26,6 +38,8 @@ pub(super) fn is_tenant(entry: &str) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     all: Vec<Fence>,
+    /// What remains of each fence for single series.
+    series: BTreeMap<u64, HeldSeries>,
     /// Whether another log is being read than the one that the fences are in.
     pub(super) is_suspended: bool,
 }
@@ -85,10 +99,17 @@ impl Fences {
         let (lacking, entries): (Vec<&str>, Vec<&str>) =
             lacking.iter().partition(|one| is_tenant(one));
         let own = || self.all.iter().filter(|one| one.id == id);
-        let keys = entries
-            .iter()
-            .flat_map(|entry| entry.split(TARGETS))
-            .flat_map(|key| u64::from_str_radix(key, 16));
+        let words = || entries.iter().flat_map(|entry| entry.split(TARGETS));
+        let before = self.series.remove(&id).unwrap_or_default();
+        let series = HeldSeries::from_iter(words().filter_map(|word| {
+            let (key, hash) = word.split_once(SERIES)?;
+            let (key, hash) = (number(key)?, number(hash)?);
+            let from = own().find(|one| one.is_for(key)).map(|one| &one.from);
+            Some(((key, hash), *from.or(before.get(&(key, hash)))?))
+        }));
+        self.series
+            .extend((!series.is_empty()).then_some((id, series)));
+        let keys = words().filter_map(number);
         let keys = Vec::from_iter(BTreeSet::from_iter(
             keys.filter(|key| own().any(|one| one.is_for(*key))),
         ));
@@ -98,7 +119,7 @@ impl Fences {
         });
         let rest = own()
             .next()
-            .zip(targets_entry(&keys))
+            .zip(targets_entry(&keys, &[]))
             .map(|(whole, entry)| Fence {
                 targets: keys.into(),
                 tenants: None,
@@ -114,6 +135,12 @@ impl Fences {
         }
         self.all.extend(rest);
         has_changed
+    }
+
+    pub(super) fn held_series(&self) -> HeldSeries {
+        // The earliest fence for a series comes last, and counts.
+        let all = self.series.values().rev().filter(|_| !self.is_suspended);
+        all.flat_map(HeldSeries::clone).collect()
     }
 
     pub(super) fn with_id(&mut self, id: u64) -> impl Iterator<Item = &mut Fence> {

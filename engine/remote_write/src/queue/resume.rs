@@ -1,6 +1,7 @@
 //! Reads the log again for the deferred series that the receiver takes again.
 
 use super::Now;
+use super::fences::Gate;
 use super::lanes::Section;
 use super::reader::Filled;
 use super::stream::Pipeline;
@@ -17,6 +18,7 @@ impl Pipeline {
     pub(super) fn resume<S: LogSource>(
         &mut self,
         mut section: Section<'_, S>,
+        gate: Gate<'_>,
         is_own: impl Fn(&Target) -> bool,
         now: Now,
     ) -> Filled {
@@ -30,7 +32,9 @@ impl Pipeline {
             .lane_mut()
             .deferred
             .map_positions(|at| section.place_of(at));
-        let (targets, samples_max) = sender.to_resume(section.end, now);
+        let (mut targets, samples_max) = sender.to_resume(section.end, now);
+        // After a restart, a fence is closed again before it is known which series it holds.
+        targets.retain(|key, range| gate.holding(*key, range.start).is_none());
         let Some(mut at) = targets.values().map(|range| range.start).min() else {
             return Filled::AtEnd;
         };

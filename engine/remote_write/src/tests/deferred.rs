@@ -64,33 +64,38 @@ impl World {
         );
     }
 
-    /// Scrapes every 15 s. No sample may come out of order. Returns the number of samples stored.
+    /// Returns the number of samples stored after these rounds of scrapes.
     fn run(&mut self, rounds: usize, code: u16, is_bad: IsBad) -> usize {
-        for step in 0..rounds * 150 {
-            self.now_ms += 100;
-            for key in (0..TARGETS as u64).filter(|_| step % 150 == 0) {
-                self.log
-                    .append(source(key, SERIES).scrape(self.now_ms as i64, || 1.5));
-            }
-            let (now, mut out) = (now_of(self.now_ms), Vec::new());
-            self.queue.poll(&mut self.log, now, 8, &mut out);
-            self.queue
-                .take_parts()
-                .into_iter()
-                .for_each(|parts| self.parts = parts);
-            for request in out.into_iter().map(|one| one.request) {
-                let series = decode_scraped(&request.body).series;
-                let fails = series.iter().any(is_bad);
-                assert!(fails || self.receiver.take(request.form, &series).0 == 204);
-                self.queue.on_result(
-                    request.id,
-                    &status(if fails { code } else { 204 }, ""),
-                    1_000,
-                    now,
-                );
-            }
+        for _ in 0..rounds * 150 {
+            self.step(code, is_bad);
         }
         self.receiver.stored.values().map(Vec::len).sum()
+    }
+
+    /// Scrapes every 15 s. No sample may come out of order. Returns the timestamps stored.
+    fn step(&mut self, code: u16, is_bad: IsBad) -> Vec<i64> {
+        let is_due = (self.now_ms - START_MS).is_multiple_of(15_000);
+        self.now_ms += 100;
+        for key in (0..TARGETS as u64).filter(|_| is_due) {
+            self.log
+                .append(source(key, SERIES).scrape(self.now_ms as i64, || 1.5));
+        }
+        let (now, mut out, mut stored) = (now_of(self.now_ms), Vec::new(), Vec::new());
+        self.queue.poll(&mut self.log, now, 8, &mut out);
+        if let Some(parts) = self.queue.take_parts() {
+            self.parts = parts;
+        }
+        for request in out.into_iter().map(|one| one.request) {
+            let series = decode_scraped(&request.body).series;
+            let code = if series.iter().any(is_bad) { code } else { 204 };
+            if code == 204 {
+                assert_eq!(self.receiver.take(request.form, &series).0, 204);
+                stored.extend(series.iter().map(|one| one.samples[0].1));
+            }
+            self.queue
+                .on_result(request.id, &status(code, ""), 1_000, now);
+        }
+        stored
     }
 }
 
@@ -180,4 +185,48 @@ fn a_try_does_not_overtake_the_backlog_of_another_queue() {
     assert_eq!(fresh.run(5, 500, NOTHING), 0);
     assert_eq!(fresh.queue.stats().requests[2], 1);
     assert_eq!(fresh.run(3, 500, NOTHING), 8 * TARGETS * SERIES);
+}
+
+#[test]
+fn the_next_owner_holds_back_only_the_deferred_series_also_over_a_restart() {
+    for has_tenants in [false, true] {
+        let (mut former, mut next) = (World::new(has_tenants), World::new(has_tenants));
+        let (from, good) = (next.log.end(), TARGETS * SERIES - 1);
+        former.run(100, 500, A_SERIES);
+        for rounds in [4, 8] {
+            next.restart();
+            next.queue.hold(1, &[0, 1, 2], from);
+            next.run(2, 500, NOTHING);
+            let lacking = former.queue.lacking(former.log.end(), true, Asker::FOR_ALL);
+            next.queue.let_go(1, &lacking.unwrap());
+            assert_eq!(next.run(2, 500, NOTHING), rounds * good, "{has_tenants}");
+        }
+        next.queue.let_go(1, &[]);
+        assert_eq!(next.run(2, 500, NOTHING), 10 * TARGETS * SERIES);
+        assert!(next.queue.is_drained());
+    }
+}
+
+#[test]
+fn queues_keep_in_step_after_hours_in_which_only_empty_requests_passed() {
+    for has_tenants in [false, true] {
+        let (mut worlds, fronts) = ([0, 1].map(|_| World::new(has_tenants)), Fronts::default());
+        worlds[0].endpoint.queue.samples_per_send_max = 10;
+        for world in &mut worlds {
+            world.restart();
+            world.queue.join(&fronts, START_MS as i64, now_of(START_MS));
+        }
+        let mut newest_ms = 0;
+        for step in 0..800 * 150 {
+            let is_bad: IsBad = if step < 720 * 150 { |_| true } else { NOTHING };
+            for at_ms in worlds.iter_mut().flat_map(|one| one.step(503, is_bad)) {
+                newest_ms = at_ms.max(newest_ms);
+                assert!(newest_ms - at_ms < 3_600_000, "{has_tenants}: step {step}");
+            }
+        }
+        assert_eq!(
+            worlds.map(|mut one| one.run(0, 503, NOTHING)),
+            [800 * TARGETS * SERIES; 2]
+        );
+    }
 }

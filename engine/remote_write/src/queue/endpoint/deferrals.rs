@@ -12,6 +12,7 @@ use crate::queue::fences::targets_entry;
 use crate::queue::lanes::Section;
 use crate::queue::reader::{Filled, PENDING_MS, Reader};
 use crate::queue::routing_reports::Event;
+use crate::queue::sender::Awaited;
 use crate::queue::{Now, Polled, RequestId};
 use crate::read::source::LogSource;
 use ringscrape_model::relabel::Action;
@@ -24,8 +25,6 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The lower numbers are those of lanes and streams.
 const READER: usize = 5;
 const SAVE_MS: u64 = 1_000;
-/// For this long a target's next owner waits for some of its series, although the rest could pass.
-const FENCED_MS: i64 = 15 * 60_000;
 
 /// A hash of the settings that decide the labels as sent, by which deferred series are known.
 fn labels_hash(endpoint: &Endpoint) -> u64 {
@@ -53,6 +52,17 @@ impl EndpointQueue {
         self.streams().any(|one| one.sending().is_deferred(id))
     }
 
+    /// Has the series deferred that wait at fences, and no others for that reason.
+    pub(super) fn hold_series(&mut self) {
+        let held = self.fences.held_series();
+        if held != *self.held_series {
+            self.held_series = held.into();
+            for stream in self.tenants.iter_mut().flat_map(|one| &mut one.streams) {
+                stream.batches.closed.deferred.hold(&self.held_series);
+            }
+        }
+    }
+
     /// Makes batches of the deferred series that may go on.
     pub(super) fn resume<S: LogSource>(&mut self, source: &mut S, now: Now) -> Polled {
         let mut polled = Polled::default();
@@ -74,7 +84,7 @@ impl EndpointQueue {
                 let is_own =
                     |target: &Target| label.is_none_or(|label| tenant_of(label, target) == &**id);
                 let filled = stream.batches.enter(&mut self.pipeline, |pipeline| {
-                    pipeline.resume(section, is_own, now)
+                    pipeline.resume(section, self.fences.gate(id), is_own, now)
                 });
                 self.events.extend(
                     stream
@@ -107,13 +117,13 @@ impl EndpointQueue {
 
     /// Lists the deferred targets for fences, and works out their parts if that is due.
     pub(super) fn note_deferred(&mut self, now: Now) {
-        let targets = self
-            .streams()
-            .flat_map(|one| one.sending().deferred.targets(now.unix_ms - FENCED_MS));
-        let targets = Vec::from_iter(targets);
-        if targets != self.deferred_targets.0 {
-            let entry = targets_entry(&targets);
-            self.deferred_targets = (targets, entry);
+        let mut awaited = Awaited::default();
+        for stream in self.streams() {
+            stream.sending().deferred.add_to(&mut awaited);
+        }
+        if awaited != self.deferred_targets.0 {
+            let entry = targets_entry(&awaited.targets, &awaited.series);
+            self.deferred_targets = (awaited, entry);
         }
         if now.monotonic_ms < self.saved.deferred_due_ms && !self.is_flushing && self.has_deferred()
         {

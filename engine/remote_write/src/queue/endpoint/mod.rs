@@ -26,9 +26,10 @@ pub use seats::Seats;
 
 use super::batcher::Batcher;
 use super::causes::Cause;
-use super::fences::{Fences, Gate, is_tenant};
+use super::fences::{Fences, Gate, HeldSeries, is_tenant};
 use super::outgoing::Outgoing;
 use super::retry::SendResult;
+use super::sender::Awaited;
 use super::sender::Sender;
 use super::stream::{Pipeline, Stream};
 use super::{Notice, Now, Polled, QueueOptions, Request, RequestId};
@@ -55,12 +56,13 @@ pub struct EndpointQueue {
     routing: Routing,
     pipeline: Pipeline,
     fences: Fences,
+    held_series: Arc<HeldSeries>,
     tenants: Vec<Tenant>,
     dealer: Dealer,
     turns: Turns,
     saved: Saved,
     /// The deferred targets for which fences stay closed, and their entry in what is lacking.
-    deferred_targets: (Vec<u64>, Option<String>),
+    deferred_targets: (Awaited, Option<String>),
     in_step: InStep,
     /// Whether a tenant has several streams.
     is_split: bool,
@@ -118,6 +120,7 @@ impl EndpointQueue {
             options,
             routing,
             fences: Fences::default(),
+            held_series: Arc::default(),
             tenants: Vec::new(),
             dealer: Dealer::new(seats),
             turns: Turns::new(shard_count),
@@ -155,6 +158,7 @@ impl EndpointQueue {
             ..self.options.clone()
         };
         let mut stream = Stream::new(&options, self.has_tenants(), now);
+        stream.batches.closed.deferred.hold(&self.held_series);
         if low_water < self.dealer.head {
             stream.lanes.split_all(low_water, None, None);
         }
@@ -260,7 +264,11 @@ impl EndpointQueue {
                 .min();
         }
         // A cap may have ended the last deferral since the previous poll.
-        if had_deferred || self.saved.has_deferred() || !self.deferred_targets.0.is_empty() {
+        if had_deferred
+            || !self.held_series.is_empty()
+            || self.saved.has_deferred()
+            || self.deferred_targets.1.is_some()
+        {
             self.note_deferred(now);
         }
         self.thaw(source);
@@ -367,6 +375,7 @@ impl EndpointQueue {
         // The previous owner may have tenants although this node has not.
         if self.has_tenants() || !lacking.iter().any(|entry| is_tenant(entry)) {
             let has_other_targets = self.fences.open(id, lacking);
+            self.hold_series();
             self.dealer.is_fenced = false;
             for Tenant { id, streams, .. } in &mut self.tenants {
                 // The targets that still have to wait leave their lane again at their next record.
@@ -412,6 +421,7 @@ impl EndpointQueue {
     /// Sets whether the log being read is the one that the fences are in.
     pub fn set_live(&mut self, is_live: bool) {
         self.fences.is_suspended = !is_live;
+        self.hold_series();
     }
 
     /// Sets the former identities whose records the endpoint gets. One of several URLs sends the

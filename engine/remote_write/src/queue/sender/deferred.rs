@@ -5,20 +5,32 @@
 //! read again for it, until it has caught up and joins the head.
 //!
 //! A target waits as a whole until something of it passes. From then on only the series wait that
-//! are still being retried.
+//! are still being retried. If it moves, its next owner *holds* these until they have been sent.
 
 use crate::compress::request::Compressor;
 use crate::queue::Now;
 use crate::queue::batch::{Payload, RecordSlice, Series};
+use crate::queue::fences::HeldSeries;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Single series are saved with the cursor. Beyond this number, their targets wait as a whole.
 const NAMED_MAX: usize = 65_536;
 /// How much a target may fall further behind before nobody waits for it.
 const AWAITED_MS: i64 = 20_000;
+/// Other nodes are told this many single series. They wait for further targets as a whole.
+const TOLD_MAX: usize = 1_024;
+
+/// What the next owners of targets have to wait for.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Awaited {
+    pub(crate) targets: Vec<u64>,
+    /// By target key and label hash.
+    pub(crate) series: Vec<(u64, u64)>,
+}
 
 /// Where some series of a target are in the log.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +39,7 @@ struct Place {
     acknowledged: Position,
     /// Those from this position on are only in the log.
     next: Position,
-    /// Whether those between the two have failed, and wait for a retry.
+    /// Whether those between the two have failed and wait for a retry, or the series is held.
     has_failed: bool,
     /// About the time of the record at `acknowledged`, if known.
     timestamp_ms: Option<i64>,
@@ -89,6 +101,9 @@ impl Target {
 #[derive(Debug, Default)]
 pub(crate) struct Deferred {
     targets: BTreeMap<u64, Target>,
+    held: Arc<HeldSeries>,
+    /// Whether `held` has changed since the places were last compared with it.
+    is_held_new: bool,
     /// For some targets, the latest record of which a part has passed.
     passed: AHashMap<u64, Position>,
     /// How many samples wait in each segment of the log.
@@ -98,6 +113,38 @@ pub(crate) struct Deferred {
 impl Deferred {
     pub(crate) fn is_empty(&self) -> bool {
         self.targets.is_empty()
+    }
+
+    pub(super) fn lets_all_pass(&self) -> bool {
+        self.is_empty() && self.held.is_empty()
+    }
+
+    pub(in crate::queue) fn hold(&mut self, held: &Arc<HeldSeries>) {
+        (self.held, self.is_held_new) = (held.clone(), true);
+    }
+
+    /// Makes the series of this record wait that are held.
+    fn defer_held(&mut self, record: &RecordSlice) {
+        let own = self
+            .held
+            .range((record.target, 0)..=(record.target, u64::MAX));
+        let mut own = own.filter(|(_, from)| **from <= record.position).peekable();
+        if own.peek().is_none() {
+            return;
+        }
+        let target = self.targets.entry(record.target).or_default();
+        if target.others.is_none() {
+            for ((_, hash), _) in own {
+                target.named.entry(*hash).or_insert(Place {
+                    acknowledged: record.position,
+                    next: record.position,
+                    has_failed: true,
+                    timestamp_ms: Some(record.timestamp_ms),
+                });
+            }
+            (target.end, target.has_passed) = (target.end.max(record.end), true);
+            target.sum_up();
+        }
     }
 
     fn named(&self) -> usize {
@@ -110,6 +157,7 @@ impl Deferred {
         payload: Payload,
         compressor: &mut Compressor,
     ) -> Option<Payload> {
+        payload.slices.iter().for_each(|one| self.defer_held(one));
         if !payload
             .slices
             .iter()
@@ -209,23 +257,35 @@ impl Deferred {
         }
     }
 
-    /// The targets of which no retry has passed, but another part of the record that is retried.
-    pub(super) fn passed_in_part(&self) -> impl Iterator<Item = u64> {
-        self.targets.iter().filter_map(|(key, one)| {
-            (!one.has_passed && *self.passed.get(key)? >= one.oldest?.acknowledged).then_some(*key)
-        })
+    /// The targets to `release` although no retry has passed: because another part of the retried
+    /// record has, or because other series are held now.
+    pub(super) fn take_releasable(&mut self) -> Vec<u64> {
+        let is_held_new = std::mem::take(&mut self.is_held_new);
+        let all = self
+            .targets
+            .iter()
+            .filter(|(key, one)| match one.has_passed {
+                true => is_held_new,
+                false => {
+                    self.passed.get(key).copied() >= one.oldest.map(|place| place.acknowledged)
+                }
+            });
+        all.map(|(key, _)| *key).collect()
     }
 
     /// Notes that retries have passed for some targets, whose `failing` series remain.
     pub(super) fn release(&mut self, failing: &AHashMap<u64, AHashSet<u64>>) {
-        let mut named = self.named();
+        let (mut named, held) = (self.named(), self.held.clone());
         self.change(|key, target| {
             let Some(failing) = failing.get(&key) else {
                 return false;
             };
             target.has_passed = true;
             for (hash, place) in &mut target.named {
-                place.has_failed = failing.contains(hash);
+                place.has_failed = failing.contains(hash)
+                    || held
+                        .get(&(key, *hash))
+                        .is_some_and(|from| *from <= place.acknowledged);
             }
             let new = Vec::from_iter(
                 failing
@@ -403,14 +463,16 @@ impl Deferred {
         self.targets.values().any(|one| one.resumes_at.is_some())
     }
 
-    /// The targets that wait as a whole, and those whose series have not waited since `since_ms`.
-    pub(crate) fn targets(&self, since_ms: i64) -> impl Iterator<Item = u64> {
-        let is_recent = move |place: Place| place.timestamp_ms.is_none_or(|at_ms| at_ms > since_ms);
-        let all = self.targets.iter();
-        let wanted = all.filter(move |(_, one)| {
-            one.others.is_some() || !one.has_passed || one.oldest.is_some_and(is_recent)
-        });
-        wanted.map(|(key, _)| *key)
+    pub(crate) fn add_to(&self, awaited: &mut Awaited) {
+        for (key, one) in &self.targets {
+            if one.others.is_some() || awaited.series.len() + one.named.len() > TOLD_MAX {
+                awaited.targets.push(*key);
+            } else {
+                awaited
+                    .series
+                    .extend(one.named.keys().map(|hash| (*key, *hash)));
+            }
+        }
     }
 
     /// Each target and position with its series. An empty list stands for all that are in no other.

@@ -36,6 +36,7 @@ mod trouble;
 mod window;
 mod witness;
 
+pub(super) use deferred::Awaited;
 pub use ids::RequestId;
 pub(super) use lane::Lane;
 pub use refusals::RefusedSeries;

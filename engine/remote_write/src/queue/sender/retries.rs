@@ -139,7 +139,7 @@ impl Retries {
         let targets = ended
             .iter()
             .flat_map(|one| one.payload.targets())
-            .chain(deferred.passed_in_part());
+            .chain(deferred.take_releasable());
         let mut failing = AHashMap::from_iter(targets.map(|key| (key, AHashSet::new())));
         if failing.is_empty() {
             return ended;

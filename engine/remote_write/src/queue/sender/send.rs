@@ -247,7 +247,7 @@ impl Sender {
         while self.drop_custom_buckets(sequence) && !self.lane.window.is_ahead(sequence) {
             let (lane, compressor) = (&mut *self.lane, &mut self.compressor);
             let (batch, refusals) = (lane.window.get_mut(sequence), &lane.refusals);
-            if (lane.deferred.is_empty() && refusals.is_empty()) || batch.question.is_some() {
+            if (lane.deferred.lets_all_pass() && refusals.is_empty()) || batch.question.is_some() {
                 return true;
             }
             let mut first = batch.payloads.pop_front();
