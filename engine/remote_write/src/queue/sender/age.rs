@@ -140,7 +140,7 @@ impl Sender {
                 result,
             );
         } else {
-            // A scrape's last series is one that the engine adds, and so the most likely to be valid.
+            // A scrape's last series is one that the engine adds, and so is likely to be valid.
             let (all, first) = (payload.list(), payload.first);
             let test = all
                 .iter()

@@ -207,8 +207,8 @@ impl Sender {
             return Reading::Unsupported;
         }
         batch.payloads[0].may_have_arrived |= result.is_unclear();
-        // Another error in the fallback shows that the form was at fault. 2.0 is not given up for that
-        // once it has worked, because 1.0 cannot carry everything.
+        // Another error in the fallback shows that the form was at fault. 2.0 is not given up for
+        // that once it has worked, because 1.0 cannot carry everything.
         let has_got_further = batch.failure.is_some_and(|(form, status)| {
             let is_cheap = form.message == Message::V1 || !self.negotiation.has_worked();
             is_cheap

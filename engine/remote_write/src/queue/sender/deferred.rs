@@ -235,8 +235,8 @@ impl Deferred {
         });
     }
 
-    /// Notes these `slices` of a payload that has passed. Unless it `is_divided`, only the first and
-    /// the last can be a part of their record. No batch has records before `oldest`.
+    /// Notes these `slices` of a payload that has passed. Unless it `is_divided`, only the first
+    /// and the last can be a part of their record. No batch has records before `oldest`.
     pub(super) fn note_passed(
         &mut self,
         slices: &[RecordSlice],

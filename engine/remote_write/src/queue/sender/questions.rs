@@ -11,7 +11,10 @@ use crate::queue::fronts::TRY_MS;
 use crate::queue::retry::{Action, SendResult};
 use bytes::Bytes;
 
-/// A question is repeated this often at once if it gets another error than the one that it is about.
+/// For this long, only a sample that passes shows that failures are no outage. Later an empty
+/// request will do, because a receiver may never take the canary, and deferring loses nothing.
+const OUTAGE_MS: u64 = 5 * 60_000;
+/// A question is repeated this often at once if it gets an error that may be chance.
 const REPEATS_MAX: u32 = 2;
 
 impl Sender {
@@ -70,7 +73,7 @@ impl Sender {
         (body, form, 1)
     }
 
-    /// Handles the response to request `id`, a question about `failure` without the batch's samples.
+    /// Handles the response to request `id`, which has asked about `failure`.
     pub(super) fn on_question_result(
         &mut self,
         (sequence, id): (u64, u64),
@@ -105,7 +108,9 @@ impl Sender {
             // It has only asked whether every request fails.
             _ if had_failed && has_failed => self.retry(sequence, result, now),
             _ if had_failed => {
-                let may_be_outage = question == Question::Empty && batch.failures.are_new(now);
+                let is_new = |(at_ms, _): &(u64, u64)| now.monotonic_ms < at_ms + OUTAGE_MS;
+                let may_be_outage =
+                    question == Question::Empty && batch.failures.first.values().all(is_new);
                 if batch.form.message != self.negotiation.form().message {
                     self.negotiation
                         .was_read(batch.form, batch.failure.take(), now.monotonic_ms);

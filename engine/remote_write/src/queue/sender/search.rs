@@ -133,7 +133,7 @@ impl Sender {
             .filter(|_| !is_saving && cause != Cause::OutOfOrder);
         let is_in_vain = self.lane.trials.has_stored(payload)
             || (self.lane.culprits.explain(&all) && !(are_suspects && self.lane.budget.is_idle()));
-        // Setting a whole kind apart is always worth a request, and so is a target that may be sound.
+        // It is always worth a request to set apart a whole kind, or a target that may be sound.
         let targets = payload.targets();
         let has_sound_target = targets.len() > 1
             && cause == Cause::Refused

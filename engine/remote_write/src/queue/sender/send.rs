@@ -279,7 +279,7 @@ impl Sender {
                     clear,
                     suspects.and_then(|all| all.retain(compressor, is_sent)),
                 ];
-                // Only a sample that goes alone at its first attempt shows its series to be at fault.
+                // Only a sample that goes alone at its first attempt can blame its series.
                 if let [None, Some(few)] = &parts
                     && lane.budget.can_spare(FEW_SUSPECTS as u32)
                     && are_few(few)

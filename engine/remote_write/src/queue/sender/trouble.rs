@@ -14,12 +14,11 @@ use crate::queue::causes::Cause;
 use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// For this long a failure may be a passing one, or be mended by a `plain` request.
 const PATIENCE_MS: u64 = 10_000;
-const OUTAGE_MS: u64 = 5 * 60_000;
 /// Failures that are further apart have nothing to do with each other.
 const APART_MS: u64 = 60_000;
 /// A single series that gets a 403 or the like is refused for good at this age. Otherwise one
@@ -30,25 +29,6 @@ const FORBIDDEN_MS: i64 = 50 * 60_000;
 const LIMITED_BATCHES: usize = 2;
 const LIMITED_PAUSE_MS: u64 = 3_000;
 const HALVINGS_MAX: u32 = 8;
-
-/// How any of a batch's payloads have failed.
-#[derive(Debug, Default, Clone)]
-pub(super) struct Failures {
-    /// For each status: when it first came, and the number of the next request then.
-    first: BTreeMap<u16, (u64, u64)>,
-    /// The latest two statuses.
-    latest: [Option<u16>; 2],
-}
-
-impl Failures {
-    /// Whether only a sample that passes can show that they are no outage. Later an empty request
-    /// will do, because a receiver may never take the canary, and deferring loses nothing.
-    pub(super) fn are_new(&self, now: Now) -> bool {
-        self.first
-            .values()
-            .all(|(at_ms, _)| now.monotonic_ms < at_ms + OUTAGE_MS)
-    }
-}
 
 /// What a lane knows of its failures.
 #[derive(Debug, Default)]

@@ -10,7 +10,6 @@
 
 use super::age_probe::Probe;
 use super::ids::RequestId;
-use super::trouble::Failures;
 use crate::compress::request::{Compressor, Form};
 use crate::encode::replica::Replica;
 use crate::queue::batch::{Payload, RecordSlice, Span};
@@ -56,6 +55,15 @@ pub(super) enum Question {
     Age(Probe),
     /// Does the receiver work? The canary asks for samples that are far ahead of other queues.
     Try(i64),
+}
+
+/// How any of a batch's payloads have failed.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Failures {
+    /// For each status: when it first came, and the number of the next request then.
+    pub(super) first: BTreeMap<u16, (u64, u64)>,
+    /// The latest two statuses.
+    pub(super) latest: [Option<u16>; 2],
 }
 
 /// A closed batch whose samples are not all acknowledged or dropped yet.
