@@ -164,6 +164,7 @@ fn decode(mut request: &[u8]) -> Vec<Sample> {
             }
             let text = || str::from_utf8(pair[1]).expect("a label is not UTF-8");
             match (number, pair[0]) {
+                (1, b"__name__") if text() == "ringscrape_canary" => break,
                 (1, b"__name__") => {
                     let name = SERIES_NAMES.iter().position(|name| *name == text());
                     series.name = name.expect("no target has this series");
