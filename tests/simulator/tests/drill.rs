@@ -79,6 +79,13 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
     }
 }
 
+#[test]
+#[ignore = "a known fault: a new series' first value is not counted; runs with --deep"]
+fn all_stop_while_a_new_target_waits_for_a_node_that_has_stopped_first() {
+    let outcome = drill::run_shaped(8997, false);
+    assert!(outcome.has_passed(), "{outcome}");
+}
+
 const LONG: [u64; 5] = [
     2,   // One tenant fails, while probes succeed.
     3,   // A node returns late, and a peer has been replaced meanwhile.
