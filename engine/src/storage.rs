@@ -278,7 +278,7 @@ pub(crate) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> T {
         // Damage does not leave valid JSON of another shape.
         if json.is_some_and(serde_json::Error::is_data) {
             keep_newer(path);
-        } else         if error.kind() != std::io::ErrorKind::NotFound {
+        } else if error.kind() != std::io::ErrorKind::NotFound {
             warn!(
                 path = %path.display(), %error,
                 "cannot read what the previous run has saved, and going on without it; check the disk"

@@ -88,7 +88,7 @@ impl Quota {
             .sum()
     }
 
-    /// Reports this log's `bytes` and `segments`. Returns how many of the bytes it may keep, so that
+    /// Reports this log's `bytes` and `segments`. Returns how many bytes it may keep, so that
     /// all logs together stay within `bytes_max`.
     pub(crate) fn allowance(
         &self,

@@ -41,7 +41,8 @@ impl ShardLog {
                 && running >= fixed * u64::from(self.options.definition_ratio))
             // Size limits are enforced by deleting whole segments, so several segments must fit
             // within the smallest limit.
-            || (u64::from(end) >= self.capped.segment_bytes(self.quota.writers) && running >= fixed);
+            || (u64::from(end) >= self.capped.segment_bytes(self.quota.writers)
+                && running >= fixed);
         self.segments.update(segment, |info| {
             info.bytes = end;
             info.data_end = end;
