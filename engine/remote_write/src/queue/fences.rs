@@ -38,8 +38,8 @@ pub(super) fn is_tenant(entry: &str) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     all: Vec<Fence>,
-    /// What remains of each fence for single series.
-    series: BTreeMap<u64, HeldSeries>,
+    /// What remains of each fence for single series, and their `targets_entry`.
+    series: BTreeMap<u64, (HeldSeries, String)>,
     /// Whether another log is being read than the one that the fences are in.
     pub(super) is_suspended: bool,
 }
@@ -100,19 +100,25 @@ impl Fences {
             lacking.iter().partition(|one| is_tenant(one));
         let own = || self.all.iter().filter(|one| one.id == id);
         let words = || entries.iter().flat_map(|entry| entry.split(TARGETS));
-        let before = self.series.remove(&id).unwrap_or_default();
-        let series = HeldSeries::from_iter(words().filter_map(|word| {
+        let (before, _) = self.series.remove(&id).unwrap_or_default();
+        let mut series = HeldSeries::from_iter(words().filter_map(|word| {
             let (key, hash) = word.split_once(SERIES)?;
             let (key, hash) = (number(key)?, number(hash)?);
             let from = own().find(|one| one.is_for(key)).map(|one| &one.from);
             Some(((key, hash), *from.or(before.get(&(key, hash)))?))
         }));
-        self.series
-            .extend((!series.is_empty()).then_some((id, series)));
-        let keys = words().filter_map(number);
-        let keys = Vec::from_iter(BTreeSet::from_iter(
-            keys.filter(|key| own().any(|one| one.is_for(*key))),
-        ));
+        let keys = BTreeSet::from_iter(words().filter_map(number));
+        series.extend(
+            before
+                .into_iter()
+                .filter(|((key, _), _)| keys.contains(key)),
+        );
+        let entry = targets_entry(&[], &Vec::from_iter(series.keys().copied()));
+        self.series.extend(entry.map(|entry| (id, (series, entry))));
+        let keys = Vec::from_iter(
+            keys.into_iter()
+                .filter(|key| own().any(|one| one.is_for(*key))),
+        );
         let has_changed = own().any(|one| match one.entry {
             Some(_) => *one.targets != keys,
             None => !keys.is_empty(),
@@ -140,7 +146,17 @@ impl Fences {
     pub(super) fn held_series(&self) -> HeldSeries {
         // The earliest fence for a series comes last, and counts.
         let all = self.series.values().rev().filter(|_| !self.is_suspended);
-        all.flat_map(HeldSeries::clone).collect()
+        all.flat_map(|(series, _)| series.clone()).collect()
+    }
+
+    /// The entries of the held series whose targets have moved on, perhaps without a record here.
+    pub(super) fn series_awaited(&self, end: Position, asker: Asker<'_>) -> Vec<&str> {
+        let awaited = self.series.iter().filter(|(id, (series, _))| {
+            series.iter().any(|((key, _), from)| {
+                asker.waits_for(**id, *from < end) && !(asker.is_here)(*key)
+            })
+        });
+        awaited.map(|(_, (_, entry))| entry.as_str()).collect()
     }
 
     pub(super) fn with_id(&mut self, id: u64) -> impl Iterator<Item = &mut Fence> {
@@ -164,10 +180,7 @@ impl Fences {
         let all = self.gate("").fences;
         let earlier = all
             .iter()
-            .filter(move |one| match asker.fences_below.max(one.id) {
-                u64::MAX => one.from < end,
-                _ => one.id < asker.fences_below,
-            });
+            .filter(move |one| asker.waits_for(one.id, one.from < end));
         let pairs = earlier.flat_map(|one| one.targets.iter().map(move |target| (one, *target)));
         pairs.filter(move |(fence, target)| {
             let is_later = |one: &Fence| (fence.from, fence.id) < (one.from, one.id);
@@ -214,6 +227,13 @@ impl Asker<'_> {
         is_here: &|_| false,
         fences_below: u64::MAX,
     };
+
+    fn waits_for(self, fence: u64, is_before_mark: bool) -> bool {
+        match self.fences_below.max(fence) {
+            u64::MAX => is_before_mark,
+            _ => fence < self.fences_below,
+        }
+    }
 }
 
 impl std::fmt::Debug for Asker<'_> {

@@ -230,3 +230,19 @@ fn queues_keep_in_step_after_hours_in_which_only_empty_requests_passed() {
         );
     }
 }
+
+#[test]
+fn a_target_that_returns_sends_its_deferred_series_only_up_to_its_absence() {
+    let (mut own, mut other, good) = (World::new(false), World::new(false), TARGETS * SERIES - 1);
+    own.run(8, 500, A_SERIES);
+    other.run(8, 500, A_SERIES);
+    own.queue.hold(1, &[1], own.log.end());
+    let lacking = other.queue.lacking(other.log.end(), true, Asker::FOR_ALL);
+    own.queue.let_go(1, &lacking.unwrap());
+    own.run(4, 500, A_SERIES);
+    // The other node now defers the whole target.
+    own.queue.let_go(1, &["#1"]);
+    assert_eq!(own.run(4, 500, NOTHING), 16 * good + 8);
+    own.queue.let_go(1, &[]);
+    assert_eq!(own.run(2, 500, NOTHING), 18 * TARGETS * SERIES);
+}

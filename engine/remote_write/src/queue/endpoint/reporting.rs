@@ -47,6 +47,7 @@ impl EndpointQueue {
         {
             lacking.extend(self.deferred_targets.1.as_deref());
         }
+        lacking.extend(self.fences.series_awaited(end, asker));
         // The results of aggregation have the same target keys in all tenants.
         let tenants_of = LazyCell::new(|| {
             let mut all = AHashMap::<u64, Vec<&str>>::new();

@@ -27,6 +27,8 @@ const MARGIN_REQUESTS: i64 = 8;
 /// The least pause between two tests for one error, also as the time of so many requests.
 const TEST_PAUSE_MS: u64 = 500;
 const TEST_PAUSE_REQUESTS: u64 = 10;
+/// This many different errors each get a test at once.
+const KINDS_MAX: usize = 4;
 
 /// What one receiver's responses have lately shown about the age of samples.
 #[derive(Debug, Default)]
@@ -34,8 +36,10 @@ pub(super) struct Ages {
     /// The greatest age that it has accepted, and when.
     taken: Option<(i64, u64)>,
     edge: Option<(Edge, u64)>,
-    /// The error for which the latest tests were made, when the first began and the last ended.
-    tested: Option<(ErrorKind, u64, u64)>,
+    /// The error for which the edge was sought.
+    error: Option<ErrorKind>,
+    /// When the first of the latest tests began, when the last ended, and their errors.
+    tested: Option<(u64, u64, Vec<ErrorKind>)>,
 }
 
 fn fresh<T>(shown: Option<(T, u64)>, now: Now) -> Option<T> {
@@ -74,22 +78,22 @@ impl Ages {
 
     /// Whether it is time for another test, which is then expected.
     fn begin_test(&mut self, result: &SendResult, elapsed_ms: u64, now: Now) -> bool {
-        let (kind, now_ms, mut since_ms) =
-            (ErrorKind::of(result), now.monotonic_ms, now.monotonic_ms);
+        let (kind, now_ms) = (ErrorKind::of(result), now.monotonic_ms);
         let least_ms = (TEST_PAUSE_REQUESTS * elapsed_ms).max(TEST_PAUSE_MS);
-        if let Some((before, first_ms, last_ms)) = &self.tested
-            && *before == kind
-        {
-            // They become rare in an outage, whose end could let a canary overtake the backlog.
-            let most_ms = fresh(self.taken, now).map_or(u64::MAX, |_| SLACK_MS as u64);
-            let due_ms = last_ms + ((last_ms - first_ms) / 2).min(most_ms).max(least_ms);
-            if now_ms < due_ms {
-                return false;
-            } else if now_ms < due_ms + EVIDENCE_MS {
-                since_ms = *first_ms;
-            }
+        let most_ms = fresh(self.taken, now).map_or(u64::MAX, |_| SLACK_MS as u64);
+        let (first_ms, last_ms, kinds) = self.tested.get_or_insert((now_ms, now_ms, Vec::new()));
+        // They become rare in an outage, whose end could let a canary overtake the backlog.
+        let due_ms = *last_ms + ((*last_ms - *first_ms) / 2).min(most_ms).max(least_ms);
+        if now_ms >= due_ms + EVIDENCE_MS {
+            kinds.clear();
         }
-        self.tested = Some((kind, since_ms, now_ms));
+        if !kinds.contains(&kind) && kinds.len() < KINDS_MAX {
+            kinds.push(kind);
+            *first_ms = now_ms;
+        } else if now_ms < due_ms {
+            return false;
+        }
+        *last_ms = now_ms;
         true
     }
 }
@@ -173,7 +177,7 @@ impl Sender {
                 .note_taken(probe.timestamp_ms, elapsed_ms, now);
             self.lane.evidence.note_samples_taken(id);
         }
-        if let Some((_, _, last_ms)) = &mut self.lane.ages.tested {
+        if let Some((_, last_ms, _)) = &mut self.lane.ages.tested {
             *last_ms = now.monotonic_ms;
         }
         if !is_taken && result.status() != refusal.status() {
@@ -183,6 +187,7 @@ impl Sender {
             Next::Ask(next) => self.ask(sequence, Question::Age(next), refusal),
             Next::Found(edge) => {
                 self.lane.ages.edge = Some((edge, now.monotonic_ms));
+                self.lane.ages.error = Some(ErrorKind::of(refusal));
                 if self.drop_too_old(sequence, refusal, now) {
                     self.lane.ages.tested = None;
                 }
@@ -215,7 +220,9 @@ impl Sender {
         let batch = self.lane.window.get(sequence);
         let (first, elapsed_ms) = (&batch.payloads[0], batch.elapsed_ms);
         // Most edges move with the clock, but that is assumed only when it must be.
-        let until_ms = match first.timestamp_ms <= edge.refused_ms {
+        let until_ms = match first.timestamp_ms <= edge.refused_ms
+            || self.lane.ages.error != Some(ErrorKind::of(result))
+        {
             true => edge.refused_ms,
             false => now.unix_ms - edge.taken_age_ms,
         };

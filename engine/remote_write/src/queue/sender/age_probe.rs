@@ -87,8 +87,7 @@ impl Probe {
                     false => refused_ms,
                 }
             }
-            // A backlog of weeks takes larger steps at first.
-            _ => refused_ms + (gap_ms / 2).min(STEP_MS_MAX).max(gap_ms / 48),
+            _ => refused_ms + (gap_ms / 2).min(STEP_MS_MAX),
         };
         Next::Ask(self)
     }

@@ -105,7 +105,7 @@ pub(crate) struct Deferred {
     /// Whether `held` has changed since the places were last compared with it.
     is_held_new: bool,
     /// For some targets, the latest record of which a part has passed.
-    passed: AHashMap<u64, Position>,
+    pub(super) passed: AHashMap<u64, Position>,
     /// How many samples wait in each segment of the log.
     pub(crate) samples: BTreeMap<u64, u64>,
 }
@@ -260,7 +260,11 @@ impl Deferred {
     /// The targets to `release` although no retry has passed: because another part of the retried
     /// record has, or because other series are held now.
     pub(super) fn take_releasable(&mut self) -> Vec<u64> {
-        let is_held_new = std::mem::take(&mut self.is_held_new);
+        let has_met_hold = self.held.iter().any(|((key, hash), from)| {
+            let place = self.targets.get(key).and_then(|one| one.named.get(hash));
+            place.is_some_and(|place| !place.has_failed && *from <= place.acknowledged)
+        });
+        let is_held_new = std::mem::take(&mut self.is_held_new) || has_met_hold;
         let all = self
             .targets
             .iter()
@@ -381,12 +385,15 @@ impl Deferred {
                  samples,
                  ..
              }| {
-                let place = self
-                    .targets
-                    .get_mut(&record.target)
-                    .and_then(|one| one.place(*hash));
-                let goes =
-                    place.is_some_and(|place| !place.has_failed && place.next <= record.position);
+                let target = self.targets.get_mut(&record.target);
+                let is_named = target
+                    .as_ref()
+                    .is_some_and(|one| one.named.contains_key(hash));
+                let held_from = self.held.get(&(record.target, *hash)).filter(|_| is_named);
+                let place = target.and_then(|one| one.place(*hash));
+                let goes = place
+                    .is_some_and(|place| !place.has_failed && place.next <= record.position)
+                    && held_from.is_none_or(|from| record.position < *from);
                 if goes && let Some(left) = self.samples.get_mut(&record.position.segment) {
                     *left = left.saturating_sub((*samples).into());
                 }
@@ -403,16 +410,23 @@ impl Deferred {
         timestamp_ms: Option<i64>,
         batch_of: impl Fn(u64) -> Option<Option<Range<u64>>>,
     ) {
+        let held = self.held.clone();
         self.change(|key, target| {
             let (Some(batch), next) = (batch_of(key), next.min(target.end)) else {
                 return false;
             };
             target.batch = batch;
-            for place in target
-                .places()
-                .filter(|place| !place.has_failed && place.next < next)
+            let named = target
+                .named
+                .iter_mut()
+                .map(|(hash, place)| (held.get(&(key, *hash)), place));
+            for (held_from, place) in
+                named.chain(target.others.iter_mut().map(|place| (None, place)))
             {
-                (place.next, place.timestamp_ms) = (next, timestamp_ms.or(place.timestamp_ms));
+                let next = held_from.map_or(next, |from| next.min(*from));
+                if !place.has_failed && place.next < next {
+                    (place.next, place.timestamp_ms) = (next, timestamp_ms.or(place.timestamp_ms));
+                }
             }
             true
         });

@@ -127,6 +127,7 @@ impl Lane {
     /// Continues in another log. No earlier process can have sent the records after `run_start`.
     pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
         self.sent = Sent::new(highest_sent, run_start);
+        self.deferred.passed.clear();
     }
 
     fn all_batches(&self) -> impl Iterator<Item = &Batch> {

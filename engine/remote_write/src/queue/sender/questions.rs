@@ -95,7 +95,8 @@ impl Sender {
             Question::Empty
                 if batch.form.message == Message::V2 && result.status() == Some(500) =>
             {
-                (batch.form.message, batch.failure) = (Message::V1, Some((batch.form, Some(500))));
+                // Without a status, this gives 2.0 up only for a while.
+                (batch.form.message, batch.failure) = (Message::V1, Some((batch.form, None)));
                 self.ask(sequence, question, failure);
             }
             _ if may_be_chance && repeats < REPEATS_MAX => {
