@@ -537,8 +537,15 @@ impl Node {
         self.now_ms += 600 * 60_000;
     }
 
-    fn samples_in(&mut self, ms: u64) -> u32 {
-        self.run(ms).iter().sum()
+    /// The scraped samples that are accepted in this time. A canary is none.
+    fn samples_in(&mut self, ms: u64) -> u64 {
+        let sent = |node: &Self| -> u64 {
+            let outlets = node.shards.iter().flat_map(|one| &one.delivery.outlets);
+            outlets.map(|one| one.stats().samples_sent).sum()
+        };
+        let before = sent(self);
+        self.run(ms);
+        sent(self) - before
     }
 
     /// Two shards with backlogs: one for two targets of job `a`, of which one waits at a fence,
