@@ -109,6 +109,9 @@ pub struct Custody {
     leaving: Option<leaving::Leaving>,
     results: results::Results,
     probation: Option<unannounced::Probation>,
+    /// What remains of it for the `kept` targets, if others have moved before it was over.
+    probation_of_kept: Option<unannounced::Probation>,
+    kept: BTreeSet<u64>,
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
@@ -166,6 +169,8 @@ impl Custody {
                 .map(|former| renaming::Renaming { former, due_ms: 0 }),
             unconfirmed: BTreeMap::new(),
             probation: None,
+            probation_of_kept: None,
+            kept: BTreeSet::new(),
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
             adoptions: BTreeMap::new(),
@@ -278,6 +283,7 @@ impl Custody {
             arrival_ms,
             self.slow_move_ms,
             probation_ms,
+            self.probation_of_kept.as_ref().map(|one| one.until_ms),
             self.adoptions.values().filter_map(Adoption::due_ms).min(),
             self.results.poll_ms,
             self.outgoing.due_ms(),

@@ -70,7 +70,15 @@ impl Custody {
         self.now = now;
         // The targets that a node has kept over its crash wait for all logs anyway.
         let (is_resuming, mut has_ending) = (self.probation.is_some(), false);
-        let added = added.inspect(|one| has_ending |= one.is_ending);
+        let is_noted = is_resuming || self.probation_of_kept.is_some();
+        let added = added.inspect(|one| {
+            has_ending |= one.is_ending;
+            if is_noted && one.is_ending {
+                self.kept.remove(&one.key);
+            } else if is_resuming && one.from_ms <= now.unix_ms {
+                self.kept.insert(one.key);
+            }
+        });
         let is_new =
             |one: &Assigned| !is_resuming || one.is_after_crash || one.from_ms > now.unix_ms;
         (self.arrivals).assign(removed, added.filter(is_new), has_more, now.unix_ms);
@@ -121,21 +129,54 @@ impl Custody {
     /// Ends the wait that `resumed` began. Whoever has taken targets over meanwhile has scraped the
     /// same slots and earlier ones, so those go first. A node that hands targets over ends it
     /// before it `is_over`. Then only takeovers from before its return go first, because the new
-    /// owners must not.
+    /// owners must not. The targets that stay go on waiting.
     pub(super) fn end_probation(&mut self, is_over: bool) {
         let Some(Probation {
-            fence, mut place, ..
+            fence,
+            mut place,
+            until_ms,
         }) = self.probation.take()
         else {
             return;
         };
         if is_over {
             place.0 = id_at(self.now.unix_ms);
+            self.kept.clear();
+        } else if !self.kept.is_empty() && self.probation_of_kept.is_none() {
+            self.hold_kept(place.clone(), until_ms);
         }
         self.with_all_logs(move |this, logs| this.replace_gate(fence, place, all_targets(), logs));
     }
 
+    fn hold_kept(&mut self, place: Place, until_ms: u64) {
+        let fence = number_of(place.0, self.number());
+        let hold = ShardQuestion::Hold {
+            fence,
+            targets: self.by_shard(&Vec::from_iter(self.kept.iter().copied())),
+            from: Some(place.1.clone()),
+        };
+        self.ask_shards(&OWN, hold, |_, _| {});
+        self.probation_of_kept = Some(Probation {
+            fence,
+            place,
+            until_ms,
+        });
+    }
+
     pub(super) fn hold_unannounced(&mut self) {
+        if let Some(over) =
+            (self.probation_of_kept).take_if(|one| one.until_ms <= self.now.monotonic_ms)
+        {
+            let place = (id_at(self.now.unix_ms), over.place.1);
+            let kept = Vec::from_iter(std::mem::take(&mut self.kept));
+            self.with_all_logs(move |this, logs| {
+                // They are no guesses, since a handover would cover only the later records.
+                for log in logs.into_iter().filter(|_| !kept.is_empty()) {
+                    this.close_at(&place, log, this.by_shard(&kept), false);
+                }
+                this.replace_gate(over.fence, place, Unannounced::default(), Logs::new());
+            });
+        }
         if (self.probation.as_ref()).is_some_and(|one| one.until_ms <= self.now.monotonic_ms) {
             self.end_probation(true);
         }
