@@ -32,6 +32,8 @@ const PAYLOADS_MAX: usize = 10_000;
 /// refused ones that there are probably many more.
 const SEARCH_MS_MAX: u64 = 30_000;
 const FOUND_MANY: usize = 8;
+/// What this many searches within one kind of metric find may make the others needless.
+const SEARCHES_OF_KIND_MAX: usize = 2;
 
 impl Sender {
     /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
@@ -45,7 +47,18 @@ impl Sender {
         if batch.payloads.len() > PAYLOADS_BACKLOG {
             return None;
         }
-        (!self.lane.budget.take_token()).then_some(now.monotonic_ms + 10)
+        (self.waits_for_its_kind(sequence, now) || !self.lane.budget.take_token())
+            .then_some(now.monotonic_ms + 10)
+    }
+
+    fn waits_for_its_kind(&self, sequence: u64, now: Now) -> bool {
+        let window = &self.lane.window;
+        let is_in_kind =
+            |at: &u64| window.get(*at).has_one_kind && window.get(*at).payloads[0].is_examined();
+        let older = window.active().iter().take_while(|at| **at < sequence);
+        is_in_kind(&sequence)
+            && now.monotonic_ms < window.get(sequence).began_ms + SEARCH_MS_MAX / 2
+            && older.filter(|at| is_in_kind(at)).count() >= SEARCHES_OF_KIND_MAX
     }
 
     fn search_is_spent(&self, sequence: u64, now: Now) -> bool {
@@ -153,6 +166,9 @@ impl Sender {
         let Some(may_drop) = may_drop else { return };
         let lane = &mut *self.lane;
         let batch = lane.window.get_mut(sequence);
+        batch.has_one_kind = all
+            .iter()
+            .all(|one| one.kind > 0 && one.kind == all[0].kind);
         let (payload, kind) = (&mut batch.payloads[0], batch.kind);
         lane.trials.note_refused(payload, result);
         payload.note_refused(result);

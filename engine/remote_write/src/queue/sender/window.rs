@@ -83,6 +83,8 @@ pub(super) struct Batch {
     /// Whether the search for refused series has narrowed to one target and is bisecting its
     /// series.
     pub(super) is_searched: bool,
+    /// Whether the series that it last found refused are all of one kind other than plain floats.
+    pub(super) has_one_kind: bool,
     /// The label hashes of the series that were accepted in parts of the latest refused request.
     pub(super) accepted_again: AHashSet<u64>,
     /// Since when the first payload has failed at its present size.
@@ -135,6 +137,7 @@ impl Batch {
             earliest_retry_ms: None,
             kind,
             is_searched: false,
+            has_one_kind: false,
             accepted_again: AHashSet::new(),
             failing_since_ms: None,
             failures: Failures::default(),
