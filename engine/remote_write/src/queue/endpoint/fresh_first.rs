@@ -83,7 +83,10 @@ impl EndpointQueue {
     fn review_tenant(&mut self, index: usize, (logged, done): (f64, u64), end: Position, now: Now) {
         let lag_ms_min = LAG_MS_MIN.max(2 * self.options.endpoint.queue.batch_send_deadline_ms);
         let allowed_ms = self.share_of_window_ms(PLANNED_SHARE);
-        let lag_ms = self.backlog_age_ms(&self.tenants[index], now);
+        // A new stream would also overtake the deferred series that nobody waits for.
+        let streams = self.tenants[index].streams.iter();
+        let pending_ms = age_ms(streams.filter_map(|one| one.oldest_pending_ms()).min(), now);
+        let lag_ms = pending_ms.max(self.backlog_age_ms(&self.tenants[index], now));
         let tenant = &mut self.tenants[index];
         let (measured_from, newest) = (tenant.measured_from.take(), tenant.newest());
         if age_ms(newest.oldest_ms(), now) < lag_ms_min || tenant.streams.len() >= STREAMS_MAX {
