@@ -7,7 +7,7 @@
 //! on again.
 
 use super::EndpointQueue;
-use super::tenant::{Tenant, tenant_of};
+use super::tenant::{Tenant, gate, tenant_of};
 use crate::queue::fences::targets_entry;
 use crate::queue::lanes::Section;
 use crate::queue::reader::{Filled, PENDING_MS, Reader};
@@ -68,9 +68,10 @@ impl EndpointQueue {
         let mut polled = Polled::default();
         let label = self.routing.tenants.as_ref().map(|all| &all.label);
         for Tenant { id, streams, .. } in &mut self.tenants {
-            for stream in streams
+            for (number, stream) in streams
                 .iter_mut()
-                .filter(|one| !one.sending().deferred.is_empty())
+                .enumerate()
+                .filter(|(_, one)| !one.sending().deferred.is_empty())
             {
                 let end = stream
                     .oldest_unheld()
@@ -84,7 +85,7 @@ impl EndpointQueue {
                 let is_own =
                     |target: &Target| label.is_none_or(|label| tenant_of(label, target) == &**id);
                 let filled = stream.batches.enter(&mut self.pipeline, |pipeline| {
-                    pipeline.resume(section, self.fences.gate(id), is_own, now)
+                    pipeline.resume(section, gate(&self.fences, id, number), is_own, now)
                 });
                 self.events.extend(
                     stream
