@@ -279,14 +279,18 @@ fn all_series(payload: &Payload) -> Vec<Candidate> {
 
 /// The first sample of each series that has another in a later record of the payload. A receiver
 /// that has stored the payload refuses each of them.
+///
+/// Only a target's first record is used. A series that got a whole record ahead of the others
+/// would, after a crash, make it look as if that record had arrived.
 fn superseded_series(payload: &Payload) -> Vec<Candidate> {
     let of_slice = |slice: &RecordSlice| std::iter::repeat_n(slice.position, slice.series as usize);
     let records = payload.slices.iter().flat_map(of_slice);
+    let first_records = payload.first_records();
     // A series' first sample and its record, until a later record has the series too.
     let mut firsts: AHashMap<(u64, u64), Option<(Candidate, Position)>> = AHashMap::new();
     let superseded = |(series, record): (Candidate, Position)| {
         let first = firsts.entry((series.target, series.hash));
-        let first = first.or_insert(Some((series, record)));
+        let first = first.or_insert(first_records.contains(&record).then_some((series, record)));
         Some(first.take_if(|(_, first)| *first < record)?.0)
     };
     Vec::from_iter(
