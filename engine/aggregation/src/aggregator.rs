@@ -22,7 +22,7 @@ const SWEEP_MS: u64 = 10_000;
 #[derive(Debug, Clone, Default)]
 struct Shard {
     is_asked: bool,
-    /// If it has a backlog: the timestamp that it has got to.
+    /// The timestamp up to which the shard's backlog has been read, or `None` without a backlog.
     behind_ms: Option<i64>,
     has_stopped: bool,
     /// The last `Reply::generation` and `Reply::keep_from`.
@@ -39,7 +39,7 @@ pub struct Aggregator {
     shard_of: fn(u64, usize) -> usize,
     /// The checkpoints that are in use.
     files: Option<Vec<u64>>,
-    /// Whether their list could not be written.
+    /// Whether the list of rules on disk is outdated, because writing it has failed.
     is_list_old: bool,
     swept_ms: i64,
     has_stopped: bool,
@@ -76,7 +76,7 @@ impl Aggregator {
         }
     }
 
-    /// Takes a message, and returns those for the shards with these numbers.
+    /// Handles a message, and returns the replies, each with the number of its shard.
     pub fn take(
         &mut self,
         input: Input,
@@ -147,7 +147,7 @@ impl Aggregator {
         self.rules.iter().any(|own| own.owes_inputs(now_ms))
     }
 
-    /// Whether `question` gives one.
+    /// Whether `question` would return a question.
     pub fn has_question(&self) -> bool {
         self.rules.iter().any(|own| own.wants().next().is_some())
     }

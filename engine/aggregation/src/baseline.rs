@@ -26,12 +26,13 @@ impl Baseline {
         settings.map_or(Self::Unstated, Self::Under)
     }
 
-    /// Whether a series that it lacked is new in a scrape with these settings.
+    /// Whether the baseline applies to a scrape with these settings, so that any added series is
+    /// new.
     pub(crate) fn holds_for(self, settings: Option<u64>) -> bool {
         self == Self::Unstated || self == Self::of(settings)
     }
 
-    /// What is left of it if the jobs may have changed.
+    /// Keeps the baseline only if its settings are known. Use it when the jobs may have changed.
     pub(crate) fn if_stated(self) -> Self {
         match self {
             Self::Unstated => Self::Unknown,
@@ -43,7 +44,7 @@ impl Baseline {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 struct Noted {
     settings: u64,
-    /// Whether a scrape has succeeded with them, and has had no inputs.
+    /// Whether a scrape with these settings has succeeded without any input.
     is_unmatched: bool,
     next_slot_ms: i64,
 }

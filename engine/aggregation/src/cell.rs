@@ -13,7 +13,7 @@ const DRAWN_MAX: usize = 1_000;
 /// `BUCKETS + 1` are for the values below and above.
 const BUCKETS: u16 = 27 * 18;
 
-/// What an output tells of.
+/// Which samples an output is computed from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// The inputs' latest values.
@@ -193,7 +193,7 @@ impl Cell {
         self.samples > 0 || self.series > 0 || has_increase
     }
 
-    /// Only what the inputs' latest values have added.
+    /// A copy of the cell that has only the inputs' latest values.
     pub(crate) fn only_latest(&self) -> Self {
         let latest = self.rare.as_ref().and_then(|rare| rare.latest.clone());
         let mut cell = Self {
@@ -207,8 +207,8 @@ impl Cell {
         cell
     }
 
-    /// What another interval can take over: not what it settles itself, and of `is_old` samples
-    /// only the increases.
+    /// The part of the cell that can be merged into a later interval. It leaves out what that
+    /// interval settles itself. If the cell `is_old`, only the increases remain.
     pub(crate) fn for_later(mut self, is_old: bool) -> Self {
         (self.inputs, self.series, self.latest, self.rates) = Default::default();
         (self.rare.iter_mut()).for_each(|rare| rare.latest = None);

@@ -32,10 +32,10 @@ struct Stated {
 /// How a scrape relates to the earlier ones of its target, which tells whether its series are new.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Standing {
-    /// None has succeeded since the process started, the target came, or a rule was added.
+    /// No scrape has succeeded since the process started, the target came, or a rule was added.
     #[default]
     First,
-    /// One has.
+    /// An earlier scrape has succeeded.
     Usual,
     /// The target has just been discovered, and none has succeeded.
     New,
@@ -54,17 +54,18 @@ pub(crate) struct Facts {
     /// As in `Scraped`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_local: bool,
-    /// Those of the last `Note::Settings`. They differ by target, so no route states them.
+    /// The settings from the target's last `Note::Settings`. Targets share routes, so a route
+    /// cannot hold them.
     #[serde(skip)]
     pub(crate) settings: Option<u64>,
-    /// If only an added rule makes it `Standing::First`: the serial number of the newest rule for
-    /// which it is `Standing::Usual`. It holds only in the run that has logged it.
+    /// Set if the scrape is `Standing::First` only because a rule was added. Rules up to this
+    /// serial number treat it as `Standing::Usual`. Serial numbers are valid only within one run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) usual_for: Option<NonZeroU64>,
 }
 
 impl Facts {
-    /// What they are for the rule of this run that has this serial number.
+    /// The facts as they apply to the rule with this serial number.
     pub(crate) fn for_rule(mut self, serial: u64) -> Self {
         if self.usual_for.is_some_and(|own| serial <= own.get()) {
             self.standing = Standing::Usual;
@@ -89,8 +90,8 @@ impl Facts {
 pub struct Coverage<'a>(pub &'a str);
 
 impl<'a> Coverage<'a> {
-    /// What a route states for the first of these identities that it can. There is nothing in the
-    /// records of other endpoints, and of `f3ba5ddf`.
+    /// The coverage that a route states for the first of these identities that it names. Records
+    /// for other endpoints have none, and neither do those of `f3ba5ddf`.
     #[inline]
     pub fn in_route(route: &'a Route, identities: &[Box<str>]) -> Option<Self> {
         identities.iter().find_map(|identity| {
@@ -162,7 +163,7 @@ pub(crate) struct Decisions {
     pub(crate) facts: Option<Facts>,
     /// A bit for each of `Addressees::intervals` that leaves it out.
     pub(crate) thinned: u64,
-    /// If it only has the samples that such an interval keeps of a scrape: that interval.
+    /// Set if the record holds only the part of a scrape that this downsampling interval keeps.
     pub(crate) only_for_ms: Option<u64>,
 }
 

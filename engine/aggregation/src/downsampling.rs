@@ -20,12 +20,12 @@ pub(crate) enum Kept {
     Nothing,
 }
 
-/// What one target has had kept in its present interval.
+/// What downsampling has kept of one target in the current interval.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Thinning {
     /// The number of the interval, whether the last scrape succeeded, and its series.
     last: Option<(i64, bool, Arc<Layout>)>,
-    /// The positions of those that have only repeated an earlier sample, ascending.
+    /// The positions of the series that have had no new sample in this interval, ascending.
     waiting: Vec<u32>,
     /// The timestamp of the last scrape.
     pub(crate) last_ms: i64,

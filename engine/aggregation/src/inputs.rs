@@ -59,7 +59,7 @@ pub(crate) struct Span {
     pub(crate) increase: f64,
     /// The timestamp of the last sample before that interval, or else of the first.
     pub(crate) from_ms: i64,
-    /// That of the last sample; 0 for none.
+    /// The timestamp of the last sample, or 0 if there is none.
     pub(crate) to_ms: i64,
     /// The number of that interval, and of the last one with any sample.
     pub(crate) renewed: u32,
@@ -112,7 +112,7 @@ pub(crate) struct Inputs {
     pub(crate) counted: Vec<f64>,
     /// Empty if the rule needs none.
     pub(crate) spans: Vec<Span>,
-    /// It ends with the last slot that has needed it.
+    /// The timestamps of inputs with `Flags::TIMED`. The column is only as long as they need.
     times: Vec<i64>,
     pub(crate) histograms: AHashMap<u32, Box<[u8]>>,
     index: HashTable<u32>,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The first byte of a question and of an answer. The rest is in postcard's format.
 const VERSION: u8 = 1;
-/// With these, a question and its answer fit into one message each.
+/// These limits let a question and its answer fit into one message each.
 pub(crate) const WANTS_MAX: usize = 100_000;
 pub(crate) const PARCEL_BYTES_MAX: usize = 12 << 20;
 

@@ -40,15 +40,15 @@ pub struct Scraped {
 /// What is known of one target.
 #[derive(Debug, Clone, Default)]
 struct Known {
-    /// Those of the last successful scrape.
+    /// The `Scraped::settings` of the last successful scrape.
     settings: u64,
     standing: Standing,
     /// As in `Facts`.
     usual_for: Option<NonZeroU64>,
-    /// If a note says that it has left or is removed: an assignment from before this takes that
-    /// back.
+    /// Set once a note says that the target has left or is removed. An assignment that begins
+    /// before this time cancels the note.
     gone_ms: Option<i64>,
-    /// Whether it has only been handed over.
+    /// Whether the target's handover has arrived, but its assignment has not.
     is_unassigned: bool,
     /// By `downsampling_interval`.
     thinnings: Vec<(u64, Thinning)>,

@@ -16,6 +16,15 @@
 //!
 //! A checkpoint holds a rule's state, and how far it has read each log. It is written before the
 //! results are logged. After a restart, the logs are read again from there.
+//!
+//! The comments use these terms:
+//!
+//! - A *cell* holds what one group has collected in one interval.
+//! - A *source* is one stay of a target on this node. Its *past* is the last values of its inputs
+//!   from before that stay, without which no increase can be computed.
+//! - A target *counts* on the one node whose results include it in an interval.
+//! - A *parcel* carries one rule's state of a target to the next owner. A *promise* is sent in its
+//!   place by a node that is itself still waiting for the parcel.
 
 #![forbid(unsafe_code)]
 #![doc(hidden)]

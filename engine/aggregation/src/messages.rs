@@ -31,7 +31,7 @@ pub struct Beginning {
     pub added: Position,
     /// The oldest record that the rule's endpoints lack.
     pub cursor: Position,
-    /// Before this, they also get the records of other endpoints.
+    /// Before this position, the rule's endpoints also get the records of other endpoints.
     pub backfill_until: Position,
 }
 
@@ -40,17 +40,17 @@ pub struct Beginning {
 pub struct Batch {
     /// The shard's number.
     pub shard: usize,
-    /// That of its settings.
+    /// The generation of the shard's settings.
     pub generation: u64,
-    /// The part of the log that was read.
+    /// The position at which reading began.
     pub from: Position,
-    /// Where that ends.
+    /// The position at which the next batch begins.
     pub next: Position,
-    /// Its records.
+    /// The records between the two positions.
     pub records: Vec<Entry>,
     /// The keys of those targets among them that are second or later replicas.
     pub replicas: AHashSet<u64>,
-    /// Given if the log ends there.
+    /// Set if the batch reaches the end of the log.
     pub end: Option<End>,
 }
 

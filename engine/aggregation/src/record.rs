@@ -25,7 +25,7 @@ const OWN_LABEL: &str = "__aggregation__";
 const NOTE_KEY: u64 = MARK;
 /// The first byte of a note, and of the values in a handover of `f3ba5ddf`.
 const VERSION: u8 = 1;
-/// That of the parcels in a handover.
+/// The first byte of the parcels in a handover.
 const PARCELS_VERSION: u8 = 3;
 /// Larger parcels do not travel with a handover, which must fit into one message.
 const HANDED_BYTES_MAX: usize = 32 << 20;

@@ -22,7 +22,7 @@ const TENANT_LANES: u64 = 4;
 pub(crate) struct Results {
     /// By tenant and number.
     pub(crate) lanes: BTreeMap<(Arc<str>, u8), Lane>,
-    /// The timestamp of the zeros that go before the last results, and of these.
+    /// The timestamps of the last initial zeros and of the last results.
     pub(crate) last_ms: (i64, i64),
     /// How many intervals the rule has had.
     pub(crate) intervals: u64,

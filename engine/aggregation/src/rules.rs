@@ -37,9 +37,10 @@ pub struct Rule {
     pub(crate) identities: Vec<Box<str>>,
     /// The names that its checkpoint has, or had under the entry's former identities.
     pub(crate) files: Vec<u64>,
-    /// If it replaces a rule whose results may have the same names: the time of their last ones.
+    /// The time of the last results of the rule that this one replaces, if their names may be
+    /// equal.
     pub(crate) after_ms: Option<i64>,
-    /// Given if only the previous run had it.
+    /// Set for a rule that only the previous run had.
     pub(crate) fate: Option<Fate>,
     pub(crate) figures: Arc<Mutex<RuleFigures>>,
 }
@@ -129,9 +130,9 @@ impl Rule {
 /// Hashes of the jobs' settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JobHashes {
-    /// That of all jobs.
+    /// The hash of all jobs.
     pub all: u64,
-    /// That of the clustered ones. The others may differ from node to node.
+    /// The hash of the clustered jobs. The others may differ from node to node.
     pub clustered: u64,
 }
 
@@ -146,7 +147,7 @@ pub struct Settings {
     pub jobs: JobHashes,
     /// All rules.
     pub rules: Vec<Rule>,
-    /// The rules of the previous run that none has continued at the start.
+    /// The rules of the previous run that no configured rule continues.
     pub earlier: Vec<Rule>,
     /// All endpoints.
     pub endpoints: Arc<[Arc<Endpoint>]>,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-/// One stay of a target on this node. Inputs refer to it until a later one brings them.
+/// One stay of a target on this node. An input refers to the source that has scraped it last.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub(crate) key: u64,
@@ -55,8 +55,9 @@ impl Source {
         at_ms - self.last_ms < self.interval_ms * 3 / 2
     }
 
-    /// Lets it count in the interval of its first scrape here, at `at_ms`. A node that has had it
-    /// beyond that interval has counted its `sum`, but not this scrape's rate.
+    /// Makes the source count in the interval of its first scrape here, at `at_ms`. If the previous
+    /// owner had the target beyond that interval, it has counted the `sum`, but not this scrape's
+    /// rate.
     pub(crate) fn begin_by(&mut self, at_ms: i64, closed_ms: i64, rule_interval_ms: i64) {
         let counted_ms = round_up(self.last_ms, rule_interval_ms).max(closed_ms);
         let from_ms = counted_ms.max(at_ms - 1);

@@ -16,23 +16,23 @@ const START_MS: i64 = 5_000;
 pub struct Takeovers {
     /// How long it takes at most until a crashed node's targets have new owners.
     pub delay_ms: i64,
-    /// Since when the cluster has had owners, if this node knows that it was without any.
-    /// `i64::MAX` while it is, and 0 if it never was.
+    /// When the cluster got owners after a time without any. It is `i64::MAX` while there are none,
+    /// and 0 if this node knows of no such time.
     pub founded_ms: i64,
     /// Whether other nodes had targets before that.
     pub had_peers: bool,
     /// Whether this node's previous run has crashed.
     pub has_crashed: bool,
-    /// The latest time until which a node had targets that it has lost without a handover.
+    /// When a node last lost its targets without a handover.
     pub left_ms: i64,
-    /// Those of such nodes that are not running, each with that time.
+    /// The nodes that have lost their targets that way and are not running, each with the time.
     pub absent: Vec<(String, i64)>,
     /// The nodes that have said that they stop, after their targets had moved as agreed.
     pub stopped: Vec<String>,
 }
 
 impl Takeovers {
-    /// By when the targets have new owners that a node has had until `left_ms`.
+    /// The time by which targets have new owners, if their node lost them at `left_ms`.
     pub(crate) fn owned_ms(&self, left_ms: i64) -> i64 {
         match self.was_among_last(left_ms) || self.founded_ms == i64::MAX {
             true => self.founded_ms,
@@ -50,7 +50,8 @@ impl Takeovers {
         self.had_peers && self.is_back_in_time(started_ms)
     }
 
-    /// Whether it follows a planned stop of all nodes so soon that none ends its results.
+    /// Whether a process has started so soon after a planned stop of all nodes that no peer ends
+    /// its results.
     pub(crate) fn is_back_in_time(&self, started_ms: i64) -> bool {
         !self.has_crashed
             && (started_ms + START_MS - RETURN_MS..i64::MAX).contains(&self.founded_ms)
@@ -61,7 +62,7 @@ impl Takeovers {
         (self.absent.iter()).any(|(_, left_ms)| self.was_among_last(*left_ms))
     }
 
-    /// When a node has last lost inputs, as far as a process knows that started at this time.
+    /// When a node last lost inputs, as far as a process that started at `started_ms` can know.
     pub(crate) fn lost_ms(&self, started_ms: i64) -> i64 {
         let is_planned = self.is_resumed(started_ms) && self.was_among_last(self.left_ms);
         let of_others = (self.absent.iter().map(|(_, left_ms)| *left_ms))

@@ -14,7 +14,7 @@ pub(crate) const RECENT_MS: i64 = 120_000;
 const VIEWS_MAX: usize = 16;
 /// How long before the change of owners a handover counts as missing.
 const LEAD_MS: i64 = 50;
-/// How long before that it may come.
+/// How long before the change of owners a handover may arrive.
 const ANNOUNCED_MS: i64 = 30_000;
 
 /// The other nodes that may have unsent samples, each with how many ms ago it last had targets.
@@ -29,7 +29,7 @@ pub struct Assigned {
     pub placement: PlacementKey,
     /// From when its slots are this node's.
     pub from_ms: i64,
-    /// Whether an end of that is agreed.
+    /// Whether the cluster has already agreed that the target moves on.
     pub is_ending: bool,
     pub is_after_crash: bool,
 }
@@ -201,7 +201,7 @@ impl Arrivals {
         self.due_ms
     }
 
-    /// The targets that are about to begin, and whose handover has not.
+    /// Takes the targets that are about to begin although no handover has arrived.
     pub(crate) fn take_due(&mut self, now_ms: i64) -> Unannounced {
         let mut found = Unannounced::default();
         if self.due_ms.is_none_or(|at_ms| at_ms > now_ms) {

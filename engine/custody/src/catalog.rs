@@ -24,7 +24,7 @@ pub struct Lent {
 pub trait Catalog {
     /// Whether the configured settings of any job yield the target.
     fn has(&self, last: &Scrape) -> bool;
-    /// Whether those do, or older ones that are still in use.
+    /// Whether any job yields the target, by its configured settings or by older ones still in use.
     fn is_in_use(&self, key: u64) -> bool;
     /// The key and the owner of another target with the same labels.
     fn successor<'a>(&self, last: &Scrape, view: &'a View) -> Option<(u64, Option<&'a str>)>;

@@ -102,7 +102,7 @@ pub enum ShardQuestion {
     Behind(i64),
 }
 
-/// How one shard gets on with its receivers.
+/// The state of one shard's queues.
 #[derive(Debug, Clone)]
 pub struct ShardState {
     /// The endpoints and tenants that are behind.

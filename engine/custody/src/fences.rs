@@ -42,11 +42,11 @@ pub(crate) struct Fence {
     pub(crate) targets: Targets,
     /// Where it stands in each shard's log. `None` until the shards have said so.
     pub(crate) from: Option<Arc<[Position]>>,
-    /// Where the log with the targets' older samples was at `source_since_ms`, on the wall clock.
-    /// The two name that log for good: a node that gives its log away begins another.
+    /// The log with the targets' older samples, as it was named at `source_since_ms` on the wall
+    /// clock. The time is needed because a node that gives its log away begins another.
     pub(crate) source: Source,
     pub(crate) source_since_ms: i64,
-    /// Names it in questions about that log, and has the time at which it was closed.
+    /// Names the fence in questions about that log. It contains the time at which it was closed.
     pub(crate) id: u64,
     /// How far that log must be sent. `None` until its holder has said so.
     pub(crate) mark: Option<Mark>,

@@ -4,6 +4,10 @@
 //! carries out the [`Effect`]s in their order, and passes each outcome to [`Custody::reply`]. The
 //! engine and the simulator are such callers. `engine/docs/protocols.md` explains the ideas.
 //!
+//! A *fence* holds back new samples until another log has been sent up to a *mark*. The node that
+//! has that log is its *holder*. An endpoint *lacks* the records that have not been sent to it. A
+//! *gate* is a provisional fence, which stands until it is known which logs to wait for.
+//!
 //! The crate is internal: none of its items is promised to other programs.
 
 #![forbid(unsafe_code)]

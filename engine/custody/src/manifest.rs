@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Older releases send only a hash of their rules. It is recognised with up to so many appended.
+/// Older releases send only a hash of their rules. The rules are still recognised if this node has
+/// appended up to this many.
 const APPENDED_MAX: usize = 8;
 
 /// The endpoints that send a log, by the identities under which the log knows them.

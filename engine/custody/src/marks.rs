@@ -75,9 +75,10 @@ impl Marks {
         self.run_start = Some((now.monotonic_ms, ends));
     }
 
-    /// The mark for the fence `id` of another node: where the first later run began, or else the
-    /// present `ends`. A later run may be waiting for that node with all its records. `restarts`
-    /// has the ids and positions of the fences by which runs do so.
+    /// The mark for the fence `id` of another node. It is the start of this node's first run after
+    /// the fence was closed, or else the present `ends`. Records of later runs are left out because
+    /// they may be waiting for that node in turn. `restarts` has the id and the positions of the
+    /// fence that each run closed at its start.
     pub(crate) fn open<'a>(
         &mut self,
         (id, now): (u64, Now),

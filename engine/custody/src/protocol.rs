@@ -23,7 +23,7 @@ impl Source {
     }
 }
 
-/// A position in a log, before which are all its records that a fence waits for.
+/// A position in a log. A fence waits for all records before it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// The id of that fence.
@@ -90,7 +90,7 @@ pub struct MovedLog {
     pub(crate) at_ms: i64,
 }
 
-/// How the holder of a log gets on with one endpoint.
+/// How far the holder of a log has come in sending it to one endpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {

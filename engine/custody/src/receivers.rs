@@ -77,9 +77,10 @@ pub(crate) fn behind(shards: &[ShardState], goes_by_tenant: bool, now_ms: i64) -
     behind
 }
 
-/// Adds to lists of what another node lacks all identities that those endpoints have or had here.
-/// `theirs` are that node's endpoints, if they differ. Former identities count on both sides,
-/// because a reload may come between two questions, and reaches the shards later than custody.
+/// Translates another node's lists of endpoints with unsent samples, by adding every identity that
+/// those endpoints have or had here. `theirs` are that node's endpoints, if they differ. Former
+/// identities count on both sides, because a reload may come between two questions, and reaches the
+/// shards later than custody.
 pub(crate) fn add_own_identities<'a>(
     lists: impl Iterator<Item = &'a mut Vec<String>>,
     theirs: &[Destination],

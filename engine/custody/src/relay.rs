@@ -18,7 +18,8 @@ pub struct Way {
     hash: u64,
     has_tenants: bool,
     stage: Stage,
-    /// Whether the latest failure may concern only one tenant, or a probe for having none.
+    /// Whether the latest failure may concern only one tenant, or only probes, which name no
+    /// tenant.
     may_be_partial: bool,
     /// Whether the latest answer was a 429 that concerns all samples.
     is_limited: bool,

@@ -100,8 +100,9 @@ impl Carried {
         Some(changed.with_settings(|own| own.clone_from(endpoint.settings())))
     }
 
-    /// How `endpoint` may send the log. Its new rules may be meant to relieve the receiver, so
-    /// those apply too that cannot let a series out, and that see the labels they were written for.
+    /// The settings with which `endpoint` sends the log. Rules that it has added may be meant to
+    /// relieve the receiver. They apply too, provided that they cannot let a dropped series out and
+    /// that they see the labels they were written for.
     pub(crate) fn sent_by(&self, endpoint: &Endpoint) -> Option<Endpoint> {
         let (own, mut all) = (Self::of(endpoint), self.clone());
         all.sends_native_histograms &= own.sends_native_histograms;

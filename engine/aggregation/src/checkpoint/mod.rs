@@ -31,7 +31,7 @@ pub trait Checkpoints {
     fn keep_only(&mut self, files: &[u64]);
 }
 
-/// Where a rule stood.
+/// How far a rule had come when its checkpoint was written.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Standpoint {
     /// For each shard, the segment and offset from which its log is to be read.

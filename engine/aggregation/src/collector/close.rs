@@ -45,8 +45,8 @@ impl Collector {
         }
     }
 
-    /// The end of the next interval with results. While the process was down, those stop once
-    /// PromQL would find no raw sample.
+    /// The end of the next interval that has results. A downtime has results only for as long as
+    /// PromQL would still find a raw sample.
     fn end_after(&self, end_ms: i64) -> i64 {
         let (process, next_ms) = (&self.process, end_ms + self.interval_ms);
         match process.previous_ms > 0 && end_ms > process.previous_ms + LOOKBACK_MS {
@@ -150,8 +150,8 @@ impl Collector {
         }
     }
 
-    /// Closes the interval of `next_end_ms`. Returns a cell for each group that has an input, if
-    /// only one that has ended.
+    /// Closes the interval of `next_end_ms`. Returns a cell for each group that has an input, even
+    /// if that input has ended.
     pub(crate) fn close(&mut self, end_ms: i64) -> Vec<(GroupKey, Cell)> {
         assert!(end_ms > self.closed_ms, "BUG: an interval is closed twice");
         for slot in 0..self.inputs.list.len() as u32 {
@@ -212,8 +212,8 @@ impl Collector {
         self.closed_ms = end_ms - self.interval_ms;
     }
 
-    /// Gives an interval the samples of all that end by `until_ms`, or only their increases if they
-    /// are too old to tell anything else.
+    /// Merges all intervals that end by `until_ms` into the one that ends at `end_ms`. Intervals
+    /// that are too old contribute only their increases.
     fn merge_into(&mut self, end_ms: i64, until_ms: i64) {
         let skipped = std::iter::from_fn(|| self.intervals.take_until(until_ms));
         for interval in Vec::from_iter(skipped) {

@@ -225,15 +225,15 @@ impl Collector {
         round_up(at_ms, self.interval_ms).max(self.closed_ms + self.interval_ms)
     }
 
-    /// Whether `known_ms` shows that a sample at `at_ms` is no news. A time in the future is from
-    /// before the clock was set back, and holds nothing up.
+    /// Whether a sample at `at_ms` is no newer than `known_ms`. A `known_ms` in the future is
+    /// ignored, because it dates from before the clock was set back.
     #[inline]
     fn is_past(&self, at_ms: i64, known_ms: i64) -> bool {
         (at_ms..=self.process.now_ms).contains(&known_ms)
     }
 
-    /// The source of a scrape, with its plan. `None` if the scrape has no inputs or has been
-    /// counted, as one that was rewritten after a disk failure may have.
+    /// The source of a scrape, with its plan. Returns `None` if the scrape has no inputs or was
+    /// already counted, which can happen when it is logged again after a disk failure.
     fn source_for(&mut self, scrape: &Scrape, facts: Facts) -> Option<u32> {
         let (key, at_ms) = (scrape.target.key, scrape.timestamp_ms);
         let known = self.sources.of(key);
@@ -297,7 +297,7 @@ impl Collector {
             .takeovers
             .as_ref()
             .filter(|_| facts.may_have_moved());
-        // Only at the beginning of a cluster or a rule has no node counted the target.
+        // Another node may have counted the target, unless the cluster or the rule has just begun.
         let is_taken = |own: &&Arc<Takeovers>| {
             let first_ms = own
                 .first_start_ms()
@@ -361,8 +361,9 @@ impl Collector {
         }
     }
 
-    /// Whether the first value of an input is an increase: of one with all labels of its target,
-    /// and of any other, which another target may have brought before.
+    /// Whether the first value of an input counts as an increase. The first answer is for inputs
+    /// that have all labels of their target. The second is for the rest, which may have come from
+    /// another target before.
     fn firsts(&self, source: &Source, facts: Facts, at_ms: i64) -> [bool; 2] {
         let has_baseline = source.baseline.holds_for(facts.settings);
         match (self.rule.ignore_first_sample_interval_ms, facts.standing) {
@@ -378,13 +379,15 @@ impl Collector {
         }
     }
 
-    /// When a target was given up without a handover, or with the end of an earlier run.
+    /// When this node stopped scraping a target without handing it over. For a target of an earlier
+    /// run, that is the end of the run.
     fn dropped_ms(&self, source: &Source) -> Option<i64> {
         let is_earlier = !source.is_of_this_run && !self.process.is_replaying;
         (source.dropped_ms).or(is_earlier.then_some(self.process.previous_ms))
     }
 
-    /// In a cluster, by when other nodes have such a target, even if none has asked for it.
+    /// The time by which a dropped target must have a new owner, even if no node has asked for its
+    /// inputs. Returns `None` outside a cluster.
     fn owned_elsewhere_ms(&self, source: &Source) -> Option<(i64, &Takeovers)> {
         let takeovers = self.process.takeovers.as_deref()?;
         let dropped_ms = self.dropped_ms(source)?;
@@ -393,7 +396,8 @@ impl Collector {
         Some((takeovers.owned_ms(dropped_ms) + wait_ms, takeovers))
     }
 
-    /// Whether no other node can have counted a source's increase up to a scrape at `at_ms`.
+    /// Whether a scrape at `at_ms` continues this source, because no other node can have counted
+    /// the target in between.
     fn goes_on(&self, source: &Source, at_ms: i64) -> bool {
         source.left_ms.is_none() && !self.is_scraped_elsewhere(source, at_ms)
     }
@@ -404,8 +408,8 @@ impl Collector {
         owned.is_some_and(|(taken_ms, _)| at_ms - source.interval_ms - LATE_MS > taken_ms)
     }
 
-    /// Fixes when targets were given up and had other owners. A later restart would otherwise make
-    /// them look recent.
+    /// Records when each target was dropped, and when it got another owner. Both times are derived
+    /// from the end of the previous run, so the next restart would move them.
     pub(crate) fn date_dropped(&mut self) {
         let staying = self.sources.iter().filter(|(_, own)| own.left_ms.is_none());
         let dropped = staying.filter_map(|(number, own)| {

@@ -32,15 +32,15 @@ pub(crate) struct Parcel {
 }
 
 impl Parcel {
-    /// The sound ones in a `Note::Arrived`, by `Rule::parcel_id`.
+    /// Decodes the valid parcels of a `Note::Arrived`, each with its `Rule::parcel_id`.
     pub(crate) fn decode_all(bytes: &[u8]) -> Vec<(u64, Self)> {
         let mut all: Vec<(u64, Self)> = postcard::from_bytes(bytes).unwrap_or_default();
         all.retain(|(_, own)| own.is_sound());
         all
     }
 
-    /// Leaves the intervals that end by `at_ms` to the node that passes it on. One that is passed
-    /// to and fro still becomes outdated.
+    /// Notes that the node that forwards this parcel counts the intervals that end by `at_ms`.
+    /// Forwarding does not keep a parcel from becoming outdated.
     pub(crate) fn pass_on(&mut self, at_ms: i64) {
         if at_ms <= self.source.last_ms + self.source.interval_ms + OUTDATED_MS {
             self.source.from_ms = self.source.from_ms.max(at_ms);
@@ -75,8 +75,8 @@ impl Parcel {
             && groups.all(|group| group == NO_GROUP || (group as usize) < self.groups.len())
     }
 
-    /// Stands for inputs that this node is still waiting for, up to its scrape at `last_ms`. No
-    /// other parcel has `dropped_ms`.
+    /// A placeholder for inputs that this node is itself still waiting for. `last_ms` is its last
+    /// scrape of the target. Promises are the only parcels with `dropped_ms`.
     pub(crate) fn promise(want: Want, last_ms: i64) -> Self {
         let source = Source {
             key: want.key,
@@ -183,7 +183,7 @@ impl Collector {
                 source.left_ms.get_or_insert(at_ms);
             }
             (Note::Dropped | Note::Unowned { .. }, Some(source)) => {
-                // A node that has stood still learns of it long after the others.
+                // A node that was paused learns late that it has lost the target.
                 let dropped_ms = at_ms.min(source.last_ms + source.interval_ms);
                 source.dropped_ms.get_or_insert(dropped_ms);
                 // They have taken over, so it is not among the last owners if all stop now.
@@ -208,9 +208,9 @@ impl Collector {
         self.sources.iter().filter_map(|(_, one)| one.left_ms).max()
     }
 
-    /// The groups that a node which has gone may have had too, each with its longest scrape
-    /// interval: those with several targets, and those whose target came without a handover or
-    /// within `lately`. The rest would only make series that never were.
+    /// The groups for which a departed node may have had results, each with its longest scrape
+    /// interval. Such a group has several targets, or one that came without a handover or within
+    /// `lately`. Markers for any other group would create series that never existed.
     pub(crate) fn groups_of_others(&self, lately: RangeInclusive<i64>) -> Vec<(GroupKey, i64)> {
         let mut groups = vec![(None, false, 0); self.plans.groups.len()];
         for input in (self.inputs.slots()).map(|slot| &self.inputs.list[slot as usize]) {
@@ -230,7 +230,7 @@ impl Collector {
 
     /// The parcels of the targets in `End::leaving`, by key.
     pub(crate) fn export(&mut self, leaving: &[(u64, Option<u64>)]) -> AHashMap<u64, Parcel> {
-        // What is left of an earlier stay has been overtaken by other nodes.
+        // State from an earlier stay is outdated, because other nodes have had the target since.
         let is_recent = |key: &u64| {
             let own = self.sources.of(*key).map(|number| &self.sources[number]);
             let until_ms = own.and_then(|own| Some(own.left_ms? + own.interval_ms + LATE_MS));
@@ -246,8 +246,9 @@ impl Collector {
         parcels
     }
 
-    /// The parcel of a target that has no current inputs here. After a successful scrape under
-    /// `settings`, any later one is new. Without one, they may have been lost with an earlier run.
+    /// The parcel of a target that has no current inputs here. If a scrape has succeeded under
+    /// `settings`, every later input is new. Otherwise the inputs may have been lost with an
+    /// earlier run.
     fn without_inputs(&self, (key, settings): (u64, Option<u64>)) -> Parcel {
         let now_ms = self.process.now_ms;
         let settings = settings.filter(|_| self.sources.of(key).is_none());
@@ -265,7 +266,7 @@ impl Collector {
         }
     }
 
-    /// The parcels of those of these targets that have left, by key.
+    /// Makes a parcel for each of these targets that has left, by key.
     pub(crate) fn export_inputs(
         &mut self,
         keys: impl Iterator<Item = u64>,

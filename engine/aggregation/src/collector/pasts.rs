@@ -11,7 +11,7 @@ use crate::{LOOKBACK_MS, Takeovers, record};
 use ringscrape_wal::scrape::Scrape;
 
 impl Process {
-    /// What it knows of the cluster, if all nodes have stopped and this one is back in time.
+    /// The state of the cluster, if all nodes have stopped and this one has returned in time.
     pub(crate) fn resumed(&self) -> Option<&Takeovers> {
         (self.takeovers.as_deref()).filter(|own| own.is_resumed(self.started_ms))
     }
@@ -23,7 +23,7 @@ impl Collector {
         Some(self.sources[self.sources.of(key)?].last_ms)
     }
 
-    /// Whether a target of another node that has this key is another target.
+    /// Whether every node scrapes its own target with this key, so that inputs are never shared.
     pub(crate) fn is_local(&self, key: u64) -> bool {
         (self.sources.of(key)).is_some_and(|number| self.sources[number].is_local)
     }
@@ -70,8 +70,9 @@ impl Collector {
         })
     }
 
-    /// Prepares for a first scrape for which no inputs have come. If its target `is_unknown` to all
-    /// other nodes, the series that show later are new. If its past `is_lost`, they may be old.
+    /// Starts a source for a target whose inputs no node has sent. If no other node knows the
+    /// target (`is_unknown`), series that appear later are new. If its earlier inputs were lost
+    /// (`is_lost`), such series may be old.
     pub(crate) fn begin_alone(
         &mut self,
         scrape: &Scrape,
@@ -94,7 +95,8 @@ impl Collector {
         self.sources.add(source);
     }
 
-    /// Takes the parcel that was wanted. A promise may have been passed on at `passed_ms`.
+    /// Imports the parcel that answers `want`. If this node has forwarded a promise for the target,
+    /// `passed_ms` says when.
     pub(crate) fn import_asked(&mut self, mut parcel: Parcel, want: Want, passed_ms: i64) {
         parcel
             .source
@@ -108,7 +110,7 @@ impl Collector {
         self.import(parcel, from_ms);
     }
 
-    /// Whether a target has been kept, and has not been scraped since.
+    /// Whether this node had the target when all nodes stopped, and none has scraped it since.
     pub(super) fn is_kept(&self, source: &Source) -> bool {
         let stopped = self.process.resumed().zip(self.dropped_ms(source));
         source.left_ms.is_none() && stopped.is_some_and(|(own, at_ms)| own.was_among_last(at_ms))
@@ -119,8 +121,9 @@ impl Collector {
         self.is_kept(source) && source.removed.is_none() && source.last_ms > 0 && !source.is_local
     }
 
-    /// The time until which no other node is going to ask for a kept target, or to return with
-    /// results that this one would end.
+    /// The time up to which intervals may be closed, or `i64::MAX` if there is no limit. After a
+    /// restart of all nodes, results are delayed by `RETURN_MS` while a peer may still ask for a
+    /// kept target, or while a peer that has not returned may still come back.
     pub(crate) fn undisputed_ms(&self) -> i64 {
         let now_ms = self.process.now_ms;
         let late_ms = |own: &Takeovers| now_ms - own.founded_ms - RETURN_MS;
@@ -158,7 +161,7 @@ impl Collector {
         self.sources.iter().filter_map(want).collect()
     }
 
-    /// Ends a kept target that another node has gone on with.
+    /// Stops counting a kept target, because another node scrapes it now.
     pub(crate) fn stop_keeping(&mut self, key: u64) {
         if let Some(number) = self.sources.of(key)
             && let Some(due_ms) = self.due_ms(&self.sources[number])
@@ -167,7 +170,7 @@ impl Collector {
         }
     }
 
-    /// When the next owners began, if this run has kept a target that they have not asked for.
+    /// When the cluster got owners again, if this run still keeps a target that none has asked for.
     pub(crate) fn overtaken_ms(&self) -> Option<i64> {
         let is_open = |(_, own): (u32, &Source)| own.is_of_this_run && self.is_disputed(own);
         let founded_ms = self.process.resumed()?.founded_ms;
@@ -177,9 +180,9 @@ impl Collector {
             .then_some(founded_ms.max(self.closed_ms + 1))
     }
 
-    /// Lets a target leave for the node that wants it, whose intervals are closed until
-    /// `closed_ms`. Returns false if a third may have counted it since, which is harder to rule out
-    /// if some node has lately lost its inputs, at `lost_ms`.
+    /// Gives a target to the node that asks for it, which has closed its intervals up to
+    /// `closed_ms`. Returns false if a third node may have counted the target in between. The check
+    /// is stricter if some node has recently lost its inputs, at `lost_ms`.
     pub(crate) fn cede(&mut self, want: Want, closed_ms: i64, lost_ms: Option<i64>) -> bool {
         let Some(number) = self.sources.of(want.key) else {
             return false;

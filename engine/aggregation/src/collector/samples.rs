@@ -144,7 +144,8 @@ impl Collector {
         is_renewed
     }
 
-    /// Finishes an input's earlier periods and intervals, before it gets news at `at_ms`.
+    /// Finishes an input's earlier periods and intervals, before it gets a sample or marker at
+    /// `at_ms`.
     #[inline]
     fn advance(&mut self, slot: u32, at_ms: i64, end_ms: i64) {
         let (known_ms, start_ms) = (

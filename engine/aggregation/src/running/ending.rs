@@ -24,7 +24,7 @@ impl Running {
         }
     }
 
-    /// If the rule is removed and has all its records: its last results.
+    /// Returns the last results of a removed rule, once it has read all its records.
     pub(crate) fn end_if_removed(
         &mut self,
         checkpoints: &mut dyn Checkpoints,

@@ -24,9 +24,10 @@ use waiting::{News, Waiting};
 
 /// A rule with a longer interval is saved this often, so that the log need not keep more.
 const SAVE_MS: i64 = 5 * 60_000;
-/// A record follows those with later timestamps by at most its timeout and this.
+/// A scrape is logged when it ends, so the log is not in timestamp order. A record is late by at
+/// most its scrape timeout plus this margin.
 const SLACK_MS: i64 = 2_000;
-/// The timeout of the targets that have not told theirs.
+/// The scrape timeout that is assumed when records do not state one.
 const TIMEOUT_MS: i64 = 10_000;
 const ROUTES_MAX: usize = 1_024;
 
@@ -40,7 +41,7 @@ struct Reading {
     saved: Position,
     /// All scrapes with timestamps up to this have been taken.
     complete_ms: i64,
-    /// The shard's settings when the rule last got to the end of its log.
+    /// The generation of the shard's settings when the rule last reached the end of its log.
     generation: u64,
 }
 
@@ -48,9 +49,10 @@ struct Reading {
 #[derive(Debug, Clone, Copy)]
 enum Claim {
     Covered(Facts),
-    /// It was logged for the rule's endpoint while that did not have the rule.
+    /// The record was logged for the rule's endpoint at a time when the endpoint lacked the rule.
     Uncovered,
-    /// It states nothing for the endpoint. It is of `f3ba5ddf` if it is addressed to that.
+    /// The route states nothing for the endpoint. If the record `is_addressed` to the endpoint
+    /// anyway, `f3ba5ddf` has written it.
     Unstated {
         is_addressed: bool,
     },
@@ -72,14 +74,15 @@ pub(crate) struct Running {
     timeout_ms: i64,
     /// The checkpoint that was last read or written.
     pub(crate) file: Option<u64>,
-    /// Where it stood, if it was read.
+    /// How far the rule had come, if it was restored from a checkpoint.
     restored: Option<Standpoint>,
-    /// Until the logs are read, if the last results may not be in the logs: those that are.
+    /// The checkpoint's results that have been found in the logs so far. It is set only during a
+    /// replay, and only if the previous run may have stopped before logging them all.
     logged: Option<Vec<(Arc<Target>, i64)>>,
     saved_ms: i64,
     /// Whether other nodes may have taken this one for dead.
     was_silent: bool,
-    /// The generation and the time of the settings that lack it.
+    /// The generation and the time of the settings that have removed the rule.
     pub(crate) removed: Option<(u64, i64)>,
     figures: RuleFigures,
 }
@@ -132,7 +135,8 @@ impl Running {
             this.collector.process.previous_ms = standpoint.saved_ms;
             this.collector.process.had_other_jobs =
                 standpoint.jobs_hash != jobs_hash && this.rule.fate.is_none();
-            // The logs of another number of shards cannot tell. Nearly always all were logged.
+            // After a change of the shard count the logs cannot show which results they have.
+            // Assume all, which is nearly always true.
             let can_tell = standpoint.positions.len() == shard_count;
             this.logged = (standpoint.are_results_new && can_tell).then(Vec::new);
             this.restored = Some(standpoint);
@@ -191,7 +195,7 @@ impl Running {
         self.shards = vec![Reading::default(); count];
     }
 
-    /// Where the rule goes on in a shard's log, once that has it.
+    /// The next position to read in a shard's log, or `None` until the shard has the rule.
     pub(crate) fn next(&self, shard: usize) -> Option<Position> {
         let reading = &self.shards[shard];
         reading.beginning.map(|_| reading.next)

@@ -23,7 +23,8 @@ type Silent = (String, i64, Kind);
 /// The results of other nodes that this one ends.
 #[derive(Debug, Default)]
 pub(super) struct Others {
-    /// For each group the end of the first interval without them, until they have been ended.
+    /// The groups that still need markers, each with the end of the first interval in which the
+    /// silent node's result must no longer show.
     groups: BTreeMap<Silent, AHashMap<GroupKey, Option<i64>>>,
 }
 
@@ -61,8 +62,8 @@ impl Others {
         }
     }
 
-    /// The markers that are due now that the collector has closed an interval. They come just
-    /// before its end, which is left to a node that returns.
+    /// The markers that are due after an interval has closed. Their timestamp is just before the
+    /// interval's end, so that a node that returns can still write its result at the end.
     pub(super) fn take_due(&mut self, naming: &Naming, collector: &Collector) -> Vec<Scrape> {
         let absent = collector
             .process

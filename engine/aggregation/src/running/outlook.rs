@@ -27,13 +27,13 @@ pub(super) struct Round {
 pub(super) struct Outlook {
     /// Since when all nodes have said that they lack the inputs.
     denied_ms: Option<i64>,
-    /// Whether no node has offered the inputs when last asked, and none is about to return. Not
-    /// while a silent node is all that keeps the target from counting as new.
+    /// Whether inputs are unlikely to come: no node offered them in the last round, and none is
+    /// about to return. It stays false while only a silent node keeps the target from being new.
     is_unlikely: bool,
     /// Whether other nodes have found it, and none that has answered may have had it.
     seems_new: bool,
-    /// Whether it counts as new if the wait ends now. That needs no word from the nodes in
-    /// `Takeovers::stopped`, which are awaited only in case that a handover has failed.
+    /// Whether the target counts as new if the wait ends now. The nodes in `Takeovers::stopped`
+    /// need not answer for that, since they have inputs only if a handover has failed.
     is_unknown: bool,
     /// Whether the last answers say that another node may have had inputs that it cannot give.
     is_lost: bool,

@@ -37,7 +37,7 @@ struct Wait {
     outlook: Outlook,
     /// False while its scrapes show no input. It waits anyway, since it may have had some.
     may_feed: bool,
-    /// It begins with the first scrape or the promise.
+    /// The records that are held back, beginning with the first scrape or the promise.
     news: Vec<News>,
 }
 
@@ -87,7 +87,7 @@ impl News {
         }
     }
 
-    /// If the target `key` is handed over with this: what its next owner asks for.
+    /// What the next owner must ask for, if this record hands the target `key` over.
     fn promised(&self, key: u64) -> Option<Want> {
         match *self {
             Self::Note(Note::Left { at_ms }, _) => Some(Want {
@@ -264,7 +264,7 @@ impl Running {
         lost_ms.max(self.waiting.lost_ms)
     }
 
-    /// Whether that was within the lookback and `more_ms`.
+    /// Whether any node has lost inputs within the lookback plus `more_ms`.
     fn knows_of_loss(&self, more_ms: i64) -> bool {
         self.lost_ms() > self.collector.process.now_ms - LOOKBACK_MS - more_ms
     }

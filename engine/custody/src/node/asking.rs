@@ -21,10 +21,10 @@ const SILENCE_MS_MAX: u64 = 5 * 60_000;
 const UNTRIED_MS_MAX: u64 = 3_600_000;
 /// The pause between two questions doubles from the first value to the second.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
-/// While no answer could let a sample out, it goes on growing by a twentieth, up to this. The
-/// questions of a long outage would otherwise grow with the square of its restarts.
+/// While no answer could release a sample, the pause keeps growing by 5 %, up to this limit.
+/// Otherwise the number of questions in a long outage would grow with the square of the restarts.
 const REST_MS_MAX: u64 = 120_000;
-/// The same for a log that is being written. Its node forgets who has not asked for 30 s.
+/// The limit for a log that is still being written. Its node forgets an asker after 30 s.
 const LIVE_REST_MS_MAX: u64 = 20_000;
 const NOTE_AFTER_MS: u64 = 3_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
@@ -388,8 +388,9 @@ impl Custody {
         }
     }
 
-    /// Goes on with the states of a log's shards, if they answer. An adopted log makes no requests
-    /// for the tenants that it has sent or holds back, so the node's own shards speak for it too.
+    /// Calls `then` with the states of a log's shards, if they answer. For an adopted log the
+    /// node's own shards are asked too, because that log makes no requests for tenants that it has
+    /// finished or holds back.
     fn with_states(
         &mut self,
         log: &LogId,
@@ -488,8 +489,8 @@ impl Custody {
         });
     }
 
-    /// Learns where logs went before this run, unless it has. This node may be asked about one of
-    /// its own that it gave away before its disk was replaced.
+    /// Asks peers once per run where logs have moved before. A node with a new disk may be asked
+    /// about a log that it gave away from its old one.
     pub(super) fn inherit_notices(&mut self, then: impl FnOnce(&mut Self) + Send + 'static) {
         if self.has_inherited {
             return then(self);
@@ -501,7 +502,7 @@ impl Custody {
         });
     }
 
-    /// Goes on with the notices of each of some peers that answers, and with all members.
+    /// Asks some peers for their notices, and calls `then` with the answers and all members.
     fn with_notices(
         &mut self,
         then: impl FnOnce(&mut Self, Vec<Heard>, Option<Vec<Member>>) + Send + 'static,

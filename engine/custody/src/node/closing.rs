@@ -31,8 +31,8 @@ impl Custody {
         }
     }
 
-    /// A node that returns to a running cluster gives no time to those that have gone since. The
-    /// present owners of their targets have done that.
+    /// A node that returns to a running cluster does not wait for the restart of nodes that have
+    /// gone meanwhile. The present owners of their targets have already waited.
     pub(super) fn rejoin(&mut self, view: &View, now: Now) {
         let since_ms = now.unix_ms.saturating_sub_unsigned(PATIENCE_MS);
         let is_running = view.members().iter().any(|it| it.stage.from_ms < since_ms);

@@ -166,8 +166,9 @@ impl Custody {
         self.save_then(&moving.log, |this, _| this.move_next(moving.departure));
     }
 
-    /// A node that misses the notice gets it from its peers, or from this node after a restart. One
-    /// whose release cannot keeps asking this node, so the log must then stay here too.
+    /// Announces that a log has moved. A node that misses the notice gets it from its peers, or
+    /// from this node after a restart. An older release cannot do that and keeps asking this node,
+    /// so if it misses the notice, the log stays here too.
     fn announce(&mut self, moving: Move, to: Source) {
         let (node, log) = (self.me.clone(), moving.log.clone());
         let (from, at_ms) = (Source { node, log }, self.now.unix_ms);

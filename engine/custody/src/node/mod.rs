@@ -87,7 +87,7 @@ struct Log {
     inquiries: BTreeMap<Source, Inquiry>,
     /// How many fences for all targets are about to be closed. Marks must end before those.
     gates_for_all: u32,
-    /// What its file has, if that is known.
+    /// The fences that are in the log's file, if that is known.
     saved: Option<SavedFences>,
     /// Whether the file is being written or copied, so that it must not change.
     is_file_busy: bool,
@@ -109,7 +109,7 @@ pub struct Custody {
     leaving: Option<leaving::Leaving>,
     results: results::Results,
     probation: Option<unannounced::Probation>,
-    /// What remains of it for the `kept` targets, if others have moved before it was over.
+    /// The rest of the probation for the `kept` targets, if other targets have moved during it.
     probation_of_kept: Option<unannounced::Probation>,
     kept: BTreeSet<u64>,
     /// When this run began, if the previous one ended in an outage.
@@ -122,7 +122,7 @@ pub struct Custody {
     has_inherited: bool,
     endpoints: Vec<Arc<Endpoint>>,
     destinations: Vec<Destination>,
-    /// The identities of the endpoints to which this node has no way.
+    /// The identities of the endpoints that this node cannot reach, even through a peer.
     unreached: Vec<String>,
     /// The endpoints and tenants that fail for some log of any node, and until when that counts.
     put_off: BTreeMap<String, u64>,

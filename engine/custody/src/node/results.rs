@@ -25,23 +25,24 @@ pub(super) struct Results {
     has_fenced: bool,
     /// The other nodes that have targets.
     owners: BTreeSet<String>,
-    /// Those of them that are going to hand all over, and when.
+    /// The owners that are going to hand all their targets over, each with the time.
     leaving: BTreeMap<String, i64>,
-    /// Those that have done so, and have not said that they stop. Their results end an interval or
-    /// two later, unless they crash before.
+    /// The nodes that have handed all targets over, but have not announced a stop. Their results
+    /// end an interval or two later, unless they crash first.
     idle: BTreeMap<String, i64>,
-    /// Those that have said so, and when. They matter only while they count as running.
+    /// The nodes that have announced a stop, and when. They matter only while they count as
+    /// running.
     stopped: BTreeMap<String, i64>,
-    /// Those that have lost theirs without a handover, each with the time until which it did, and
-    /// whether it is running.
+    /// The nodes that have lost their targets without a handover, each with the time of the loss
+    /// and whether it is running.
     former: BTreeMap<String, (i64, bool)>,
-    /// While no node has targets: those that are going to.
+    /// The nodes that are about to get targets, while no node has any.
     next_owners: BTreeSet<String>,
     /// When the previous run last saw other nodes with targets, until this one has seen any.
     earlier_ms: Option<i64>,
     /// Whether the cluster is known to have been without owners.
     was_empty: bool,
-    /// Whether this run has seen that happen, and has had no targets since.
+    /// Whether this run has seen the last owners stop, and has had no targets since.
     is_among_last: bool,
     takeovers: Takeovers,
     pub(super) poll_ms: Option<u64>,
@@ -112,7 +113,8 @@ impl Results {
         }
         left.retain(|name, left_ms| {
             let is_planned = self.leaving.get(name).is_some_and(|at_ms| at_ms <= left_ms);
-            // This node cannot tell how those have left that it never saw with targets.
+            // For a node that was never seen with targets, it is unknown whether the leave was
+            // planned.
             let is_known = before.contains(name) || self.former.contains_key(name);
             if is_planned && before.contains(name) {
                 self.idle.insert(name.clone(), *left_ms);

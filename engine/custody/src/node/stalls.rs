@@ -50,7 +50,8 @@ impl Stall {
     }
 }
 
-/// Brings the waits in line with what the holder lacks, and leaves out of that what is given up.
+/// Updates the waits from what the holder has yet to send. Removes the entries from `lacking` that
+/// are no longer waited for.
 pub(super) fn update(stalls: &mut Stalls, lacking: &mut [(Mark, Vec<String>)]) {
     stalls.values_mut().for_each(|one| one.entries.clear());
     for (mark, entries) in lacking {

@@ -126,10 +126,10 @@ impl Custody {
         });
     }
 
-    /// Ends the wait that `resumed` began. Whoever has taken targets over meanwhile has scraped the
-    /// same slots and earlier ones, so those go first. A node that hands targets over ends it
-    /// before it `is_over`. Then only takeovers from before its return go first, because the new
-    /// owners must not. The targets that stay go on waiting.
+    /// Ends the wait that `resumed` began. A peer that has taken targets over meanwhile has scraped
+    /// the same slots and earlier ones, so its samples are sent first. If this node hands targets
+    /// over, the wait ends for them before it `is_over`. They then wait only for takeovers from
+    /// before the node's return, not for their new owners. The targets that stay go on waiting.
     pub(super) fn end_probation(&mut self, is_over: bool) {
         let Some(Probation {
             fence,
@@ -302,7 +302,7 @@ impl Custody {
         self.close(fence, |_, _| {});
     }
 
-    /// Goes on with all logs if there are signs of backlogs, and otherwise with none.
+    /// Calls `then` with all logs if there are signs of backlogs, and otherwise with none.
     fn with_backlogs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
         let (now, since_ms) = (self.now, self.now.unix_ms - RECENT_MS);
         let question = ShardQuestion::Behind(now.unix_ms - USUAL_LAG_MS);
@@ -318,7 +318,7 @@ impl Custody {
         });
     }
 
-    /// Goes on with the logs of the running and the recent peers, and the known adopted ones.
+    /// Calls `then` with the logs of the running and the recent peers, and the known adopted logs.
     fn with_all_logs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
         self.with_members(|this, members| {
             let peers = this.peers(this.now);

@@ -19,11 +19,12 @@ const STATED_MAX: usize = 8;
 pub(super) struct Filter {
     /// The endpoint's identity, and then its former ones.
     identities: Vec<Box<str>>,
-    /// Whether it reads the records of other endpoints too.
+    /// Whether the endpoint is being backfilled, and so also gets records logged for other
+    /// endpoints.
     is_backfilled: bool,
-    /// By the coverage that records state, oldest first.
+    /// A filter for each coverage that records have stated, oldest first.
     stated: Vec<(Box<str>, RawFilter)>,
-    /// That of the endpoint's present settings, for records that state none.
+    /// The filter of the endpoint's present settings, for records that state no coverage.
     present: Option<RawFilter>,
     /// The parts of the log that have been read, so that no record counts twice in `hidden`.
     seen: Vec<Range<Position>>,
