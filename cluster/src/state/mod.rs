@@ -302,7 +302,7 @@ impl State {
             to_ask = self.to_ask_for_quorum(now);
         }
         to_ask.extend(self.ask_for_plan(now));
-        for (name, address) in self.to_ask_for_start(now) {
+        for (name, address) in self.peers_to_contact(now) {
             let peer = self.peers.get(&name);
             if peer.is_none_or(|peer| peer.may_be_asked(ASK_AGAIN_MS, now)) {
                 to_ask.push((name, address));

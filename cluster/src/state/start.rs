@@ -371,7 +371,7 @@ impl State {
     }
 
     /// The peers to contact in order to find a cluster, or to check that this node's name is free.
-    pub(super) fn to_ask_for_start(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
+    pub(super) fn peers_to_contact(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         if self.start.is_published || self.start.is_refused {
             return Vec::new();
         }

@@ -44,7 +44,6 @@ mod inquiry;
 mod intake;
 mod intervals;
 mod labels;
-mod lane;
 mod messages;
 mod plan;
 mod raw;
@@ -53,6 +52,7 @@ mod results;
 mod rules;
 mod running;
 mod sources;
+mod stripe;
 mod takeovers;
 #[cfg(test)]
 mod tests;
@@ -65,11 +65,11 @@ pub use collector::{Counts, Damaged};
 pub use coverage::Coverage;
 pub use inquiry::{keys_in_question, question_pause_ms};
 pub use intake::{Intake, Scraped, passed_on};
-pub use lane::Naming;
 pub use messages::{Batch, Beginning, End, Input, Read, Reply};
 pub use raw::RawFilter;
 pub use record::{NOTES_ROUTE, is_own};
 pub use rules::{Earlier, JobHashes, Node, Rule, RuleFigures, Rules, Settings};
+pub use stripe::Naming;
 pub use takeovers::Takeovers;
 
 /// How long PromQL takes a series without a staleness marker to be there.

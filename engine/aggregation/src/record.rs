@@ -30,9 +30,9 @@ const PARCELS_VERSION: u8 = 3;
 /// Larger parcels do not travel with a handover, which must fit into one message.
 const HANDED_BYTES_MAX: usize = 32 << 20;
 
-/// The target key of one lane of results, by `Naming::lanes`.
-pub(crate) fn result_key(lanes: u64, lane: u8) -> u64 {
-    xxh3_64_with_seed(&[lane], lanes) & !MARK_BITS | MARK
+/// The target key of one stripe of results, by `Naming::stripes`.
+pub(crate) fn result_key(stripes: u64, stripe: u8) -> u64 {
+    xxh3_64_with_seed(&[stripe], stripes) & !MARK_BITS | MARK
 }
 
 /// The target of results. Its queue finds the tenant by its label, as for any target.

@@ -2,8 +2,8 @@
 
 use crate::Counts;
 
-use crate::lane::Naming;
 use crate::results::Results;
+use crate::stripe::Naming;
 use ringscrape_model::division::Division;
 use ringscrape_model::relabel::shaping::{AggregationRule, Shaping};
 use ringscrape_model::routing::split_member;
@@ -215,7 +215,7 @@ impl Rules {
         for rule in rules.iter_mut().filter(|rule| !is_in(running, rule)) {
             let alike = gone.iter().filter(|old| may_have_same_names(old, rule));
             if let Some(old) = alike.max_by_key(|old| likeness(old, rule)) {
-                (rule.after_ms, rule.naming.lanes) = (Some(now_ms + 2), old.naming.lanes);
+                (rule.after_ms, rule.naming.stripes) = (Some(now_ms + 2), old.naming.stripes);
             }
         }
         let mut earlier = match before.generation {
@@ -277,7 +277,7 @@ impl Rules {
             node: has_label.then(|| (shaping.node_label.clone(), self.node.name.clone())),
             tenants: members[0].routing().tenants.clone(),
             route: Route::new(route.iter().map(|one| &**one)),
-            lanes: rule.fingerprint,
+            stripes: rule.fingerprint,
             is_typed: members[0].otlp().is_some(),
         };
         let (label, node) = naming.node.clone().unwrap_or_default();
@@ -298,7 +298,7 @@ impl Rules {
         let files = Vec::from_iter(names.map(|name| xxh3_64(format!("{name}\0{rest}").as_bytes())));
         self.serials += 1;
         let running = (self.running().iter()).find(|own| files.contains(&own.files[0]));
-        naming.lanes = running.map_or(naming.lanes, |own| own.naming.lanes);
+        naming.stripes = running.map_or(naming.stripes, |own| own.naming.stripes);
         Rule {
             serial: running.map_or(self.serials, |own| own.serial),
             entry: entry.to_owned(),

@@ -5,7 +5,7 @@ use crate::cluster::Selector;
 use crate::envelope::{bad_data, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
-use crate::work::{ANSWERS, Lane, SEARCHES};
+use crate::work::{ANSWERS, Pool, SEARCHES};
 use crate::{Context, Query, TargetMetadata, ask};
 use axum::extract::State;
 use axum::response::Response;
@@ -33,11 +33,11 @@ pub(crate) async fn by_target(
 async fn respond(
     context: &Context,
     parameters: Parameters,
-    lane: &'static Lane,
+    pool: &'static Pool,
     list: fn(&[TargetMetadata], &Parameters) -> Result<Value, String>,
 ) -> Result<Response, Response> {
     let targets = ask(context, Query::Metadata).await?;
-    let listed = lane.run(move || {
+    let listed = pool.run(move || {
         list(&targets, &parameters).map_or_else(|text| bad_data(&text), |data| success(&data))
     });
     Ok(listed.await?)

@@ -2,7 +2,7 @@
 //! caller goes.
 //!
 //! Handlers and other nodes' questions run on the thread `request`. What takes them long goes
-//! through a [`Lane`] to that thread's helpers, which are few and have a low priority.
+//! through a [`Pool`] to that thread's helpers, which are few and have a low priority.
 
 use ringscrape_model::interrupt::{self, Interrupt, Interrupted};
 use ringscrape_runtime::background::Background;
@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 /// For putting answers together and encoding them.
-pub(crate) static ANSWERS: Lane = Lane::new(4, None);
+pub(crate) static ANSWERS: Pool = Pool::new(4, None);
 /// For all that compiles or applies a caller's selector, rules or search.
-pub(crate) static SEARCHES: Lane = Lane::new(2, Some(Duration::from_secs(15)));
+pub(crate) static SEARCHES: Pool = Pool::new(2, Some(Duration::from_secs(15)));
 /// For checking and showing stored configurations, which have limits of their own.
-pub(crate) static CONFIGS: Lane = Lane::new(2, None);
+pub(crate) static CONFIGS: Pool = Pool::new(2, None);
 
 tokio::task_local! {
     /// Is closed when the caller goes.
@@ -79,7 +79,7 @@ pub(crate) fn has_time(time_max: Duration) -> impl Fn() -> bool {
 }
 
 /// The threads for one kind of work, so that it waits for no other kind.
-pub(crate) struct Lane {
+pub(crate) struct Pool {
     threads: Semaphore,
     /// Includes the wait for a thread. To keep it, the work's expressions are limited too.
     time_max: Option<Duration>,
@@ -93,7 +93,7 @@ impl Drop for RaiseOnDrop {
     }
 }
 
-impl Lane {
+impl Pool {
     const fn new(threads: usize, time_max: Option<Duration>) -> Self {
         let threads = Semaphore::const_new(threads);
         Self { threads, time_max }
@@ -148,31 +148,31 @@ mod tests {
         }
     }
 
-    async fn wait_free(lane: &Lane) {
-        let free = tokio::time::timeout(Duration::from_secs(60), lane.threads.acquire());
+    async fn wait_free(pool: &Pool) {
+        let free = tokio::time::timeout(Duration::from_secs(60), pool.threads.acquire());
         assert!(free.await.is_ok(), "the work goes on");
     }
 
     #[tokio::test]
     async fn work_runs_on_a_helper_and_ends_when_the_caller_goes() {
-        static LANE: Lane = Lane::new(1, None);
+        static POOL: Pool = Pool::new(1, None);
         let (begins, begun) = oneshot::channel();
         let work = || {
             begins.send(std::thread::current()).unwrap();
             endless();
         };
         tokio::select! {
-            result = for_caller(LANE.run(work)) => panic!("{result:?}"),
+            result = for_caller(POOL.run(work)) => panic!("{result:?}"),
             thread = begun => assert_eq!(thread.unwrap().name(), Some("request-helper")),
         }
-        wait_free(&LANE).await;
+        wait_free(&POOL).await;
     }
 
     #[tokio::test]
     async fn work_ends_when_its_time_is_up() {
         const TIME: Duration = Duration::from_millis(20);
-        static LANE: Lane = Lane::new(1, Some(TIME));
-        assert_eq!(LANE.run(endless).await, Err(Unfinished::TooSlow(TIME)));
-        wait_free(&LANE).await;
+        static POOL: Pool = Pool::new(1, Some(TIME));
+        assert_eq!(POOL.run(endless).await, Err(Unfinished::TooSlow(TIME)));
+        wait_free(&POOL).await;
     }
 }

@@ -6,10 +6,10 @@ pub use crate::found::{Family, Found, LookupError, in_turns};
 pub use crate::sockets::lookup_sockets_max;
 
 use crate::candidates::candidates;
-use crate::lanes::Lanes;
 use crate::search::Search;
 use crate::settings::{CHECK_INTERVAL, Settings};
 use crate::sockets::FILES_MAX;
+use crate::tiers::Tiers;
 use nix::sched::{sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use ringscrape_runtime::background::Background;
@@ -28,7 +28,7 @@ const DNS_HEAD_START: Duration = Duration::from_secs(2);
 /// How long the C library may take once DNS has not supplied the name.
 const C_LIBRARY_LIMIT: Duration = Duration::from_secs(2);
 
-static LANES: LazyLock<Lanes> = LazyLock::new(|| Lanes::new(lookup_sockets_max(*FILES_MAX)));
+static TIERS: LazyLock<Tiers> = LazyLock::new(|| Tiers::new(lookup_sockets_max(*FILES_MAX)));
 /// Each call of the C library blocks a thread.
 static C_LIBRARY_CALLS: Semaphore = Semaphore::const_new(8);
 
@@ -105,7 +105,7 @@ async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> 
         return ask_c_library(host).await;
     }
     let search = Search {
-        lanes: &LANES,
+        tiers: &TIERS,
         servers: &settings.servers,
         candidates: &candidates(&settings.config, host),
         known_as,

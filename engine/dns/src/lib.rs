@@ -7,7 +7,6 @@ mod candidates;
 mod found;
 #[doc(hidden)]
 pub mod hosts;
-mod lanes;
 mod query;
 mod search;
 mod servers;
@@ -15,6 +14,7 @@ mod settings;
 mod sockets;
 #[cfg(test)]
 mod testing;
+mod tiers;
 
 pub use hickory_resolver::proto::rr::{RData, RecordType};
 

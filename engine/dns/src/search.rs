@@ -1,9 +1,9 @@
 //! Finds a host's addresses in DNS: tries the candidate names in order, each for IPv4 and IPv6.
 
 use crate::found::{Family, Found, LookupError, in_turns};
-use crate::lanes::Lanes;
 use crate::query::{Answer, parse_name};
 use crate::servers::{Negative, Servers};
+use crate::tiers::Tiers;
 use hickory_resolver::proto::rr::RecordType;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const AFTER_DELETION: Duration = Duration::from_secs(2);
 /// One search for a host's addresses.
 pub(crate) struct Search<'a> {
     pub(crate) servers: &'a Servers,
-    pub(crate) lanes: &'a Lanes,
+    pub(crate) tiers: &'a Tiers,
     /// The fully qualified names to try.
     pub(crate) candidates: &'a [String],
     /// The candidate that had the addresses the last time.
@@ -78,10 +78,10 @@ impl Search<'_> {
         Err(error)
     }
 
-    /// Runs one query in the lanes.
+    /// Runs one query in the tiers.
     async fn query(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
         let start = || self.servers.ask(name, kind, negative);
-        self.lanes.run(self.servers.count(), start).await
+        self.tiers.run(self.servers.count(), start).await
     }
 
     /// Sends the A and the AAAA query at the same time.
@@ -161,16 +161,16 @@ mod tests {
 
     /// Searches `a.x.`, `a.y.` and `a.`, and returns the first address or the error as text.
     async fn search(known_as: Option<&str>, script: fn(&str, RecordType) -> Reply) -> String {
-        search_in(&Lanes::new(24), known_as, script).await
+        search_in(&Tiers::new(24), known_as, script).await
     }
 
     async fn search_in(
-        lanes: &Lanes,
+        tiers: &Tiers,
         known_as: Option<&str>,
         script: fn(&str, RecordType) -> Reply,
     ) -> String {
         let search = Search {
-            lanes,
+            tiers,
             servers: &servers(&[name_server(script)]),
             candidates: &["a.x.", "a.y.", "a."].map(str::to_owned),
             known_as,
@@ -277,17 +277,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn several_candidates_with_silent_aaaa_queries_need_no_room_in_the_slow_lane() {
+    async fn several_candidates_with_silent_aaaa_queries_need_no_room_in_the_slow_tier() {
         let script = |name: &str, kind| match (name, kind) {
             (_, AAAA) => Reply::Silence,
             ("a.", _) => Reply::Address("192.0.2.1", 1),
             _ => Reply::NoSuchName,
         };
-        let lanes = Lanes::new(8);
+        let tiers = Tiers::new(8);
         tokio::select! {
             biased;
-            never = lanes.run(4, std::future::pending) => never,
-            found = search_in(&lanes, None, script) => assert_eq!(found, "192.0.2.1"),
+            never = tiers.run(4, std::future::pending) => never,
+            found = search_in(&tiers, None, script) => assert_eq!(found, "192.0.2.1"),
         }
     }
 }

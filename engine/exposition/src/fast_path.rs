@@ -1,7 +1,7 @@
 //! A fast path that finds the end of a series (metric name and labels) written in the usual syntax
 //! of client libraries.
 
-use super::lanes::{Lanes, find};
+use super::vector::{Vector, find};
 
 /// The end of the series at `at`, if it is `NAME` or `NAME{LABEL="VALUE",…}` in unescaped ASCII,
 /// followed by one space and a value. Otherwise, or near the end of `bytes`, returns `None` and
@@ -55,12 +55,12 @@ pub(super) fn metric_name(bytes: &[u8], at: usize) -> Option<usize> {
 /// the end of `bytes`.
 #[inline(always)]
 fn label_name(bytes: &[u8], at: usize) -> Option<usize> {
-    let others = |text: Lanes| {
+    let others = |text: Vector| {
         let others = text.within(b'0', b'9').or(text.equal_to(b'_'));
         !text.letters().or(others).bits() & 0xffff
     };
     let start = bytes.get(at..)?.first_chunk()?;
-    let end = match others(Lanes::new(start)) {
+    let end = match others(Vector::new(start)) {
         0 => find(bytes, at + start.len(), others)?,
         others => at + others.trailing_zeros() as usize,
     };

@@ -24,7 +24,6 @@
 mod fast_path;
 pub mod fuzz;
 mod label_list;
-mod lanes;
 #[doc(hidden)]
 pub mod lenient;
 mod number;
@@ -33,6 +32,7 @@ pub mod protobuf;
 mod scan;
 mod series;
 mod text;
+mod vector;
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! differs in two ways: it accepts a sign before `nan`, and returns infinity where Go reports "out
 //! of range". Both are errors here.
 
-use super::lanes::Lanes;
+use super::vector::Vector;
 use std::hint::select_unpredictable;
 
 /// The only NaN that the parser returns, so that a target cannot expose a staleness marker.
@@ -121,7 +121,7 @@ const AFTER: usize = 24;
 fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     let around: &[u8; BEFORE + AFTER] = bytes.get(at.checked_sub(BEFORE)?..)?.first_chunk()?;
     let (_, text) = around.split_at(BEFORE);
-    let others = !Lanes::new(text.first_chunk()?).within(b'0', b'9').bits();
+    let others = !Vector::new(text.first_chunk()?).within(b'0', b'9').bits();
     let first = others.trailing_zeros() as usize;
     if (1..8).contains(&first) && text[first] == b'\n' {
         // Shift the digits to the high end of the word, which pads them with leading zeros.
@@ -142,7 +142,7 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
         around
             .get(end + BEFORE - 16..)?
             .first_chunk()
-            .map(Lanes::new)
+            .map(Vector::new)
     };
     let digits = until(end)?.digits(0, fraction);
     let mantissa = digits.or(until(count)?.digits(fraction, count)).number();

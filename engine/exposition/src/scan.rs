@@ -1,6 +1,6 @@
 //! Scans the tokens that both text formats share: names, quoted strings and blanks.
 
-use super::lanes::{Lanes, find};
+use super::vector::{Vector, find};
 use super::{ParseError, fast_path};
 
 /// Why parsing stopped early.
@@ -225,7 +225,7 @@ impl<'a> Input<'a> {
 /// The offset of the first quote, backslash or newline at or after `from`, or else `bytes.len()`.
 #[inline(always)]
 fn plain_value_end(bytes: &[u8], from: usize) -> usize {
-    let ends = |text: Lanes| {
+    let ends = |text: Vector| {
         let quoting = text.equal_to(b'"').or(text.equal_to(b'\\'));
         quoting.or(text.equal_to(b'\n')).bits()
     };

@@ -100,7 +100,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let (small, small_queue) = mpsc::channel();
     let (unit, unit_queue) = mpsc::channel();
     thread::scope(|scope| {
-        let mut lanes = vec![
+        let mut threads = vec![
             scope.spawn(|| {
                 let mut report = suites::one_after_another(large_queue, &environment);
                 if extent == Extent::Deep {
@@ -138,7 +138,7 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             suites::run("documentation", &mut command, limit, report);
         }
         if is_built && extent == Extent::Deep {
-            lanes.push(scope.spawn(|| {
+            threads.push(scope.spawn(|| {
                 let mut report = Report::default();
                 simulations::run(root, &programs(root), limit, &mut report);
                 report
@@ -151,8 +151,8 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             // because the fuzzing step builds them again and reports failures.
             report.timed("fuzz build", |_| fuzz::build(root));
         }
-        for lane in lanes {
-            match lane.join() {
+        for thread in threads {
+            match thread.join() {
                 Ok(counted) => report.merge(counted),
                 Err(_) => report.step("runner", &["panicked".to_owned()]),
             }

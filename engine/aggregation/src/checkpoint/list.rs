@@ -3,8 +3,8 @@
 
 use super::Checkpoints;
 use crate::Damaged;
-use crate::lane::Naming;
 use crate::rules::{Earlier, Fate, Rule};
+use crate::stripe::Naming;
 use ringscrape_model::relabel::shaping::AggregationRule;
 use ringscrape_model::routing::Tenants;
 use ringscrape_wal::definition::Route;
@@ -34,7 +34,8 @@ struct Listed {
     node: Option<(String, String)>,
     /// The label and the default of the endpoint's `tenant`.
     tenant: Option<(String, Option<String>)>,
-    lanes: u64,
+    #[serde(rename = "lanes")]
+    stripes: u64,
 }
 
 /// Saves these rules, each with the number of its checkpoint. Returns whether that has worked.
@@ -51,7 +52,7 @@ pub(crate) fn save(
         route: rule.naming.route.endpoints.to_vec(),
         node: rule.naming.node.clone(),
         tenant: (rule.naming.tenants.clone()).map(|own| (own.label, own.default)),
-        lanes: rule.naming.lanes,
+        stripes: rule.naming.stripes,
     };
     let list = List {
         is_clustered,
@@ -97,7 +98,7 @@ impl Listed {
                 node: self.node,
                 tenants,
                 route: Route::new(self.route.iter().map(|one| &**one)),
-                lanes: self.lanes,
+                stripes: self.stripes,
             },
             identities: self.identities,
             files: vec![self.file],

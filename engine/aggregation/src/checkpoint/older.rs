@@ -7,10 +7,10 @@ use super::{Damaged, Head, Standpoint};
 use crate::baseline::Baseline;
 use crate::collector::SavedCollector;
 use crate::inputs::{Flags, NO_GROUP, Saved};
-use crate::lane::Lane;
 use crate::plan::GroupKey;
-use crate::results::{LANES, Results};
+use crate::results::{Results, STRIPES};
 use crate::sources::Source;
+use crate::stripe::Stripe;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const UNUSED_BYTES: usize = 17;
 
 #[derive(Deserialize)]
 struct Merger {
-    lanes: [Lane; LANES as usize],
+    stripes: [Stripe; STRIPES as usize],
     end_ms: i64,
     last_ms: (i64, i64),
     intervals: u64,
@@ -86,11 +86,11 @@ pub(super) fn read(bytes: &[u8], interval_ms: i64) -> Result<(Head, Vec<Saved>),
         add_shard(shard, &mut saved, &mut inputs)?;
     }
     saved.closed_ms = (merger.end_ms - interval_ms).max(0);
-    let lanes = (0..)
-        .zip(merger.lanes)
-        .map(|(number, lane)| ((Arc::default(), number), lane));
+    let stripes = (0..)
+        .zip(merger.stripes)
+        .map(|(number, stripe)| ((Arc::default(), number), stripe));
     let results = Results {
-        lanes: lanes.collect(),
+        stripes: stripes.collect(),
         last_ms: merger.last_ms,
         intervals: merger.intervals,
         ..Results::default()

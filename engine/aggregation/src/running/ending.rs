@@ -18,7 +18,7 @@ impl Running {
     /// Keeps a new rule's results behind those of `old`, if it replaces that. `flush_on_shutdown`
     /// may have given them a time that is still to come.
     pub(crate) fn follow(&mut self, old: &Self) {
-        if old.removed.is_some() && old.rule.naming.lanes == self.rule.naming.lanes {
+        if old.removed.is_some() && old.rule.naming.stripes == self.rule.naming.stripes {
             let last_ms = &mut self.results.last_ms.1;
             *last_ms = (*last_ms).max(old.results.last_ms.1 + 2);
         }

@@ -4,9 +4,9 @@
 
 use crate::cell::Kind;
 use crate::collector::Collector;
-use crate::lane::Naming;
 use crate::plan::GroupKey;
 use crate::results::Results;
+use crate::stripe::Naming;
 use crate::{LOOKBACK_MS, round_up};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Scrape;

@@ -53,7 +53,7 @@ fn a_start_without_a_rule_sends_its_open_interval_and_ends_its_results() {
 }
 
 #[test]
-fn a_changed_rule_continues_the_series_in_the_same_lane() {
+fn a_changed_rule_continues_the_series_in_the_same_stripe() {
     for (more, expected) in [
         ("", "10:1 16:6 16.001:end 20:8 30:16"),
         (

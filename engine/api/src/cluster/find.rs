@@ -124,7 +124,7 @@ const TARGET_LABELS_MAX: usize = 256;
 pub(crate) struct Selector(Rules);
 
 impl Selector {
-    /// Call this and [`Selector::matches`] only in the lane of searches.
+    /// Call this and [`Selector::matches`] only in the pool of searches.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > SELECTOR_BYTES_MAX {
             return Err(format!(

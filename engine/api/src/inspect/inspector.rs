@@ -7,7 +7,7 @@ use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
 use crate::liveness::Liveness;
-use crate::work::{self, ANSWERS, Lane, Unfinished};
+use crate::work::{self, ANSWERS, Pool, Unfinished};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::cardinality::{By, Question, Stage, Tally};
 use ringscrape_shard::internal::questions::{BodySize, Fate, InspectError, ScrapeFigures, Shards};
@@ -354,8 +354,8 @@ impl Inspector {
     ) -> Result<Vec<u8>, Refusal> {
         let limit = limit.min(SERIES_MAX);
         let _turn = self.counts.acquire().await;
-        let lane = Lane::for_selector(&selector);
-        let selector = lane.run(move || Selector::parse(&selector)).await?;
+        let pool = Pool::for_selector(&selector);
+        let selector = pool.run(move || Selector::parse(&selector)).await?;
         let selector = selector.map_err(Refusal::Selector)?;
         if self
             .shards
@@ -370,7 +370,7 @@ impl Inspector {
         }
         let all = self.shards.series(key, stage).await?;
         let found =
-            series_owner::select(all, (limit + 1, lane), move |one| selector.matches(one)).await?;
+            series_owner::select(all, (limit + 1, pool), move |one| selector.matches(one)).await?;
         encode(move || {
             let mut bytes = 0;
             let fitting = found.iter().take(limit).take_while(|(labels, _)| {

@@ -2,7 +2,7 @@
 
 use super::reply::Refusal;
 use crate::explain::{Explained, SeriesSelector, Tracer, WORK_TIME_MAX, parse_rules};
-use crate::work::{Lane, SEARCHES, has_time};
+use crate::work::{Pool, SEARCHES, has_time};
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::cardinality::Stage;
 use ringscrape_shard::internal::questions::{Fate, InspectError, SeriesBatches, Shards};
@@ -36,7 +36,7 @@ pub(super) struct Explain {
 /// The first `limit` series that `is_wanted`, or fewer once they have `SERIES_BYTES_MAX`.
 pub(super) async fn select(
     mut all: SeriesBatches,
-    (limit, lane): (usize, &'static Lane),
+    (limit, pool): (usize, &'static Pool),
     is_wanted: impl Fn(&Labels) -> bool + Clone + Send + 'static,
 ) -> Result<Vec<(Labels, Fate)>, Refusal> {
     let (mut found, mut bytes) = (Vec::new(), 0);
@@ -47,7 +47,7 @@ pub(super) async fn select(
         }
         let (is_wanted, room) = (is_wanted.clone(), limit - found.len());
         let wanted = batch.into_iter().filter(move |one| is_wanted(&one.0));
-        let wanted = lane.run(move || Vec::from_iter(wanted.take(room))).await?;
+        let wanted = pool.run(move || Vec::from_iter(wanted.take(room))).await?;
         bytes += wanted.iter().map(|one| one.0.byte_len()).sum::<usize>();
         found.extend(wanted);
     }

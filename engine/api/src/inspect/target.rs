@@ -8,7 +8,7 @@ use crate::cluster::{Fleet, Selector};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
-use crate::work::Lane;
+use crate::work::Pool;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -79,8 +79,8 @@ pub(super) async fn series(
     let stage = choice(&parameters, "stage", "before, after").map_err(|text| bad_data(&text))?;
     let limit = number(&parameters, "limit", 100).map_err(|text| bad_data(&text))?;
     let selector = parameter(&parameters, "match").unwrap_or("{}").to_owned();
-    let lane = Lane::for_selector(&selector);
-    let checked = lane
+    let pool = Pool::for_selector(&selector);
+    let checked = pool
         .run(move || Selector::parse(&selector).map(|_| selector))
         .await?;
     let selector = checked.map_err(|reason| bad_data(&format!("match: {reason}")))?;

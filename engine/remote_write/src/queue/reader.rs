@@ -335,7 +335,7 @@ impl Reader {
         for (position, samples) in self.ahead.lose(until, samples_max, exemplars) {
             // The log counts a loss only from the latest record that was put in a request, so
             // those that this one has overtaken are counted here.
-            if position < sender.lane().highest_sent() {
+            if position < sender.flow().highest_sent() {
                 sender.counters().drop_samples(cause, samples.into());
             }
         }

@@ -29,7 +29,7 @@ impl Pipeline {
             return Filled::Pending;
         }
         sender
-            .lane_mut()
+            .flow_mut()
             .deferred
             .map_positions(|at| section.place_of(at));
         let (mut targets, samples_max) = sender.to_resume(section.end, now);

@@ -11,7 +11,7 @@ use super::fronts::Limit;
 use super::inbox::Inbox;
 use super::lanes::{Lanes, NO_END, Record, Section};
 use super::reader::{Downstream, Filled, PENDING_MS, Reader};
-use super::sender::{Lane, Outbox, Sender};
+use super::sender::{Flow, Outbox, Sender};
 use super::step::Step;
 use super::{Now, Polled, QueueOptions, Request};
 use crate::read::source::LogSource;
@@ -71,7 +71,7 @@ impl Pipeline {
 /// A stream's unacknowledged batches.
 #[derive(Debug)]
 pub(super) struct Batches {
-    pub(super) closed: Box<Lane>,
+    pub(super) closed: Box<Flow>,
     /// A tenant has one only if it could not be closed in the tenant's turn, which is rare.
     pub(super) open: Option<Box<OpenBatch>>,
 }
@@ -93,7 +93,7 @@ impl Batches {
     }
 
     fn exchange(&mut self, pipeline: &mut Pipeline) {
-        swap(&mut self.closed, pipeline.sender.lane_mut());
+        swap(&mut self.closed, pipeline.sender.flow_mut());
         if let Some(open) = &mut self.open {
             swap(&mut **open, pipeline.batcher.open_mut());
         }
@@ -133,7 +133,7 @@ impl Stream {
             reader: (!is_dealt).then(|| Box::new(Reader::new(options.low_water))),
             inbox: Inbox::default(),
             batches: Batches {
-                closed: Box::new(Lane::new(options, now)),
+                closed: Box::new(Flow::new(options, now)),
                 open: (!is_dealt).then(Box::default),
             },
             step: Step::default(),
@@ -146,7 +146,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn sending(&self) -> &Lane {
+    pub(super) fn sending(&self) -> &Flow {
         &self.batches.closed
     }
 
@@ -388,6 +388,6 @@ impl Stream {
     pub(super) fn memory_bytes(&self) -> usize {
         let ahead = (self.reader.as_ref()).map_or(0, |own| own.ahead().memory_bytes());
         let open = self.open().map_or(0, OpenBatch::memory_bytes);
-        size_of::<(Self, Lane)>() + self.inbox.bytes() + ahead + open
+        size_of::<(Self, Flow)>() + self.inbox.bytes() + ahead + open
     }
 }

@@ -18,8 +18,8 @@ mod arrival;
 mod budget;
 mod culprits;
 mod deferred;
+mod flow;
 mod ids;
-mod lane;
 mod metadata_requests;
 mod negotiation;
 mod plain;
@@ -37,8 +37,8 @@ mod window;
 mod witness;
 
 pub(super) use deferred::Awaited;
+pub(super) use flow::Flow;
 pub use ids::RequestId;
-pub(super) use lane::Lane;
 pub use refusals::RefusedSeries;
 pub(super) use send::Outbox;
 pub(super) use size::SizeLimit;
@@ -68,7 +68,7 @@ pub(super) struct Sender {
     ids: RequestIds,
     negotiation: ProtocolNegotiation,
     stats: Counters,
-    lane: Box<Lane>,
+    lane: Box<Flow>,
     /// Series may be deferred only if the parts of the cursor are saved, which say which they are.
     pub(super) may_defer: bool,
 }
@@ -82,7 +82,7 @@ impl Sender {
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: Counters::default(),
             may_defer: false,
-            lane: Box::new(Lane::new(options, now)),
+            lane: Box::new(Flow::new(options, now)),
         }
     }
 
@@ -121,11 +121,11 @@ impl Sender {
         Backoff::new(queue.backoff_min_ms, queue.backoff_max_ms)
     }
 
-    pub(super) fn lane(&self) -> &Lane {
+    pub(super) fn flow(&self) -> &Flow {
         &self.lane
     }
 
-    pub(super) fn lane_mut(&mut self) -> &mut Box<Lane> {
+    pub(super) fn flow_mut(&mut self) -> &mut Box<Flow> {
         &mut self.lane
     }
 
@@ -205,7 +205,7 @@ impl Sender {
         &mut self.stats
     }
 
-    /// The counters, and the gauges that belong to no lane.
+    /// The counters, and the gauges that belong to no flow.
     pub(super) fn stats(&self) -> QueueStats {
         let mut stats = self.stats.clone();
         stats.samples_per_send = self.lane.size.samples();

@@ -30,7 +30,7 @@ const LIMITED_BATCHES: usize = 2;
 const LIMITED_PAUSE_MS: u64 = 3_000;
 const HALVINGS_MAX: u32 = 8;
 
-/// What a lane knows of its failures.
+/// What a flow knows of its failures.
 #[derive(Debug, Default)]
 pub(super) struct Trouble {
     /// When the latest request began that did not fail.

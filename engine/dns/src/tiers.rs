@@ -1,30 +1,30 @@
 //! Limits the queries in flight, each of which holds sockets, so that those without an answer do
 //! not hold up the others.
 //!
-//! A query starts in the quick lane and may stay there only briefly. Then it moves to the slow
-//! lane. If that is full, the query is cancelled, and starts again when either lane has room.
+//! A query starts in the quick tier and may stay there only briefly. Then it moves to the slow
+//! tier. If that is full, the query is cancelled, and starts again when either tier has room.
 
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// How long a query may stay in the quick lane. It is not sent again within this time.
+/// How long a query may stay in the quick tier. It is not sent again within this time.
 const QUICK: Duration = Duration::from_millis(250);
 
 /// Each permit stands for a socket.
 #[derive(Debug)]
-pub(crate) struct Lanes {
+pub(crate) struct Tiers {
     quick: Semaphore,
     slow: Semaphore,
 }
 
-impl Lanes {
-    /// Lanes whose queries hold `sockets_max` sockets when both are full.
+impl Tiers {
+    /// Tiers whose queries hold `sockets_max` sockets when both are full.
     pub(crate) fn new(sockets_max: u64) -> Self {
-        let lane = || Semaphore::new(sockets_max as usize / 2);
+        let tier = || Semaphore::new(sockets_max as usize / 2);
         Self {
-            quick: lane(),
-            slow: lane(),
+            quick: tier(),
+            slow: tier(),
         }
     }
 
@@ -64,14 +64,14 @@ mod tests {
 
     #[tokio::test]
     async fn queries_without_an_answer_are_bounded_and_do_not_stop_others() {
-        let lanes = Lanes::new(16);
+        let tiers = Tiers::new(16);
         let (in_flight, most) = (Rc::new(()), Cell::new(0));
         let silent = || async {
             let _held = in_flight.clone();
             most.set(most.get().max(Rc::strong_count(&in_flight) - 1));
             pending::<()>().await;
         };
-        // The first query is lost, at a time when the slow lane is full.
+        // The first query is lost, at a time when the slow tier is full.
         let starts = Cell::new(0);
         let answered = || async {
             if starts.replace(starts.get() + 1) == 0 {
@@ -80,8 +80,8 @@ mod tests {
         };
         tokio::select! {
             biased;
-            _ = join_all((0..12).map(|_| lanes.run(2, silent))) => panic!("there is no answer"),
-            () = lanes.run(2, answered) => {}
+            _ = join_all((0..12).map(|_| tiers.run(2, silent))) => panic!("there is no answer"),
+            () = tiers.run(2, answered) => {}
         }
         assert_eq!((most.get(), starts.get()), (8, 2));
     }

@@ -24,7 +24,7 @@ use ringscrape_wal::scrape::Position;
 /// The state of sending to one receiver or tenant. It has no caches, buffers or counters, so that
 /// each of many tenants can have one.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct Flow {
     pub(super) sent: Sent,
     pub(super) size: SizeLimit,
     /// That for deferred series, whose failures must not make the others' requests small.
@@ -51,7 +51,7 @@ pub(crate) struct Lane {
     paused_until_ms: u64,
 }
 
-impl Lane {
+impl Flow {
     pub(crate) fn new(options: &QueueOptions, now: Now) -> Self {
         let mut lane = Self {
             sent: Sent::new(options.highest_sent, options.run_start),
@@ -205,7 +205,7 @@ impl Lane {
         self.window.apart() > 0 || self.trials.is_running() || self.batches().any(has_next)
     }
 
-    /// Adds the lane's batches and refused series to the gauges.
+    /// Adds the flow's batches and refused series to the gauges.
     pub(crate) fn add_to(&self, stats: &mut QueueStats) {
         let idle = self.retries.each().filter(|one| one.batch.is_none());
         let payloads = self

@@ -8,19 +8,19 @@ mod looped;
 mod sse2;
 
 #[cfg(not(target_arch = "x86_64"))]
-pub(super) use looped::Lanes;
+pub(super) use looped::Vector;
 #[cfg(target_arch = "x86_64")]
-pub(super) use sse2::Lanes;
+pub(super) use sse2::Vector;
 
 /// Returns the offset of the first byte at or after `at` that the mask function `bits` selects.
 /// Searches 32 bytes at a time and ignores a shorter remainder.
 #[inline(always)]
-pub(super) fn find(bytes: &[u8], mut at: usize, bits: impl Fn(Lanes) -> u32) -> Option<usize> {
+pub(super) fn find(bytes: &[u8], mut at: usize, bits: impl Fn(Vector) -> u32) -> Option<usize> {
     // Search 32 bytes at a time: many names are longer than 16 bytes, so with steps of 16 the end
     // of the loop would often be mispredicted.
     while let Some(step) = bytes.get(at..)?.first_chunk::<32>() {
-        let low = Lanes::new(step.first_chunk()?);
-        let high = Lanes::new(step.last_chunk()?);
+        let low = Vector::new(step.first_chunk()?);
+        let high = Vector::new(step.last_chunk()?);
         let found = bits(low) | bits(high) << 16;
         if found != 0 {
             return Some(at + found.trailing_zeros() as usize);
@@ -33,10 +33,10 @@ pub(super) fn find(bytes: &[u8], mut at: usize, bits: impl Fn(Lanes) -> u32) -> 
 /// Sixteen zeros followed by sixteen digit masks (`0x0f`).
 static DIGIT_MASKS: [u8; 32] = {
     let mut kept = [0; 32];
-    let mut lane = 16;
-    while lane < 32 {
-        kept[lane] = 0x0f;
-        lane += 1;
+    let mut byte = 16;
+    while byte < 32 {
+        kept[byte] = 0x0f;
+        byte += 1;
     }
     kept
 };
@@ -61,7 +61,7 @@ mod tests {
             bytes in any::<[u8; 16]>(), byte: u8, first: u8, last: u8,
         ) {
             let (first, last) = (first.min(last), first.max(last));
-            let (one, two) = (sse2::Lanes::new(&bytes), looped::Lanes::new(&bytes));
+            let (one, two) = (sse2::Vector::new(&bytes), looped::Vector::new(&bytes));
             prop_assert_eq!(one.bits(), two.bits());
             prop_assert_eq!(one.equal_to(byte).bits(), two.equal_to(byte).bits());
             prop_assert_eq!(one.equal_to(bytes[3]).bits(), two.equal_to(bytes[3]).bits());
@@ -75,8 +75,8 @@ mod tests {
         fn both_ways_read_the_number(text in "[0-9]{16}", from in 0_usize..16, to in 0_usize..16) {
             let (from, to) = (from.min(to), from.max(to));
             let bytes = text.as_bytes().first_chunk().unwrap();
-            let number = sse2::Lanes::new(bytes).digits(from, to).number();
-            prop_assert_eq!(number, looped::Lanes::new(bytes).digits(from, to).number());
+            let number = sse2::Vector::new(bytes).digits(from, to).number();
+            prop_assert_eq!(number, looped::Vector::new(bytes).digits(from, to).number());
             let kept = text[16 - to..16 - from].parse().unwrap_or(0_u64);
             prop_assert_eq!(number, kept * 10_u64.pow(from as u32));
         }

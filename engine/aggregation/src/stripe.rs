@@ -1,7 +1,7 @@
 //! Turns the results of some groups into records for the log.
 //!
-//! A queue keeps the records of one target in order. A lane is such a target for results: a group
-//! is always in the same lane, and the lanes are spread over the shards.
+//! A queue keeps the records of one target in order. A stripe is such a target for results: a group
+//! is always in the same stripe, and the stripes are spread over the shards.
 
 use crate::cell::{Cell, Kind, bucket_range};
 use crate::group::{Group, Series, State};
@@ -35,9 +35,9 @@ pub struct Naming {
     pub tenants: Option<Tenants>,
     /// The endpoint alone, or all of its `urls`.
     pub route: Arc<Route>,
-    /// Decides the target keys of the lanes. A rule takes it from one that it replaces, so that a
+    /// Decides the target keys of the stripes. A rule takes it from one that it replaces, so that a
     /// series that both have is sent in order.
-    pub(crate) lanes: u64,
+    pub(crate) stripes: u64,
     /// Whether results declare their types, for OTLP. Remote write has one metadata for each name,
     /// so that of a result would replace that of the inputs whose name it keeps.
     pub(crate) is_typed: bool,
@@ -54,9 +54,9 @@ impl Naming {
     }
 }
 
-/// The groups of one lane.
+/// The groups of one stripe.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Lane {
+pub(crate) struct Stripe {
     groups: Vec<Group>,
     #[serde(skip)]
     target: Option<Arc<Target>>,
@@ -65,8 +65,8 @@ pub(crate) struct Lane {
     layout: Option<(Arc<Layout>, Vec<bool>)>,
 }
 
-impl Lane {
-    /// A lane in which the results of these kinds end for all `groups`.
+impl Stripe {
+    /// A stripe in which the results of these kinds end for all `groups`.
     pub(crate) fn ended(groups: Vec<Arc<[u8]>>, rule: &AggregationRule, kinds: &[Kind]) -> Self {
         let ended = |labels| Group::ended(labels, rule, kinds);
         Self {
@@ -79,7 +79,7 @@ impl Lane {
         self.groups.is_empty()
     }
 
-    /// Works out the results of an interval from the cells of the lane's groups. `is_sent` is false
+    /// Works out the results of an interval from the cells of its groups. `is_sent` is false
     /// if only the running totals are wanted.
     pub(crate) fn update(
         &mut self,

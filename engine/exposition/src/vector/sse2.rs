@@ -9,10 +9,10 @@ use std::arch::x86_64::{
 
 /// A vector of sixteen bytes.
 #[derive(Clone, Copy)]
-pub(crate) struct Lanes(__m128i);
+pub(crate) struct Vector(__m128i);
 
-impl Lanes {
-    /// Loads `bytes`, with the first byte in the first lane.
+impl Vector {
+    /// Loads `bytes` in their order.
     #[inline(always)]
     pub(crate) fn new(bytes: &[u8; 16]) -> Self {
         let word = u128::from_le_bytes(*bytes);
@@ -20,14 +20,14 @@ impl Lanes {
         Self(unsafe { _mm_set_epi64x((word >> 64) as i64, word as i64) })
     }
 
-    /// Selects the lanes equal to `byte`.
+    /// Selects the bytes equal to `byte`.
     #[inline(always)]
     pub(crate) fn equal_to(self, byte: u8) -> Self {
         // SAFETY: x86-64 has SSE2.
         Self(unsafe { _mm_cmpeq_epi8(self.0, _mm_set1_epi8(byte as i8)) })
     }
 
-    /// Selects the lanes in `first..=last`.
+    /// Selects the bytes in `first..=last`.
     #[inline(always)]
     pub(crate) fn within(self, first: u8, last: u8) -> Self {
         // SAFETY: x86-64 has SSE2.
@@ -52,16 +52,16 @@ impl Lanes {
         Self(unsafe { _mm_or_si128(self.0, others.0) })
     }
 
-    /// Packs the high bit of each lane into an integer, with the first lane in the lowest bit. The
-    /// bit is set for lanes that a comparison selected and for non-ASCII bytes.
+    /// Packs the high bit of each byte into an integer, with the first byte in the lowest bit. The
+    /// bit is set for bytes that a comparison selected and for non-ASCII bytes.
     #[inline(always)]
     pub(crate) fn bits(self) -> u32 {
         // SAFETY: x86-64 has SSE2.
         unsafe { _mm_movemask_epi8(self.0) as u32 }
     }
 
-    /// Converts lanes `16 - to..16 - from` from ASCII digits to their values, and zeroes all other
-    /// lanes.
+    /// Converts bytes `16 - to..16 - from` from ASCII digits to their values, and zeroes all other
+    /// bytes.
     #[inline(always)]
     pub(crate) fn digits(self, from: usize, to: usize) -> Self {
         let (from, to) = (Self::new(super::last(from)), Self::new(super::last(to)));
@@ -69,7 +69,7 @@ impl Lanes {
         Self(unsafe { _mm_and_si128(self.0, _mm_xor_si128(from.0, to.0)) })
     }
 
-    /// Reads the lanes as the digits of a decimal number.
+    /// Reads the bytes as the digits of a decimal number.
     #[inline(always)]
     pub(crate) fn number(self) -> u64 {
         // SAFETY: x86-64 has SSE2.

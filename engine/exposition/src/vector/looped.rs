@@ -2,10 +2,10 @@
 
 /// A vector of sixteen bytes.
 #[derive(Clone, Copy)]
-pub(crate) struct Lanes([u8; 16]);
+pub(crate) struct Vector([u8; 16]);
 
-impl Lanes {
-    /// Loads `bytes`, with the first byte in the first lane.
+impl Vector {
+    /// Loads `bytes` in their order.
     #[inline(always)]
     pub(crate) fn new(bytes: &[u8; 16]) -> Self {
         Self(*bytes)
@@ -16,13 +16,13 @@ impl Lanes {
         Self(self.0.map(|byte| if is(byte) { u8::MAX } else { 0 }))
     }
 
-    /// Selects the lanes equal to `byte`.
+    /// Selects the bytes equal to `byte`.
     #[inline(always)]
     pub(crate) fn equal_to(self, byte: u8) -> Self {
         self.which(|other| other == byte)
     }
 
-    /// Selects the lanes in `first..=last`.
+    /// Selects the bytes in `first..=last`.
     #[inline(always)]
     pub(crate) fn within(self, first: u8, last: u8) -> Self {
         self.which(|byte| (first..=last).contains(&byte))
@@ -42,16 +42,16 @@ impl Lanes {
         self
     }
 
-    /// Packs the high bit of each lane into an integer, with the first lane in the lowest bit. The
-    /// bit is set for lanes that a comparison selected and for non-ASCII bytes.
+    /// Packs the high bit of each byte into an integer, with the first byte in the lowest bit. The
+    /// bit is set for bytes that a comparison selected and for non-ASCII bytes.
     #[inline(always)]
     pub(crate) fn bits(self) -> u32 {
         let bit = |bits, byte: &u8| bits << 1 | u32::from(byte >> 7);
         self.0.iter().rev().fold(0, bit)
     }
 
-    /// Converts lanes `16 - to..16 - from` from ASCII digits to their values, and zeroes all other
-    /// lanes.
+    /// Converts bytes `16 - to..16 - from` from ASCII digits to their values, and zeroes all other
+    /// bytes.
     #[inline(always)]
     pub(crate) fn digits(mut self, from: usize, to: usize) -> Self {
         let kept = super::last(from).iter().zip(super::last(to));
@@ -61,7 +61,7 @@ impl Lanes {
         self
     }
 
-    /// Reads the lanes as the digits of a decimal number.
+    /// Reads the bytes as the digits of a decimal number.
     #[inline(always)]
     pub(crate) fn number(self) -> u64 {
         let digit = |number, digit: &u8| number * 10 + u64::from(*digit);
