@@ -240,6 +240,10 @@ impl Running {
             }
             self.collector.process.is_replaying = false;
             reading.next = reading.next.max(batch.next);
+            // A log without new records ends where the previous run did.
+            if batch.end.is_some() {
+                reading.next = reading.next.max(beginning.run_start);
+            }
         }
         if let Some(end) = &batch.end {
             reading.generation = batch.generation;
