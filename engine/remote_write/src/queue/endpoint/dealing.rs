@@ -34,6 +34,8 @@ const SAMPLES_MAX: u32 = 100_000;
 const UNROUTABLE_QUIET_MS: u64 = 10 * 60_000;
 /// A tenant without samples for this long is forgotten, and no longer counts towards the limit.
 const IDLE_MS_MAX: u64 = 15 * 60_000;
+/// So many tenants may each make small requests as often as an endpoint without tenants.
+const PROMPT_TENANTS_MAX: usize = 4;
 /// A head that is at older records is in a backlog.
 const HEAD_LAG_MS_MAX: i64 = 10_000;
 
@@ -229,8 +231,17 @@ impl EndpointQueue {
         filled
     }
 
+    /// How long a tenant's few samples may wait for more. A cluster's node sends them early, but
+    /// that must not multiply its requests by the number of tenants.
+    fn wait_ms(&self) -> u64 {
+        let rounds = self.tenants.len().div_ceil(PROMPT_TENANTS_MAX) as u64;
+        let wait_ms = self.pipeline.batcher.wait_ms().saturating_mul(rounds);
+        wait_ms.min(self.options.endpoint.queue.batch_send_deadline_ms)
+    }
+
     /// Offers a record to a tenant, from the head or else from a reader behind it.
     fn offer(&mut self, index: usize, entry: &Entry, is_head: bool, now: Now) {
+        let wait_ms = self.wait_ms();
         let is_routable = !self.tenants[index].id.is_empty() || self.settings().default.is_some();
         let (tenant, endpoint) = (&mut self.tenants[index], &self.options.endpoint);
         let record = Record::of(entry);
@@ -256,7 +267,7 @@ impl EndpointQueue {
         }
         let (bytes, before) = (&mut self.dealer.bytes[class(stream)], stream.inbox.bytes());
         if before < INBOX_BYTES_MAX && *bytes < BYTES_MAX {
-            let due_ms = now.monotonic_ms + self.pipeline.batcher.wait_ms();
+            let due_ms = now.monotonic_ms + wait_ms;
             stream.inbox.push(entry, due_ms);
             *bytes += stream.inbox.bytes() - before;
             if endpoint.send_metadata {
