@@ -460,7 +460,10 @@ impl Delivery {
             let stats = outlet.routing_stats(now);
             let mut figures = routing::Figures {
                 endpoint: outlet.endpoint.clone(),
-                books: outlet.ledger.books(Books::of(&outlet.stats(), &stats)),
+                books: outlet.ledger.books(
+                    Books::of(&outlet.stats(), &stats),
+                    outlet.endpoint.routing().spread.as_ref(),
+                ),
                 stats,
                 limit_reached: outlet.line.throttle.reached,
             };

@@ -2,7 +2,7 @@
 //!
 //! One tenant or deferred series can keep a cursor in a segment whose other samples are long sent.
 
-use ringscrape_remote_write::internal::{deferred_in, is_unsent};
+use ringscrape_remote_write::internal::{deferred_in, is_unsent, may_be_held};
 use ringscrape_wal::cursor::{Cursor, CursorSet, Part};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::recovery::samples_between;
@@ -45,6 +45,7 @@ impl Lacking {
             let lacks = |(cursor, parts): &(Cursor, Vec<Part>)| {
                 let by_cursor = head.position >= cursor.low_water.max(cursor.highest_sent);
                 is_unsent(parts, &head.target, head.position, by_cursor)
+                    || may_be_held(parts, &head.target, head.position)
                     || counted_until.is_some_and(|until| head.position >= until)
             };
             if offsets.contains(&head.position.offset) && self.cursors.iter().any(lacks) {

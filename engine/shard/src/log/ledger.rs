@@ -4,6 +4,7 @@
 //! most those that the log has after the cursor. What is then in no account is lost if the log has
 //! suffered harm, and otherwise stays as the books' difference.
 
+use ringscrape_model::routing::Spread;
 use ringscrape_remote_write::encode::positions;
 use ringscrape_remote_write::internal::{Books, left};
 use ringscrape_wal::definition::Route;
@@ -150,9 +151,14 @@ impl Ledger {
 
     /// Completes the books of the queue. `pending` is the latest count, plus what has been logged
     /// since, less what has been settled.
-    pub(crate) fn books(&self, mut books: Books) -> Books {
-        books.filtered += self.shaped;
-        books.lost += self.lost;
+    pub(crate) fn books(&self, mut books: Books, spread: Option<&Spread>) -> Books {
+        // Only reading tells whose series a record has, so each URL books an even share.
+        let share = |it: &Spread| {
+            (self.lost * u64::from(it.copies)).div_ceil(it.members.len().max(1) as u64)
+        };
+        let lost = spread.map_or(self.lost, share).min(self.lost);
+        books.filtered += self.shaped + self.lost - lost;
+        books.lost += lost;
         books.logged = self.logged();
         if self.estimated_until.is_some() {
             books.logged = books.logged.max(books.settled() + books.pending);
@@ -194,7 +200,7 @@ mod tests {
         };
         ledger.appended += appended;
         ledger.balance(&log(), queue, 0);
-        let books = ledger.books(books);
+        let books = ledger.books(books, None);
         [books.logged, books.pending, books.lost, books.difference()]
     }
 
@@ -213,6 +219,21 @@ mod tests {
         ledger.add_recovered(100);
         ledger.shaped += 30;
         assert_eq!(balance(ledger, 0, 69, 0), [100, 0, 0, 1]);
+    }
+
+    #[test]
+    fn a_url_loses_only_its_share_of_what_is_deleted() {
+        let ledger = &mut Ledger::new(0, log().end());
+        ledger.note_harm();
+        balance(ledger, 90, 0, 0);
+        let spread = Spread {
+            members: vec![String::new(); 3],
+            labels: Vec::new(),
+            is_without: false,
+            copies: 2,
+        };
+        let books = ledger.books(Books::default(), Some(&spread));
+        assert_eq!([books.lost, books.filtered, books.pending], [60, 30, 0]);
     }
 
     #[test]

@@ -8,9 +8,10 @@
 //! | `backlog end 2`, `fresh 2` | the same for the second and the third, and so on |
 //! | `head` | after a stop without tenants, the cursor of all targets that no lane has |
 //! | `lane N KEYS` | the position of the targets with these keys |
+//! | `held` | the oldest lane of the first stream, if later records have been in requests |
 //! | `deferred …` | see `deferrals` |
 //!
-//! With tenants, the parts of later streams begin with `LABEL=ID` and a space.
+//! With tenants, `held` and the parts of later streams begin with `LABEL=ID` and a space.
 
 use super::EndpointQueue;
 use super::tenant::{Tenant, tenant_of};
@@ -88,6 +89,10 @@ fn names(owner: &str, number: usize) -> [String; 2] {
     })
 }
 
+fn held_name(owner: &str) -> String {
+    format!("{owner} held").trim_start().to_owned()
+}
+
 /// For each stream after the first: the end of the one before it, and its cursor.
 fn later_streams(parts: &[Part], owner: &str) -> impl Iterator<Item = (Position, Cursor)> {
     (1..).map_while(move |number| {
@@ -110,6 +115,14 @@ pub fn is_unsent(parts: &[Part], target: &Target, position: Position, by_cursor:
     }
     let mut later = later_streams(parts, &owner);
     is_unsent && !later.any(|(end, (low, highest))| (end..low.max(highest)).contains(&position))
+}
+
+/// Whether that record may be waiting in a lane, although later ones have been in requests.
+pub fn may_be_held(parts: &[Part], target: &Target, position: Position) -> bool {
+    let label = parts.first().and_then(|first| first.name.split_once('='));
+    let owner = label.map(|(label, _)| format!("{label}={}", tenant_of(label, target)));
+    let held = find(parts, &held_name(&owner.unwrap_or_default()));
+    held.is_some_and(|(from, until)| (from..until).contains(&position))
 }
 
 /// How many samples of deferred series wait in a segment, by the `parts` of an endpoint's cursor.
@@ -235,11 +248,16 @@ impl EndpointQueue {
     }
 
     fn later_parts(&self, tenant: &Tenant, owner: &str) -> impl Iterator<Item = Part> {
-        (tenant.streams.windows(2).zip(1..)).flat_map(move |(pair, number)| {
+        let first = &tenant.streams[0];
+        let highest = first.sending().highest_sent();
+        let held = first.lanes.oldest().filter(|at| *at < highest);
+        let held = held.map(|at| part(held_name(owner), (at, highest)));
+        let later = (tenant.streams.windows(2).zip(1..)).flat_map(move |(pair, number)| {
             let ([end_name, name], end) = (names(owner, number), pair[0].range.end);
             let cursor = pair[1].cursor(self.dealer.head);
             [part(end_name, (end, end)), part(name, cursor)]
-        })
+        });
+        later.chain(held)
     }
 
     pub(super) fn checkpoint_if_due(&mut self, has_sent: bool, now: Now) {
