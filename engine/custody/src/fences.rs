@@ -56,6 +56,8 @@ pub(crate) struct Fence {
     pub(crate) is_expected_back: bool,
     /// Whether nothing shows that the holder has had the targets. Their handover ends such a fence.
     pub(crate) is_guess: bool,
+    /// Whether it has opened for some tenants while others failed and the holder was silent.
+    pub(crate) goes_by_tenant: bool,
     /// Since when the holder has not answered, on the wall clock.
     pub(crate) unanswered_since_ms: Option<i64>,
     /// This time and the next two are monotonic.
@@ -83,6 +85,7 @@ impl Fence {
             is_after_crash: false,
             is_expected_back: false,
             is_guess: false,
+            goes_by_tenant: false,
             unanswered_since_ms: None,
             closed_ms: now.monotonic_ms,
             answered_ms: now.monotonic_ms,
@@ -167,6 +170,8 @@ struct Saved {
     /// Whether an older release has closed it at an unknown time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_undated: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    goes_by_tenant: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unanswered_since_ms: Option<i64>,
 }
@@ -216,6 +221,7 @@ impl SavedFences {
                 log: fence.source.log.clone(),
                 is_after_crash: fence.is_after_crash,
                 since_ms: Some(fence.source_since_ms),
+                goes_by_tenant: fence.goes_by_tenant,
                 is_undated: fence.number < number_of(id_at(1), 0),
                 unanswered_since_ms: fence.unanswered_since_ms,
             });
@@ -232,6 +238,7 @@ impl SavedFences {
                 let mut fence = Fence {
                     from: Some((parts.map(|it| Position::new(it.segment, it.offset))).collect()),
                     mark: saved.mark,
+                    goes_by_tenant: saved.goes_by_tenant,
                     unanswered_since_ms: saved.unanswered_since_ms,
                     source_since_ms: saved.since_ms.unwrap_or(now.unix_ms),
                     ..Fence::new(number(), (Source { node, log }, saved.id), targets, now)

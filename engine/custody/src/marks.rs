@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 const RECORDED_MAX: usize = 4_096;
 /// A node that waits asks about once a second.
 const ASKED_MS_MAX: u64 = 30_000;
+/// A new fence asks for its mark within this time.
+const PROMPT_MS_MAX: u64 = 5_000;
 /// The id of a fence has `TAG` in its high bits, and its time in the low `TIME_BITS`. Older
 /// releases use the hash of a handover instead.
 const TAG: u64 = 0xc4a54;
@@ -51,6 +53,12 @@ pub(crate) fn awaited_below(id: u64) -> u64 {
     time_of(id).map_or(u64::MAX, |_| number_of(id, 0))
 }
 
+/// Whether the fence `id` is too old for a mark at the log's present end. Records since then may
+/// wait for a later fence without being held by it, as the paused ones of `fresh_first` do.
+pub(crate) fn is_late(id: u64, now: Now) -> bool {
+    time_of(id).is_some_and(|at_ms| at_ms + PROMPT_MS_MAX < now.unix_ms.unsigned_abs())
+}
+
 /// The marks of one log.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
@@ -75,22 +83,20 @@ impl Marks {
         self.run_start = Some((now.monotonic_ms, ends));
     }
 
-    /// The mark for the fence `id` of another node. It is the start of this node's first run after
-    /// the fence was closed, or else the present `ends`. Records of later runs are left out because
-    /// they may be waiting for that node in turn. `restarts` has the id and the positions of the
-    /// fence that each run closed at its start.
+    /// The mark for the fence `id` of another node. It is where the first later run or the first
+    /// later one of this log's `fences` began, or else the present `ends`. Later records are left
+    /// out because they may be waiting for that node in turn.
     pub(crate) fn open<'a>(
         &mut self,
         (id, now): (u64, Now),
         ends: &[Position],
-        restarts: impl Iterator<Item = (u64, &'a [Position])>,
+        fences: impl Iterator<Item = (u64, &'a [Position])>,
     ) -> Mark {
         self.set_awaited(id, true, now);
         if let Some(recorded) = self.recorded.iter().rfind(|one| one.id == id) {
             return recorded.clone();
         }
-        let later = restarts.filter(|(run, _)| time_of(*run) >= time_of(id));
-        let later = later.min_by_key(|(run, _)| time_of(*run));
+        let later = fences.filter(|(run, _)| time_of(*run) >= time_of(id));
         // Without a time, the handover is not known to be older than this run.
         let id_of = |at_ms| {
             id_at(
@@ -98,12 +104,13 @@ impl Marks {
                     .saturating_sub_unsigned(now.monotonic_ms.saturating_sub(at_ms)),
             )
         };
-        let mut this_run = (self
+        let this_run = (self
             .run_start
             .iter()
             .map(|(at_ms, start)| (id_of(*at_ms), &start[..])))
         .filter(|(run, _)| time_of(id).is_some() && time_of(*run) >= time_of(id));
-        let first = later.or(this_run.next());
+        let later = later.min_by_key(|(run, _)| time_of(*run));
+        let first = this_run.chain(later).min_by_key(|(run, _)| time_of(*run));
         Mark::new(id, first.map_or(ends, |(_, start)| start))
     }
 

@@ -8,7 +8,7 @@ use ringscrape_simulator::drill;
 /// In 194, a node takes itself for the first owner, and another begins sooner.
 const RARE: [u64; 8] = [194, 5761, 6014, 995, 1345, 7024, 20674, 1221];
 
-const RARE_SHAPED: [u64; 51] = [
+const RARE_SHAPED: [u64; 52] = [
     285,   // A removed target with timestamps of its own is revived on another node.
     621,   // A node that keeps crashing hands over targets that it has not scraped again.
     990,   // It reads the first scrape of a target from its log.
@@ -59,6 +59,7 @@ const RARE_SHAPED: [u64; 51] = [
     8710,  // A handover is passed on just after the end of an interval.
     4549,  // The only peer with the new labels has found no targets.
     6783,  // A handover goes astray some time after a pause.
+    8997,  // All stop while a new target waits for a restarted node that has logged nothing.
     7000,  // Some time after a kill, targets come back before their next owner has had a slot.
 ];
 
@@ -79,24 +80,36 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
     }
 }
 
-#[test]
-#[ignore = "a known fault: a new series' first value is not counted; runs with --deep"]
-fn all_stop_while_a_new_target_waits_for_a_node_that_has_stopped_first() {
-    let outcome = drill::run_shaped(8997, false);
-    assert!(outcome.has_passed(), "{outcome}");
-}
-
-const LONG: [u64; 5] = [
+const LONG: [u64; 6] = [
     2,   // One tenant fails, while probes succeed.
     3,   // A node returns late, and a peer has been replaced meanwhile.
     36,  // An adopted log waits for a dead node, and the adopter's own keeps step with it.
     53,  // Disks return under new names.
     103, // A log moves on the other side of a partition.
+    331, // The receiver returns while logs are being copied.
 ];
 
 #[test]
 fn long_outages_with_rollouts_break_no_rule() {
     for seed in LONG {
+        let outcome = drill::run_long(seed, false);
+        assert!(outcome.has_passed(), "{outcome}");
+    }
+}
+
+const RARE_LONG: [u64; 6] = [
+    321,  // A fence that has opened for the healthy tenants is adopted.
+    323,  // A mark is asked for late, and `fresh_first` has paused records before it.
+    1037, // A lone node takes over while the majority waits for a slow copy.
+    1100, // A lone node knows of failing tenants only from its peers, and gets its targets back.
+    1142, // A backlog returns after the receiver, and later than retention allows.
+    1154, // Retention deletes a tenant's records that wait at a fence.
+];
+
+#[test]
+#[ignore = "takes a minute; runs with --deep"]
+fn rare_long_faults_break_no_rule() {
+    for seed in RARE_LONG {
         let outcome = drill::run_long(seed, false);
         assert!(outcome.has_passed(), "{outcome}");
     }

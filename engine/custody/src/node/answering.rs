@@ -3,7 +3,7 @@
 use super::Custody;
 use super::adoption::Stage;
 use crate::effects::{Reply, ShardQuestion, Ticket};
-use crate::marks::awaited_below;
+use crate::marks::{awaited_below, is_late};
 use crate::protocol::{LogId, Mark, Notice, Question, Source};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
@@ -85,9 +85,12 @@ impl Custody {
             let now = this.now;
             let reply = match (this.logs.get_mut(&id), reply) {
                 (Some(log), Reply::Positions(ends)) => {
-                    let restarts = log.fences.iter().filter(|one| one.is_for_all());
-                    let starts = restarts.filter_map(|one| Some((one.id, one.from.as_deref()?)));
-                    let open = |fence| log.marks.open((fence, now), &ends, starts.clone());
+                    let open = |asker| {
+                        let is_late = is_late(asker, now);
+                        let own = log.fences.iter().filter(|one| one.is_for_all() || is_late);
+                        let starts = own.filter_map(|one| Some((one.id, one.from.as_deref()?)));
+                        log.marks.open((asker, now), &ends, starts)
+                    };
                     Reply::Marks(fences.into_iter().map(open).collect())
                 }
                 _ => Reply::Failed,

@@ -7,11 +7,12 @@ use super::stalls::{self, REVIEW_MS, Stall, Stalls};
 use super::{Custody, OWN, Pair};
 use crate::effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState};
 use crate::fences::{Fence, GONE_MS, PATIENCE_MS};
+use crate::marks::is_late;
 use crate::protocol::{LogId, Mark, Notice, Question, Source, split_lacking};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::Now;
 use ringscrape_config::{Destination, Endpoint};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// About the time that a machine needs to restart.
@@ -26,6 +27,9 @@ const PAUSE_MS: (u64, u64) = (100, 1_000);
 const REST_MS_MAX: u64 = 120_000;
 /// The limit for a log that is still being written. Its node forgets an asker after 30 s.
 const LIVE_REST_MS_MAX: u64 = 20_000;
+/// The same for any wait that has lasted this long, as when a single tenant fails for hours.
+const SLOW_AFTER_MS: u64 = 5 * 60_000;
+const SLOW_PAUSE_MS: u64 = 5_000;
 const NOTE_AFTER_MS: u64 = 3_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
 const CATCH_UP_MS: u64 = 2_000;
@@ -137,6 +141,7 @@ impl Custody {
             }
             reply => {
                 this.deaths_ms.remove(&pair.source.node);
+                this.minority.unheard.remove(&pair.source.node);
                 then(this, pair, reply)
             }
         });
@@ -238,6 +243,16 @@ impl Custody {
         let marked = self.fences_of(&pair).filter(|one| one.mark.is_some());
         marked.for_each(|one| one.note_answer(now.monotonic_ms + rest_ms));
         for (mark, lacking) in lacking {
+            if lacking.is_empty() && is_late(mark.id, now) && self.unreached.is_empty() {
+                // A backlog has been sent, and a long chain of logs may have been waiting for it.
+                let all = self
+                    .logs
+                    .values_mut()
+                    .flat_map(|it| it.inquiries.values_mut());
+                for one in all {
+                    (one.due_ms, one.pause_ms) = (one.due_ms.min(now.monotonic_ms + PAUSE_MS.1), 0);
+                }
+            }
             let is_its =
                 |one: &Fence| one.source == pair.source && one.mark.as_ref() == Some(&mark);
             self.release(&pair.log, is_its, &lacking);
@@ -264,6 +279,7 @@ impl Custody {
         } else if let Some(inquiry) = log.inquiries.get_mut(&source) {
             let is_unreached = |one: &Stall| self.unreached.iter().any(|it| one.is_for(it));
             let mut its = log.fences.iter().filter(|one| one.source == source);
+            let is_old = its.clone().all(|one| one.age_ms(now) > SLOW_AFTER_MS);
             let is_live = source.log.is_none() && its.any(|it| it.unanswered_since_ms.is_none());
             let max_ms = if is_live {
                 LIVE_REST_MS_MAX
@@ -273,6 +289,8 @@ impl Custody {
             let rests = !self.unreached.is_empty() && inquiry.stalls.values().all(is_unreached);
             let rest_ms = if rests {
                 max_ms.min(inquiry.pause_ms * 21 / 20)
+            } else if is_old {
+                SLOW_PAUSE_MS.min(inquiry.pause_ms * 21 / 20)
             } else {
                 0
             };
@@ -351,40 +369,54 @@ impl Custody {
         is_chosen: impl Fn(&Fence) -> bool,
         kept: Vec<String>,
     ) {
-        for are_all_held in [false, true] {
+        for by_tenant in [false, true] {
+            let now_ms = self.now.unix_ms;
+            let goes_by_tenant = |one: &Fence| {
+                let is_long = |at_ms| now_ms.abs_diff(at_ms) > UNTRIED_MS_MAX;
+                one.goes_by_tenant
+                    || one.is_for_all()
+                    || one.unanswered_since_ms.is_some_and(is_long)
+            };
             let due =
-                (self.fences(log)).filter(|it| is_chosen(it) && it.is_for_all() == are_all_held);
-            let due = BTreeMap::from_iter(due.map(|one| (one.number, one.since_ms())));
-            let Some(since_ms) = due.values().min() else {
+                (self.fences(log)).filter(|it| is_chosen(it) && goes_by_tenant(it) == by_tenant);
+            let due = Vec::from_iter(due);
+            let Some(first) = due.iter().min_by_key(|one| one.since_ms()) else {
                 continue;
             };
-            let (id, since_ms) = (log.clone(), *since_ms);
+            let (since_ms, holder) = (first.since_ms(), first.source.node.clone());
+            let (id, due) = (log.clone(), due.iter().map(|one| one.number).collect());
             let mut kept = [&kept[..], &self.unreached].concat();
             (self.put_off).retain(|_, until_ms| self.now.monotonic_ms < *until_ms);
             kept.extend(self.put_off.keys().cloned());
-            receivers::add_own_identities([&mut kept].into_iter(), &[], &self.destinations);
             self.with_states(log, since_ms - USUAL_LAG_MS, move |this, shards| {
-                let now = this.now;
-                let own = this.fences(&id).filter(|one| due.contains_key(&one.number));
-                let silent_ms = own.filter_map(|one| one.unanswered_since_ms).max();
-                let is_long = silent_ms.is_some_and(|at| now.unix_ms.abs_diff(at) > UNTRIED_MS_MAX);
-                kept.extend(receivers::behind(
-                    &shards,
-                    are_all_held || is_long,
-                    now.unix_ms,
-                ));
-                // The holder may have answered meanwhile.
-                let is_due = |one: &Fence| {
-                    due.contains_key(&one.number)
-                        && (one.is_after_crash || one.silent_ms(now) > SILENCE_MS_MAX)
-                };
-                let is_over = |one: &Fence| is_due(one) && !one.is_after_crash && kept.is_empty();
-                this.give_up(&id, is_over, "the node has been silent for too long");
-                this.release(&id, is_due, &kept);
-                if kept.is_empty() {
-                    this.save(&id);
+                if this.minority.doubts(&holder) {
+                    let mut behind = receivers::behind(&shards, true, this.now.unix_ms);
+                    behind.extend(this.unreached.iter().cloned());
+                    kept.extend(this.minority.lacking(behind, this.now.monotonic_ms));
                 }
+                receivers::add_own_identities([&mut kept].into_iter(), &[], &this.destinations);
+                kept.extend(receivers::behind(&shards, by_tenant, this.now.unix_ms));
+                this.release_silent(&id, &due, &kept);
             });
+        }
+    }
+
+    /// Opens the fences with these `numbers` but for `kept`, unless their holder has just answered.
+    fn release_silent(&mut self, log: &LogId, numbers: &BTreeSet<u64>, kept: &[String]) {
+        let now = self.now;
+        let is_due = |one: &Fence| {
+            numbers.contains(&one.number)
+                && (one.is_after_crash || one.silent_ms(now) > SILENCE_MS_MAX)
+        };
+        let is_over = |one: &Fence| is_due(one) && !one.is_after_crash && kept.is_empty();
+        self.give_up(log, is_over, "the node has been silent for too long");
+        self.release(log, is_due, kept);
+        if kept.is_empty() {
+            self.save(log);
+        } else if kept.iter().all(|it| !split_lacking(it).1.is_empty()) {
+            // A restart closes a fence for all tenants, so the healthy ones could not show again
+            // that they are.
+            (self.fences(log).filter(|one| is_due(one))).for_each(|one| one.goes_by_tenant = true);
         }
     }
 
@@ -480,7 +512,8 @@ impl Custody {
                 this.apply(notice, *at_ms);
             }
             let inquiries = this.logs.values().flat_map(|log| log.inquiries.values());
-            let pause_ms = inquiries.map(|one| one.pause_ms).min().unwrap_or(0);
+            let resting = inquiries.filter(|_| !this.unreached.is_empty());
+            let pause_ms = resting.map(|one| one.pause_ms).min().unwrap_or(0);
             this.catch_up_ms = Some(this.now.monotonic_ms + CATCH_UP_MS.max(pause_ms));
             if let Some(all) = &members {
                 this.note_vanished(all);

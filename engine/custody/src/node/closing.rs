@@ -79,7 +79,9 @@ impl Custody {
             }
         });
         self.arrivals.note_handover(keys, now.unix_ms);
-        let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
+        // An older guess is for an earlier stay of the targets, which this handover does not cover.
+        let is_recent = |one: &&Fence| one.is_guess && last_ms < one.since_ms() + SKEW_MS_MAX;
+        let guesses = self.logs[&OWN].fences.iter().filter(is_recent);
         let needless = guesses.filter(|one| one.keys().all(|it| self.arrivals.is_handed_over(it)));
         let needless = BTreeSet::from_iter(needless.map(|one| one.number));
         self.release(&OWN, |one| needless.contains(&one.number), &[]);

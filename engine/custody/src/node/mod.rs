@@ -14,6 +14,7 @@ mod closing;
 mod departure;
 mod handing;
 mod leaving;
+mod minority;
 mod put_off;
 mod renaming;
 mod results;
@@ -39,6 +40,7 @@ use crate::whereabouts::Whereabouts;
 use adoption::Adoption;
 use asking::Inquiry;
 use ringscrape_cluster::Now;
+use ringscrape_cluster::state::Event;
 use ringscrape_config::{Destination, Endpoint};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -128,6 +130,7 @@ pub struct Custody {
     put_off: BTreeMap<String, u64>,
     /// When the cluster has lately declared each of these nodes dead. They have not answered since.
     deaths_ms: BTreeMap<String, u64>,
+    minority: minority::Minority,
     skips_crash_wait: bool,
     /// When to ask peers for the notices of silent nodes. `None` while that is being done.
     catch_up_ms: Option<u64>,
@@ -182,6 +185,7 @@ impl Custody {
             unreached: Vec::new(),
             put_off: BTreeMap::new(),
             deaths_ms: BTreeMap::new(),
+            minority: Default::default(),
             skips_crash_wait: false,
             catch_up_ms: Some(0),
             slow_move_ms: None,
@@ -237,6 +241,28 @@ impl Custody {
             self.catch_up_ms = self.catch_up_ms.map(|_| 0);
         }
         self.unreached = identities;
+    }
+
+    /// Takes note of what has happened in the cluster.
+    #[doc(hidden)]
+    pub fn note_event(&mut self, event: &Event, now: Now) {
+        self.now = now;
+        match event {
+            Event::Crashed { name, .. } => self.crashed(name, now),
+            Event::Resumed { .. } => self.resumed(now),
+            Event::Died { .. } => {
+                self.end_minority();
+                self.reunited(now);
+            }
+            Event::Isolated(is_isolated) => self.set_isolated(*is_isolated),
+            Event::Forgot {
+                name,
+                by_command: false,
+            } => {
+                self.minority.unheard.insert(name.to_string());
+            }
+            _ => {}
+        }
     }
 
     /// Gives dead nodes no time to come back with their disks, as long as the receivers work.

@@ -73,6 +73,14 @@ pub(super) fn update(stalls: &mut Stalls, lacking: &mut [(Mark, Vec<String>)]) {
 }
 
 impl Custody {
+    /// What the holders last said to lack for the fences from before `at_ms`.
+    pub(super) fn lacking_since(&self, at_ms: i64) -> Vec<String> {
+        let inquiries = self.logs.values().flat_map(|log| log.inquiries.values());
+        let stalls = inquiries.flat_map(|one| &one.stalls);
+        let old = stalls.filter(|((id, _), _)| time_of(*id) < Some(at_ms.unsigned_abs()));
+        old.flat_map(|(_, one)| one.entries.clone()).collect()
+    }
+
     /// Counts the time since the last review against the holder, if it is to blame.
     pub(super) fn review(&mut self, pair: Pair) {
         let question = Question::Progress(pair.source.log.clone());

@@ -36,6 +36,7 @@ struct Node {
     is_discarded: bool,
     /// What its shard says of the endpoint `receiver`. Unless that is drained, it lacks records.
     state: Option<QueueState>,
+    behind: Vec<String>,
     /// What lacked at the latest release of a fence.
     lacking: Vec<String>,
     /// The nodes that wait for the answers with these tickets, and their own tickets.
@@ -77,6 +78,7 @@ impl Cluster {
             end: End(Position::default()),
             is_discarded: false,
             state: None,
+            behind: Vec::new(),
             lacking: Vec::new(),
             askers: BTreeMap::new(),
         };
@@ -246,7 +248,7 @@ impl Node {
                 Reply::Positions(vec![self.end.0])
             }
             ShardQuestion::Behind(_) => Reply::ShardStates(vec![ShardState {
-                behind: Vec::new(),
+                behind: self.behind.clone(),
                 endpoints: Vec::from_iter(self.state.clone()),
             }]),
         }
@@ -778,5 +780,63 @@ fn fences_follow_a_disk_to_its_new_name_unless_it_is_a_copy() {
         cluster.set_state("new", 503, Some(0));
         cluster.run(5);
         assert_eq!(cluster.waits_for("a"), [expected]);
+    }
+}
+
+#[test]
+fn a_late_mark_ends_where_a_later_fence_begins() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.run(1);
+    let id = crate::marks::id_at(cluster.now().unix_ms);
+    cluster.run(1);
+    cluster.hand_over("silent", "a", 1);
+    let fence = cluster.nodes["a"].end.0;
+    cluster.run(20);
+    cluster.with("a", |custody, now| {
+        custody.answer(Question::Marks(OWN, vec![id]), now);
+        let [Effect::AskShards(ticket, ..)] = custody.take_effects()[..] else {
+            panic!("the shards are not asked");
+        };
+        custody.reply(ticket, Reply::Positions(vec![Position::new(9, 0)]), now);
+        let [Effect::Finished(_, Reply::Marks(marks))] = &custody.take_effects()[..] else {
+            panic!("the question is not answered");
+        };
+        assert_eq!(marks[0].positions(), [fence]);
+    });
+}
+
+#[test]
+fn a_node_without_a_quorum_waits_longer_only_after_an_outage() {
+    for (outage, waits) in [(vec![], false), (vec!["receiver".to_owned()], true)] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.hand_over("b", "a", 1);
+        cluster.with("a", |custody, now| {
+            custody.set_unreached(outage, now);
+            custody.note_event(&Event::Isolated(true), now);
+            custody.crashed("b", now);
+        });
+        cluster.run(900);
+        cluster.with("a", |custody, now| custody.set_unreached(Vec::new(), now));
+        cluster.run(400);
+        assert_eq!(!cluster.waits_for("a").is_empty(), waits);
+        cluster.run(210);
+        assert!(cluster.waits_for("a").is_empty());
+    }
+}
+
+#[test]
+fn a_fence_that_has_opened_for_healthy_tenants_does_so_again_after_a_restart() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("b", "a", 1);
+    // After the restart, only the failing tenant makes requests.
+    for status in [204, 503] {
+        cluster.with("a", |custody, now| custody.crashed("b", now));
+        cluster.set_state("a", status, Some(START_MS));
+        let node = cluster.nodes.get_mut("a").unwrap();
+        node.state.as_mut().unwrap().stats.batches_pending = 1;
+        node.behind = vec!["receiver\0failing".to_owned()];
+        cluster.run(40);
+        assert_eq!(cluster.nodes["a"].lacking, ["receiver\0failing"]);
+        cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
     }
 }

@@ -270,7 +270,7 @@ impl Custody {
 
     /// Records that the cluster has taken this node for dead. The targets that it took over behind
     /// a partition must also wait for the logs that have begun or moved on the other side.
-    pub fn reunited(&mut self, now: Now) {
+    pub(super) fn reunited(&mut self, now: Now) {
         (self.now, self.has_inherited) = (now, false);
         let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
         let guesses =

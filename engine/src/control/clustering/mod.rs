@@ -317,22 +317,14 @@ impl Clustering {
                         shards.broadcast(message).await;
                     }
                     Event::GoOn => shards.broadcast(|| Message::Resume).await,
-                    Event::Crashed { name, .. } => {
-                        (self.serving.custodian).with(|custody, now| custody.crashed(name, now));
-                    }
-                    Event::Resumed { .. } => {
-                        self.gap_from_ms = self.runs.crashed_ms();
-                        self.serving.custodian.with(Custody::resumed);
-                    }
+                    Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
                     // This node was declared dead, so the scrapes missed since its crash are
                     // counted by the nodes that take over its targets.
-                    Event::Died { .. } => {
-                        self.gap_from_ms = None;
-                        self.serving.custodian.with(Custody::reunited);
-                    }
+                    Event::Died { .. } => self.gap_from_ms = None,
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
                 }
+                (self.serving.custodian).with(|custody, now| custody.note_event(&event, now));
                 self.history.record(event);
             }
             FromGossip::ResumeShard(shard) => shards.send(shard, Message::Resume).await,

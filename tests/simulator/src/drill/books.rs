@@ -2,12 +2,13 @@
 
 use super::Ms;
 use super::limits::Limit;
+use super::plan::Fault;
 use super::receiver::{Sample, SeriesId};
 use super::shard::Last;
 use super::targets::{SERIES_NAMES, Series, Target};
 use crate::network::NodeId;
 use ringscrape_wal::scrape::{STALE_NAN_BITS, Scrape};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An index into [`Books::records`].
@@ -76,6 +77,8 @@ pub(super) struct Books {
     pub(super) handed: BTreeMap<(u64, Ms), Last>,
     /// The samples that the logs have counted as deleted for their age.
     pub(super) expired: u64,
+    /// The faults that have taken a disk out of reach, each with the records that it had then.
+    pub(super) absences: Vec<(Fault, BTreeSet<RecordId>)>,
     /// The handovers that have parcels for aggregation.
     pub(super) handovers: Vec<Arc<Scrape>>,
     /// When each process learned that its cluster has owners, by its node and its start.

@@ -64,18 +64,14 @@ impl Drill {
                     node.custody.expect_new_owners(now(self.now_ms));
                     continue;
                 }
-                Event::Crashed { name, .. } => self.on_custody(id, |it, now| it.crashed(name, now)),
                 Event::StoodStill { .. } => self.on_custody(id, Custody::follow_all),
                 Event::Resumed { .. } => {
                     node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
-                    self.on_custody(id, Custody::resumed);
                 }
-                Event::Died { .. } => {
-                    node.gap_from_ms = None;
-                    self.on_custody(id, Custody::reunited);
-                }
+                Event::Died { .. } => node.gap_from_ms = None,
                 _ => {}
             }
+            self.on_custody(id, |custody, now| custody.note_event(&event, now));
             self.note(id, format_args!("{event:?}"));
         }
         let node = &mut self.nodes[id];

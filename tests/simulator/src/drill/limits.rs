@@ -17,8 +17,11 @@ pub enum Limit {
     CursorUnwritten,
     /// A full disk keeps a node from giving up a log that it has moved, so both nodes send it.
     KeptOnFullDisk,
-    /// Retention counts whole segments, also with samples that were sent or are for another URL.
-    ExpiredOvercounted,
+    /// A node with unsent samples cannot be told from a dead one for over 30 s, and the receiver
+    /// works before it is back. Without an out-of-order window, that refuses what the node has.
+    Overtaken,
+    /// Each of several URLs counts an even share of what retention has deleted unread.
+    ShareEstimated,
     /// A process ends while its disk is full, so the next does not learn when or how.
     KillOnFullDisk,
     /// During a rollout, a target that goes on is handed to a node that has not found it.
@@ -78,7 +81,7 @@ impl Limit {
             (Mode::Shaped, _) => 0.2,
             (Mode::Long, Self::SlotsAfterCrash | Self::MarkersAfterCrash) => 0.7,
             (Mode::Long, Self::NoAdopter | Self::MemoryOnFullDisk) => 0.0,
-            (Mode::Long, Self::ExpiredOvercounted) => 0.1,
+            (Mode::Long, Self::Overtaken) => 0.3,
             (Mode::Long, _) => 0.035,
         };
         // Three standard deviations allow for chance.

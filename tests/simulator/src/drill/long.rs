@@ -1,6 +1,6 @@
 //! Plans the runs whose faults end on either side of the product's time limits.
 
-use super::plan::{Fault, Kind, NODES, Outage};
+use super::plan::{Fault, Kind, NODES};
 use super::{Drill, Ms, SECOND, START_MS};
 use crate::random::Random;
 use std::ops::Range;
@@ -189,31 +189,17 @@ impl Drill {
     pub(super) fn postpone(&mut self) {
         let now_ms = self.now_ms;
         let is_left = |one: &Fault| one.kind != Kind::ReceiverAll && one.from_ms >= now_ms;
-        let Some(next) = self
+        if !self
             .faults
             .iter()
-            .find(|it| it.from_ms == now_ms && is_left(it))
-        else {
+            .any(|it| it.from_ms == now_ms && is_left(it))
+        {
             return;
-        };
-        let is_late_return = matches!(next.kind, Kind::Kill | Kind::Rename | Kind::Partition)
-            && next.to_ms - now_ms > 20 * SECOND;
-        // Without peers or requests, a node cannot know of an outage that no probe meets.
-        let hides = |outage: &Fault| {
-            let has_tenants = self.setup.entries.iter().any(|it| it.has_tenants);
-            let is_partial = !outage.affects(&self.setup, (0, 0), None);
-            next.kind == Kind::Partition
-                && has_tenants
-                && (is_partial || outage.outage() == Outage::RateLimited)
-        };
-        let hinders = |one: &Fault| match one.kind {
-            Kind::Rollout | Kind::Replace => !is_left(one) && now_ms < one.to_ms + 30 * SECOND,
-            Kind::ReceiverAll if is_late_return && now_ms < one.to_ms && hides(one) => true,
-            // No node can keep a backlog in order that is out of reach while the receiver works.
-            Kind::ReceiverAll if is_late_return => {
-                (now_ms - self.long.catch_up_ms - GAP_MS..next.to_ms + GAP_MS).contains(&one.to_ms)
-            }
-            _ => false,
+        }
+        let hinders = |one: &Fault| {
+            matches!(one.kind, Kind::Rollout | Kind::Replace)
+                && !is_left(one)
+                && now_ms < one.to_ms + 30 * SECOND
         };
         if self.setup.is_long && self.faults.iter().any(hinders) {
             for one in self.faults.iter_mut().filter(|it| is_left(it)) {

@@ -81,6 +81,10 @@ impl Drill {
         let (now_ms, id) = (self.now_ms, fault.node.unwrap_or_default());
         let (is_first, is_last) = (now_ms == fault.from_ms, now_ms == fault.to_ms);
         let node = &mut self.nodes[id];
+        if is_first && matches!(fault.kind, Kind::Kill | Kind::Rename | Kind::Partition) {
+            let records = node.volume.folders.values().flat_map(|it| &it.records);
+            (self.books.absences).push((fault, records.copied().collect()));
+        }
         match fault.kind {
             // Late discovery has an effect only if the targets change.
             Kind::Targets | Kind::DiscoveryLate if is_first => {

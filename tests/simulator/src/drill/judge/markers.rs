@@ -43,11 +43,11 @@ fn seen(store: &Store, instance: usize, is_relabelled: bool) -> Vec<Seen> {
 
 impl Drill {
     pub(super) fn check_markers(&self, watch: &mut Watch) {
-        for store in &self.stores {
+        for (index, store) in self.stores.iter().enumerate() {
             for instance in 0..self.world.lives.len() {
                 let [first, relabelled] = [false, true].map(|it| seen(store, instance, it));
-                self.check_series(instance, (&first, &relabelled), watch);
-                self.check_series(instance, (&relabelled, &first), watch);
+                self.check_series((index, instance), (&first, &relabelled), watch);
+                self.check_series((index, instance), (&relabelled, &first), watch);
             }
         }
     }
@@ -56,7 +56,7 @@ impl Drill {
     /// it has with the other set.
     fn check_series(
         &self,
-        instance: usize,
+        (store, instance): (usize, usize),
         (stored, others): (&[Seen], &[Seen]),
         watch: &mut Watch,
     ) {
@@ -76,12 +76,12 @@ impl Drill {
             let Some(next) = stored.get(index + 1) else {
                 let end_ms = relabelled_ms(last_ms).or(removed_ms);
                 if let Some(end_ms) = end_ms.filter(|end_ms| *end_ms < self.now_ms - 2 * DRAIN_MS) {
-                    self.miss_marker(instance, [last_ms, end_ms], watch);
+                    self.miss_marker((store, instance), [last_ms, end_ms], watch);
                 }
                 break;
             };
             if last.samples & !next.samples & !next.markers != 0 {
-                self.miss_marker(instance, [last_ms, next.timestamp_ms], watch);
+                self.miss_marker((store, instance), [last_ms, next.timestamp_ms], watch);
             }
             if next.samples == 0 {
                 let again_ms = stored
@@ -103,14 +103,29 @@ impl Drill {
     }
 
     /// Records that a series ended without a marker between these two times.
-    fn miss_marker(&self, instance: usize, times: [Ms; 2], watch: &mut Watch) {
-        if self.has_expired(times[0] + self.world.interval_ms) {
+    fn miss_marker(&self, (store, instance): (usize, usize), times: [Ms; 2], watch: &mut Watch) {
+        let records = self.books.records.iter().enumerate();
+        let mut later =
+            records.filter(|(_, it)| it.target.instance == instance && it.timestamp_ms > times[0]);
+        // A marker that was logged is a sample, and `check_samples` has judged its loss.
+        let mut between = later
+            .clone()
+            .take_while(|(_, it)| it.timestamp_ms <= times[1] + self.world.interval_ms);
+        if between.any(|(id, it)| it.markers != 0 && self.is_counted_as_lost(store, (id, it))) {
             return;
         }
+        // Only the process that made a scrape knows its series, until it hands them over.
         let crashes = [&KILLS[..], &SILENCES].concat();
-        let is_near = times.iter().any(|at_ms| self.is_around(&crashes, *at_ms))
-            || (self.faults.iter())
-                .any(|it| crashes.contains(&it.kind) && (times[0]..times[1]).contains(&it.from_ms));
+        let is_cut = later.any(|(_, it)| {
+            !it.continues
+                && it.timestamp_ms <= times[1]
+                && self.faults.iter().any(|one| {
+                    crashes.contains(&one.kind)
+                        && (it.timestamp_ms - self.world.interval_ms..it.timestamp_ms)
+                            .contains(&one.from_ms)
+                })
+        });
+        let is_near = is_cut || times.iter().any(|at_ms| self.is_around(&crashes, *at_ms));
         let limit = is_near.then_some(Limit::MarkersAfterCrash);
         let stopped = self.all_stopped();
         let spans_stop =

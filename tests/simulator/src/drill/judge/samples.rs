@@ -1,7 +1,7 @@
 //! Checks that each sample has reached the receiver, and that the product's counters agree with
 //! what the receiver has.
 
-use super::{DRAIN_MS, Rule, Watch};
+use super::{CATCH_UP_MS, DRAIN_MS, Rule, Watch};
 use crate::drill::books::{End, Record, RecordId};
 use crate::drill::limits::Limit;
 use crate::drill::plan::Kind;
@@ -14,6 +14,10 @@ use std::collections::BTreeSet;
 const UNWRITTEN_MS: Ms = SECOND / 2;
 /// The longest that a cursor may be only in memory.
 const CURSOR_MS: Ms = SECOND + UNWRITTEN_MS;
+
+/// How long peers must wait for a silent node, and how long that may take to be heard again.
+const PATIENCE_MS: Ms = 30 * SECOND;
+const REJOIN_MS: Ms = 2 * SECOND;
 
 /// Whether the store has another node's scrape of this sample's slot.
 fn has_slot(store: &Store, (id, record): (RecordId, &Record), (series, at_ms, _): Sample) -> bool {
@@ -42,7 +46,7 @@ impl Drill {
                         continue;
                     }
                     let is_refused = store.refused.contains(&sample);
-                    if !is_refused && self.has_expired(record.timestamp_ms) {
+                    if !is_refused && self.has_expired((id, record)) {
                         expired += 1;
                         must_count += u64::from(record.end.is_none());
                         continue;
@@ -66,16 +70,19 @@ impl Drill {
             if counted.lost > refused {
                 let limit = match counted.lost <= refused + unsaved {
                     true => Some(Limit::CursorUnwritten),
-                    false if counted.lost <= refused + unsaved + self.expirable() => {
-                        Some(Limit::ExpiredOvercounted)
+                    false
+                        if self.setup.entries[index].has_urls
+                            && counted.lost <= refused + unsaved + expired / 3 =>
+                    {
+                        Some(Limit::ShareEstimated)
                     }
                     false => (self.books.is_kept_on_full_disk).then_some(Limit::KeptOnFullDisk),
                 };
                 watch.add(Rule::LossInvented, spot, limit);
             }
             watch.counts.push(format!(
-                "store {index} took {} samples and refused {given_up} to {refused}: {counted:?}",
-                store.acknowledged
+                "store {index} took {} samples and refused {given_up} to {refused}: {counted:?}, {expired} expired and {} counted so",
+                store.acknowledged, self.books.expired
             ));
             for spot in &store.misrouted {
                 watch.add(Rule::Misrouted, *spot, None);
@@ -83,22 +90,18 @@ impl Drill {
         }
     }
 
-    /// The number of samples that retention may have deleted.
-    fn expirable(&self) -> u64 {
-        let old = self
-            .books
-            .records
-            .iter()
-            .filter(|it| self.has_expired(it.timestamp_ms));
-        old.map(|one| one.all_samples(0).count() as u64).sum()
-    }
-
-    /// Whether the outage has kept what was scraped at this time for longer than retention allows.
-    pub(super) fn has_expired(&self, at_ms: Ms) -> bool {
+    /// Whether the outage or its node's absence has kept a record for longer than retention allows.
+    fn has_expired(&self, (id, record): (RecordId, &Record)) -> bool {
+        let (at_ms, mut absences) = (record.timestamp_ms, self.books.absences.iter());
         let mut outages = self.faults.iter().filter(|it| it.kind == Kind::ReceiverAll);
         self.long.retention_ms.is_some_and(|age_ms| {
             outages.any(|it| {
                 (it.from_ms - DRAIN_MS..it.to_ms + self.long.catch_up_ms - age_ms).contains(&at_ms)
+            }) || absences.any(|(away, records)| {
+                away.kind != Kind::Partition
+                    && at_ms + age_ms < away.to_ms + DRAIN_MS
+                    && records.contains(&id)
+                    && (0..self.stores.len()).any(|store| self.is_overtaken(store, (id, record)))
             })
         })
     }
@@ -114,6 +117,44 @@ impl Drill {
             && (store.search(sample.0, sample.1)).is_ok_and(is_just_before_kill)
     }
 
+    /// Whether the store lacks some of a record for a cause that the product must count.
+    pub(super) fn is_counted_as_lost(
+        &self,
+        store: usize,
+        (id, record): (RecordId, &Record),
+    ) -> bool {
+        (record.all_samples(id)).any(|it| self.stores[store].value(it.0, it.1).is_none())
+            && (self.has_expired((id, record)) || self.is_overtaken(store, (id, record)))
+    }
+
+    /// Whether another node has scraped the same slot. The receiver takes only one node's run of
+    /// such scrapes, of which retention may have deleted more.
+    fn has_twin(&self, (id, record): (RecordId, &Record)) -> bool {
+        let slot = |it: &Record| (it.target.key, it.target.slots().number_at(it.timestamp_ms));
+        let mut all = self.books.records.iter().enumerate();
+        all.any(|(other, it)| other != id && slot(it) == slot(record))
+    }
+
+    /// Whether the faults have kept a record out of reach until its peers had to go on without it.
+    fn is_overtaken(&self, store: usize, (id, record): (RecordId, &Record)) -> bool {
+        let outage = self.outage_of(store, record.target.instance);
+        self.books.absences.iter().any(|(away, records)| {
+            let is_in_backlog = outage.is_some_and(|it| {
+                record.logged_ms >= it.from_ms - UNWRITTEN_MS
+                    && away.from_ms < it.to_ms + CATCH_UP_MS + self.long.catch_up_ms
+            });
+            let is_last =
+                away.kind != Kind::Partition && record.logged_ms >= away.from_ms - UNWRITTEN_MS;
+            let back_ms = away.to_ms + REJOIN_MS;
+            let is_covered =
+                outage.is_some_and(|it| it.from_ms <= away.from_ms && back_ms < it.to_ms);
+            back_ms - away.from_ms > PATIENCE_MS
+                && (is_in_backlog || is_last)
+                && !is_covered
+                && records.contains(&id)
+        })
+    }
+
     fn check_missing(
         &self,
         index: usize,
@@ -123,9 +164,6 @@ impl Drill {
     ) {
         let spot = (record.target.instance, record.timestamp_ms);
         let store = &self.stores[index];
-        let is_cut_off = |(node, at_ms): &(usize, Ms)| {
-            *node == record.node && (0..=UNWRITTEN_MS).contains(&(at_ms - record.logged_ms))
-        };
         let was_full = |node: Option<usize>, from_ms: Ms| {
             let mut full = self.faults.iter().filter(|one| one.kind == Kind::FullDisk);
             full.any(|one| {
@@ -148,9 +186,13 @@ impl Drill {
             // Whether refused markers were needed is checked with the series.
             None if record.samples >> sample.0.name & 1 == 0 => {}
             None if has_slot(store, (id, record), sample) => {}
-            // A kill costs its last moment, whether or not that has reached the disk.
-            None if self.setup.is_long && self.kills.iter().any(is_cut_off) => {}
-            None => watch.add(Rule::Refused, spot, None),
+            None if self.has_expired((id, record)) && self.has_twin((id, record)) => {}
+            None => {
+                let limit = self
+                    .is_overtaken(index, (id, record))
+                    .then_some(Limit::Overtaken);
+                watch.add(Rule::Refused, spot, limit);
+            }
         }
     }
 }

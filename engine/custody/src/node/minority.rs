@@ -1,0 +1,79 @@
+//! Keeps a node without a quorum from overtaking the backlogs of the majority.
+//!
+//! Such a node takes all targets over after a while. Its peers are more likely behind a partition
+//! than dead, so after an outage they need time to send what they have.
+
+use super::{Custody, OWN};
+use crate::effects::{Reply, ShardQuestion};
+use crate::marks::id_at;
+use crate::protocol::Source;
+use crate::receivers::{self, USUAL_LAG_MS};
+use ringscrape_remote_write::internal::EVERY_TARGET;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long the majority is waited for after the last sign of a backlog.
+const WAIT_MS: u64 = 10 * 60_000;
+/// Its samples for the receivers that work may be late too, while a log with a backlog is copied.
+const WORKING_WAIT_MS: u64 = 3 * 60_000;
+
+/// What a node knows of the peers that it has lost together with its quorum.
+#[derive(Default)]
+pub(super) struct Minority {
+    is_isolated: bool,
+    /// The nodes that it has declared dead without a quorum, and that have not answered since.
+    pub(super) unheard: BTreeSet<String>,
+    /// The endpoints and tenants for which they may have backlogs, and until when that counts.
+    backlogs: BTreeMap<String, u64>,
+}
+
+impl Minority {
+    /// Whether this silent node is probably still running.
+    pub(super) fn doubts(&self, node: &str) -> bool {
+        self.is_isolated || self.unheard.contains(node)
+    }
+
+    /// Notes what is `behind` at present, and returns all that the majority may still lack.
+    pub(super) fn lacking(&mut self, behind: Vec<String>, now_ms: u64) -> Vec<String> {
+        self.backlogs.retain(|_, until_ms| now_ms < *until_ms);
+        (self.backlogs).extend(behind.into_iter().map(|it| (it, now_ms + WAIT_MS)));
+        self.backlogs.keys().cloned().collect()
+    }
+}
+
+impl Custody {
+    /// The receiver will refuse most of what both sides have scraped, and so much that requests are
+    /// dropped whole. Newer samples must not be in those, so they wait for this node's own log.
+    pub(super) fn end_minority(&mut self) {
+        let has_taken_over = !std::mem::take(&mut self.minority.unheard).is_empty();
+        if has_taken_over && !self.minority.backlogs.is_empty() {
+            let (source, targets) = (Source::own_log_of(&self.me), self.by_shard(&[EVERY_TARGET]));
+            let fence = self.new_fence(source, id_at(self.now.unix_ms), targets);
+            self.close(fence, |_, _| {});
+        }
+    }
+
+    /// A node whose samples are held back makes no requests, and now has no peer to ask. So what
+    /// it knows of backlogs at this moment may be all that it learns.
+    pub(super) fn set_isolated(&mut self, is_isolated: bool) {
+        self.minority.is_isolated = is_isolated;
+        if !is_isolated {
+            return;
+        }
+        let before_ms = self.now.unix_ms - USUAL_LAG_MS;
+        self.ask_shards(
+            &OWN,
+            ShardQuestion::Behind(before_ms),
+            move |this, reply| {
+                let mut behind = this.lacking_since(before_ms);
+                behind.extend(this.unreached.iter().cloned());
+                if let Reply::ShardStates(shards) = reply {
+                    behind.extend(receivers::behind(&shards, true, this.now.unix_ms));
+                }
+                let until_ms = this.now.monotonic_ms + WORKING_WAIT_MS;
+                let all = this.endpoints.iter().filter(|_| !behind.is_empty());
+                this.minority.backlogs = all.map(|it| (it.identity.clone(), until_ms)).collect();
+                this.minority.lacking(behind, this.now.monotonic_ms);
+            },
+        );
+    }
+}
