@@ -173,6 +173,8 @@ impl Shard {
     /// Runs until `Message::Stop` or aggregation fails, then syncs the log and saves the cursors.
     pub(crate) async fn run(mut self) -> Result<(), String> {
         let mut ready = false;
+        // Inheriting many targets takes a while, which must not count against their timeouts.
+        self.take_messages();
         loop {
             let now = scraping::now();
             let (in_flight, activity) = (self.fetcher.in_flight(), self.fetcher.activity());

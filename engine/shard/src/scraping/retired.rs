@@ -28,6 +28,7 @@ pub(crate) struct RetiredScrapes {
 struct Moving {
     assignment: CompactAssignment,
     progress: SlotProgress,
+    was_paused: bool,
     health: Health,
     series: u32,
 }
@@ -59,6 +60,7 @@ impl Scrapes {
             targets.push(Moving {
                 assignment,
                 progress: entry.progress,
+                was_paused: entry.was_paused,
                 health: entry.health,
                 series: entry.series,
             });
@@ -95,6 +97,7 @@ impl Scrapes {
             let (index, _) = self.targets.add(moving.assignment.clone(), unix_ms);
             let entry = &mut self.targets[index];
             (entry.progress, entry.is_catching_up) = (moving.progress, true);
+            entry.was_paused = moving.was_paused;
             // The cluster judges this node by the health and the costs of its targets.
             if moving.health != Health::Unknown {
                 (entry.health, entry.series) = (moving.health, moving.series);

@@ -80,6 +80,7 @@ impl Scrapes {
     pub(super) fn schedule(&mut self, index: usize) {
         let now_ms = self.now.unix_ns / 1_000_000;
         let entry = &mut self.targets[index];
+        let now_ms = entry.owed_ms(now_ms).unwrap_or(now_ms);
         let Some(next) =
             entry
                 .progress
@@ -191,13 +192,14 @@ impl Scrapes {
             entry.was_paused = true;
             return;
         }
+        let slot_ms = entry.owed_ms(now_ms).unwrap_or(now_ms);
         let own = entry
             .progress
-            .next_before(&entry.slots, now_ms, entry.lifecycle.until_ms());
+            .next_before(&entry.slots, slot_ms, entry.lifecycle.until_ms());
         if let Some(at_ms) = own.and_then(|_| self.limits.put_off(entry, now_ms)) {
             return self.set_timer(index, at_ms);
         }
-        let Some(begun) = own.and_then(|_| entry.progress.begin(&entry.slots, now_ms)) else {
+        let Some(begun) = own.and_then(|_| entry.progress.begin(&entry.slots, slot_ms)) else {
             return self.schedule(index);
         };
         self.count_missed(index, begun.missed);

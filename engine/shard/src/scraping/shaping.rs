@@ -57,8 +57,14 @@ impl Scraping for Scrapes {
 
     fn running(&self) -> Vec<(u64, i64)> {
         let entries = self.targets.iter().map(|(_, entry)| entry);
-        let running =
-            entries.filter_map(|it| Some((it.target.key.0, it.running.as_ref()?.timestamp_ms)));
+        let running = entries.filter_map(|it| {
+            let at_ms = it.running.as_ref().map(|own| own.timestamp_ms);
+            let owed_ms = || {
+                it.owed_ms(self.now.unix_ns / 1_000_000)
+                    .filter(|_| !it.lifecycle.is_removed())
+            };
+            Some((it.target.key.0, at_ms.or_else(owed_ms)?))
+        });
         running.collect()
     }
 

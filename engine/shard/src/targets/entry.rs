@@ -20,6 +20,8 @@ use std::sync::{Arc, LazyLock};
 /// that can be built again from its labels and URL. That would be a third of its memory.
 const SMALL_SERIES: u32 = 100;
 const FREQUENT_MS: u64 = 10_000;
+/// How long after its end a slot is still made up, which bounds the error of its timestamp.
+const MAKE_UP_MS_MAX: i64 = 5_000;
 
 /// One target of the shard. It dereferences to its [`Activity`], which is allocated when it is
 /// first written. So adding many targets delays no scrape.
@@ -34,7 +36,7 @@ pub(crate) struct TargetEntry {
     /// Whether a scrape came due while scraping was paused.
     pub(crate) was_paused: bool,
     /// Whether a change of shards may have delayed its scrapes. Until one begins on time, a scrape
-    /// that reaches into the next slot does not cancel that.
+    /// that reaches into the next slot does not cancel that, and a slot that has ended is made up.
     pub(crate) is_catching_up: bool,
     /// The target's timer: the timeout of its running scrape, or else the time of its next scrape,
     /// handover or removal. `None` while scraping is paused.
@@ -205,6 +207,16 @@ pub(crate) struct NameState {
 }
 
 impl TargetEntry {
+    /// The last millisecond of the next slot, if a change of shards has let that slot end
+    /// unscraped. After a pause or a crash, another node may have scraped it.
+    pub(crate) fn owed_ms(&self, now_ms: i64) -> Option<i64> {
+        if !self.is_catching_up || self.was_paused || self.trouble.owner_crashed_ms.is_some() {
+            return None;
+        }
+        let next = self.progress.next(&self.slots, now_ms - MAKE_UP_MS_MAX);
+        Some(self.slots.time_ms(next.number + 1) - 1).filter(|end_ms| *end_ms < now_ms)
+    }
+
     pub(crate) fn new(assignment: CompactAssignment, client: Option<Client>) -> Self {
         let slots = assignment.target.slots();
         let mut entry = Self {

@@ -30,7 +30,7 @@ pub trait Scraping {
     fn intake(&self) -> &Intake;
     /// The time until which all scrapes that were due have begun. `None` while they are paused.
     fn begun_ms(&self) -> Option<i64>;
-    /// The key and the timestamp of each running scrape.
+    /// The key and the timestamp of each running scrape, and of each that is to be made up.
     fn running(&self) -> Vec<(u64, i64)>;
     /// Whether the target with this key is a second or later replica.
     fn is_replica(&self, key: u64) -> bool;

@@ -98,3 +98,28 @@ fn a_late_last_slot_that_gives_way_to_two_assignments_is_counted() {
     }
     assert_eq!(shard.scrapes.figures.slots_missed_late, 1);
 }
+
+#[test]
+fn a_slot_that_ends_during_a_change_of_shards_is_made_up_unless_it_may_be_another_nodes() {
+    for (after_ms, is_paused, missed) in [(200, false, 0), (200, true, 1), (60_000, false, 1)] {
+        let (mut old, mut new) = (Shard::new(0), Shard::new(0));
+        let end_ms = current_ms(&old) + HOUR_MS;
+        old.assign("1h", slots(end_ms - HOUR_MS, None));
+        old.scrapes.is_paused = is_paused;
+        new.at(end_ms + after_ms);
+        new.scrapes.inherit(0, &old.scrapes.retire(), &|_| true);
+        new.at(end_ms + after_ms + 10);
+        if missed == 0 {
+            assert_eq!(new.entry().last_scrape_ms(), Some(end_ms - 1));
+        }
+        new.scrapes.resume();
+        new.at(end_ms + after_ms + 20);
+        let figures = &new.scrapes.figures;
+        assert_eq!(
+            figures.slots_missed_late + figures.slots_missed_held,
+            missed
+        );
+        assert_eq!(new.scraped(), 2 - missed);
+        assert_eq!(new.entry().last_scrape_ms(), Some(end_ms));
+    }
+}
