@@ -33,11 +33,16 @@ const STATE_FILES_MAX: usize = 12;
 /// Files and directories that are not copied back: they are unfinished, or were set aside.
 const SKIPPED_EXTENSIONS: [&str; 4] = ["new", "part", "partial", "replaced"];
 
+/// A log may keep this many segments open, however many the others have.
+const OPEN_SEGMENTS_MIN: usize = 4;
+
 /// The storage folder of a running process.
 #[derive(Debug)]
 pub(crate) struct WatchedFolder {
     path: PathBuf,
     open_files_max: AtomicUsize,
+    /// The number of segments in each shard's directory.
+    segments: Mutex<BTreeMap<PathBuf, usize>>,
     /// Locked during disk I/O, so only blocking threads take it.
     handles: Mutex<Handles>,
     is_usable: AtomicBool,
@@ -85,7 +90,7 @@ struct Seen {
 type DirState = ([u32; 2], u64, (i64, u32));
 
 impl WatchedFolder {
-    /// `open_files_max` bounds the segments that are kept open, for each shard and once more for
+    /// `open_files_max` bounds the segments that are kept open, for all shards and once more for
     /// the logs of earlier shard counts and of other nodes.
     pub(crate) fn set_open_files_max(&self, open_files_max: usize) {
         self.open_files_max.store(open_files_max, Relaxed);
@@ -96,6 +101,7 @@ impl WatchedFolder {
         Arc::new(Self {
             path: storage.path,
             open_files_max: AtomicUsize::new(0),
+            segments: Mutex::default(),
             handles: Mutex::new(Handles {
                 lock: storage.lock,
                 files: BTreeMap::new(),
@@ -232,7 +238,10 @@ impl WatchedFolder {
     /// Opens the files that are new or were replaced, and closes those that are gone.
     fn open_files(&self, handles: &mut Handles) {
         let mut before = std::mem::take(&mut handles.files);
-        let (files, dirs) = list(&self.path, STATE_FILES_MAX + self.open_files_max());
+        let (files, dirs) = list(
+            &self.path,
+            STATE_FILES_MAX + self.open_files_max.load(Relaxed),
+        );
         handles.dirs = dirs;
         for path in files {
             let file = match before.remove(&path).map(|open| open.file) {
@@ -275,8 +284,11 @@ impl Folder for WatchedFolder {
         self.thorough_checks.load(Relaxed)
     }
 
-    fn open_files_max(&self) -> usize {
-        self.open_files_max.load(Relaxed)
+    fn open_files_max(&self, dir: &Path, segments: usize) -> usize {
+        let mut all = self.segments.lock().unwrap_or_else(PoisonError::into_inner);
+        all.insert(dir.to_owned(), segments);
+        let total = all.values().sum::<usize>().max(1);
+        (self.open_files_max.load(Relaxed) * segments / total).max(OPEN_SEGMENTS_MIN)
     }
 
     fn count_fault(&self) {

@@ -1,4 +1,4 @@
-//! Enforces an endpoint's `rate_limit` over all shards.
+//! Enforces an endpoint's `rate_limit`, and the rate of its searches, over all shards.
 //!
 //! Each request moves a shared time on by what it costs, and its shard sends nothing more before
 //! that time. So the shards take turns, and each can be ahead of the limit by one request.
@@ -22,11 +22,34 @@ impl Rate {
         self.0.fetch_max(earliest_us, Relaxed);
         (self.0.fetch_add(cost_us, Relaxed) + cost_us) / 1_000
     }
+
+    /// Charges one of `per_s` requests if the limit allows it, or if it `is_granted` anyway.
+    /// Returns whether it may be sent.
+    pub(super) fn admit(&self, is_granted: bool, per_s: f64, now_ms: u64) -> bool {
+        let now_us = now_ms * 1_000;
+        let charge = |used_us: u64| {
+            let from_us = used_us.clamp(now_us.saturating_sub(BURST_US), now_us + BURST_US);
+            (is_granted || used_us <= now_us).then_some(from_us + (1e6 / per_s) as u64)
+        };
+        self.0.fetch_update(Relaxed, Relaxed, charge).is_ok()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shard_gets_the_requests_that_the_others_leave() {
+        for (others_every_ms, expected) in [(100_000, 1_100), (20, 600)] {
+            let rate = Rate::default();
+            let sent = (50_001..60_000_u64).filter(|now_ms| {
+                assert!(now_ms % others_every_ms > 0 || rate.admit(true, 100.0, *now_ms));
+                rate.admit(false, 100.0, *now_ms)
+            });
+            assert!(sent.count().abs_diff(expected) <= 2);
+        }
+    }
 
     #[test]
     fn busy_shards_share_the_stricter_limit_evenly() {

@@ -143,6 +143,8 @@ impl Site {
             cursors.set_parts(identity, &[]);
         }
         queue.set_clustered(self.is_clustered);
+        let searches = routing::shared(&self.commons.quotas.searches, identity.clone());
+        queue.share_searches(searches, ISOLATION_REQUESTS_PER_S);
         if let Some(form) = form {
             queue.know_form(form);
         }

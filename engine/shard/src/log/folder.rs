@@ -17,8 +17,8 @@ pub trait Folder: Debug + Send + Sync {
     /// A number that changes within a second of a change of the folder or of a shard's directory,
     /// and now and then without one.
     fn changes(&self) -> u64;
-    /// How many files each shard may keep open in order to copy them back.
-    fn open_files_max(&self) -> usize;
+    /// How many of its `segments` the log in `dir` may keep open in order to copy them back.
+    fn open_files_max(&self, dir: &Path, segments: usize) -> usize;
     /// Counts that files of a shard's log were gone.
     fn count_fault(&self);
     /// Counts unsent samples that were deleted with their files.

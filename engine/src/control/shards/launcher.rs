@@ -40,8 +40,8 @@ impl Launcher {
         // other nodes can declare this node dead.
         let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
         // Segments are kept open with up to a hundredth of the descriptors.
-        let segments = nofile_limits().0 as usize / 100 / shard_count;
-        self.folder.set_open_files_max(segments.clamp(4, 256));
+        let segments = nofile_limits().0 as usize / 100;
+        self.folder.set_open_files_max(segments.clamp(4, 4_096));
         let start = |shard: usize| {
             let options = ShardOptions {
                 shard,

@@ -146,3 +146,13 @@ fn a_folder_that_another_process_has_locked_is_left_alone() {
     assert_eq!(folder.replaced.load(Relaxed), 1);
     assert!(folder.is_usable.load(Relaxed));
 }
+
+#[test]
+fn the_shards_share_the_open_segments_by_how_many_they_have() {
+    let top = tempfile::tempdir().unwrap();
+    let folder = watched(top.path());
+    folder.set_open_files_max(100);
+    let asked = [("a", 10), ("b", 90), ("b", 990), ("a", 10)];
+    let allowed = asked.map(|(dir, segments)| folder.open_files_max(Path::new(dir), segments));
+    assert_eq!(allowed, [100, 90, 99, OPEN_SEGMENTS_MIN]);
+}

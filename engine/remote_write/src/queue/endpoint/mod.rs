@@ -446,6 +446,11 @@ impl EndpointQueue {
         self.pipeline.batcher.hurry(now);
     }
 
+    /// Lets searches for refused series use what other queues leave of `per_s` requests.
+    pub fn share_searches(&mut self, rate: Arc<Rate>, per_s: f64) {
+        self.pipeline.sender.all_searches = Some((rate, per_s));
+    }
+
     /// Sets whether other nodes take the targets over if this one dies.
     pub fn set_clustered(&mut self, is_clustered: bool) {
         self.pipeline.batcher.set_clustered(is_clustered);

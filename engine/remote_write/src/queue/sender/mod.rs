@@ -46,6 +46,7 @@ pub(super) use window::Closed;
 
 use super::batch::Span;
 use super::causes::{Cause, Counters};
+use super::rate::Rate;
 use super::retry::Backoff;
 use super::stats::QueueStats;
 use super::{Now, QueueOptions};
@@ -71,6 +72,8 @@ pub(super) struct Sender {
     lane: Box<Flow>,
     /// Series may be deferred only if the parts of the cursor are saved, which say which they are.
     pub(super) may_defer: bool,
+    /// The requests of all shards' searches, and how many they may be in a second.
+    pub(super) all_searches: Option<(Arc<Rate>, f64)>,
 }
 
 impl Sender {
@@ -82,6 +85,7 @@ impl Sender {
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: Counters::default(),
             may_defer: false,
+            all_searches: None,
             lane: Box::new(Flow::new(options, now)),
         }
     }

@@ -47,8 +47,17 @@ impl Sender {
         if batch.payloads.len() > PAYLOADS_BACKLOG {
             return None;
         }
-        (self.waits_for_its_kind(sequence, now) || !self.lane.budget.take_token())
+        (self.waits_for_its_kind(sequence, now) || !self.take_token(now))
             .then_some(now.monotonic_ms + 10)
+    }
+
+    /// Uses this shard's share of the rate, or else what the others leave of theirs.
+    fn take_token(&mut self, now: Now) -> bool {
+        let has_own = self.lane.budget.take_token();
+        match &self.all_searches {
+            Some((rate, per_s)) => rate.admit(has_own, *per_s, now.monotonic_ms),
+            None => has_own,
+        }
     }
 
     fn waits_for_its_kind(&self, sequence: u64, now: Now) -> bool {

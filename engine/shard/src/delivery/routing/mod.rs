@@ -26,6 +26,7 @@ pub(crate) type Registry<K, V> = Mutex<Vec<(K, Weak<V>)>>;
 pub(crate) struct Quotas {
     rates: Registry<(String, RateLimit), Rate>,
     seats: Registry<String, Seats>,
+    pub(super) searches: Registry<String, Rate>,
     spent_on_sealed: Registry<String, AtomicU64>,
 }
 

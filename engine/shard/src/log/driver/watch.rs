@@ -104,7 +104,8 @@ impl Handles {
         }
         let mut before = std::mem::take(&mut self.segments);
         let newest = expected.segments.iter().rev();
-        for (segment, path) in newest.take(expected.folder.open_files_max()) {
+        let count = expected.folder.open_files_max(&expected.dir, newest.len());
+        for (segment, path) in newest.take(count) {
             // Thinning replaces a segment's file, and a handle of the old one would keep its space.
             let known = before.remove(segment);
             let file = match known {
@@ -322,7 +323,7 @@ mod tests {
         fn changes(&self) -> u64 {
             0
         }
-        fn open_files_max(&self) -> usize {
+        fn open_files_max(&self, _: &Path, _: usize) -> usize {
             2
         }
         fn count_fault(&self) {}
