@@ -33,6 +33,8 @@ pub enum Fault {
     Matching(&'static str, u16),
     /// List responses are truncated after half their items.
     HalfList,
+    /// Streamed lists end after half their items.
+    HalfStream,
     /// Each page after the first gets this status.
     NextPage(u16),
     /// Requests and open watches hang, and stay hung after the fault is cleared.
@@ -53,6 +55,8 @@ pub struct State {
     pub page_max: Option<usize>,
     /// Whether lists are compressed. Clients that do not accept gzip then get 406.
     pub compresses: bool,
+    /// Whether lists can be streamed with gzip, as from Kubernetes 1.37 on.
+    pub streams: bool,
     /// If set, requests without this bearer token get 401.
     pub token: Option<String>,
     /// The requests to the API so far, percent-decoded.
@@ -280,6 +284,9 @@ impl Shared {
                 .map(|(name, value)| (name.to_owned(), decode(value)))
                 .collect(),
         };
+        if state.streams && query.get("sendInitialEvents") == "true" {
+            return stream_list(state, &query, stream);
+        }
         drop(state);
         match query.get("watch") {
             "" => self.list(
@@ -348,8 +355,6 @@ impl Shared {
     }
 
     fn watch(&self, target: &str, query: &Query, stream: &mut TcpStream) -> io::Result<()> {
-        let event =
-            |kind: &str, object: &str| format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n");
         let Ok(mut version) = query.get("resourceVersion").parse::<usize>() else {
             return refuse(stream, 400);
         };
@@ -390,6 +395,38 @@ impl Shared {
         let bookmark = json!({"metadata": {"resourceVersion": version.to_string()}});
         stream.write_all(event("BOOKMARK", &bookmark.to_string()).as_bytes())
     }
+}
+
+/// Sends the objects and the bookmark as gzip members of their own, and keeps the response open.
+fn stream_list(
+    state: MutexGuard<'_, State>,
+    query: &Query,
+    stream: &mut TcpStream,
+) -> io::Result<()> {
+    let objects = state.objects.iter();
+    let objects =
+        objects.filter(|(key, text)| key.starts_with(&query.prefix) && query.selects(text));
+    let mut events = Vec::from_iter(objects.map(|(_, text)| event("ADDED", text)));
+    let annotations = json!({"k8s.io/initial-events-end": "true"});
+    let end = json!({"resourceVersion": state.version().to_string(), "annotations": annotations});
+    events.push(event("BOOKMARK", &json!({"metadata": end}).to_string()));
+    let is_cut = state.fault == Some(Fault::HalfStream);
+    drop(state);
+    stream.write_all(b"HTTP/1.0 200 OK\r\nContent-Encoding: gzip\r\n\r\n")?;
+    for event in &events[..events.len() >> u8::from(is_cut)] {
+        let mut gzip = flate2::write::GzEncoder::new(&mut *stream, flate2::Compression::fast());
+        gzip.write_all(event.as_bytes())?;
+        gzip.finish()?;
+    }
+    if is_cut {
+        Ok(())
+    } else {
+        stream.read_exact(&mut [0])
+    }
+}
+
+fn event(kind: &str, object: &str) -> String {
+    format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n")
 }
 
 /// Waits until the client gives up.

@@ -145,3 +145,19 @@ fn a_list_comes_compressed_and_a_cut_one_is_asked_for_again() {
     let added = running.wait_for_metric("prometheus_sd_kubernetes_events_total", &["add"], 1.0);
     assert_eq!(added, 3_000.0);
 }
+
+#[test]
+fn a_list_is_streamed_and_comes_in_pages_if_that_fails() {
+    let refused = Fault::Matching("sendInitialEvents", 422);
+    for fault in [None, Some(Fault::HalfStream), Some(refused)] {
+        let api = ApiServer::start(&cluster());
+        api.state().streams = true;
+        api.state().fault = fault;
+        let agent = Agent::start(&job_at(&api, "j", "role: pod"));
+        agent.expect("j", "pod_name", PODS);
+        expect_recovery(&api, &agent);
+        assert_eq!(lists(&api).len(), usize::from(fault.is_some()), "{fault:?}");
+        let failures = "prometheus_sd_kubernetes_failures_total";
+        assert_eq!(agent.running.metric(failures, &[]), 0.0);
+    }
+}

@@ -4,7 +4,7 @@
 use super::access::{Cluster, Connections};
 use crate::objects::splitter::OBJECT_BYTES_MAX;
 use bytes::Bytes;
-use flate2::write::GzDecoder;
+use flate2::write::MultiGzDecoder;
 use ringscrape_discovery::prelude::*;
 use ringscrape_model::http_client::{Auth, Source as Credential};
 use std::io::Write;
@@ -104,19 +104,26 @@ fn take_token(http: &mut HttpClientConfig) -> Secret {
 /// The body of a list, which the server compresses if it is large.
 pub(super) struct ListBody {
     response: Response,
-    gzip: Option<GzDecoder<Vec<u8>>>,
+    gzip: Option<MultiGzDecoder<Vec<u8>>>,
     unread: Bytes,
 }
 
 impl ListBody {
     pub(super) fn new(response: Response) -> Self {
         let is_gzip = response.header("content-encoding") == Some("gzip");
-        let (gzip, unread) = (is_gzip.then(|| GzDecoder::new(Vec::new())), Bytes::new());
+        let (gzip, unread) = (
+            is_gzip.then(|| MultiGzDecoder::new(Vec::new())),
+            Bytes::new(),
+        );
         Self {
             response,
             gzip,
             unread,
         }
+    }
+
+    pub(super) fn is_compressed(&self) -> bool {
+        self.gzip.is_some()
     }
 
     /// Reads the next chunk, which may be empty. Yields to other discovery tasks first, as a list
@@ -127,7 +134,7 @@ impl ListBody {
         if self.unread.is_empty() {
             let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
             let Some(chunk) = chunk.map_err(|_| silent(SILENCE_MAX))?? else {
-                let rest = self.gzip.take().map(GzDecoder::finish).transpose();
+                let rest = self.gzip.take().map(MultiGzDecoder::finish).transpose();
                 return Ok(rest.map_err(damaged)?.map(Bytes::from));
             };
             self.unread = chunk;
@@ -137,6 +144,8 @@ impl ListBody {
         };
         let step = self.unread.split_to(self.unread.len().min(GZIP_STEP_BYTES));
         gzip.write_all(&step).map_err(damaged)?;
+        // The end of a streamed list is not the end of its response.
+        gzip.flush().map_err(damaged)?;
         Ok(Some(std::mem::take(gzip.get_mut()).into()))
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps a local cache of objects (`Store`) in sync with the API server: one list request, then
 //! watches that each resume from the last resource version.
 //!
-//! The list is not streamed through a watch (`sendInitialEvents`), which servers do not compress.
+//! The list is streamed through a watch (`sendInitialEvents`) if the server compresses that.
 //!
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
@@ -28,6 +28,9 @@ pub(crate) static FAILURES: Metric = Metric::counter(
 );
 
 const PAGE_OBJECTS: &str = "500";
+const WATCH: (&str, &str) = ("watch", "true");
+/// What precedes each object of a streamed list.
+const ADDED: &[u8] = br#"{"type":"ADDED","object":"#;
 /// Over HTTP/2, where pings notice a dead connection, `timeoutSeconds` is this much for each watch
 /// that the process has, which bounds the rate of requests. Up to as much again is added at random,
 /// so that watches that began together do not end together.
@@ -63,6 +66,8 @@ pub(super) struct Reflector<'a> {
     /// for the newest state, which older servers read from etcd.
     version: String,
     must_list: bool,
+    /// Whether the next list is first asked for as a stream.
+    may_stream: bool,
     /// Whether the last response came over HTTP/2.
     is_multiplexed: bool,
     /// How long the next [`Reflector::poll`] lasts.
@@ -96,6 +101,8 @@ impl<'a> Reflector<'a> {
             backoff: Backoff::default(),
             version: "0".to_owned(),
             must_list: true,
+            // A Secret or ConfigMap is listed alone.
+            may_stream: !store.query.resource.has_data(),
             is_multiplexed: false,
             polling: POLLING.start,
             stored_bytes: source.is_stored().then_some(0),
@@ -125,6 +132,7 @@ impl<'a> Reflector<'a> {
             }
             let is_list = self.must_list;
             let (verb, result) = match is_list {
+                true if self.may_stream => ("list", self.stream_list().await),
                 true => ("list", self.list().await),
                 false => ("watch", self.watch().await),
             };
@@ -231,7 +239,11 @@ impl<'a> Reflector<'a> {
 
     async fn open(&mut self, parameters: &[(&str, &str)]) -> Result<Response> {
         let query = &self.store.query;
-        let suffix = if self.must_list { "List" } else { "" };
+        let suffix = if parameters.contains(&WATCH) {
+            ""
+        } else {
+            "List"
+        };
         let accept = match query.resource.needs_metadata_only() {
             true => &format!("{JSON};as=PartialObjectMetadata{suffix};g=meta.k8s.io;v=v1,{JSON}"),
             false => JSON,
@@ -250,6 +262,58 @@ impl<'a> Reflector<'a> {
             .await?;
         self.is_multiplexed = response.is_multiplexed();
         Ok(response)
+    }
+
+    /// Lists all objects through a watch, or else leaves this list and all later ones to `list`.
+    async fn stream_list(&mut self) -> Result<()> {
+        let version = self.version.clone();
+        let parameters = [
+            WATCH,
+            ("sendInitialEvents", "true"),
+            ("allowWatchBookmarks", "true"),
+            ("resourceVersion", &version),
+            ("resourceVersionMatch", "NotOlderThan"),
+        ];
+        self.may_stream = false;
+        match self.open(&parameters).await.map(ListBody::new) {
+            // Without compression, a stream costs the server far more than pages do.
+            Ok(body) if body.is_compressed() => {
+                self.may_stream = self.read_stream(body).await.is_ok()
+            }
+            Err(error) if matches!(error.status, None | Some(429 | 503)) => return Err(error),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn read_stream(&mut self, mut body: ListBody) -> Result<()> {
+        let (mut splitter, mut records) = (Splitter::of_watch(), Vec::new());
+        let mut reader = ListReader::new(self.store.query.resource);
+        while let Some(chunk) = body.next().await? {
+            let mut rest = &*chunk;
+            while let Some(event) = splitter.next(&mut rest)? {
+                if let Some([object @ .., b'}']) = event.strip_prefix(ADDED) {
+                    self.admit_all(reader.push(object).await?, &mut records)?;
+                    continue;
+                }
+                let event: Value = serde_json::from_slice(event).unwrap_or_default();
+                let metadata = &event["object"]["metadata"];
+                let is_end = metadata["annotations"]["k8s.io/initial-events-end"] == "true";
+                if event["type"] != "BOOKMARK" || !is_end {
+                    return Err("the list has an unexpected event".into());
+                }
+                self.admit_all(reader.finish().await?, &mut records)?;
+                self.end_list(records, metadata.text("resourceVersion"));
+                return Ok(());
+            }
+        }
+        Err("the list is incomplete".into())
+    }
+
+    fn end_list(&mut self, records: Vec<Arc<Record>>, version: String) {
+        self.added.fetch_add(records.len() as u64, Relaxed);
+        (self.version, self.must_list) = (version, false);
+        self.store.lock().replace(records);
     }
 
     /// Lists all objects, page by page. The store is updated only once the last page is complete.
@@ -283,9 +347,7 @@ impl<'a> Reflector<'a> {
                 .inspect_err(|_| self.version.clear())?;
             let next = metadata.text("continue");
             if next.is_empty() {
-                self.added.fetch_add(records.len() as u64, Relaxed);
-                (self.version, self.must_list) = (metadata.text("resourceVersion"), false);
-                self.store.lock().replace(records);
+                self.end_list(records, metadata.text("resourceVersion"));
                 return Ok(());
             }
             if std::mem::replace(&mut token, next) == token {
@@ -360,7 +422,7 @@ impl<'a> Reflector<'a> {
             range.start + ahash::RandomState::new().hash_one(0) % (range.end - range.start);
         let (version, timeout) = (self.version.clone(), seconds.to_string());
         let parameters = [
-            ("watch", "true"),
+            WATCH,
             ("allowWatchBookmarks", "true"),
             ("resourceVersion", &version),
             ("timeoutSeconds", &timeout),
