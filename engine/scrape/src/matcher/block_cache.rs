@@ -1,6 +1,6 @@
 //! Keeps relabelled blocks for all targets whose rules give the same result.
 //!
-//! A rule that tests `pod` has to run for each target, but seldom gives another result. So such
+//! A rule that reads `pod` has to run for each target, but seldom gives another result. So such
 //! targets have one `BlockStore`, in which equal results are kept once.
 
 use super::derived_block::DerivedBlock;
@@ -11,11 +11,11 @@ use ringscrape_wal::definition::{Family, Id, next_id};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// What `BlockCache::source` returns. If rules test the target's labels, a keyed hash of that and
+/// What `BlockCache::source` returns. If rules read the target's labels, a keyed hash of that and
 /// of their result.
 pub(super) type Key = u64;
 
-/// The relabelled blocks of targets that differ at most in label values that rules test.
+/// The relabelled blocks of targets that differ at most in label values that rules read.
 #[derive(Debug)]
 pub(super) struct BlockStore {
     id: Id,
@@ -51,15 +51,15 @@ impl BlockStore {
 #[derive(Debug)]
 pub(super) struct BlockCache {
     store: Rc<BlockStore>,
-    /// By `source`. `None` if no rule only tests a label of the target.
+    /// By `source`. `None` if no rule reads a label of the target.
     keys: Option<RefCell<AHashMap<u64, Key>>>,
 }
 
 impl BlockCache {
-    pub(super) fn new(store: Rc<BlockStore>, tests_labels: bool) -> Self {
+    pub(super) fn new(store: Rc<BlockStore>, reads_labels: bool) -> Self {
         Self {
             store,
-            keys: tests_labels.then(RefCell::default),
+            keys: reads_labels.then(RefCell::default),
         }
     }
 

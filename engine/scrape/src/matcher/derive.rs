@@ -210,7 +210,7 @@ impl Derivation {
         let rules = &self.rules.metric_relabel_configs;
         let mut room = BlockRoom::new(rules, self.shape.read(), &Labels::default());
         for index in 0..block.len() {
-            before.push(builder.entries.len() as u32);
+            before.push(builder.entries.len() as u16);
             if plain
                 && let Some(name) = self.push_plain(block, lines, index, &mut exposed, &mut builder)
             {
@@ -235,7 +235,7 @@ impl Derivation {
                 }
             }
         }
-        before.push(builder.entries.len() as u32);
+        before.push(builder.entries.len() as u16);
         declared.append(&mut renamed);
         let all_kept = builder.entries.len() == block.hashes.len();
         let mut wal = wal::Block {

@@ -53,7 +53,7 @@ pub(crate) struct DerivedBlock {
     pub(super) sealed_by: Option<wal::Id>,
     /// For each line of the text block, how many earlier lines relabelling kept, followed by the
     /// total. `None` if all are kept.
-    pub(super) kept_before: Option<Box<[u32]>>,
+    pub(super) kept_before: Option<Box<[u16]>>,
     /// For each kept series, the hash of its own labels (see `series_hash`).
     pub(crate) ids: Box<[u32]>,
     pub(crate) pattern: Pattern,
@@ -81,7 +81,7 @@ impl DerivedBlock {
     pub(crate) fn kept_before(&self, index: u32) -> u32 {
         match &self.kept_before {
             None => index,
-            Some(before) => before[index as usize],
+            Some(before) => before[index as usize].into(),
         }
     }
 
@@ -93,7 +93,7 @@ impl DerivedBlock {
             None => Some(index),
             Some(before) => {
                 let kept = before[index as usize];
-                (before[index as usize + 1] > kept).then_some(kept)
+                (before[index as usize + 1] > kept).then_some(kept.into())
             }
         }
     }
@@ -112,7 +112,7 @@ impl DerivedBlock {
             + self
                 .kept_before
                 .as_ref()
-                .map_or(0, |before| before.len() * 4)
+                .map_or(0, |before| before.len() * 2)
             + size_of_val(&*self.blocks)
             + size_of_val(&*self.places)
             + self.pattern.memory_bytes()

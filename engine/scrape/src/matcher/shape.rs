@@ -2,7 +2,6 @@
 //! Targets with the same `Shape` share their relabelled series.
 
 use ringscrape_model::labels::Value;
-use ringscrape_model::relabel::Rules;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::Target;
 
@@ -43,15 +42,12 @@ impl Shape {
         }
     }
 
-    /// The shape without the values that `rules` only test. Targets that differ just in those
-    /// mostly get the same series.
-    pub(super) fn without_tested(&self, rules: &Rules) -> Self {
-        let copied = self.read().filter(|(_, name, _)| rules.copies(name));
+    /// The shape without the values that rules read. Replicas differ just in those, and mostly get
+    /// the same series.
+    pub(super) fn without_values(&self) -> Self {
         Self {
             labels: self.labels.clone(),
-            read: copied
-                .map(|(index, _, value)| (index, value.into()))
-                .collect(),
+            read: Box::default(),
         }
     }
 

@@ -45,7 +45,7 @@ pub struct Tables {
     hasher: RandomState,
     pub(super) texts: HashMap<u64, Vec<Rc<TextBlock>>, RandomState>,
     pub(super) derivations: HashMap<(SeriesRules, Shape), Rc<Derivation>, RandomState>,
-    /// By `Shape::without_tested`.
+    /// By `Shape::without_values`.
     pub(super) stores: HashMap<(SeriesRules, Shape), Rc<BlockStore>, RandomState>,
     pub(super) layouts: HashMap<u64, Vec<Rc<Layout>>, RandomState>,
     pub(super) index: BlockIndex,
@@ -175,10 +175,10 @@ impl Tables {
             .derivations
             .entry(key)
             .or_insert_with_key(|(rules, shape)| {
-                let common = shape.without_tested(&rules.metric_relabel_configs);
-                let tests_labels = common != *shape;
+                let common = shape.without_values();
+                let reads_labels = common != *shape;
                 let store = self.stores.entry((rules.clone(), common)).or_default();
-                let blocks = BlockCache::new(store.clone(), tests_labels);
+                let blocks = BlockCache::new(store.clone(), reads_labels);
                 let (rules, shape) = (rules.clone(), shape.clone());
                 Rc::new(Derivation::new(rules, shape, blocks, self.families.clone()))
             });

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use zstd::bulk::{Compressor, Decompressor};
 
 /// A chunk ends once it has this many bytes, which bounds the time to read any one line.
-const CHUNK_BYTES: usize = 4 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// A smaller chunk is not compressed.
 const COMPRESSED_BYTES_MIN: usize = 256;
 const ZSTD_LEVEL: i32 = 1;

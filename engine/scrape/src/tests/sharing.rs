@@ -184,6 +184,22 @@ fn hosts_share_their_series_if_rules_that_test_their_labels_give_equal_results()
     }
 }
 
+#[test]
+fn replicas_share_their_series_if_a_rule_copies_what_their_labels_have_in_common() {
+    let rules = Arc::new(ScrapeRules {
+        metric_relabel_configs: relabel(&[(Action::Replace, &["instance"], "(.).*", "team", "$1")]),
+        ..ScrapeRules::default()
+    });
+    let mut h = Harness::new(ScrapeRules::default());
+    let blocks = [10, 11, 20].map(|key| {
+        h.state = TargetState::new(host(key).target().clone(), rules.clone());
+        h.scrape(&body(0, |_, _| 1, |_| true));
+        BTreeSet::from_iter(h.state.blocks().iter().map(|block| block.id))
+    });
+    assert_eq!(blocks[0], blocks[1]);
+    assert!(blocks[0].is_disjoint(&blocks[2]));
+}
+
 proptest! {
     #[test]
     fn shared_lines_change_no_sample_marker_or_metadata(
