@@ -79,7 +79,7 @@ impl SnappyStream {
         self.len += len;
     }
 
-    #[inline]
+    #[inline(always)]
     fn begin_literal(&mut self) {
         if self.match_distance != 0 {
             self.end_match();

@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 const DERIVED_BYTES_MAX: usize = 256 << 20;
 /// Approximate size limit of the cache that holds, for remote write 2.0, each series' labels as
 /// references to interned strings.
-const REFERENCES_BYTES_MAX: usize = 64 << 20;
+const REFERENCES_BYTES_MAX: usize = 512 << 20;
 /// Approximate memory used by one entry of `Deriver::versions`.
 const VERSION_BYTES: usize = 48;
 /// Approximate memory used by one target's encoded labels.
@@ -134,9 +134,18 @@ impl Deriver {
         if let Some(references) = self.references.get(&key) {
             return Some(references);
         }
-        let family = |name: &str| known.and_then(|known| known.family_in(block, name));
+        let mut foreign = AHashSet::new();
+        let family = |name: &str| {
+            let found = known?.family_in(block, name);
+            if found.is_none_or(|it| !block.all_families().any(|own| std::ptr::eq(own, it))) {
+                let stem = name.rsplit_once('_').map_or(name, |(stem, _)| stem);
+                foreign.extend([name, stem].map(super::metadata::name_hash));
+            }
+            found
+        };
         match References::new(derived.as_deref().unwrap_or(block), family) {
-            Ok(references) => {
+            Ok(mut references) => {
+                references.foreign = foreign.into_iter().collect();
                 let references = Arc::new(references);
                 let cost = references.cost();
                 self.sources.insert(source.id, Arc::downgrade(source));
@@ -150,9 +159,10 @@ impl Deriver {
         }
     }
 
-    /// Drops all `references`, because the metadata in them may be outdated.
-    pub(crate) fn forget_references(&mut self) {
-        self.references.clear();
+    /// Drops the `references` whose metadata may be outdated, now that these families have changed.
+    pub(crate) fn forget_references(&mut self, changed: &AHashSet<u64>) {
+        self.references
+            .retain(&|_, own| !own.foreign.iter().any(|name| changed.contains(name)));
     }
 
     /// Counts the samples in `range` of a scrape that write relabelling keeps.

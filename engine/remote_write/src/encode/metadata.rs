@@ -34,11 +34,11 @@ pub struct Metadata {
     blocks_seen: AHashSet<Id>,
     round: u64,
     refused: u64,
-    /// The XOR of the hashes of all families that were replaced in this round, and of their
-    /// replacements. Targets that disagree and take turns leave it 0.
-    changes: u64,
-    /// Whether a round has ended with another version of a family than it began with.
-    has_changed: bool,
+    /// By `name_hash`, the XOR of the hashes of all families that were replaced in this round, and
+    /// of their replacements. Targets that disagree and take turns leave it 0.
+    changes: AHashMap<u64, u64>,
+    /// The families of which a round has ended with another version than it began with.
+    changed: AHashSet<u64>,
     hasher: RandomState,
 }
 
@@ -89,7 +89,8 @@ impl Metadata {
             let is_same = std::ptr::eq(&*known, family) || *known == *family;
             if !is_same && with_it - text_bytes(&known) <= TEXT_BYTES_MAX {
                 self.text_bytes = with_it - text_bytes(&known);
-                self.changes ^= self.hasher.hash_one(&*known) ^ self.hasher.hash_one(family);
+                *self.changes.entry(name_hash(&family.name)).or_default() ^=
+                    self.hasher.hash_one(&*known) ^ self.hasher.hash_one(family);
                 known = shared();
             }
             self.families.insert(ByName(known), self.round);
@@ -159,14 +160,16 @@ impl Metadata {
         let families = self.families.keys();
         self.text_bytes = families.map(|family| text_bytes(&family.0)).sum();
         self.round += 1;
-        self.has_changed |= take(&mut self.changes) != 0;
+        self.changes.retain(|_, versions| *versions != 0);
+        self.changed.extend(take(&mut self.changes).into_keys());
         self.layouts_seen.clear();
         self.blocks_seen.clear();
     }
 
-    /// Whether a family's type, help or unit has changed since the last call, by whole rounds.
-    pub(crate) fn take_change(&mut self) -> bool {
-        take(&mut self.has_changed)
+    /// The `name_hash` of each family whose type, help or unit has changed since the last call, by
+    /// whole rounds.
+    pub(crate) fn take_changed(&mut self) -> AHashSet<u64> {
+        take(&mut self.changed)
     }
 
     /// Encodes all families as uncompressed requests. Returns each with its number of families.
@@ -184,6 +187,10 @@ impl Metadata {
             })
             .collect()
     }
+}
+
+pub(crate) fn name_hash(name: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(name.as_bytes())
 }
 
 fn text_bytes(family: &Family) -> usize {

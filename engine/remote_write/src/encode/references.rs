@@ -1,23 +1,21 @@
 //! Interns the strings of a block and lists each series' references to them, for remote write 2.0.
 //!
 //! This is done once per relabelled block and cached, so a request only has to assign symbol
-//! numbers to the strings ("texts"). A target label has two empty texts as placeholders. Each
-//! series also refers to its family's metadata, if known.
+//! numbers to the strings ("texts"). A series refers to labels, and a label to two texts, which
+//! are empty placeholders for a label of the target. Each series also refers to its family's
+//! metadata, if known.
 
 use super::labels::segments;
 use crate::encode::wire::{Malformed, get_label};
 use ahash::AHashMap;
+use ringscrape_base::prefetch::prefetch;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, next_id};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The family index of a series without metadata.
 const NO_FAMILY: u32 = u32::MAX;
 
-#[derive(Debug, Clone, Copy)]
-struct Text {
-    hash: u64,
-    end: u32,
-}
+/// Precedes the four bytes of a label's index that does not fit into one.
+const LONG: u8 = u8::MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
@@ -41,12 +39,18 @@ pub struct References {
     pub(crate) id: Id,
     /// The interned strings, concatenated.
     bytes: Box<str>,
-    texts: Box<[Text]>,
-    references: Box<[u32]>,
+    /// Where each text begins, and where the last one ends.
+    bounds: Box<[u32]>,
+    /// The texts of each distinct label's name and value.
+    pub(crate) pairs: Box<[[u32; 2]]>,
+    /// Indices into `pairs`.
+    references: Box<[u8]>,
     entries: Box<[Entry]>,
     families: Box<[FamilyTexts]>,
-    /// The indices of the target labels that the block's series use, each with the index of the
-    /// text that stands for its name. The next text stands for its value.
+    /// The `name_hash` of each family that was looked for outside the block.
+    pub(super) foreign: Box<[u64]>,
+    /// The indices of the target labels that the block's series use, each with its index in
+    /// `pairs`.
     pub(crate) labels: Box<[(u16, u32)]>,
     /// Where each series begins in the label bytes of the block, and where the last one ends.
     pub(crate) label_offsets: Box<[u32]>,
@@ -61,9 +65,9 @@ impl References {
         block: &Block,
         mut family: impl FnMut(&str) -> Option<&'f Family>,
     ) -> Result<Self, Malformed> {
-        let block = block.labels.get();
+        let block = block.labels.peek();
         let mut texts = Texts::default();
-        let mut references = Vec::new();
+        let (mut references, mut pairs, mut known) = (Vec::new(), Vec::new(), AHashMap::new());
         let mut entries = Vec::with_capacity(block.entries.len());
         let mut families = Vec::new();
         let mut labels_of_target: Vec<(u16, u32)> = Vec::new();
@@ -80,17 +84,20 @@ impl References {
                     if name == "__name__" {
                         name_of_metric = value;
                     }
-                    references.push(texts.index(name));
-                    references.push(texts.index(value));
+                    let pair = known.entry((name, value)).or_insert_with(|| {
+                        pairs.push([texts.index(name), texts.index(value)]);
+                        pairs.len() as u32 - 1
+                    });
+                    push_reference(&mut references, *pair);
                 }
                 if let Some(label) = hole {
                     let known = labels_of_target.iter().find(|known| known.0 == label);
-                    let name = known.map(|known| known.1).unwrap_or_else(|| {
-                        let [name, _value] = [texts.push(0, ""), texts.push(0, "")];
-                        labels_of_target.push((label, name));
-                        name
+                    let pair = known.map(|known| known.1).unwrap_or_else(|| {
+                        labels_of_target.push((label, pairs.len() as u32));
+                        pairs.push([texts.push(""), texts.push("")]);
+                        pairs.len() as u32 - 1
                     });
-                    references.extend([name, name + 1]);
+                    push_reference(&mut references, pair);
                 }
             }
             let own = match name_of_metric {
@@ -120,11 +127,14 @@ impl References {
         Ok(Self {
             label_offsets: std::iter::once(0).chain(ends).collect(),
             id: next_id(),
-            bytes: texts.bytes.into(),
-            texts: texts.texts.into(),
-            references: references.into(),
+            foreign: Box::default(),
+            // A copy leaves no gaps in the heap, as shrinking would.
+            bytes: texts.bytes.as_str().into(),
+            bounds: std::iter::once(0).chain(texts.ends).collect(),
+            pairs: pairs.as_slice().into(),
+            references: references.as_slice().into(),
             entries: entries.into(),
-            families: families.into(),
+            families: families.as_slice().into(),
             labels: labels_of_target.into(),
         })
     }
@@ -133,8 +143,10 @@ impl References {
     pub(crate) fn cost(&self) -> usize {
         size_of::<Self>()
             + self.bytes.len()
-            + self.texts.len() * size_of::<Text>()
-            + self.references.len() * size_of::<u32>()
+            + size_of_val(&*self.foreign)
+            + size_of_val(&*self.bounds)
+            + size_of_val(&*self.pairs)
+            + size_of_val(&*self.references)
             + self.entries.len() * (size_of::<Entry>() + 4)
             + self.families.len() * size_of::<FamilyTexts>()
     }
@@ -146,23 +158,28 @@ impl References {
 
     /// The number of interned strings.
     pub(crate) fn texts(&self) -> usize {
-        self.texts.len()
+        self.bounds.len() - 1
     }
 
-    /// Returns the hash and contents of interned string `index`.
-    pub(crate) fn text(&self, index: u32) -> (u64, &str) {
+    /// Starts to load all of it into the CPU's cache.
+    pub(crate) fn prefetch(&self) {
+        prefetch(&*self.entries);
+        prefetch(&*self.references);
+        prefetch(&*self.pairs);
+        prefetch(&*self.bounds);
+        prefetch(&*self.bytes);
+        prefetch(&*self.families);
+    }
+
+    /// The interned string `index`.
+    pub(crate) fn text(&self, index: u32) -> &str {
         let index = index as usize;
-        let start = match index {
-            0 => 0,
-            _ => self.texts[index - 1].end,
-        };
-        let text = self.texts[index];
-        (text.hash, &self.bytes[start as usize..text.end as usize])
+        &self.bytes[self.bounds[index] as usize..self.bounds[index + 1] as usize]
     }
 
-    /// Returns the texts of a series' labels (names and values alternating), and its metadata.
+    /// Returns a series' labels, to be read with `next_reference`, and its metadata.
     #[inline]
-    pub(crate) fn entry(&self, index: u32) -> (&[u32], Option<&FamilyTexts>) {
+    pub(crate) fn entry(&self, index: u32) -> (&[u8], Option<&FamilyTexts>) {
         let index = index as usize;
         let start = match index {
             0 => 0,
@@ -174,43 +191,61 @@ impl References {
     }
 }
 
-/// Interns the strings of a block.
-#[derive(Default)]
-struct Texts {
-    bytes: String,
-    texts: Vec<Text>,
-    /// Indices into `texts`, by the hash of the string.
-    indexes: AHashMap<u64, u32>,
+fn push_reference(references: &mut Vec<u8>, pair: u32) {
+    references.push(pair.min(LONG.into()) as u8);
+    if pair >= LONG.into() {
+        references.extend(pair.to_le_bytes());
+    }
 }
 
-impl Texts {
-    fn index(&mut self, text: &str) -> u32 {
-        let hash = xxh3_64(text.as_bytes());
-        if let Some(index) = self.indexes.get(&hash).copied() {
-            let start = match index {
-                0 => 0,
-                _ => self.texts[index as usize - 1].end,
-            };
-            let known = self.texts[index as usize];
-            if self.bytes[start as usize..known.end as usize] == *text {
-                return index;
-            }
+/// Takes the first of a series' labels, and returns its index in `References::pairs`.
+#[inline(always)]
+pub(crate) fn next_reference(references: &mut &[u8]) -> Option<usize> {
+    match *references.split_off_first()? {
+        LONG => Some(u32::from_le_bytes(*references.split_off(..4)?.first_chunk()?) as usize),
+        short => Some(short.into()),
+    }
+}
+
+/// Interns the strings of a block.
+#[derive(Default)]
+struct Texts<'a> {
+    bytes: String,
+    ends: Vec<u32>,
+    indexes: AHashMap<&'a str, u32>,
+}
+
+impl<'a> Texts<'a> {
+    fn index(&mut self, text: &'a str) -> u32 {
+        let next = self.ends.len() as u32;
+        match *self.indexes.entry(text).or_insert(next) {
+            index if index < next => index,
+            _ => self.push(text),
         }
-        let index = self.push(hash, text);
-        self.indexes.entry(hash).or_insert(index);
-        index
     }
 
-    fn push(&mut self, hash: u64, text: &str) -> u32 {
+    fn push(&mut self, text: &str) -> u32 {
         self.bytes.push_str(text);
-        self.texts.push(Text {
-            hash,
-            end: self.bytes.len() as u32,
-        });
-        self.texts.len() as u32 - 1
+        self.ends.push(self.bytes.len() as u32);
+        self.ends.len() as u32 - 1
     }
 
-    fn present(&mut self, text: &str) -> Option<u32> {
+    fn present(&mut self, text: &'a str) -> Option<u32> {
         (!text.is_empty()).then(|| self.index(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_and_long_references_are_read_back() {
+        let (pairs, mut references) = ([0, 254, 255, 1, 256, 0x1_0000, 0x7fff_ffff], Vec::new());
+        pairs
+            .iter()
+            .for_each(|pair| push_reference(&mut references, *pair as u32));
+        let mut rest = &references[..];
+        assert!(std::iter::from_fn(|| next_reference(&mut rest)).eq(pairs));
     }
 }

@@ -303,3 +303,40 @@ fn long_series_and_many_symbols_keep_their_labels() {
     let (first, second, _) = both.finish(&mut Compressor::new());
     assert!(second.series.len() == 40 * 99 && second.series == first.series);
 }
+
+#[test]
+fn a_changed_family_outdates_only_the_blocks_that_take_it_from_others() {
+    let declaring = |help: &str| {
+        let family = Family {
+            name: "a".into(),
+            help: help.into(),
+            kind: FamilyKind::Summary,
+            ..Family::default()
+        };
+        block(&[], &[map(&[("__name__", "a_sum")])], &[family])
+    };
+    let bare = |name| block(&[], &[map(&[("__name__", name)])], &[]);
+    let blocks = [declaring("old"), bare("a_count"), bare("b")];
+    let Both {
+        mut deriver,
+        mut metadata,
+        ..
+    } = Both::new(&endpoint(), Compression::Snappy);
+    let target = deriver.target(&target(1, &map(&[])));
+    let [before, after] = [blocks[0].clone(), declaring("new")].map(|seen| {
+        metadata.observe(&layout(&[whole(&seen)]));
+        metadata.end_round();
+        deriver.forget_references(&metadata.take_changed());
+        let id = |block| {
+            deriver
+                .references(block, &target, Some(&metadata))
+                .unwrap()
+                .id
+        };
+        blocks.each_ref().map(id)
+    });
+    assert_eq!(
+        [0, 1, 2].map(|at| before[at] == after[at]),
+        [true, false, true]
+    );
+}

@@ -226,20 +226,28 @@ fn differences(bytes: &[u8], old: usize, new: usize) -> u64 {
     let (Some(old), Some(new)) = (window(old), window(new)) else {
         return u64::MAX;
     };
-    let mut mask = 0;
-    let words = old.as_chunks::<8>().0.iter().zip(new.as_chunks::<8>().0);
-    for (index, (old, new)) in words.enumerate() {
-        let different = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
-        // Set the high bit of each non-zero byte, then gather these bits into one byte.
-        let high = (((different & LOW_BITS) + LOW_BITS) | different) & !LOW_BITS;
-        let bits = (high >> 7).wrapping_mul(0x0102_0408_1020_4080) >> 56;
-        mask |= bits << (8 * index);
-    }
-    mask
+    let parts = old.as_chunks().0.iter().zip(new.as_chunks().0).rev();
+    !parts.fold(0, |mask, (old, new)| {
+        mask << 16 | u64::from(equal_bytes(old, new))
+    })
 }
 
-/// A mask of the low seven bits of every byte.
-const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
+/// A mask with a bit set for each byte that is the same in both.
+#[inline(always)]
+fn equal_bytes(old: &[u8; 16], new: &[u8; 16]) -> u16 {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: x86-64 has SSE2, and both arrays have the 16 bytes that are loaded.
+    unsafe {
+        use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_loadu_si128, _mm_movemask_epi8};
+        let (old, new) = (
+            _mm_loadu_si128(old.as_ptr().cast()),
+            _mm_loadu_si128(new.as_ptr().cast()),
+        );
+        _mm_movemask_epi8(_mm_cmpeq_epi8(old, new)) as u16
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    (0..16).fold(0, |mask, at| mask | u16::from(old[at] == new[at]) << at)
+}
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use super::symbols::Symbols;
 use super::{TAG_HELP, TAG_METADATA, TAG_REFERENCES, TAG_SERIES, TAG_TYPE, TAG_UNIT};
 use crate::compress::sink::{Buffer, PART_LEN};
 use crate::encode::TargetLabels;
-use crate::encode::references::{FamilyTexts, References};
+use crate::encode::references::{FamilyTexts, References, next_reference};
 use ahash::AHashMap;
 use ringscrape_wal::definition::Id;
 
@@ -16,7 +16,7 @@ const VARINT_LEN_MAX: usize = 5;
 /// The most bytes of a series' tags, lengths and metadata.
 const FRAME_LEN_MAX: usize = 4 * (1 + VARINT_LEN_MAX) + 4;
 
-/// An encoded varint in the low bytes, and its length in the highest.
+/// One or two encoded varints in the low bytes, and their length in the highest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Varint(u64);
 
@@ -52,7 +52,8 @@ impl Varint {
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
     symbols: Symbols,
-    /// Where the numbers of a block begin, by the id of its `References`.
+    /// Where the numbers of a block begin, by the id of its `References`. Those of its labels follow
+    /// those of its texts.
     starts: AHashMap<Id, usize>,
     numbers: Vec<Varint>,
     /// The name and value of each label of the current target.
@@ -86,14 +87,16 @@ impl Numbers {
             self.starts.clear();
             self.numbers.clear();
         }
+        let len = references.texts() + references.pairs.len();
         let start = *self.starts.entry(references.id).or_insert_with(|| {
             let start = self.numbers.len();
-            (self.numbers).resize(start + references.texts(), Varint::UNKNOWN);
+            references.prefetch();
+            self.numbers.resize(start + len, Varint::UNKNOWN);
             start
         });
-        let numbers = &mut self.numbers[start..start + references.texts()];
+        let (numbers, pairs) = self.numbers[start..start + len].split_at_mut(references.texts());
         // The target's labels go first: every series refers to them, and small numbers are shorter.
-        for &(label, text) in &references.labels {
+        for &(label, index) in &references.labels {
             let missing = &mut [Varint::NONE; 2];
             let pair = self.target.get_mut(usize::from(label)).unwrap_or(missing);
             if pair[0] == Varint::UNKNOWN
@@ -101,11 +104,14 @@ impl Numbers {
             {
                 *pair = [name, value].map(|text| Varint::new(self.symbols.number(text)));
             }
+            let [text, _] = references.pairs[index as usize];
             numbers[text as usize..][..2].copy_from_slice(pair);
+            pairs[index as usize] = Varint::UNKNOWN;
         }
         BlockNumbers {
             references,
             numbers,
+            pairs,
             symbols: &mut self.symbols,
         }
     }
@@ -115,6 +121,7 @@ impl Numbers {
 pub(super) struct BlockNumbers<'a> {
     references: &'a References,
     numbers: &'a mut [Varint],
+    pairs: &'a mut [Varint],
     pub(super) symbols: &'a mut Symbols,
 }
 
@@ -128,11 +135,14 @@ impl BlockNumbers<'_> {
     /// Appends series `index`, with `sample[..len]` between its labels and its metadata.
     #[inline(always)]
     pub(super) fn put(&mut self, out: &mut Buffer, index: u32, (sample, len): (&[u8], usize)) {
-        let (texts, family) = self.references.entry(index);
-        let room = out.spare(FRAME_LEN_MAX + VARINT_LEN_MAX * texts.len() + len + PART_LEN);
+        let (mut labels, family) = self.references.entry(index);
+        let room = out.spare(FRAME_LEN_MAX + 2 * VARINT_LEN_MAX * labels.len() + len + PART_LEN);
         let mut at = HEAD_LEN;
-        for text in texts {
-            at = self.number(*text).put(room, at);
+        while let Some(pair) = next_reference(&mut labels) {
+            at = match self.pairs[pair] {
+                Varint::UNKNOWN => self.put_new_pair(room, at, pair),
+                known => known.put(room, at),
+            };
         }
         let labels_len = at - HEAD_LEN;
         match sample.first_chunk::<PART_LEN>() {
@@ -151,6 +161,18 @@ impl BlockNumbers<'_> {
             _ => at = put_long_head(room, at, labels_len),
         }
         out.advance(at);
+    }
+
+    /// Writes a label's two numbers, and keeps them together if they fit. Returns their end.
+    #[inline(never)]
+    fn put_new_pair(&mut self, room: &mut [u8], at: usize, pair: usize) -> usize {
+        let [name, value] = self.references.pairs[pair].map(|text| self.number(text));
+        if (1..8).contains(&(name.len() + value.len())) {
+            let shifted = value.0 << (8 * name.len());
+            self.pairs[pair] = Varint(name.0 + shifted + ((value.len() as u64) << 56));
+        }
+        let at = name.put(room, at);
+        value.put(room, at)
     }
 
     /// Writes the `metadata` field at `start` unless it is empty, and returns its end.
@@ -179,8 +201,7 @@ impl BlockNumbers<'_> {
 
     #[inline(never)]
     fn intern(&mut self, index: u32) -> Varint {
-        let (hash, text) = self.references.text(index);
-        let number = Varint::new(self.symbols.hashed(hash, text));
+        let number = Varint::new(self.symbols.number(self.references.text(index)));
         self.numbers[index as usize] = number;
         number
     }

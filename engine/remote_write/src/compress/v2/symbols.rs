@@ -62,7 +62,7 @@ impl Symbols {
     }
 
     /// Like `number`, with a precomputed hash.
-    pub(super) fn hashed(&mut self, hash: u64, text: &str) -> u32 {
+    fn hashed(&mut self, hash: u64, text: &str) -> u32 {
         if let Some(number) = self.numbers.get(&hash).copied() {
             let known = self.symbols[number as usize];
             if self.fields[known.start as usize..known.end as usize] == *text.as_bytes() {

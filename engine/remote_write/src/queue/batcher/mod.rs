@@ -413,8 +413,9 @@ impl Batcher {
 
     /// Frees the cache entries of blocks and targets that no longer exist, and outdated ones.
     pub(super) fn sweep(&mut self) {
-        if self.metadata.take_change() {
-            lock(&self.sharing.deriver).forget_references();
+        let changed = self.metadata.take_changed();
+        if !changed.is_empty() {
+            lock(&self.sharing.deriver).forget_references(&changed);
         }
         self.sharing.sweep();
         self.otlp.sweep();
