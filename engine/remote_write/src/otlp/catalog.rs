@@ -46,6 +46,7 @@ impl Series {
 }
 
 #[derive(Debug, Clone, Copy)]
+#[repr(Rust, packed(4))]
 pub(super) struct Set {
     /// The sum of the labels' hashes, which is the same in all blocks of a target.
     pub(super) hash: u64,
@@ -69,27 +70,20 @@ pub(super) struct Bound {
 #[derive(Debug, Clone, Default)]
 struct Texts {
     bytes: Vec<u8>,
-    ends: Vec<u32>,
+    /// Where each begins, and where the last one ends.
+    bounds: Vec<u32>,
 }
 
 impl Texts {
     fn push(&mut self, (name, value): (&str, &str)) -> u32 {
         put_attribute(&mut self.bytes, 1, name, value);
-        self.ends.push(self.bytes.len() as u32);
-        self.ends.len() as u32 - 1
-    }
-
-    /// An attribute with all that follows it, and its length.
-    #[inline]
-    fn get_wide(&self, index: usize) -> (&[u8], usize) {
-        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
-        let len = self.ends[index] - start;
-        (&self.bytes[start as usize..], len as usize)
+        self.bounds.extend(self.bounds.is_empty().then_some(0));
+        self.bounds.push(self.bytes.len() as u32);
+        self.bounds.len() as u32 - 2
     }
 
     fn get(&self, index: usize) -> &[u8] {
-        let (bytes, len) = self.get_wide(index);
-        &bytes[..len]
+        &self.bytes[self.bounds[index] as usize..self.bounds[index + 1] as usize]
     }
 }
 
@@ -159,7 +153,7 @@ impl Catalog {
         prefetch(&*self.sets);
         prefetch(&*self.bounds);
         prefetch(&*self.lists);
-        prefetch(&*self.texts.ends);
+        prefetch(&*self.texts.bounds);
         prefetch(&*self.texts.bytes);
     }
 
@@ -169,18 +163,26 @@ impl Catalog {
         self.names.iter().map(move |both| both.each_ref().map(text))
     }
 
-    #[inline]
+    /// Each attribute of a list with all that follows it, and its length.
+    #[inline(always)]
     fn list<'a>(
         &'a self,
         list: u32,
         target: &'a TargetAttributes,
     ) -> impl Iterator<Item = (&'a [u8], usize)> {
         let mut at = list as usize;
-        let mut next = move || get_varint(&self.lists, &mut at).expect("BUG: a list is cut short");
-        (0..next()).map(move |_| {
-            let label = next() as usize;
-            [&self.texts, &target.texts][label & 1].get_wide(label >> 1)
-        })
+        let count = get_varint(&self.lists, &mut at).expect("BUG: a list is cut short");
+        let both = [&self.texts, &target.texts].map(|own| (&own.bytes[..], &own.bounds[..]));
+        let lists = &self.lists[..];
+        (0..count).map(
+            #[inline(always)]
+            move |_| {
+                let label = get_varint(lists, &mut at).expect("BUG: a list is cut short") as usize;
+                let (bytes, bounds) = both[label & 1];
+                let (start, end) = (bounds[label >> 1], bounds[(label >> 1) + 1]);
+                (&bytes[start as usize..], (end - start) as usize)
+            },
+        )
     }
 
     /// Appends a list's attributes as this field.
@@ -220,7 +222,7 @@ impl Catalog {
             + size_of_val(&*self.sets)
             + size_of_val(&*self.bounds)
             + size_of_val(&*self.names)
-            + size_of_val(&*self.texts.ends)
+            + size_of_val(&*self.texts.bounds)
             + (self.spelled.len() + self.texts.bytes.len() + self.lists.len())
     }
 }

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const TARGET_INFO: &str = "target_info";
+/// Buffers are made ready for records of up to this size.
+const SAMPLES_RESERVED: usize = 1 << 13;
 
 /// What decides a record's points, apart from its labels.
 #[derive(Debug, Clone, Copy)]
@@ -28,11 +30,32 @@ pub(crate) struct Options {
     pub(crate) timestamp_ms_min: Option<i64>,
 }
 
+/// The emptied buffers of the latest record. New ones would each land in another gap of the heap,
+/// and keep all those in memory.
+#[derive(Debug, Default)]
+pub(crate) struct Buffers {
+    plan: Plan,
+    samples: Vec<(u32, Sample)>,
+}
+
+impl Buffers {
+    /// Keeps those of a plan that has been written, unless they are unusually large.
+    pub(crate) fn reuse(&mut self, mut plan: Plan) {
+        if plan.points.len() <= SAMPLES_RESERVED {
+            plan.points.clear();
+            plan.values.clear();
+            plan.heads.clear();
+            let spare = &mut self.plan;
+            (spare.points, spare.values, spare.heads) = (plan.points, plan.values, plan.heads);
+        }
+    }
+}
+
 /// Makes the points of a record. `relabelled` is as `template` in `encode::encode`.
 pub(crate) fn gather(
     (scrape, labels): (&Scrape, &TargetLabels),
     options: Options,
-    (kept, endings): (&mut Catalogs, &mut Endings),
+    (kept, endings, spare): (&mut Catalogs, &mut Endings, &mut Buffers),
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
 ) -> Plan {
     let target = TargetAttributes::new(labels);
@@ -63,11 +86,12 @@ pub(crate) fn gather(
         endings: endings.take(scrape.target.key, scrape.timestamp_ms),
         at_ms: scrape.timestamp_ms,
         bounds: Arc::default(),
-        plan: Plan::default(),
+        plan: std::mem::take(&mut spare.plan),
     };
+    gatherer.groups.samples = std::mem::take(&mut spare.samples);
     gatherer.reserve(positions(scrape) as usize);
     gatherer.read(scrape, &catalog_of_run);
-    gatherer.add_groups();
+    spare.samples = gatherer.add_groups();
     gatherer.add_resources();
     endings.put_back(scrape.target.key, gatherer.endings);
     let mut plan = gatherer.plan;
@@ -240,7 +264,7 @@ struct Gatherer<'a> {
 impl<'a> Gatherer<'a> {
     /// Makes room for a usual record of so many samples, because growing takes far longer.
     fn reserve(&mut self, samples: usize) {
-        let (names, samples) = (self.names.all.len(), samples.min(1 << 13));
+        let (names, samples) = (self.names.all.len(), samples.min(SAMPLES_RESERVED));
         self.known.metrics.reserve(names);
         self.plan.metrics.reserve(names);
         self.plan.heads.reserve(160 * names.min(samples));
@@ -396,7 +420,8 @@ impl<'a> Gatherer<'a> {
         self.add_point(sample, &[(0, sample)], kind, None).is_plain |= is_bucket;
     }
 
-    fn add_groups(&mut self) {
+    /// Returns their emptied buffer.
+    fn add_groups(&mut self) -> Vec<(u32, Sample)> {
         let (mut groups, mut lines) = (std::mem::take(&mut self.groups), Lines::default());
         if !groups.samples.is_sorted_by_key(|(index, _)| *index) {
             groups.samples.sort_by_key(|(index, _)| *index);
@@ -435,6 +460,9 @@ impl<'a> Gatherer<'a> {
             }
             self.add_point(named, group, (shape, false), lines.start_ms());
         }
+        groups.samples.clear();
+        groups.samples.shrink_to(SAMPLES_RESERVED);
+        groups.samples
     }
 
     /// Completes the point of `samples`, whose numbers have just been encoded. It has the name and

@@ -52,8 +52,9 @@ pub(super) fn attributes_field(data_field: u8) -> u8 {
 
 #[inline]
 pub(super) fn put_fixed(out: &mut Vec<u8>, field: u8, bits: u64) {
-    out.push(field << 3 | 1);
-    out.extend_from_slice(&bits.to_le_bytes());
+    let mut whole = [field << 3 | 1; 9];
+    whole[1..].copy_from_slice(&bits.to_le_bytes());
+    out.extend_from_slice(&whole);
 }
 
 pub(super) fn put_number(out: &mut Vec<u8>, field: u8, number: u64) {

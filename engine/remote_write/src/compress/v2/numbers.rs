@@ -52,8 +52,8 @@ impl Varint {
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
     symbols: Symbols,
-    /// Where the numbers of a block begin, by the id of its `References`. Those of its labels follow
-    /// those of its texts.
+    /// Where the numbers of a block begin, by the id of its `References`. Those of its labels
+    /// follow those of its texts.
     starts: AHashMap<Id, usize>,
     numbers: Vec<Varint>,
     /// The name and value of each label of the current target.

@@ -6,7 +6,7 @@ use super::open_batch::Added;
 use crate::encode::positions;
 use crate::otlp::catalog::Catalogs;
 use crate::otlp::endings::Endings;
-use crate::otlp::gather::{Options, gather};
+use crate::otlp::gather::{Buffers, Options, gather};
 use crate::otlp::plan::{Plan, Size};
 use crate::queue::Now;
 use crate::queue::causes::Cause;
@@ -27,6 +27,7 @@ type RecordKey = (Position, u64, i64);
 pub(super) struct Prepared {
     catalogs: Catalogs,
     endings: Endings,
+    buffers: Buffers,
     /// The records that did not fit into a batch, oldest first.
     begun: Vec<(RecordKey, Plan)>,
 }
@@ -47,6 +48,7 @@ impl Prepared {
     /// Frees what may be outdated.
     pub(super) fn sweep(&mut self) {
         self.begun.clear();
+        self.buffers = Buffers::default();
         self.catalogs.sweep();
         self.endings.sweep();
     }
@@ -78,7 +80,8 @@ impl Batcher {
                 help: self.endpoint.send_metadata,
                 timestamp_ms_min: sender.timestamp_ms_min(now),
             };
-            let kept = (&mut self.otlp.catalogs, &mut self.otlp.endings);
+            let otlp = &mut self.otlp;
+            let kept = (&mut otlp.catalogs, &mut otlp.endings, &mut otlp.buffers);
             gather((scrape, &target.labels), options, kept, &mut |block| {
                 deriver.block(block, &target)
             })
@@ -119,6 +122,7 @@ impl Batcher {
         let outcome = (counts, unsupported);
         self.count((scrape, from), (deriver, &target), outcome, sender, now);
         if is_last {
+            self.otlp.buffers.reuse(plan);
             return (ReadPoint::at(entry.end), counts.end - from);
         }
         if !self.open.is_empty() {

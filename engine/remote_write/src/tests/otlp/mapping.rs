@@ -330,7 +330,11 @@ fn an_untyped_bucket_counts_as_plain() {
     let mut plan = gather(
         (&record, &labels),
         options,
-        (&mut Default::default(), &mut Default::default()),
+        (
+            &mut Default::default(),
+            &mut Default::default(),
+            &mut Default::default(),
+        ),
         &mut |_| None,
     );
     let size = plan.measure(Size {
