@@ -18,6 +18,8 @@ const MATCH_LEN_MIN: usize = 6;
 /// every `1 << SKIP_LOG` literals in a row, one more position is passed over.
 const HASTY_LEN_MIN: usize = 12;
 const SKIP_LOG: u32 = 3;
+/// In haste, a match of this length at a repeated offset is taken without a look at another.
+const HASTY_LEN_ENOUGH: usize = 16;
 /// How much longer than one at a repeated offset a match has to be.
 const OFFSET_BYTES: usize = 2;
 /// A window whose capacity is above this is freed when a request uses only a quarter of it.
@@ -141,7 +143,8 @@ impl Search {
                     break;
                 }
             }
-            let is_likely = (source < at) & (source != from);
+            let is_enough = IS_HASTY && len >= HASTY_LEN_ENOUGH;
+            let is_likely = (source < at) & (source != from) & !is_enough;
             if is_likely && equal(source) >= MATCH_LEN_MIN {
                 let (of, end) = stretch_of(&self.stretches, source, window.len());
                 let own = common_len(&window[source..end], &window[at..]);
