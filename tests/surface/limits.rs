@@ -168,3 +168,19 @@ fn a_process_begins_with_the_shards_that_it_needs_and_can_afford() {
     let running = Running::start_command(Engine::Ringscrape, command, "{}").ready();
     assert_eq!(running.wait_for_metric("ringscrape_shards", &[], 1.0), 1.0);
 }
+
+#[test]
+#[ignore = "runs five agents for half a minute"]
+fn the_comparison_of_settings_verifies_the_samples_of_each() {
+    let arguments = "load compare --agent ringscrape --scenario company-settings --side-by-side \
+                     --targets 30 --scrape-interval 5s --warmup 10s --windows 1 --window-seconds 10";
+    let output = Command::new(ringscrape())
+        .args(arguments.split(' '))
+        .output()
+        .unwrap();
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && table.contains("| snappy 2.0 | OTLP |"),
+        "{table}"
+    );
+}

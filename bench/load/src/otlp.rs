@@ -1,5 +1,5 @@
-//! Translates the gauges and sums of an OTLP request to remote write 1.0, as a collector would, for
-//! the drills, whose receivers know only that.
+//! Translates an OTLP request to remote write 1.0, as a collector would, for the receivers that
+//! verify only that.
 
 use crate::protobuf::{Field, Reader};
 use crate::scheme::STALE_NAN;
@@ -10,7 +10,7 @@ const GZIP: [u8; 3] = [0x1f, 0x8b, 8];
 const PLAIN_BYTES_MAX: u32 = 128 << 20;
 
 /// The uncompressed `WriteRequest` for a body with gzip. Returns `None` for any other body, and if
-/// it has histograms or summaries.
+/// it has exponential histograms or summaries.
 pub fn as_remote_write(body: &[u8]) -> Option<Vec<u8>> {
     let len = u32::from_le_bytes(*body.strip_prefix(&GZIP)?.last_chunk()?);
     let (mut plain, mut out) = (vec![0; len.min(PLAIN_BYTES_MAX) as usize], Vec::new());
@@ -25,19 +25,48 @@ pub fn as_remote_write(body: &[u8]) -> Option<Vec<u8>> {
             _ => None,
         }));
         for metric in parts(resource, 2).flat_map(|scope| parts(scope, 2)) {
-            let name = (&b"__name__"[..], parts(metric, 1).next()?);
-            for point in parts(parts(metric, 5).chain(parts(metric, 7)).next()?, 1) {
-                let mut all = Vec::from_iter(labels(point, 7).chain([name]));
-                all.extend(&of_resource);
-                all.sort_unstable();
-                put(&mut out, 1, &series(&all, point)?);
+            let name = parts(metric, 1).next()?;
+            let histogram = parts(metric, 9).next();
+            let (attributes, flags) = if histogram.is_some() { (9, 10) } else { (7, 8) };
+            let data = histogram.or_else(|| parts(metric, 5).chain(parts(metric, 7)).next())?;
+            for point in parts(data, 1) {
+                let own = Vec::from_iter(labels(point, attributes).chain(of_resource.clone()));
+                let is_stale = number(point, flags).is_some_and(|flags| flags & 1 == 1);
+                let at_ms = number(point, 3)? / 1_000_000;
+                let samples = match histogram {
+                    Some(_) => histogram_samples(point),
+                    None => vec![("", None, number(point, 4).or(is_stale.then_some(0))?)],
+                };
+                for (suffix, bound, bits) in samples {
+                    let name = [name, suffix.as_bytes()].concat();
+                    let mut all = [&own[..], &[(&b"__name__"[..], &name[..])]].concat();
+                    all.extend(bound.iter().map(|bound| (&b"le"[..], bound.as_bytes())));
+                    all.sort_unstable();
+                    let bits = if is_stale { STALE_NAN } else { bits };
+                    put(&mut out, 1, &series(&all, bits, at_ms));
+                }
             }
         }
     }
     Some(out)
 }
 
-fn series(labels: &[(&[u8], &[u8])], point: &[u8]) -> Option<Vec<u8>> {
+/// For each series of a histogram's point, the end of its name, its `le` and its value's bits.
+fn histogram_samples(point: &[u8]) -> Vec<(&'static str, Option<String>, u64)> {
+    let words = |field| parts(point, field).flat_map(|packed| packed.as_chunks().0);
+    let bounds = words(7).map(|word| f64::from_le_bytes(*word).to_string());
+    let (mut samples, mut below) = (Vec::new(), 0.0_f64);
+    for (count, bound) in words(6).zip(bounds.chain(["+Inf".to_owned()])) {
+        below += u64::from_le_bytes(*count) as f64;
+        samples.push(("_bucket", Some(bound), below.to_bits()));
+    }
+    let count = number(point, 4).unwrap_or(0) as f64;
+    samples.extend(number(point, 5).map(|sum| ("_sum", None, sum)));
+    samples.push(("_count", None, count.to_bits()));
+    samples
+}
+
+fn series(labels: &[(&[u8], &[u8])], bits: u64, at_ms: u64) -> Vec<u8> {
     let (mut series, mut inner) = (Vec::new(), Vec::new());
     for (name, value) in labels {
         put(&mut inner, 1, name);
@@ -45,16 +74,10 @@ fn series(labels: &[(&[u8], &[u8])], point: &[u8]) -> Option<Vec<u8>> {
         put(&mut series, 1, &inner);
         inner.clear();
     }
-    let is_stale = number(point, 8).is_some_and(|flags| flags & 1 == 1);
-    let bits = if is_stale {
-        STALE_NAN
-    } else {
-        number(point, 4)?
-    };
     let mut sample = [&[0x09][..], &bits.to_le_bytes(), &[0x10]].concat();
-    put_varint(&mut sample, number(point, 3)? / 1_000_000);
+    put_varint(&mut sample, at_ms);
     put(&mut series, 2, &sample);
-    Some(series)
+    series
 }
 
 fn fields(message: &[u8], number: u64) -> impl Iterator<Item = Field<'_>> {

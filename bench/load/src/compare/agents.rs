@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::machine;
+use super::scenario::Setting;
 use crate::error::Error;
 
 /// A scraping program that can be benchmarked, such as ringscrape, Prometheus or vmagent.
@@ -11,6 +12,7 @@ pub(super) struct Agent {
     pub(super) name: String,
     /// The program's version, which the method `identify` fills in.
     pub(super) version: String,
+    pub(super) setting: Setting,
     program: PathBuf,
     arguments: Vec<String>,
 }
@@ -43,6 +45,7 @@ fn read(flag: &str) -> Result<Agent, Error> {
     let agent = |name: &str, program: &Path, arguments: &str| Agent {
         name: name.to_owned(),
         version: String::new(),
+        setting: Setting::Plain,
         program: program.to_owned(),
         arguments: arguments.split_whitespace().map(str::to_owned).collect(),
     };
@@ -84,6 +87,22 @@ fn built_in(program: &Path) -> Option<&'static str> {
 }
 
 impl Agent {
+    /// This agent once with each setting.
+    pub(super) fn with_each_setting(&self) -> Vec<Agent> {
+        let with = |(name, setting): (&str, Setting)| {
+            let mut agent = Agent {
+                name: name.to_owned(),
+                setting,
+                ..self.clone()
+            };
+            if setting == Setting::ManyCores {
+                agent.arguments.push("--shards.max=64".to_owned());
+            }
+            agent
+        };
+        Setting::ALL.map(with).into()
+    }
+
     pub(super) fn program(&self) -> &Path {
         &self.program
     }

@@ -9,11 +9,12 @@ use super::agents::Agent;
 use super::figures::{ColdStart, Run, Window};
 use super::log_cpu;
 use super::machine::CoreTimes;
+use super::scenario::Setting;
 use super::{CompareArgs, Planned};
 use crate::error::Error;
 use crate::fleet::{self, Fleet, FleetArgs};
 use crate::process::{self, Process};
-use crate::replay::Bodies;
+use crate::replay::{Bodies, Recording, company};
 use crate::sink::{Sink, SinkArgs, SinkReport};
 use crate::sys;
 
@@ -89,15 +90,27 @@ impl Bench {
             scrape_interval: fleet_args.scrape_interval,
             ..load.sink.clone()
         };
-        let start_sink = || Sink::verifying(&sink_args, bodies.map(|all| all.recording.clone()));
+        let expected = bodies.map(|all| match (&all.recording.company, agent.setting) {
+            (Some(company), Setting::Rules) => {
+                Arc::new(Recording::of_company(company.with_rules()))
+            }
+            _ => all.recording.clone(),
+        });
+        let start_sink = || Sink::verifying(&sink_args, expected.clone());
         let sink = start_sink()?;
         let second = load.second_endpoint.then(start_sink).transpose()?;
         let (config, scrape_config) = (dir.join("config.yml"), dir.join("scrape.yml"));
-        let mut text = fleet::config(&fleet_args, bodies, &file_sd, Some(&sink.url()));
+        let mut text = fleet::config(&fleet_args, bodies, &file_sd, None);
+        if agent.setting == Setting::Rules {
+            text.push_str(company::RULES);
+        }
+        text.push_str(&format!("remote_write:\n  - url: {}\n", sink.url()));
         if let Some(second) = &second {
             text.push_str(&format!("  - url: {}\n", second.url()));
         }
-        if load.remote_write_v2 {
+        if agent.setting == Setting::Otlp {
+            text.push_str("    protocol: otlp/http\n");
+        } else if load.remote_write_v2 || agent.setting == Setting::SecondVersion {
             // The remote write endpoint comes last in the configuration, so this line extends it.
             text.push_str("    protobuf_message: io.prometheus.write.v2.Request\n");
         }

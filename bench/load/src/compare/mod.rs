@@ -130,9 +130,12 @@ pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
             Choice::Generated(scenario) => scenario.plan(args),
             Choice::Replayed(replay) => real::plan(replay, name, &folders, &arguments)?,
             Choice::Aggregated(aggregation) => aggregation.plan(args),
-            Choice::Company => real::company(args),
+            Choice::Company | Choice::Settings => real::company(name, args),
         };
-        let mut agents = agents.clone();
+        let mut agents = match choice {
+            Choice::Settings => agents[0].with_each_setting(),
+            _ => agents.clone(),
+        };
         agents.retain(|agent| planned.rule.is_none() || !agent.program().ends_with("prometheus"));
         let results = compare(&planned, &agents, &arguments, &work_dir)?;
         let table = table::markdown(&planned.name, &planned.fleet, args.rounds, &results);

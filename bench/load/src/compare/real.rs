@@ -106,8 +106,8 @@ pub(super) fn plan(
 }
 
 /// Makes up a company, and prepares the bodies of its targets.
-pub(super) fn company(args: &CompareArgs) -> Planned {
-    output::note("company: preparing the targets' answers …");
+pub(super) fn company(name: String, args: &CompareArgs) -> Planned {
+    output::note(&format!("{name}: preparing the targets' answers …"));
     let company = Company::new(args.targets.unwrap_or(company::TARGETS));
     let mut fleet = FleetArgs {
         targets: company.seats(),
@@ -117,7 +117,7 @@ pub(super) fn company(args: &CompareArgs) -> Planned {
     };
     let bodies = Some(fleet.replay(Recording::of_company(company).into(), false));
     Planned {
-        name: Choice::Company.name(),
+        name,
         fleet,
         bodies,
         accept: args.accept.clone(),

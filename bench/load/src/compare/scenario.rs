@@ -65,6 +65,28 @@ pub(super) enum Aggregation {
     Total,
 }
 
+/// How one run of `company-settings` differs from the defaults.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Setting {
+    #[default]
+    Plain,
+    ManyCores,
+    Rules,
+    SecondVersion,
+    Otlp,
+}
+
+impl Setting {
+    /// Each with the name of its column.
+    pub(super) const ALL: [(&str, Self); 5] = [
+        ("plain", Self::Plain),
+        ("64-cores", Self::ManyCores),
+        ("rules", Self::Rules),
+        ("remote-write-2.0", Self::SecondVersion),
+        ("otlp", Self::Otlp),
+    ];
+}
+
 /// Any value of `--scenario`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
@@ -72,6 +94,8 @@ pub(super) enum Choice {
     Replayed(Replay),
     Aggregated(Aggregation),
     Company,
+    /// `Company` with each [`Setting`].
+    Settings,
 }
 
 impl Choice {
@@ -88,7 +112,7 @@ impl Choice {
         generated
             .chain(replayed)
             .chain(aggregated)
-            .chain([Self::Company])
+            .chain([Self::Company, Self::Settings])
     }
 
     /// The name on the command line, with its help.
@@ -100,6 +124,10 @@ impl Choice {
             Self::Company => Some(PossibleValue::new("company").help(
                 "About 920 targets of 150 programs with 875,000 series, scraped every 15s, while \
                  pods are replaced. --targets scales the nodes and services",
+            )),
+            Self::Settings => Some(PossibleValue::new("company-settings").help(
+                "Like `company`, for the first agent, which must be ringscrape: plain, with up to \
+                 64 shards, with four rules, with remote write 2.0 and with OTLP",
             )),
         };
         value.expect("BUG: a scenario has no command-line name")

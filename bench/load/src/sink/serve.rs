@@ -26,8 +26,8 @@ pub(super) struct SinkHandler {
     forced_down: Arc<AtomicBool>,
     verifier: Verifier,
     decompressor: Decompressor,
-    /// Request statistics, indexed by protocol.
-    used: [ProtocolUse; Protocol::ALL.len()],
+    /// Request statistics, indexed by protocol, and last those of OTLP.
+    used: Vec<ProtocolUse>,
     start_ns: u64,
     first_sample_ms: u64,
     posts: u64,
@@ -45,15 +45,19 @@ impl SinkHandler {
         verifier: Verifier,
         forced_down: Arc<AtomicBool>,
     ) -> SinkHandler {
+        let names = Protocol::ALL
+            .map(Protocol::name)
+            .into_iter()
+            .chain(["OTLP"]);
         SinkHandler {
             args: args.clone(),
             forced_down,
             verifier,
             decompressor: Decompressor::new(),
-            used: Protocol::ALL.map(|protocol| ProtocolUse {
-                protocol: protocol.name().to_owned(),
+            used: Vec::from_iter(names.map(|name| ProtocolUse {
+                protocol: name.to_owned(),
                 ..ProtocolUse::default()
-            }),
+            })),
             start_ns: wall_ns(),
             first_sample_ms: 0,
             posts: 0,
@@ -117,14 +121,23 @@ impl SinkHandler {
     /// Verifies a request and returns the headers for its response.
     fn store(&mut self, request: &Request<'_>) -> Result<String, Reply> {
         let refuse = |status, text: &str| Err(Reply::new(status, "text/plain", text.as_bytes()));
-        let protocol = Protocol::of(&request.headers);
+        let translated = crate::otlp::as_remote_write(request.body);
+        let protocol =
+            Protocol::of(&request.headers).or(translated.as_ref().map(|_| Protocol::Snappy1));
         let Some(protocol) = protocol.filter(|it| self.args.accept.contains(it)) else {
             return refuse(
                 "415 Unsupported Media Type",
                 "this content type or encoding is not accepted\n",
             );
         };
-        let plain = match self.decompressor.plain(protocol, request.body) {
+        let (plain, index) = match &translated {
+            Some(plain) => (Ok(&plain[..]), Protocol::ALL.len()),
+            None => (
+                self.decompressor.plain(protocol, request.body),
+                protocol as usize,
+            ),
+        };
+        let plain = match plain {
             Ok(plain) => plain,
             Err(reason) => {
                 self.verifier.count_bad_request();
@@ -150,7 +163,7 @@ impl SinkHandler {
         }
         self.requests += 1;
         self.wire_bytes += request.body.len() as u64;
-        let used = &mut self.used[protocol as usize];
+        let used = &mut self.used[index];
         used.requests += 1;
         used.samples += after.samples - before.samples;
         used.wire_bytes += request.body.len() as u64;

@@ -25,6 +25,7 @@ pub(super) struct Agent {
     pub(super) protocol: String,
     /// Whether the agent delivered any samples. If not, all figures are 0.
     pub(super) delivered: bool,
+    pub(super) samples_per_second: f64,
     pub(super) cpu_seconds_per_million: f64,
     /// The share of the CPU time that threads other than shards used, if the agent has shards.
     pub(super) outside_shards: Option<f64>,
@@ -108,6 +109,7 @@ fn agent(value: &Value) -> Option<Agent> {
         version: text("version")?,
         protocol: text("protocol")?,
         delivered: number("samples_per_second")? > 0.0,
+        samples_per_second: number("samples_per_second")?,
         cpu_seconds_per_million: number("cpu_seconds_per_million")?,
         outside_shards: number("outside_shards"),
         anonymous_mib: number("anonymous_mib")?,

@@ -109,23 +109,59 @@ pub(super) fn section(
         };
         out += &row(title, &|a| highest_rate(results, a));
     }
+    let (settings, others): (Vec<_>, Vec<_>) = others
+        .iter()
+        .partition(|load| load.name == "company-settings");
+    out.extend(settings.iter().map(|load| of_settings(&load.agents)));
     if !others.is_empty() {
-        out += "\nCPU-seconds per million samples / anonymous bytes per series of other loads:\n\n";
+        out += "\nCPU-seconds per million samples / anonymous bytes per series / wire bytes per sample / \
+                disk bytes per sample, of other loads:\n\n";
         out += &head;
     }
     for load in others {
-        out += &row(&load.name, &|a| cpu_and_memory(&load.agents, &a.title()));
+        out += &row(&load.name, &|a| summary(&load.agents, &a.title()));
     }
     out
 }
 
-fn cpu_and_memory(agents: &[Agent], title: &str) -> String {
+/// The table of what each setting costs, as multiples of the first. Rules drop samples, so it
+/// compares what is used in a second, and not for a sample.
+fn of_settings(runs: &[Agent]) -> String {
+    let mut out = "\n| ringscrape on this fleet, as multiples of its defaults | CPU | memory | wire bytes |\n\
+         |---|---:|---:|---:|\n".to_owned();
+    let figures: [fn(&Agent) -> f64; 3] = [
+        |run| run.cpu_seconds_per_million * run.samples_per_second,
+        |run| run.anonymous_mib,
+        |run| run.wire_bytes_per_sample * run.samples_per_second,
+    ];
+    for run in runs.iter().skip(1) {
+        let title = match &*run.name {
+            "64-cores" => "up to 64 shards, as on a host with 64 cores",
+            "rules" => "four usual `metric_relabel_configs`",
+            "remote-write-2.0" => "remote write 2.0 with snappy",
+            "otlp" => "OTLP with gzip",
+            other => other,
+        };
+        let cells = figures.map(|of| match run.delivered && run.missing_or_wrong == 0.0 {
+            true => format!("{:.2}", of(run) / of(&runs[0])),
+            false => FAILED.to_owned(),
+        });
+        out += &format!("| {title} | {} |\n", cells.join(" | "));
+    }
+    out
+}
+
+fn summary(agents: &[Agent], title: &str) -> String {
     match agents.iter().find(|agent| agent.title() == title) {
         None => "not measured".to_owned(),
         Some(agent) if !agent.delivered => FAILED.to_owned(),
         Some(agent) => {
             let memory = thousands(agent.anonymous_bytes_per_series);
-            format!("{:.2} / {memory}", agent.cpu_seconds_per_million)
+            let (wire, disk) = (agent.wire_bytes_per_sample, agent.disk_bytes_per_sample);
+            format!(
+                "{:.2} / {memory} / {wire:.1} / {disk:.1}",
+                agent.cpu_seconds_per_million
+            )
         }
     }
 }
@@ -148,6 +184,21 @@ fn highest_rate(saturation: &Value, agent: &Agent) -> String {
 mod tests {
     use super::super::record;
     use super::*;
+
+    #[test]
+    fn a_setting_is_compared_with_the_first_by_what_it_uses_in_a_second() {
+        let mut content = crate::cost::tests::fixture();
+        let load = &mut content["scenarios"][1];
+        load["scenario"] = "company-settings".into();
+        load["agents"][1]["gaps"] = 1.into();
+        load["agents"][2]["name"] = "otlp".into();
+        load["agents"][2]["samples_per_second"] = 2_500.into();
+        let text = section(&record::read(&content).unwrap(), "", "", None);
+        assert!(
+            text.ends_with("| failed |\n| OTLP with gzip | 2.00 | 4.00 | 2.00 |\n"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn every_row_has_a_cell_for_each_agent() {

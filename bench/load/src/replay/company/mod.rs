@@ -7,6 +7,7 @@
 //! few seats of services to new targets, and replaces as many pods on the cluster's own pages.
 
 mod pages;
+mod rules;
 mod value;
 mod words;
 
@@ -16,6 +17,7 @@ use super::host::target_labels;
 use super::template::identity;
 use crate::gofloat::write_go_g;
 use pages::{Line, NODE_PODS, Out, Pod, Program};
+pub(crate) use rules::RULES;
 pub(crate) use value::Value;
 use words::Dice;
 
@@ -40,11 +42,14 @@ enum Page {
     Proxy(u64),
 }
 
+#[derive(Clone)]
 pub(crate) struct Company {
     /// The job and the page of each seat. Those that rollouts change are last.
     seats: Vec<(String, Page)>,
     first_service: u32,
     nodes: u64,
+    /// Whether labels and series are given as they are after `RULES`.
+    has_rules: bool,
 }
 
 fn program(
@@ -112,6 +117,15 @@ impl Company {
             seats,
             first_service,
             nodes,
+            has_rules: false,
+        }
+    }
+
+    /// The company as a receiver sees it after `RULES`.
+    pub(crate) fn with_rules(&self) -> Company {
+        Company {
+            has_rules: true,
+            ..self.clone()
         }
     }
 
@@ -147,7 +161,7 @@ impl Company {
     pub(crate) fn labels(&self, target: u32) -> Vec<(&'static str, String)> {
         let job = &self.seats[self.seat(target) as usize].0;
         let [instance, ..] = target_labels(target, job);
-        vec![
+        let mut labels = vec![
             ("instance", instance),
             ("job", job.clone()),
             ("namespace", job.split('-').take(1).collect()),
@@ -156,8 +170,9 @@ impl Company {
                 format!("{job}-{}", Dice::new(&[target.into()]).hex(5)),
             ),
             ("service", job.clone()),
-            ("endpoint", "http".to_owned()),
-        ]
+        ];
+        labels.extend((!self.has_rules).then(|| (rules::DROPPED_LABEL, "http".to_owned())));
+        labels
     }
 
     pub(crate) fn is_stamped(&self, target: u32) -> bool {
@@ -253,8 +268,15 @@ impl Company {
                 let all = added
                     .chain(own.iter().copied())
                     .chain([("__name__", name), EXTERNAL_LABEL]);
+                let mut all = Vec::from_iter(all);
+                if self.has_rules && !rules::apply(&mut all) {
+                    return;
+                }
                 series.push((
-                    identity(all.map(|(name, value)| (name.as_bytes(), value.as_bytes()))),
+                    identity(
+                        all.iter()
+                            .map(|(name, value)| (name.as_bytes(), value.as_bytes())),
+                    ),
                     value,
                 ));
             }
