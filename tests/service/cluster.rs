@@ -104,6 +104,13 @@ fn each_change_is_effective_on_all_nodes_within_two_seconds() {
     wait::until_some("one node has all of it", LIMIT, || {
         (is_effective(&nodes, "a", "jb")? == 1).then_some(())
     });
+    let lists_it = |node: &&Running| {
+        let list = node.send("GET", "/agent/api/v1/metrics/instances", "");
+        list.text().contains("\"a\"")
+    };
+    wait::until_true("only that node lists it", LIMIT, || {
+        nodes.iter().filter(lists_it).count() == 1
+    });
     receiver.set_unavailable(true);
     wait::until_true("every node shows the owner's error", LIMIT, || {
         let error = |node: &Running| Some(status(node.address, "a")?["receiver_error"].to_string());

@@ -10,30 +10,35 @@ use crate::{Context, Query, TargetStatus, json};
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
+use ringscrape_service::status::NodeConfig;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-/// The configurations that run on this node, by name, each with its jobs.
-async fn running(context: &Context) -> Result<Vec<(String, Vec<String>)>, Refusal> {
+/// The configurations that this node has accepted, by name.
+async fn running(context: &Context) -> Result<Vec<(String, NodeConfig)>, Refusal> {
     let question = |answer| Query::Configs {
         names: None,
         answer,
     };
     let configs = ask(context, question).await?.configs.into_iter();
     let running = configs.filter(|(_, config)| config.refusals.is_empty());
-    Ok(running.map(|(name, config)| (name, config.jobs)).collect())
+    Ok(running.collect())
 }
 
 pub(super) async fn instances(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     reads::may_read(&context, &parts).await?;
-    let names = running(&context).await?.into_iter().map(|(name, _)| name);
+    let (cluster, _) = ask(&context, Query::Cluster).await?;
+    let mut configs = running(&context).await?;
+    // Every node of a cluster has all configurations, but may own no target of one.
+    configs.retain(|(_, config)| !cluster.enabled || config.targets > 0);
+    let names = configs.into_iter().map(|(name, _)| name);
     Ok(answers::data(&names.collect::<Vec<_>>()))
 }
 
 pub(super) async fn targets(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
     reads::may_read(&context, &parts).await?;
     let mut instances = HashMap::new();
-    for (name, jobs) in running(&context).await? {
+    for (name, NodeConfig { jobs, .. }) in running(&context).await? {
         instances.extend(jobs.into_iter().map(|job| (job, name.clone())));
     }
     let view = ask(&context, Query::Targets).await?;

@@ -56,7 +56,7 @@ pub(crate) struct ConfigSyncArguments {
     check: bool,
     /// Owner label for the synced configurations.
     ///
-    /// Configurations with another owner are never replaced or deleted.
+    /// Configurations with another owner are never replaced, and only --delete-others deletes them.
     #[arg(
         long,
         value_name = "LABEL",
@@ -67,6 +67,11 @@ pub(crate) struct ConfigSyncArguments {
     /// Replace and adopt configurations without an owner, such as those stored through the API.
     #[arg(long)]
     take_over: bool,
+    /// Delete every configuration that has no file, whoever owns it, as agentctl does.
+    ///
+    /// All configurations then count as managed for --allow-empty and --allow-mass-delete.
+    #[arg(long)]
+    delete_others: bool,
     /// Allow an empty directory, which deletes all managed configurations.
     #[arg(long)]
     allow_empty: bool,
@@ -121,6 +126,7 @@ fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<E
     let (stored, revision) = client.list()?;
     let allowed = Allowed {
         take_over: arguments.take_over,
+        delete_others: arguments.delete_others,
         empty: arguments.allow_empty,
         mass_delete: arguments.allow_mass_delete,
     };

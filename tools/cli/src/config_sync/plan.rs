@@ -15,6 +15,7 @@ const NAMED_MAX: usize = 5;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Allowed {
     pub(super) take_over: bool,
+    pub(super) delete_others: bool,
     pub(super) empty: bool,
     pub(super) mass_delete: bool,
 }
@@ -40,10 +41,8 @@ impl Plan {
     ) -> Self {
         let by_name: BTreeMap<&str, &ConfigView> =
             stored.iter().map(|one| (one.name.as_str(), one)).collect();
-        let managed: Vec<&ConfigView> = stored
-            .iter()
-            .filter(|one| one.managed_by == label)
-            .collect();
+        let is_managed = |one: &&ConfigView| allowed.delete_others || one.managed_by == label;
+        let managed: Vec<&ConfigView> = stored.iter().filter(is_managed).collect();
         let gone: Vec<&ConfigView> = managed
             .iter()
             .copied()
@@ -55,7 +54,7 @@ impl Plan {
         };
         let unmanaged = |name: &&String| owner_of(name) == Some("");
 
-        let others = stored.iter().filter(|one| one.managed_by != label);
+        let others = stored.iter().filter(|one| !is_managed(one));
         let left_running = others
             .filter(|one| !files.contains_key(&one.name))
             .map(|one| (one.name.clone(), one.managed_by.clone()))
@@ -195,6 +194,19 @@ mod tests {
         assert_eq!((seen, plan.refusals.len()), (wanted.to_vec(), 0));
         assert!(plan.left_running.keys().eq(["c", "d"]));
         assert_eq!(plan.batch.managed_by.as_deref(), Some("me"));
+    }
+
+    #[test]
+    fn those_of_others_are_deleted_on_request_under_the_same_safeguards() {
+        let have = [("a", "me"), ("b", "me"), ("c", "other"), ("d", "")];
+        let allowed = Allowed {
+            delete_others: true,
+            ..Allowed::default()
+        };
+        let half = plan(&["a", "b"], &have, allowed);
+        assert_eq!(deleted(&half), ["c", "d"]);
+        assert!(half.refusals.is_empty() && half.left_running.is_empty());
+        assert!(plan(&["a"], &have, allowed).refusals[0].contains("3 of 4"));
     }
 
     #[test]

@@ -190,6 +190,17 @@ impl Api {
                         };
                         drop(answer.send(view));
                     }
+                    Query::Cluster(answer) => {
+                        let fleet = crate::cluster::Fleet {
+                            me: "a".into(),
+                            now_ms: 0,
+                            targets: Vec::new(),
+                            timeline: None,
+                            local_jobs: Default::default(),
+                            peers: None,
+                        };
+                        drop(answer.send((crate::cluster::status::unclustered(&fleet), fleet)));
+                    }
                     other => panic!("{other:?}"),
                 }
             }
