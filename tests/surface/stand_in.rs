@@ -121,3 +121,19 @@ fn routes_and_metrics_are_those_of_an_agent() {
     assert_eq!(running.metric("prometheus_ready", &[]), 1.0);
     running.wait_for_metric("prometheus_agent_samples_appended_total", &["float"], 6.0);
 }
+
+#[test]
+fn its_json_log_has_the_keys_of_prometheus_and_that_of_run_keeps_its_own() {
+    let dir = ringscrape_tests::files::temp_dir();
+    let flags = [
+        "run",
+        "--log.format=json",
+        "--storage.agent.no-lockfile",
+        "--config.file=none",
+    ];
+    for (from, keys) in [(0, ["timestamp", "message"]), (1, ["time", "msg"])] {
+        let log = ringscrape_tests::command::run(cli(&flags[from..]).current_dir(&dir)).stderr;
+        let line: serde_json::Value = serde_json::from_str(log.lines().next().unwrap()).unwrap();
+        assert!(keys.iter().all(|key| line[key].is_string()), "{log}");
+    }
+}

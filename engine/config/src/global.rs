@@ -118,7 +118,7 @@ pub(crate) const CONVERT_CLASSIC: Key = key(
 )
 .doc(
     "Whether classic histograms become [native ones with custom \
-     buckets](scraping.md#histograms), which only remote write 2.0 can send. For one target: \
+     buckets](scraping.md#histograms), which remote write 1.0 cannot send. For one target: \
      label `__convert_classic_histograms_to_nhcb__`.",
 );
 pub(crate) const FAILURE_LOG: Key = key("scrape_failure_log_file", "path", "none").doc(

@@ -65,6 +65,8 @@ pub use model::*;
 pub use reference::reference;
 pub use settings_hash::{endpoint_hash, settings_hash};
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
+#[doc(hidden)]
+pub use web::read_with_skipped as read_web_with_skipped;
 pub use web::{cost, read as read_web};
 #[doc(hidden)]
 pub use {

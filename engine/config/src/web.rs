@@ -44,12 +44,13 @@ pub(crate) const TLS_SERVER: Section = Section::new(
         key("key", "text", "none").doc("Inline PEM, instead of `key_file`."),
         key(
             "client_auth_type",
-            "`NoClientCert`, `VerifyClientCertIfGiven` or `RequireAndVerifyClientCert`",
+            "`NoClientCert`, `RequestClientCert`, `VerifyClientCertIfGiven` or \
+             `RequireAndVerifyClientCert`",
             "`NoClientCert`",
         )
         .doc(
-            "Whether clients must present a certificate. Go's other types are refused, because \
-             they do not verify it.",
+            "Whether clients must present a certificate. `RequestClientCert` admits everybody, \
+             and acts as `NoClientCert`.",
         ),
         key("client_ca_file", "path", "none").doc("The CAs that sign client certificates, in PEM."),
         key("client_ca", "text", "none").doc("Inline PEM, instead of `client_ca_file`."),
@@ -57,7 +58,8 @@ pub(crate) const TLS_SERVER: Section = Section::new(
             "A client's certificate must have one of these as DNS name, mail address, URI or IP \
              address. With `RequireAndVerifyClientCert` only.",
         ),
-        key("min_version", "`TLS12` or `TLS13`", "`TLS12`").doc("The oldest TLS version."),
+        key("min_version", "`TLS10` to `TLS13`", "`TLS12`")
+            .doc("The oldest TLS version; versions before 1.2 are never used."),
         key("max_version", "`TLS12` or `TLS13`", "`TLS13`").doc("The newest TLS version."),
         key("cipher_suites", "list of names as in Go", "all").doc(
             "TLS 1.2 suites in order of preference. Only those with ECDHE and AES-GCM or ChaCha20 \
@@ -99,14 +101,11 @@ const CLIENT_AUTH: &[(ClientAuth, &str)] = &[
     (ClientAuth::None, "NoClientCert"),
     (ClientAuth::IfGiven, "VerifyClientCertIfGiven"),
     (ClientAuth::Required, "RequireAndVerifyClientCert"),
+    (ClientAuth::None, "RequestClientCert"),
 ];
 
-/// Values of `client_auth_type` that ask for a certificate without verifying it.
-const UNVERIFIED: &[&str] = &[
-    "RequestClientCert",
-    "RequireAnyClientCert",
-    "RequireClientCert",
-];
+/// Values of `client_auth_type` that require a certificate without verifying it.
+const UNVERIFIED: &[&str] = &["RequireAnyClientCert", "RequireClientCert"];
 
 const VERSIONS: &[(TlsVersion, &str)] =
     &[(TlsVersion::Tls12, "TLS12"), (TlsVersion::Tls13, "TLS13")];
@@ -130,6 +129,9 @@ const CURVES: &[(NamedGroup, &str)] = &[
     (NamedGroup::X25519, "X25519"),
 ];
 
+/// Parts of the names of the curves and suites that only Go has.
+const ONLY_IN_GO: [&str; 3] = ["CurveP521", "_CBC_SHA", "TLS_RSA_WITH_AES_"];
+
 /// The cost of a bcrypt hash.
 ///
 /// # Errors
@@ -147,21 +149,34 @@ pub fn cost(hash: &str) -> Result<u32, String> {
 /// # Errors
 /// Fails with all problems found if the text is not YAML or has invalid settings.
 pub fn read(path: &Path, text: &str) -> Result<WebSettings, ConfigError> {
+    read_with_skipped(path, text).map(|(settings, _)| settings)
+}
+
+/// Also returns the values that Prometheus would use, and that are skipped here. Skipping them
+/// admits no client that Prometheus would refuse.
+///
+/// # Errors
+/// As for `read_web`.
+pub fn read_with_skipped(
+    path: &Path,
+    text: &str,
+) -> Result<(WebSettings, Vec<String>), ConfigError> {
+    let mut skipped = Vec::new();
     let in_file = |problems| ConfigError::new(path, problems);
     let root = parse_yaml(text).map_err(in_file)?;
     let problems = Problems::default();
     let file = Fields::new(&root, &WEB, &problems);
     let folder = path.parent().unwrap_or(Path::new(""));
     let settings = WebSettings {
-        tls: tls(&file, folder),
+        tls: tls(&file, folder, &mut skipped),
         headers: headers(&file),
         users: users(&file),
     };
     problems.finish().map_err(in_file)?;
-    Ok(settings)
+    Ok((settings, skipped))
 }
 
-fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
+fn tls(file: &Fields<'_>, folder: &Path, skipped: &mut Vec<String>) -> Option<TlsSettings> {
     // An empty mapping means plain HTTP.
     let is_empty = match &file.node("tls_server_config")?.value {
         Value::Null => true,
@@ -173,7 +188,15 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
     }
     let fields = file.subsection("tls_server_config", &TLS_SERVER);
     let client_auth = client_auth(&fields);
-    let client_authorities = pem(&fields, "client_ca_file", "client_ca", folder);
+    let mut client_authorities = pem(&fields, "client_ca_file", "client_ca", folder);
+    let mut skips = |key, values: &[&str]| {
+        let found = fields.text(key).filter(|text| values.contains(text));
+        skipped.extend(found.map(str::to_owned));
+        found.is_some()
+    };
+    if skips("client_auth_type", &["RequestClientCert"]) {
+        client_authorities = None;
+    }
     match (client_auth, &client_authorities) {
         (ClientAuth::None, Some(_)) => {
             let message = "`client_ca_file` without a `client_auth_type`: give \
@@ -193,14 +216,17 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
     if fields.list("client_allowed_sans").is_some() && allowed_sans.is_empty() {
         fields.refuse("client_allowed_sans", "`client_allowed_sans` is empty");
     }
-    let version_min = version(&fields, "min_version").unwrap_or(TlsVersion::Tls12);
+    let version_min = match skips("min_version", &["TLS10", "TLS11"]) {
+        true => TlsVersion::Tls12,
+        false => version(&fields, "min_version").unwrap_or(TlsVersion::Tls12),
+    };
     let version_max = version(&fields, "max_version").unwrap_or(TlsVersion::Tls13);
     if version_min > version_max {
         fields.refuse("min_version", "`min_version` is newer than `max_version`");
     }
-    let cipher_suites = cipher_suites(&fields, version_max);
+    let cipher_suites = cipher_suites(&fields, version_max, skipped);
     let hint = "this curve is not supported";
-    let curves = named(&fields, "curve_preferences", CURVES, hint);
+    let curves = named(&fields, "curve_preferences", CURVES, hint, skipped);
     let certificate = pem(&fields, "cert_file", "cert", folder);
     let key = pem(&fields, "key_file", "key", folder);
     for (name, found) in [("cert_file", &certificate), ("key_file", &key)] {
@@ -222,14 +248,18 @@ fn tls(file: &Fields<'_>, folder: &Path) -> Option<TlsSettings> {
     })
 }
 
-fn cipher_suites(fields: &Fields<'_>, version_max: TlsVersion) -> Vec<CipherSuite> {
+fn cipher_suites(
+    fields: &Fields<'_>,
+    version_max: TlsVersion,
+    skipped: &mut Vec<String>,
+) -> Vec<CipherSuite> {
     let name = |suite: &CipherSuite| suite.as_str().unwrap_or_default();
     // Go's names for cipher suites begin with `TLS_` where those of rustls begin with `TLS13_`, and
     // are otherwise equal.
     let go_names = SUITES.map(|suite| name(&suite).replace("TLS13_", "TLS_"));
     let known = Vec::from_iter(SUITES.into_iter().zip(go_names.iter().map(String::as_str)));
     let hint = "only suites with ECDHE and an AEAD are supported";
-    let suites = named(fields, "cipher_suites", &known, hint);
+    let suites = named(fields, "cipher_suites", &known, hint, skipped);
     let are_all_tls13 = suites.iter().all(|suite| name(suite).starts_with("TLS13_"));
     if version_max == TlsVersion::Tls12 && !suites.is_empty() && are_all_tls13 {
         fields.refuse("cipher_suites", "`cipher_suites` has no suite for TLS 1.2");
@@ -277,11 +307,21 @@ fn version(fields: &Fields<'_>, name: &'static str) -> Option<TlsVersion> {
 }
 
 /// Looks up each string of the list `name` in `known`, and reports unknown ones with `hint`.
-fn named<T: Copy>(fields: &Fields<'_>, name: &str, known: &[(T, &str)], hint: &str) -> Vec<T> {
+/// Those that only Go has are skipped, unless none would be left.
+fn named<T: Copy>(
+    fields: &Fields<'_>,
+    name: &str,
+    known: &[(T, &str)],
+    hint: &str,
+    skipped: &mut Vec<String>,
+) -> Vec<T> {
     let texts = fields.texts(name).unwrap_or_default();
+    let has_known = texts.iter().any(|text| pick(text, known).is_some());
     let found = texts.iter().filter_map(|text| {
         let found = pick(text, known);
-        if found.is_none() {
+        if has_known && ONLY_IN_GO.iter().any(|part| text.contains(part)) {
+            skipped.push(text.clone());
+        } else if found.is_none() {
             let known = one_of(known.iter().map(|(_, name)| *name));
             fields.refuse(name, format!("`{name}`: {text:?}: {hint}; give {known}"));
         }

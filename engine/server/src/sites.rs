@@ -4,7 +4,7 @@ use super::certificates::{self, PemFiles};
 use super::figures::{Figures, FiguresNow};
 use super::passwords::{Passwords, Verdict};
 use axum::http::{HeaderName, HeaderValue};
-use ringscrape_config::read_web;
+use ringscrape_config::read_web_with_skipped;
 use ringscrape_config::text;
 use ringscrape_config::web_settings::{Pem, TlsSettings, WebSettings};
 use ringscrape_runtime::clock;
@@ -33,6 +33,8 @@ pub struct Site {
     /// Password hashes by user name. If empty, no password is required.
     pub users: BTreeMap<String, String>,
     certificate_expires_s: Option<i64>,
+    /// The unsupported values of `tls_server_config`.
+    skipped: Vec<String>,
 }
 
 /// The current web configuration, and the state for reloading it.
@@ -60,6 +62,7 @@ struct PollState {
 /// The parsed web configuration and the PEM files that it names.
 struct WebFiles {
     settings: WebSettings,
+    skipped: Vec<String>,
     pem_files: Option<PemFiles>,
 }
 
@@ -84,7 +87,8 @@ impl WebFiles {
             digest.update(bytes);
         };
         note(text.as_bytes());
-        let settings = read_web(path, &text).map_err(|error| error.to_string())?;
+        let (settings, skipped) =
+            read_web_with_skipped(path, &text).map_err(|error| error.to_string())?;
         let pem_files = settings.tls.as_ref().map(read_pem_files).transpose()?;
         if let Some(pem_files) = &pem_files {
             note(&pem_files.certificate);
@@ -93,6 +97,7 @@ impl WebFiles {
         }
         Ok(Self {
             settings,
+            skipped,
             pem_files,
         })
     }
@@ -100,6 +105,7 @@ impl WebFiles {
     fn into_site(self) -> Result<Site, String> {
         let mut site = Site {
             users: self.settings.users,
+            skipped: self.skipped,
             ..Site::default()
         };
         for (name, value) in &self.settings.headers {
@@ -136,6 +142,9 @@ impl Site {
     }
 
     fn warn(&self) {
+        for value in &self.skipped {
+            warn!(value, "tls_server_config: skipping what is not supported");
+        }
         if !self.users.is_empty() && !self.has_tls() {
             warn!("basic_auth_users without tls_server_config: passwords are sent in clear text");
         }

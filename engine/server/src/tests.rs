@@ -110,16 +110,34 @@ fn what_cannot_be_used_is_named_with_what_to_do() {
         ("client_auth_type: RequireAnyClientCert", "verifies none"),
         ("client_auth_type: x", "one of NoClientCert"),
         ("client_allowed_sans: [a]", &format!("needs `{verify}`")),
-        ("min_version: TLS10", "give TLS12"),
+        ("max_version: TLS10", "give TLS12"),
         ("min_version: TLS13, max_version: TLS12", "newer than"),
         (
             "cipher_suites: [TLS_RSA_WITH_AES_128_CBC_SHA]",
             "only suites with ECDHE",
         ),
+        ("curve_preferences: [X25519, CurveP265]", "CurveP384"),
         ("curve_preferences: [CurveP521]", "CurveP384"),
     ] {
         refused(&tls(&format!("cert_file: a, key_file: b, {keys}")), part);
     }
+}
+
+#[test]
+fn what_only_prometheus_has_is_skipped_if_that_admits_nobody_else() {
+    let text = "tls_server_config: {cert_file: a, key_file: b, client_ca_file: c,
+        client_auth_type: RequestClientCert, min_version: TLS10,
+        curve_preferences: [CurveP521, X25519],
+        cipher_suites: [TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA, TLS_AES_128_GCM_SHA256]}";
+    let (web, skipped) = ringscrape_config::read_web_with_skipped(Path::new("w"), text).unwrap();
+    let expected = "RequestClientCert TLS10 TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA CurveP521";
+    assert_eq!(skipped.join(" "), expected);
+    let tls = web.tls.unwrap();
+    assert_eq!(
+        (tls.client_auth, tls.client_authorities),
+        (ClientAuth::None, None)
+    );
+    assert_eq!((tls.curves.len(), tls.cipher_suites.len()), (1, 1));
 }
 
 #[tokio::test]

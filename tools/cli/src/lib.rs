@@ -63,7 +63,11 @@ pub fn main() -> ExitCode {
     match cli.command {
         Command::Run(arguments) => {
             panics::end_the_process();
-            logging::start(arguments.log_level, arguments.log_format);
+            logging::start(
+                arguments.log_level,
+                arguments.log_format,
+                filtered.stands_in,
+            );
             for note in filtered.notes.iter().map(String::as_str).chain(warning) {
                 tracing::warn!("{note}");
             }

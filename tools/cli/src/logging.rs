@@ -14,12 +14,20 @@ struct LossyStderr {
     /// Whether to escape the control characters that a format leaves, as JSON does with U+009B.
     /// The human format cannot be escaped here, because it has colours.
     escapes: bool,
+    /// Whether to give JSON the keys of Prometheus, which the formatter has no setting for.
+    renames: bool,
 }
 
 impl Write for LossyStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut text = String::from_utf8_lossy(line);
+        if self.renames {
+            // Quotes within values are escaped, so only keys can match.
+            let timed = text.replacen(r#"{"timestamp":"#, r#"{"time":"#, 1);
+            text = timed.replacen(r#","message":"#, r#","msg":"#, 1).into();
+        }
         let _ = match self.escapes {
-            true => io::stderr().write_all(shown::lines(&String::from_utf8_lossy(line)).as_bytes()),
+            true => io::stderr().write_all(shown::lines(&text).as_bytes()),
             false => io::stderr().write_all(line),
         };
         Ok(line.len())
@@ -42,8 +50,8 @@ impl FormatFields<'_> for EscapedFields {
     }
 }
 
-/// Installs the process's logger.
-pub(crate) fn start(level: LogLevel, format: LogFormat) {
+/// Installs the process's logger. One that `stands_in` for Prometheus keeps its keys.
+pub(crate) fn start(level: LogLevel, format: LogFormat, stands_in: bool) {
     let level = match level {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Info => LevelFilter::INFO,
@@ -62,10 +70,11 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) {
         ("h2", LevelFilter::INFO),
     ]);
     let escapes = !matches!(format, LogFormat::Human);
+    let renames = stands_in && matches!(format, LogFormat::Json);
     let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
         .with_target(false)
-        .with_writer(move || LossyStderr { escapes });
+        .with_writer(move || LossyStderr { escapes, renames });
     let lines = match format {
         LogFormat::Human => lines
             .fmt_fields(EscapedFields)
