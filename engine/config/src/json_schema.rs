@@ -1,13 +1,15 @@
 //! Generates a JSON Schema (draft 7) from the key tables.
 //!
-//! It refuses unknown keys and values of the wrong shape, and nothing that the reader takes: every
-//! value may be null, quoted or a variable. The rules between keys are left to `check config`.
+//! It refuses unknown keys, missing keys and values of the wrong form, and nothing that the reader
+//! takes: a value may be null, quoted or a variable. The rules between keys are left to
+//! `check config`.
 
 use crate::http_client::{self, keys};
 use crate::reference::SECTIONS;
 use crate::sd::{self, Http, Type};
 use crate::section::{Key, Section};
 use crate::{agent_file, global, instance, job_files, relabel, scrape, server, storage, web};
+use ringscrape_model::relabel::{Action, ExtraAction};
 use serde_json::{Map, Value, json};
 
 /// The kinds of file that have a schema.
@@ -34,9 +36,13 @@ const UNLISTED: [&Section; 7] = [
     &server::TRACING_KEYS,
 ];
 const FLAG: &str = "true or false";
-/// The patterns of a schema cannot ignore case.
-const FLAG_WORDS: &str =
-    "([Tt][Rr][Uu][Ee]|[Ff][Aa][Ll][Ss][Ee]|[Yy]([Ee][Ss])?|[Nn][Oo]?|[Oo]([Nn]|[Ff]{2}))$";
+const FLAG_WORDS: [&str; 8] = ["true", "false", "yes", "no", "y", "n", "on", "off"];
+const DURATION: &str = r"0|(\d+y)?(\d+w)?(\d+d)?(\d+h)?(\d+m)?(\d+s)?(\d+ms)?";
+/// Aggregation also takes a fraction with one unit.
+const FRACTION: &str = r"|\+?\d*\.[-+\deE]*[smh]";
+const SIZE: &str = r"0|([\d.]+([KMGTPE]i?)?B)+";
+const COUNT: &str = r"[+_]*(0[xXoObB][\da-fA-F_]+|\d[-+\d_.eE]*)";
+const URL: &str = r"\s*[hH][tT][tT][pP][sS]?:[\s\S]+|";
 
 /// The schema of a kind of file, with the kinds of discovery that are registered.
 pub fn json_schema(kind: FileKind) -> Value {
@@ -114,6 +120,16 @@ impl Definitions {
                 keys.insert("enabled".to_owned(), switch);
             }
             let mut schema = object(keys);
+            let required = section
+                .keys
+                .iter()
+                .filter(|key| key.default == sd::REQUIRED);
+            if section.path == crate::remote_write::REMOTE_WRITE.path {
+                schema["anyOf"] = json!([{"required": ["url"]}, {"required": ["urls"]}]);
+            } else if !section.path.starts_with("scraping_service") {
+                // The scraping service needs its keys only while it is enabled.
+                require(&mut schema, required.map(|key| key.name));
+            }
             // The reader only warns of unknown keys there.
             schema["additionalProperties"] = section.path.contains("lifecycler").into();
             schema
@@ -122,26 +138,26 @@ impl Definitions {
 
     fn keys(&mut self, section: &Section) -> Map<String, Value> {
         let keys = section.keys.iter();
-        Map::from_iter(keys.map(|key| (key.name.to_owned(), self.key(key))))
+        Map::from_iter(keys.map(|key| (key.name.to_owned(), self.key(key, section.path))))
     }
 
     /// The keys that many sections have, each defined once.
     fn shared(&mut self, sections: &[&Section]) -> Map<String, Value> {
         let keys = sections.iter().flat_map(|section| section.keys);
         Map::from_iter(keys.map(|key| {
-            let reference = self.define(&format!("shared.{}", key.name), |all| all.key(key));
+            let reference = self.define(&format!("shared.{}", key.name), |all| all.key(key, ""));
             (key.name.to_owned(), reference)
         }))
     }
 
-    fn key(&mut self, key: &Key) -> Value {
+    fn key(&mut self, key: &Key, path: &str) -> Value {
         let schema = match section_under(key).map(|section| self.section(section)) {
             Some(item) if key.kind.starts_with("list") => list(item),
             // Draft 7 ignores a description beside `$ref`.
             Some(inner) if key.kind == "mapping" => json!({"allOf": [inner]}),
             Some(value) => mapping(value),
             None if key.name == sd::MONITORS => self.discovery(key.name),
-            None => of_kind(key.kind),
+            None => of_key(key, path),
         };
         described(schema, key.effect, key.default)
     }
@@ -150,65 +166,146 @@ impl Definitions {
         let Some(kind) = sd::find(name) else {
             return of_kind("mapping");
         };
-        let mut keys = match kind.http {
+        let keys = match kind.http {
             Http::All => self.shared(http_client::SHARED),
             Http::Tls => Map::from_iter([("tls_config".to_owned(), self.section(&keys::TLS))]),
             Http::None => Map::new(),
         };
-        keys.extend(discovery_keys(&kind.keys.concat()));
-        object(keys)
+        discovery_object(&kind.keys.concat(), keys)
     }
 }
 
-fn discovery_keys(keys: &[sd::Key]) -> Map<String, Value> {
-    Map::from_iter(keys.iter().map(|key| {
+/// A mapping with these keys of a discovery, beside those in `all`.
+fn discovery_object(keys: &[sd::Key], mut all: Map<String, Value>) -> Value {
+    all.extend(keys.iter().map(|key| {
         let schema = match key.holds {
-            Type::Text | Type::Secret | Type::Url | Type::File => of_kind("text"),
+            Type::Text | Type::Secret | Type::File => scalar(),
+            Type::Url => of_kind("URL"),
             Type::Flag => of_kind(FLAG),
             Type::Count | Type::Port => of_kind("count"),
             Type::Duration => of_kind("duration"),
-            Type::Choice(words) | Type::ChoiceAnyCase(words) => scalar(words),
+            Type::Choice(words) => choice(words, regex_of),
+            Type::ChoiceAnyCase(words) => choice(words, in_any_case),
             Type::Texts => of_kind("list of texts"),
             Type::TextMap => of_kind("mapping of texts"),
-            Type::Map(keys) => object(discovery_keys(keys)),
+            Type::Map(keys) => discovery_object(keys, Map::new()),
             Type::List(keys @ [sd::Key { name: "path", .. }, ..]) => {
-                list(json!({"anyOf": [{"type": "string"}, object(discovery_keys(keys))]}))
+                list(json!({"anyOf": [{"type": "string"}, discovery_object(keys, Map::new())]}))
             }
-            Type::List(keys) => list(object(discovery_keys(keys))),
+            Type::List(keys) => list(discovery_object(keys, Map::new())),
         };
         (
             key.name.to_owned(),
             described(schema, key.effect, key.default),
         )
-    }))
+    }));
+    let mut schema = object(all);
+    let required = keys.iter().filter(|key| key.default == sd::REQUIRED);
+    require(&mut schema, required.map(|key| key.name));
+    schema
+}
+
+fn require<'a>(schema: &mut Value, names: impl Iterator<Item = &'a str>) {
+    let names = Vec::from_iter(names);
+    if !names.is_empty() {
+        schema["required"] = names.into();
+    }
+}
+
+/// The schema of a key in the section `path`. The reference page abridges some types.
+fn of_key(key: &Key, path: &str) -> Value {
+    let format = || matching("PrometheusProto|(PrometheusText|OpenMetricsText)[.0-9]+|");
+    let is_of_agent = ["scraping_service", "server", "metrics"]
+        .iter()
+        .any(|it| path.starts_with(it));
+    match key.name {
+        // The reader does not look at these values.
+        _ if is_of_agent && key.effect.starts_with("No effect") => json!({}),
+        // It reads this one only if there is a job.
+        "http_disable_keepalives" => scalar(),
+        "action" => {
+            let mut names = Action::ALL.map(|(_, name)| name).to_vec();
+            names.extend(ExtraAction::ALL.map(|(_, name)| name));
+            choice(&names, in_any_case)
+        }
+        "min_version" => choice(&["TLS10", "TLS11", "TLS12", "TLS13"], regex_of),
+        "fallback_scrape_protocol" => format(),
+        "scrape_protocols" => list(format()),
+        "proxy_url" => scalar(),
+        _ if path.contains("aggregation") && key.kind.starts_with("duration") => {
+            with_unit(&format!("{DURATION}{FRACTION}"))
+        }
+        _ => of_kind(key.kind),
+    }
 }
 
 /// The schema for a type as the reference page names it.
 fn of_kind(kind: &str) -> Value {
-    let or_text = |own: &str, pattern: &str| {
-        let pattern = format!(r"^({pattern})|\$\{{");
-        json!({"type": [own, "string", "null"], "pattern": pattern})
-    };
     match kind.split(',').next().unwrap_or(kind) {
-        _ if kind.contains(", or list of") => json!({"anyOf": [scalar(&[]), list(scalar(&[]))]}),
+        _ if kind.contains(", or list of") => json!({"anyOf": [scalar(), list(scalar())]}),
         "list" => list(true.into()),
         "mapping" => mapping(true.into()),
-        FLAG => or_text("boolean", FLAG_WORDS),
-        "count" | "bytes" | "number" | "size" | "duration" => or_text("number", "[-+.0-9]"),
-        _ if kind.starts_with("list of") => list(scalar(&[])),
-        _ if kind.starts_with("mapping of lists") => mapping(list(scalar(&[]))),
-        _ if kind.starts_with("mapping of") => mapping(scalar(&[])),
-        _ => scalar(&Vec::from_iter(kind.split('`').skip(1).step_by(2))),
+        FLAG | "`false`" => or_text("boolean", &FLAG_WORDS.map(in_any_case).join("|")),
+        "count" | "bytes" => {
+            let mut schema = or_text("integer", COUNT);
+            schema["minimum"] = 0.into();
+            schema
+        }
+        "number" => or_text("number", r"[-+\d_.eE]+"),
+        "duration" => with_unit(DURATION),
+        "size" => with_unit(SIZE),
+        "URL" => matching(URL),
+        "list of URLs" => list(matching(URL)),
+        _ if kind.starts_with("list of") => list(scalar()),
+        _ if kind.starts_with("mapping of lists") => mapping(list(scalar())),
+        _ if kind.starts_with("mapping of") => mapping(scalar()),
+        _ if kind.contains("` or `") => choice(
+            &Vec::from_iter(kind.split('`').skip(1).step_by(2)),
+            regex_of,
+        ),
+        _ => scalar(),
     }
 }
 
-/// Any single value. Editors offer `words`.
-fn scalar(words: &[&str]) -> Value {
-    let mut schema = json!({"type": ["string", "number", "boolean", "null"]});
-    if !words.is_empty() {
-        schema["examples"] = words.into();
-    }
+fn scalar() -> Value {
+    json!({"type": ["string", "number", "boolean", "null"]})
+}
+
+/// A text that matches `pattern` as a whole, or has a variable.
+fn matching(pattern: &str) -> Value {
+    json!({"type": ["string", "null"], "pattern": format!(r"^({pattern})$|\$\{{")})
+}
+
+fn or_text(own: &str, pattern: &str) -> Value {
+    let mut schema = matching(pattern);
+    schema["type"] = json!([own, "string", "null"]);
     schema
+}
+
+/// Only 0 needs no unit.
+fn with_unit(pattern: &str) -> Value {
+    let mut schema = or_text("integer", pattern);
+    (schema["minimum"], schema["maximum"]) = (0.into(), 0.into());
+    schema
+}
+
+/// One of `words`, which editors offer. An empty text often stands for the default.
+fn choice(words: &[&str], pattern_of: fn(&str) -> String) -> Value {
+    let mut schema = matching(&String::from_iter(
+        words.iter().map(|it| pattern_of(it) + "|"),
+    ));
+    schema["examples"] = words.into();
+    schema
+}
+
+fn regex_of(word: &str) -> String {
+    word.replace('.', r"\.")
+}
+
+/// The patterns of a schema have no flag to ignore case.
+fn in_any_case(word: &str) -> String {
+    let both = |c: char| format!("[{}{}]", c.to_lowercase(), c.to_uppercase());
+    word.chars().map(both).collect()
 }
 
 fn list(item: Value) -> Value {
