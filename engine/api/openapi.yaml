@@ -9,36 +9,42 @@ security: [{}, {user: []}, {token: []}]
 paths:
   /-/healthy:
     get:
+      operationId: getHealthy
       summary: Whether the process works.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
   /health:
     get:
+      operationId: getHealth
       summary: Whether the process works.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
   /-/ready:
     get:
+      operationId: getReady
       summary: Whether the node scrapes.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
   /ready:
     get:
+      operationId: getReadyAlias
       summary: Whether the node scrapes.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
   /metrics:
     get:
+      operationId: getMetrics
       summary: The process' own metrics.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
   /version:
     get:
+      operationId: getVersion
       summary: The version.
       responses:
         '200':
@@ -47,36 +53,43 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /-/reload:
     get:
+      operationId: getReload
       summary: Reload the configuration. Needs --web.enable-reload.
       responses:
         '200': {description: Success.}
         '405': {description: The flag is not given., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
     post:
+      operationId: postReload
       summary: Reload the configuration. Needs --web.enable-lifecycle or --web.enable-reload.
       responses: {'200': {description: Success.}, default: {$ref: '#/components/responses/Error'}}
     put:
+      operationId: putReload
       summary: Reload the configuration. Needs --web.enable-lifecycle or --web.enable-reload.
       responses: {'200': {description: Success.}, default: {$ref: '#/components/responses/Error'}}
   /-/quit:
     post:
+      operationId: postQuit
       summary: Stop the process. Needs --web.enable-lifecycle.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
     put:
+      operationId: putQuit
       summary: Stop the process. Needs --web.enable-lifecycle.
       responses:
         '200': {description: Success., content: {text/plain: {schema: {type: string}}}}
         default: {$ref: '#/components/responses/Error'}
   /api/v1/openapi.yaml:
     get:
+      operationId: getOpenapiYaml
       summary: This file.
       responses:
-        '200': {description: Success., content: {application/yaml: {schema: {type: string}}}}
+        '200': {description: Success., content: {application/yaml: {schema: {type: object}}}}
         default: {$ref: '#/components/responses/Error'}
   /api/v1/features:
     get:
+      operationId: getFeatures
       summary: 'What this agent can do, as Prometheus lists it.'
       responses:
         '200':
@@ -97,6 +110,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/status/buildinfo:
     get:
+      operationId: getStatusBuildinfo
       summary: 'The version, as Prometheus gives it.'
       responses:
         '200':
@@ -120,6 +134,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/status/config:
     get:
+      operationId: getStatusConfig
       summary: 'The configuration files, without secrets.'
       responses:
         '200':
@@ -136,6 +151,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/status/flags:
     get:
+      operationId: getStatusFlags
       summary: The values of all flags.
       responses:
         '200':
@@ -148,6 +164,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/status/runtimeinfo:
     get:
+      operationId: getStatusRuntimeinfo
       summary: The start and the last reload.
       responses:
         '200':
@@ -171,6 +188,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/status/walreplay:
     get:
+      operationId: getStatusWalreplay
       summary: 'Zeros, because scraping never waits for a replay.'
       responses:
         '200':
@@ -187,6 +205,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/targets:
     get:
+      operationId: getTargets
       summary: This node's targets.
       parameters:
       - {name: state, in: query, description: Which targets., schema: {enum: [active, dropped, any]}}
@@ -224,6 +243,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/targets/metadata:
     get:
+      operationId: getTargetsMetadata
       summary: Metadata by target.
       parameters:
       - {name: match_target, in: query, description: A selector of targets., schema: {type: string}}
@@ -251,6 +271,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/metadata:
     get:
+      operationId: getMetadata
       summary: Metadata by metric.
       parameters:
       - {name: metric, in: query, description: The name of a metric., schema: {type: string}}
@@ -275,6 +296,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/targets/relabel_steps:
     get:
+      operationId: getTargetsRelabelSteps
       summary: What each of a job's relabel_configs makes of some labels.
       parameters:
       - {name: scrapePool, in: query, description: The name of a job., schema: {type: string}, required: true, example: shop}
@@ -292,6 +314,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/scrape_pools:
     get:
+      operationId: getScrapePools
       summary: The names of the jobs.
       responses:
         '200':
@@ -306,6 +329,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/scrape_pools/config:
     get:
+      operationId: getScrapePoolsConfig
       summary: 'A job as its file has it, without secrets.'
       parameters:
       - {name: scrapePool, in: query, description: The name of a job., schema: {type: string}, required: true, example: shop}
@@ -320,6 +344,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/discovery:
     get:
+      operationId: getDiscovery
       summary: The state of each source of targets.
       responses:
         '200':
@@ -334,6 +359,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/discovery/jobs:
     get:
+      operationId: getDiscoveryJobs
       summary: The numbers of targets by job.
       responses:
         '200':
@@ -348,14 +374,15 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/discovery/targets:
     get:
+      operationId: getDiscoveryTargets
       summary: 'Discovered targets, with what each rule did.'
       parameters:
       - {name: job, in: query, description: The name of a job., schema: {type: string}}
       - {name: state, in: query, description: Which targets., schema: {enum: [active, dropped, invalid, duplicate]}}
       - {name: search, in: query, description: A text to look for., schema: {type: string}}
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}}
-      - {name: offset, in: query, description: How many items to skip., schema: {type: integer}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: offset, in: query, description: How many items to skip., schema: {type: integer, minimum: 0}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 0}}
       responses:
         '200':
           description: Success.
@@ -374,6 +401,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/overview:
     get:
+      operationId: getOverview
       summary: This node's figures and endpoints.
       responses:
         '200':
@@ -402,6 +430,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/history:
     get:
+      operationId: getHistory
       summary: The figures of the last hour.
       parameters: [{name: scope, in: query, description: Whether to ask all nodes., schema: {enum: [self, all]}}]
       responses:
@@ -425,6 +454,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/routing:
     get:
+      operationId: getRouting
       summary: 'This node''s tenants, spreading and rate limits.'
       responses:
         '200':
@@ -439,6 +469,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/target:
     get:
+      operationId: getTarget
       summary: A target and its last scrapes.
       parameters:
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}, required: true, example: job=shop}
@@ -470,13 +501,14 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/target/series:
     get:
+      operationId: getTargetSeries
       summary: The series of a target's last scrape.
       parameters:
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}, required: true, example: job=shop}
       - {name: job, in: query, description: The name of a job., schema: {type: string}}
       - {name: stage, in: query, description: Before or after metric_relabel_configs., schema: {enum: [before, after]}}
       - {name: match, in: query, description: A selector of series., schema: {type: string}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 0}}
       responses:
         '200':
           description: Success.
@@ -492,6 +524,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/target/error-body:
     post:
+      operationId: postTargetErrorBody
       summary: The body that came with a target's last error. Needs --web.enable-bodies.
       parameters:
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}, required: true, example: job=shop}
@@ -509,6 +542,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/target/fetch:
     post:
+      operationId: postTargetFetch
       summary: Fetch a target now. Needs --web.enable-bodies.
       parameters:
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}, required: true, example: job=shop}
@@ -532,6 +566,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cardinality:
     get:
+      operationId: getCardinality
       summary: The numbers of the cluster's series.
       parameters:
       - {name: by, in: query, description: What a row stands for., schema: {enum: [job, target, metric, label, value, change]}}
@@ -541,7 +576,7 @@ paths:
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}}
       - {name: metric, in: query, description: The name of a metric., schema: {type: string}}
       - {name: label, in: query, description: The name of a label., schema: {type: string}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 0}}
       responses:
         '200':
           description: Success.
@@ -573,6 +608,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cardinality/aggregated:
     get:
+      operationId: getCardinalityAggregated
       summary: What each aggregation rule saves.
       responses:
         '200':
@@ -589,6 +625,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cardinality/refused:
     get:
+      operationId: getCardinalityRefused
       summary: The series that limits leave out.
       responses:
         '200':
@@ -605,6 +642,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/explain/rules:
     get:
+      operationId: getExplainRules
       summary: A job's rules as YAML.
       parameters:
       - {name: job, in: query, description: The name of a job., schema: {type: string}, required: true, example: shop}
@@ -625,12 +663,13 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/explain/series:
     get:
+      operationId: getExplainSeries
       summary: What becomes of some series.
       parameters:
       - {name: match, in: query, description: A selector of series., schema: {type: string}, example: x}
       - {name: job, in: query, description: The name of a job., schema: {type: string}}
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 0}}
       responses:
         '200':
           description: Success.
@@ -653,15 +692,16 @@ paths:
                       thisNode: {type: string}
         default: {$ref: '#/components/responses/Error'}
     post:
+      operationId: postExplainSeries
       summary: Try other metric_relabel_configs. Needs --web.enable-bodies.
       parameters:
       - {name: job, in: query, description: The name of a job., schema: {type: string}, required: true, example: shop}
       - {name: match, in: query, description: A selector of series., schema: {type: string}}
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 0}}
       requestBody:
         required: true
-        content: {application/yaml: {schema: {type: string}, example: '[{target_label: team, replacement: b}]'}}
+        content: {application/yaml: {schema: {type: array, items: {type: object}}, example: [{target_label: team, replacement: b}]}}
       responses:
         '200':
           description: Success.
@@ -685,12 +725,13 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/explain/targets:
     post:
+      operationId: postExplainTargets
       summary: Try other relabel_configs.
       parameters:
       - {name: job, in: query, description: The name of a job., schema: {type: string}, required: true, example: shop}
       requestBody:
         required: true
-        content: {application/yaml: {schema: {type: string}, example: '[{target_label: team, replacement: b}]'}}
+        content: {application/yaml: {schema: {type: array, items: {type: object}}, example: [{target_label: team, replacement: b}]}}
       responses:
         '200':
           description: Success.
@@ -712,6 +753,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster:
     get:
+      operationId: getCluster
       summary: 'The members, and the moves of the last hour.'
       parameters: [{name: scope, in: query, description: Whether to ask all nodes., schema: {enum: [self, all]}}]
       responses:
@@ -748,6 +790,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/fitness:
     get:
+      operationId: getClusterFitness
       summary: The problems and the backlog of each node.
       responses:
         '200':
@@ -758,10 +801,15 @@ paths:
                 type: object
                 properties:
                   status: {const: success}
-                  data: {type: object, properties: {nodes: {type: array, items: {type: object}}}}
+                  data:
+                    type: object
+                    properties:
+                      incidents: {type: array, items: {type: object}}
+                      nodes: {type: array, items: {type: object}}
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/configs:
     get:
+      operationId: getClusterConfigs
       summary: The status of the stored configurations.
       parameters: [{name: name, in: query, description: The name of a configuration., schema: {type: string}}]
       responses:
@@ -779,6 +827,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/targets:
     get:
+      operationId: getClusterTargets
       summary: A page of the cluster's targets.
       parameters:
       - {name: scope, in: query, description: Whether to ask all nodes., schema: {enum: [self, all]}}
@@ -788,9 +837,9 @@ paths:
       - {name: state, in: query, description: Which targets., schema: {enum: [up, down, unknown, unowned, moving]}}
       - {name: sort, in: query, description: 'One of health, url, owner, last_scrape, duration, samples and size. A minus before it reverses the order.', schema: {type: string}}
       - {name: search, in: query, description: A text to look for., schema: {type: string}}
-      - {name: per_job, in: query, description: The most targets of each job., schema: {type: integer}}
-      - {name: offset, in: query, description: How many items to skip., schema: {type: integer}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: per_job, in: query, description: The most targets of each job., schema: {type: integer, minimum: 0}}
+      - {name: offset, in: query, description: How many items to skip., schema: {type: integer, minimum: 0}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 0}}
       responses:
         '200':
           description: Success.
@@ -815,6 +864,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/owner:
     get:
+      operationId: getClusterOwner
       summary: 'Which node scrapes a target, and why.'
       parameters:
       - {name: target, in: query, description: 'A URL, an instance, a key or labels.', schema: {type: string}, required: true, example: job=shop}
@@ -838,6 +888,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/what-if:
     get:
+      operationId: getClusterWhatIf
       summary: What would move if a node left.
       parameters:
       - {name: leave, in: query, description: The name of the node., schema: {type: string}, required: true, example: node-1}
@@ -861,6 +912,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/drain:
     post:
+      operationId: postClusterDrain
       summary: Hand all targets over. Needs --web.enable-lifecycle.
       responses:
         '200':
@@ -876,6 +928,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/undrain:
     post:
+      operationId: postClusterUndrain
       summary: Take targets again. Needs --web.enable-lifecycle.
       responses:
         '200':
@@ -888,6 +941,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/forget:
     post:
+      operationId: postClusterForget
       summary: Declare a silent node dead. Needs --web.enable-forget.
       parameters:
       - {name: node, in: query, description: The name of the node., schema: {type: string}, required: true, example: node-9}
@@ -907,6 +961,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /api/v0/web/peers:
     get:
+      operationId: getApiV0WebPeers
       summary: 'The members, as Alloy lists them.'
       responses:
         '200':
@@ -925,6 +980,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /debug/ring:
     get:
+      operationId: getDebugRing
       summary: 'The members, as Grafana Agent lists them to a client that accepts JSON.'
       responses:
         '200':
@@ -932,8 +988,11 @@ paths:
           content:
             application/json:
               schema: {type: object, properties: {now: {type: string}, shards: {type: array, items: {type: object}}}}
+            text/html: {schema: {type: string, description: 'The page /cluster, after the redirect.'}}
+        '303': {description: Other clients are sent to the page /cluster.}
         default: {$ref: '#/components/responses/Error'}
     post:
+      operationId: postDebugRing
       summary: Declare a silent node dead. Needs --web.enable-forget.
       parameters:
       - {name: forget, in: query, description: The name of the node., schema: {type: string}, required: true, example: node-9}
@@ -945,6 +1004,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/configs:
     get:
+      operationId: getAgentConfigs
       summary: The stored configurations.
       parameters:
       - {name: details, in: query, description: Adds items., schema: {type: boolean}}
@@ -954,7 +1014,7 @@ paths:
       - {name: search, in: query, description: A text to look for., schema: {type: string}}
       - {name: managed_by, in: query, description: The owner., schema: {type: string}}
       - {name: after, in: query, description: The next of the page before., schema: {type: string}}
-      - {name: limit, in: query, description: The most items., schema: {type: integer}}
+      - {name: limit, in: query, description: The most items., schema: {type: integer, minimum: 1}}
       - {name: stale, in: query, description: Answers even while the store does not., schema: {type: boolean}}
       responses:
         '200':
@@ -988,6 +1048,7 @@ paths:
                       store_error: {type: string}
         default: {$ref: '#/components/responses/Error'}
     post:
+      operationId: postAgentConfigs
       summary: 'Make several changes, or none.'
       parameters: [{name: dry_run, in: query, description: Changes nothing., schema: {type: boolean}}]
       requestBody:
@@ -1027,6 +1088,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/configs/{name}:
     get:
+      operationId: getAgentConfigsByName
       summary: A configuration without secrets. Needs --config.enable-read-api.
       parameters:
       - {name: name, in: path, description: The name of the configuration., schema: {type: string}, required: true, example: team}
@@ -1042,6 +1104,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/configs/{name}/status:
     get:
+      operationId: getAgentConfigsByNameStatus
       summary: 'Where a configuration runs, with its errors and its lag.'
       parameters:
       - {name: name, in: path, description: The name of the configuration., schema: {type: string}, required: true, example: team}
@@ -1056,6 +1119,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/config/{name}:
     put:
+      operationId: putAgentConfigByName
       summary: Store a configuration.
       parameters:
       - {name: name, in: path, description: The name of the configuration., schema: {type: string}, required: true, example: team}
@@ -1063,7 +1127,7 @@ paths:
       - {name: managed_by, in: query, description: The new owner., schema: {type: string}}
       requestBody:
         required: true
-        content: {application/yaml: {schema: {type: string}, example: 'scrape_configs: [{job_name: till}]'}}
+        content: {application/yaml: {schema: {type: object}, example: {scrape_configs: [{job_name: till}]}}}
       responses:
         '200':
           description: Success.
@@ -1075,6 +1139,7 @@ paths:
             application/json: {schema: {type: object, properties: {status: {const: success}, data: {type: object}}}}
         default: {$ref: '#/components/responses/Error'}
     post:
+      operationId: postAgentConfigByName
       summary: Store a configuration.
       parameters:
       - {name: name, in: path, description: The name of the configuration., schema: {type: string}, required: true, example: team}
@@ -1082,7 +1147,7 @@ paths:
       - {name: managed_by, in: query, description: The new owner., schema: {type: string}}
       requestBody:
         required: true
-        content: {application/yaml: {schema: {type: string}, example: 'scrape_configs: [{job_name: till}]'}}
+        content: {application/yaml: {schema: {type: object}, example: {scrape_configs: [{job_name: till}]}}}
       responses:
         '200':
           description: Success.
@@ -1094,6 +1159,7 @@ paths:
             application/json: {schema: {type: object, properties: {status: {const: success}, data: {type: object}}}}
         default: {$ref: '#/components/responses/Error'}
     delete:
+      operationId: deleteAgentConfigByName
       summary: Delete a configuration.
       parameters:
       - {name: name, in: path, description: The name of the configuration., schema: {type: string}, required: true, example: team}
@@ -1106,7 +1172,8 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/instances:
     get:
-      summary: The names of the configurations in use.
+      operationId: getAgentInstances
+      summary: The names of the configurations that this node scrapes.
       responses:
         '200':
           description: Success.
@@ -1118,7 +1185,8 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/metrics/instances:
     get:
-      summary: The names of the configurations in use.
+      operationId: getAgentMetricsInstances
+      summary: The names of the configurations that this node scrapes.
       responses:
         '200':
           description: Success.
@@ -1130,6 +1198,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/targets:
     get:
+      operationId: getAgentTargets
       summary: 'This node''s targets, as Grafana Agent lists them.'
       responses:
         '200':
@@ -1157,6 +1226,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/metrics/targets:
     get:
+      operationId: getAgentMetricsTargets
       summary: 'This node''s targets, as Grafana Agent lists them.'
       responses:
         '200':
@@ -1184,6 +1254,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/logs/instances:
     get:
+      operationId: getAgentLogsInstances
       summary: An empty list.
       responses:
         '200':
@@ -1193,6 +1264,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /agent/api/v1/logs/targets:
     get:
+      operationId: getAgentLogsTargets
       summary: An empty list.
       responses:
         '200':

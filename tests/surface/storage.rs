@@ -123,7 +123,7 @@ fn what_a_full_disk_did_not_take_is_written_when_space_returns() {
     running.wait_for_metric("ringscrape_remote_storage_left_samples", &[], 2_500.0);
     let address = format!("--address={}", running.address);
     let check = || run(&mut cli(&["cluster", "status", "--check", &address]));
-    let failed = || Some(check()).filter(|output| output.text().contains("check its disk"));
+    let failed = || Some(check()).filter(|output| output.text().contains("has a full disk"));
     wait::until_some("the check names the disk", LIMIT, failed).expect(1);
     std::fs::remove_file(filler).expect("cannot remove the filler");
     // All unsent records are rewritten in one step.

@@ -149,6 +149,8 @@ metrics! {
         "Actual time between two scrapes of a target, in seconds, for the first 32 configured intervals. Quantiles are never below the configured interval.";
     SAMPLES_APPENDED = Counter "prometheus_agent_samples_appended_total" ["type"]
         "Samples and staleness markers that scrapes have written to the WAL, by type: float or histogram.";
+    WANTED_SAMPLES = Gauge "ringscrape_wanted_samples_per_second" []
+        "Samples per second of this node's targets, by their last successful scrapes, plus its share of those for which no node has capacity. For autoscaling: a backlog does not raise it.";
     ACTIVE_SERIES = Gauge "prometheus_agent_active_series" []
         "Series in the last scrape of this node's targets, including up and scrape_*.";
     SCRAPES = Counter "ringscrape_scrapes_total" ["result"]

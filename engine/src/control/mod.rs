@@ -174,13 +174,8 @@ impl Control {
             let on_network = network.enter();
             let handle = tokio::runtime::Handle::current();
             drop(on_network);
-            let clustering = Clustering::new(
-                gossip,
-                &options.storage_path,
-                &shards,
-                handle,
-                aggregation.inquirer(),
-            );
+            let clustering =
+                Clustering::new(gossip, &options, &shards, handle, aggregation.inquirer());
             let links = clustering.links();
             endpoints.prepare_with(move |endpoint, poster| {
                 endpoints::warn_of_replica_label(endpoint);
@@ -211,7 +206,7 @@ impl Control {
             asked,
             asked_more,
             postponed: VecDeque::new(),
-            readings: Readings::new(started_ms),
+            readings: Readings::new(started_ms, &options),
             options,
         }
     }

@@ -1,10 +1,8 @@
 //! `/api/v1/cluster/fitness`: each node's problems, lag, backlog and failing targets.
 
 use super::peers::Peers;
-use super::view::MemberState;
-use crate::envelope::success;
-use crate::{Context, MoreQuery, Query, ask, ask_on};
-use axum::extract::State;
+use super::view::{ClusterView, MemberState};
+use crate::{Context, MoreQuery, ask_on};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -52,19 +50,116 @@ pub struct NodeFitness {
     pub targets_down: u64,
     /// The stopped nodes whose write-ahead logs this node is sending on their behalf.
     pub adopted_logs: Vec<String>,
+    /// The `problems` and `warnings` with their causes. Older releases leave this out.
+    pub causes: Vec<Problem>,
 }
 
-pub(super) async fn list(State(context): State<Context>) -> Result<Response, Response> {
-    let (view, fleet) = ask(&context, Query::Cluster).await?;
-    let Some(peers) = fleet.peers else {
+impl NodeFitness {
+    /// Lists a problem, also in the form that older releases read.
+    pub fn add(&mut self, problem: Problem) {
+        match problem.is_warning {
+            true => self.warnings.push(problem.text.clone()),
+            false => self.problems.push(problem.text.clone()),
+        }
+        self.causes.push(problem);
+    }
+}
+
+/// What problems are grouped by, the most urgent first. `incidents` words each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[allow(missing_docs)]
+pub enum Cause {
+    Endpoint,
+    NodeDown,
+    Disk,
+    HungDisk,
+    Unscraped,
+    Held,
+    Lost,
+    Unaccounted,
+    Damage,
+    Orphan,
+    Unfit,
+    Drift,
+    EmptyJob,
+    Series,
+    Doubtful,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+/// One problem of one node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Problem {
+    /// Problems with the same cause and subject are one incident.
+    pub cause: Cause,
+    /// The endpoint that it concerns, if any.
+    pub subject: String,
+    /// Completes a sentence that begins with the node's name.
+    pub text: String,
+    /// A warning does not fail `cluster status --check`.
+    pub is_warning: bool,
+    /// Set if the problem is that the node is behind.
+    pub backlog: Option<Backlog>,
+}
+
+impl Problem {
+    /// A problem of the whole node. It is a warning if it may be intended or harmless.
+    pub fn new(cause: Cause, text: impl Into<String>) -> Self {
+        Self {
+            cause,
+            text: text.into(),
+            is_warning: matches!(cause, Cause::EmptyJob | Cause::Series | Cause::Doubtful),
+            ..Self::default()
+        }
+    }
+
+    /// A problem with sending to the endpoint `name`.
+    pub fn of_endpoint(name: &str, text: impl Into<String>, backlog: Option<Backlog>) -> Self {
+        Self {
+            subject: name.to_owned(),
+            backlog,
+            ..Self::new(Cause::Endpoint, text)
+        }
+    }
+}
+
+/// One node's unsent samples for one endpoint.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Backlog {
+    /// How many there are.
+    pub samples: u64,
+    /// The age of the oldest.
+    pub lag_ms: u64,
+    /// The HTTP status of `error`, or 0.
+    pub status: u16,
+    /// Why the latest request has failed; empty if it has not.
+    pub error: String,
+    /// While the backlog shrinks: the seconds until it is sent.
+    pub gone_in_s: Option<u64>,
+    /// While it grows: the seconds until it reaches a limit, and the name of the limit.
+    pub full: Option<(u64, String)>,
+}
+
+/// Asks all nodes for their health.
+pub(super) async fn list(
+    context: &Context,
+    view: &ClusterView,
+    peers: Option<&dyn Peers>,
+) -> Result<Vec<NodeFitness>, Response> {
+    let Some(peers) = peers else {
         let mut nodes = Vec::new();
         if let Some(queries) = &context.more_queries {
             nodes.push(ask_on(queries, MoreQuery::Fitness).await?);
         }
         nodes.retain(|node| {
-            !node.problems.is_empty() || node.samples_lost + node.samples_doubtful > 0
+            !node.causes.is_empty() || node.samples_lost + node.samples_doubtful > 0
         });
-        return Ok(success(&FitnessView { nodes }));
+        return Ok(nodes);
     };
     // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets
     // looks the same.
@@ -75,10 +170,9 @@ pub(super) async fn list(State(context): State<Context>) -> Result<Response, Res
         MemberState::Terminating => member.is_self || member.last_contact_ms.is_some_and(is_heard),
         _ => true,
     });
-    let asked = members.map(|member| fitness_of(&*peers, &member.name));
+    let asked = members.map(|member| fitness_of(peers, &member.name));
     let answers = futures_util::future::join_all(asked).await;
-    let nodes = answers.into_iter().flatten().collect();
-    Ok(success(&FitnessView { nodes }))
+    Ok(answers.into_iter().flatten().collect())
 }
 
 async fn fitness_of(peers: &dyn Peers, node: &str) -> Option<NodeFitness> {

@@ -9,6 +9,8 @@ mod find;
 #[doc(hidden)]
 pub mod fitness;
 mod fleet;
+#[doc(hidden)]
+pub mod incidents;
 pub(crate) mod last_scrapes;
 pub mod moves;
 mod ownership;

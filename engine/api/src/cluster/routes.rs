@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Router<Context> {
         .route("/debug/ring", get(agent_ring))
         .route("/api/v1/overview", get(overview))
         .route("/api/v1/cluster", get(cluster))
-        .route("/api/v1/cluster/fitness", get(super::fitness::list))
+        .route("/api/v1/cluster/fitness", get(fitness))
         .route("/api/v1/cluster/what-if", get(what_if_leaves))
         .merge(super::commands::routes())
 }
@@ -72,6 +72,15 @@ async fn cluster(
         member.samples_per_second = rates.get(&member.name).copied();
     }
     Ok(success(&view))
+}
+
+async fn fitness(State(context): State<Context>) -> Result<Response, Response> {
+    let (view, fleet) = cluster_view(&context).await?;
+    let nodes = super::fitness::list(&context, &view, fleet.peers.as_deref()).await?;
+    let incidents = super::incidents::incidents(&view, &nodes);
+    Ok(success(
+        &serde_json::json!({"incidents": incidents, "nodes": nodes}),
+    ))
 }
 
 async fn alloy_peers(State(context): State<Context>) -> Result<Response, Response> {

@@ -2,7 +2,7 @@
 
 import {
   ago, ask, badge, cards, compact, count, fill, link, make, notice, pageLink, percent,
-  span, table,
+  prose, span, table,
 } from "./dom.js";
 import { graphs } from "./graphs.js";
 
@@ -43,8 +43,8 @@ export function cluster(main) {
   ]);
   const fitness = table("How each node fares", [
     { head: "Node", class: "break", show: (one) => one.name },
-    { head: "Fitness", show: (one) => one.isUnfit ? badge("gave up targets", "bad")
-      : one.problems.length > 0 ? badge("has problems", "warn") : badge("well", "good") },
+    { head: "Fitness", show: (one) => one.isUnfit ? badge("unfit", "bad")
+      : one.problems.length > 0 ? badge("fit, see above", "warn") : badge("fit", "good") },
     { head: "Lag", number: true, show: (one) => span(one.lagMs) },
     { head: "Unsent", number: true, show: (one) => compact(one.backlogSamples) },
     { head: "Targets down", number: true, show: (one) => count(one.targetsDown) },
@@ -93,23 +93,7 @@ export function cluster(main) {
       list.push(notice("This node runs without a cluster: it scrapes all of its targets. "
         + "Start nodes with --cluster.enabled to share them."));
     }
-    if (view.isIsolated) {
-      list.push(notice("This node sees less than half of the members of the last hour: it keeps "
-        + "its share. If the others are gone, run: ringscrape cluster forget NODE. Otherwise look "
-        + "at the network between the nodes.", true));
-    }
-    if (view.isStandingStill) {
-      list.push(notice("This node stood still and scrapes nothing until a peer answers.", true));
-    }
     if (view.waitsFor) list.push(notice(`Before it scrapes, this node waits for ${view.waitsFor}.`));
-    if (view.targetsUnscraped > 0) {
-      list.push(notice(`${count(view.targetsUnscraped)} targets are scraped by nobody, as far as `
-        + "this node can tell.", true));
-    }
-    if (view.drift.length > 0) {
-      list.push(notice("Members have different settings of these jobs: "
-        + view.drift.map((one) => one.job).join(", "), true));
-    }
     return [...list, ...view.warnings.map((text) => notice(text))];
   }
 
@@ -123,11 +107,11 @@ export function cluster(main) {
   }
 
   async function refresh() {
-    const [view, { nodes }] = await Promise.all([
+    const [view, { nodes, incidents }] = await Promise.all([
       ask("/api/v1/cluster?scope=all"), ask("/api/v1/cluster/fitness"), lastHour.refresh(),
     ]);
     now = view.nowMs;
-    fill(notices, problemNotices(nodes), warnings(view));
+    fill(notices, incidents.map(incidentNotice), warnings(view));
     fitnessPart.hidden = nodes.length === 0;
     fitness.show(nodes, (one) => one.name, "No node answers.");
     // To the cluster, a node that has given up all targets looks as if it had left.
@@ -157,11 +141,10 @@ export function cluster(main) {
   return { refresh, pause_ms: 2000 };
 }
 
-/** One notice for the problems of each node, which often have one cause, and one for warnings. */
-export function problemNotices(nodes) {
-  const all = (node, texts, isBad) => texts?.length > 0
-    ? [notice(texts.map((text) => `${node.name} ${text}.`).join("\n"), isBad)] : [];
-  return nodes.flatMap((node) => [...all(node, node.problems, true), ...all(node, node.warnings)]);
+/** One cause, what it does to all nodes, and what to do about it. */
+export function incidentNotice({ title, details, advice, runbook, isWarning }) {
+  return notice([make("strong", {}, title), prose(`\n${details.join("\n")}\n${advice} `),
+    make("a", { href: `runbooks#${runbook}` }, "Runbook")], !isWarning);
 }
 
 /** Runs a question of the reader's and shows its answer, or why there is none. */

@@ -7,6 +7,7 @@ import { discovery } from "./discovery.js";
 import { make } from "./dom.js";
 import { explain } from "./explain.js";
 import { overview } from "./overview.js";
+import { runbooks } from "./runbooks.js";
 import { config, flags } from "./status.js";
 import { target } from "./target.js";
 import { targets } from "./targets.js";
@@ -17,7 +18,7 @@ const pages = {
   "/explain": ["Why is my series not there?", explain],
   "/service-discovery": ["Service discovery", discovery],
   "/configs": ["Stored configurations", configs], "/config": ["Configuration file", config],
-  "/flags": ["Flags", flags],
+  "/flags": ["Flags", flags], "/runbooks": ["Runbooks", runbooks],
 };
 const [title, build] = pages[location.pathname.replace(/.*\//, "/")] || ["Overview", overview];
 const main = document.getElementById("main");

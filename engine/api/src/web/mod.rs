@@ -15,6 +15,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("style.css");
+const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 /// The JavaScript modules of the UI, by file name.
 const SCRIPTS: &[(&str, &str)] = &[
     ("cardinality.js", include_str!("cardinality.js")),
@@ -27,6 +28,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("discovery.js", include_str!("discovery.js")),
     ("filter.js", include_str!("filter.js")),
     ("status.js", include_str!("status.js")),
+    ("runbooks.js", include_str!("runbooks.js")),
     ("main.js", include_str!("main.js")),
     ("dom.js", include_str!("dom.js")),
     ("overview.js", include_str!("overview.js")),
@@ -48,6 +50,11 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         .route("/service-discovery", get(page))
         .route("/config", get(page))
         .route("/flags", get(page))
+        .route("/runbooks", get(page))
+        .route(
+            "/web/runbooks.md",
+            get(|| async { file("text/plain; charset=utf-8", RUNBOOKS) }),
+        )
         // Alloy's path for the cluster page.
         .route(
             "/clustering",

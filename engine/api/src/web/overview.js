@@ -5,7 +5,7 @@ import {
   table,
 } from "./dom.js";
 import { changes } from "./cardinality.js";
-import { problemNotices } from "./cluster.js";
+import { incidentNotice } from "./cluster.js";
 import { graphs } from "./graphs.js";
 import { refusedSeries } from "./refused.js";
 import { routing } from "./routing.js";
@@ -50,7 +50,7 @@ export function overview(main, refreshNow) {
     make("h2", {}, "Targets that are down"), down, moreDown);
 
   async function refresh() {
-    const [view, list, info, { sources }, { nodes }] = await Promise.all([
+    const [view, list, info, { sources }, { nodes, incidents }] = await Promise.all([
       ask("/api/v1/overview"),
       ask(`/api/v1/cluster/targets?state=down&scope=all&limit=${DOWN_SHOWN}`),
       ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"), ask("/api/v1/cluster/fitness"),
@@ -77,7 +77,7 @@ export function overview(main, refreshNow) {
     refusals.hidden = series.length === 0;
     refused.show(series, (one) => one.series, "None.");
     down.show(list.targets, (one) => one.key, "None.");
-    fill(notices, reloadNotice(info), problemNotices(nodes),
+    fill(notices, reloadNotice(info), incidents.map(incidentNotice),
     sources.some((one) => one.state === "failing") ? notice(["A source of targets is failing: see ",
       pageLink("service-discovery", {}, "service discovery"), "."], true) : null,
     view.notDone.length > 0

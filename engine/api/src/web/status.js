@@ -16,7 +16,7 @@ export function config(main) {
   async function refresh() {
     const info = await ask("/api/v1/status/runtimeinfo");
     fill(notices, reloadNotice(info), make("p", { class: "quiet" },
-      `Loaded ${ago(Date.parse(info.lastConfigTime), Date.parse(info.serverTime))}. `
+      `Loaded on ${info.hostname} ${ago(Date.parse(info.lastConfigTime), Date.parse(info.serverTime))}. `
       + "Secrets and comments are left out."));
     if (shownTime === info.lastConfigTime) return;
     const data = await ask("/api/v1/status/config");

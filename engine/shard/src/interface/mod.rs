@@ -217,4 +217,7 @@ pub struct Condition {
     pub write_failures: u64,
     /// Whether writing is paused after a failure.
     pub is_log_suspended: bool,
+    /// Whether that failure is a disk that does not answer.
+    #[doc(hidden)]
+    pub is_log_stalled: bool,
 }

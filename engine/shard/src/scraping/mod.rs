@@ -235,6 +235,7 @@ impl Scrapes {
                 + stats.failures_io
                 + stats.failures_slow,
             is_log_suspended: log.suspended() || log.is_stalled(),
+            is_log_stalled: log.is_stalled(),
             ..Condition::default()
         };
         for (_, entry) in self.targets.iter() {

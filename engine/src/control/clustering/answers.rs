@@ -9,6 +9,7 @@ use crate::control::shards::Shards;
 use crate::gossip::FromGossip;
 use crate::task;
 use ringscrape_api::Query;
+use ringscrape_api::cluster::fitness::{Cause, Problem};
 use ringscrape_api::cluster::peers;
 use ringscrape_custody::Passage;
 use ringscrape_runtime::clock;
@@ -62,7 +63,7 @@ impl Clustering {
         let reply = move |reply| drop(answer.send(reply));
         if bytes == ringscrape_api::cluster::fitness::QUESTION {
             let node = (self.timeline.me().to_string(), self.problems(jobs));
-            let node = self.condition().complete(node, shards);
+            let node = self.condition().complete(node, shards, jobs);
             task::spawn(async move {
                 let text = node.await.and_then(|node| serde_json::to_vec(&node).ok());
                 reply(text.ok_or_else(|| "a shard does not answer".to_owned()));
@@ -148,6 +149,7 @@ impl Clustering {
         Condition {
             causes: self.fitness.causes(),
             losses: self.fitness.losses.clone(),
+            room: self.room.clone(),
             relayed: self.serving.links.relayed(),
             recent_crashes: self.runs.recent_crashes(),
             slots_missed_by_restart: self.slots_missed_by_restart,
@@ -157,13 +159,17 @@ impl Clustering {
         }
     }
 
-    fn problems(&self, jobs: &Jobs) -> Vec<String> {
+    fn problems(&self, jobs: &Jobs) -> Vec<Problem> {
         let mut problems = self.fitness.problems(jobs);
         let held =
             |node| format!("holds samples of moved targets until {node} has sent older ones");
         let custodian = &self.serving.custodian;
         let nodes = custodian.with(|custody, now| custody.waited_for(LONG_WAIT_MS, now));
-        problems.extend(nodes.into_iter().map(held));
+        problems.extend(
+            nodes
+                .into_iter()
+                .map(|node| Problem::new(Cause::Held, held(node))),
+        );
         problems
     }
 }

@@ -14,6 +14,7 @@ use crate::control::shards::{Shards, collect};
 use crate::task;
 use backlogs::Backlogs;
 use futures_util::future::{OptionFuture, join_all, join3};
+use ringscrape_api::cluster::fitness::{Cause, Problem};
 use ringscrape_cluster::fitness::{
     Checks, Fault, JobReport, Report, Symptom, can_relay, choose_relay,
 };
@@ -237,7 +238,7 @@ impl Fitness {
         let after = BTreeSet::from_iter(self.checks.faults().cloned());
         for problem in describe_all(after.difference(before), jobs) {
             warn!(
-                problem,
+                problem = problem.text,
                 "this node is less healthy than its peers and gives up targets"
             );
         }
@@ -258,7 +259,7 @@ impl Fitness {
     }
 
     /// What is wrong with this node, whether or not its peers are better off.
-    pub(super) fn problems(&self, jobs: &Jobs) -> Vec<String> {
+    pub(super) fn problems(&self, jobs: &Jobs) -> Vec<Problem> {
         let mut faults = BTreeSet::from_iter(self.checks.faults().cloned());
         for link in self.links.all() {
             if link.way().report(clock::monotonic_ms()).failing_ms >= Some(PROBLEM_AFTER_MS) {
@@ -276,9 +277,14 @@ impl Fitness {
 }
 
 /// Describes up to `PROBLEMS_MAX` faults, each as a phrase to put after the node's name.
-fn describe_all<'a>(faults: impl Iterator<Item = &'a Fault>, jobs: &Jobs) -> Vec<String> {
+fn describe_all<'a>(faults: impl Iterator<Item = &'a Fault>, jobs: &Jobs) -> Vec<Problem> {
     let first = faults.take(PROBLEMS_MAX);
-    first.map(|fault| describe(fault, jobs)).collect()
+    let problem = |fault: &Fault| match fault {
+        Fault::Receiver(identity) => Problem::of_endpoint(identity, describe(fault, jobs), None),
+        Fault::Log => Problem::new(Cause::Disk, describe(fault, jobs)),
+        _ => Problem::new(Cause::Unfit, describe(fault, jobs)),
+    };
+    first.map(problem).collect()
 }
 
 fn describe(fault: &Fault, jobs: &Jobs) -> String {

@@ -1,21 +1,17 @@
-//! Words a node's losses and late receivers as the problems that `--check` and the pages show.
+//! Words a node's losses as the problems that `--check` and the pages show.
 
-use ringscrape_api::cluster::fitness::NodeFitness;
+use ringscrape_api::cluster::fitness::{Cause, NodeFitness, Problem};
 use ringscrape_metrics::ShardFigures;
-use ringscrape_metrics::endpoints::{books_by_identity, by_identity};
+use ringscrape_metrics::endpoints::books_by_identity;
 use ringscrape_remote_write::internal::Books;
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Orphans;
-use ringscrape_shard::internal::routing::{Figures, summarize};
+use ringscrape_shard::internal::routing::Figures;
 use ringscrape_wal::error::DamageKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// How long a loss is a problem. After that it is only a figure, so that no restart is needed.
 const RECENT_MS: u64 = 3_600_000;
-/// From this lag on, an endpoint is a problem.
-const LATE_MS: u64 = 60_000;
-/// A tenant that gets errors is named as soon as other nodes say that they wait for its samples.
-const FAILING_MS: u64 = 30_000;
 
 /// A count, and when it was first seen to have risen to that.
 #[derive(Debug, Default)]
@@ -90,61 +86,38 @@ impl Losses {
         let mut seen = self.seen();
         if seen.lost.is_recent(books.lost + deleted, now_ms) {
             let samples = node.samples_lost;
-            (node.problems).push(format!(
-                "has lost {samples} samples, some within the last hour"
-            ));
+            let text = format!("has lost {samples} samples, some within the last hour");
+            node.add(Problem::new(Cause::Lost, text));
         }
         if seen.unaccounted.is_recent(books.difference(), now_ms) {
             let samples = books.difference();
-            (node.problems).push(format!("cannot account for {samples} samples of its WAL"));
+            let text = format!("cannot account for {samples} samples of its WAL");
+            node.add(Problem::new(Cause::Unaccounted, text));
         }
         let abandoned = seen.abandoned.0;
         node.samples_lost += abandoned;
         if seen.abandoned.is_recent(abandoned, now_ms) {
-            (node.problems).push(format!(
-                "has seen other nodes go with {abandoned} unsent samples"
-            ));
+            let text = format!("has seen other nodes go with {abandoned} unsent samples");
+            node.add(Problem::new(Cause::Lost, text));
         }
         for (name, samples) in &seen.stranded {
-            (node.problems).push(format!(
-                "knows of {samples} samples stranded on {name}: start that node with its disk"
-            ));
+            let text =
+                format!("knows of {samples} samples stranded on {name}, which its disk still has");
+            node.add(Problem::new(Cause::NodeDown, text));
         }
         if seen.damaged.is_recent(damaged, now_ms) {
-            let text = "has skipped damaged parts of its WAL: run `ringscrape wal verify`";
-            node.problems.push(text.to_owned());
+            let text = "has skipped damaged parts of its WAL";
+            node.add(Problem::new(Cause::Damage, text));
         }
         if seen.doubtful.is_recent(books.doubtful, now_ms) {
-            node.warnings.push(format!(
+            let text = format!(
                 "cannot tell whether {} samples have arrived: they may have been sent before a \
                  crash or a timeout, and were then refused as out of order",
                 books.doubtful
-            ));
-        }
-        node.problems.extend(late(shards, queues));
-    }
-}
-
-/// One problem for each endpoint that is behind, which names its latest tenant.
-fn late(shards: &[ShardFigures], queues: &[Vec<Figures>]) -> Vec<String> {
-    let (routed, mut problems) = (summarize(queues), Vec::new());
-    for (name, parts) in by_identity(shards) {
-        let own = routed.iter().filter(|one| one.name == name);
-        let tenants = own.flat_map(|one| &one.tenants).flat_map(|all| &all.late);
-        let tenant = tenants.max_by_key(|one| one.lag_ms);
-        let whose = tenant.map_or(String::new(), |one| format!("the tenant {} of ", one.id));
-        let error = tenant
-            .and_then(|one| one.status)
-            .filter(|status| *status >= 300);
-        let answer = error.map_or(String::new(), |status| format!(", which answers {status}"));
-        if parts.lag_ms() >= error.map_or(LATE_MS, |_| FAILING_MS) {
-            let seconds = parts.lag_ms() / 1_000;
-            problems.push(format!(
-                "is {seconds} s behind with {whose}the endpoint {name}{answer}"
-            ));
+            );
+            node.add(Problem::new(Cause::Doubtful, text));
         }
     }
-    problems
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod gossip;
 mod history;
 mod inquiries;
 mod joining;
+mod lateness;
 mod leave;
 mod log_files;
 mod log_move;
@@ -41,6 +42,7 @@ use fitness::{Fitness, Round};
 pub(crate) use gossip::Gossip;
 use history::History;
 use joining::Joining;
+pub(super) use lateness::Room;
 use leave::Leave;
 pub(super) use losses::Losses;
 use relay::Links;
@@ -56,7 +58,7 @@ use ringscrape_shard::internal::series_limits::LimitsMessage;
 use ringscrape_shard::internal::{CostReport, Message};
 use runs::Runs;
 use serving::Serving;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub(super) use stopping::Flush;
@@ -92,6 +94,7 @@ pub(super) struct Clustering {
     upgrade: Upgrade,
     serving: Serving,
     fitness: Fitness,
+    room: Room,
     runs: Runs,
     /// The time of the previous run's crash. Set only if this run has kept that run's targets, and
     /// until the scrapes missed since the crash are counted.
@@ -118,11 +121,12 @@ pub(super) enum ClusterEvent {
 impl Clustering {
     pub(super) fn new(
         gossip: Gossip,
-        storage_path: &Path,
+        options: &Options,
         shards: &Shards,
         network: Handle,
         inquirer: Inquirer,
     ) -> Self {
+        let storage_path = &options.storage_path;
         let nobody = vec![(i64::MIN, Arc::default())];
         let timeline = Arc::new(Timeline::new(gossip.thread.name.clone(), nobody));
         let (peers, runs) = (
@@ -153,6 +157,7 @@ impl Clustering {
                 custodian,
             },
             runs,
+            room: Room::new(options),
             gap_from_ms: None,
             slots_missed_by_restart: 0,
             storage_path: storage_path.to_owned(),

@@ -70,6 +70,7 @@ pub(super) struct Job {
     resends_all: bool,
     pub(super) route: Arc<Route>,
     has_warned_of_loopback: bool,
+    pub(super) has_had_targets: bool,
     pub(super) syncs: Syncs,
 }
 
@@ -174,6 +175,7 @@ impl Job {
             resends_all: false,
             route,
             has_warned_of_loopback: false,
+            has_had_targets: false,
             syncs: Syncs::default(),
         }
     }
@@ -395,6 +397,7 @@ impl Job {
             }
         }
         self.build_borrowed();
+        self.has_had_targets |= !self.versions[newest].found.is_empty();
         self.syncs.count += 1;
         self.syncs.time += relabelled.took + started.elapsed();
         self.syncs.failed += self.versions[newest].found.failed_count();

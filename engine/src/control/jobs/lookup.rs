@@ -83,6 +83,13 @@ impl Jobs {
         found(self.by_name(&update.job_name)?)
     }
 
+    /// The names of the jobs that have had targets in this run, and now have none.
+    pub(in crate::control) fn emptied(&self) -> impl Iterator<Item = &str> {
+        let is_empty = |job: &&Job| job.versions.iter().all(|one| one.found.is_empty());
+        let jobs = (self.jobs.iter()).filter(|job| job.has_had_targets && !job.is_removed);
+        jobs.filter(is_empty).map(|job| &*job.name)
+    }
+
     pub(in crate::control) fn name_of(&self, id: JobId) -> Option<&str> {
         Some(&self.jobs.iter().find(|job| job.id == id)?.name)
     }

@@ -47,7 +47,9 @@ impl Reporter<'_> {
         let limits = self
             .shards
             .ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Figures(answer)));
+        let costs = (self.shards).ask_aside(|answer| Message::Costs([].into(), answer));
         task::spawn(async move {
+            let mut wanted_per_scraped = 1.0;
             if let Some((figures, fleet, lists)) = cluster
                 && let Some(mut figures) = figures.await
             {
@@ -57,11 +59,18 @@ impl Reporter<'_> {
                 });
                 if let Ok(figures) = counted.await {
                     cluster_figures::render(&mut out, &figures);
+                    // Targets without room are assumed to be as large as the others.
+                    let (all, refused) = (figures.view.targets, figures.view.targets_refused);
+                    wanted_per_scraped += refused as f64 / (all - refused).max(1) as f64;
                 }
             }
             if let Some(answers) = collect(asked).await
                 && let Some(limits) = collect(limits).await
+                && let Some(costs) = collect(costs).await
             {
+                let jobs = costs.iter().flat_map(|shard| &shard.jobs);
+                let scraped = jobs.fold(0.0, |sum, job| sum + job.samples_per_s);
+                out.sample(&WANTED_SAMPLES, &[], scraped * wanted_per_scraped);
                 let (shards, routing) = condition.adopted.clone().and(answers);
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);

@@ -6,7 +6,7 @@
 mod metrics;
 mod rate;
 
-use super::clustering::{Adopted, Clustering, Condition, Losses};
+use super::clustering::{Adopted, Clustering, Condition, Losses, Room};
 use super::jobs::Jobs;
 use super::shards::{Shards, flatten, reply_with};
 use super::sources::Sources;
@@ -58,23 +58,26 @@ pub(super) struct Readings {
     speeds: Arc<Mutex<Speeds>>,
     /// Those of a process without a cluster.
     losses: Losses,
+    room: Room,
 }
 
 impl Readings {
-    pub(super) fn new(started_ms: i64) -> Self {
+    pub(super) fn new(started_ms: i64, options: &Options) -> Self {
         Self {
             host: host_name().into(),
             started_ms,
             samples: Arc::new(Mutex::new(Rate::new(started_ms))),
             speeds: Arc::default(),
             losses: Losses::default(),
+            room: Room::new(options),
         }
     }
 }
 
 impl Reporter<'_> {
     fn condition(&self) -> Condition {
-        let alone = || Condition::alone(self.readings.losses.clone(), self.adopted);
+        let Readings { losses, room, .. } = self.readings;
+        let alone = || Condition::alone(losses.clone(), room.clone(), self.adopted);
         self.clustering.map_or_else(alone, Clustering::condition)
     }
 
@@ -156,7 +159,7 @@ impl Reporter<'_> {
         match query {
             MoreQuery::Fitness(answer) => {
                 let node = (self.readings.host.to_string(), Vec::new());
-                let node = self.condition().complete(node, self.shards);
+                let node = self.condition().complete(node, self.shards, self.jobs);
                 task::spawn(async move {
                     if let Some(node) = node.await {
                         drop(answer.send(node));

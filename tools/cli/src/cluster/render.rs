@@ -2,6 +2,7 @@
 
 use crate::text::{Text, ago, or_dash};
 use ringscrape_api::cluster::fitness::FitnessView;
+use ringscrape_api::cluster::incidents::incidents;
 use ringscrape_api::cluster::{
     ClusterView, MemberState, MemberView, OwnerView, OwnersView, TargetsView, WhatIfView,
 };
@@ -24,13 +25,13 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
     } else {
         writeln!(out, "{} runs without a cluster", view.this_node);
     }
-    for fault in faults(view, fitness) {
-        writeln!(out, "! {fault}");
-    }
-    for node in &fitness.nodes {
-        for text in &node.warnings {
-            writeln!(out, "warning: {} {text}", node.name);
+    for one in incidents(view, &fitness.nodes) {
+        let mark = if one.is_warning { "warning:" } else { "!" };
+        writeln!(out, "{mark} {}", one.title);
+        for detail in &one.details {
+            writeln!(out, "    {detail}");
         }
+        writeln!(out, "  {} See /runbooks#{}", one.advice, one.runbook);
     }
     if !view.waits_for.is_empty() {
         writeln!(out, "{} waits for {}", view.this_node, view.waits_for);
@@ -91,9 +92,9 @@ fn fitness_table(out: &mut Text, fitness: &FitnessView) {
     writeln!(out);
     let rows = fitness.nodes.iter().map(|node| {
         let state = match (node.is_unfit, node.problems.is_empty()) {
-            (true, _) => "gave up targets",
-            (false, false) => "has problems",
-            (false, true) => "well",
+            (true, _) => "unfit",
+            (false, false) => "fit, see above",
+            (false, true) => "fit",
         };
         vec![
             node.name.clone(),
@@ -111,67 +112,6 @@ fn fitness_table(out: &mut Text, fitness: &FitnessView) {
 /// targets without an owner.
 fn unscraped(view: &ClusterView) -> u64 {
     view.targets_unscraped.max(view.targets_unowned)
-}
-
-/// Describes each problem that the cluster has, one per line.
-pub(super) fn faults(view: &ClusterView, fitness: &FitnessView) -> Vec<String> {
-    let mut faults = Vec::new();
-    for node in &fitness.nodes {
-        faults.extend(
-            node.problems
-                .iter()
-                .map(|text| format!("{} {text}", node.name)),
-        );
-    }
-    if view.is_isolated {
-        faults.push(format!(
-            "{} is isolated: it sees fewer than half of the members and keeps its targets; if the \
-             others are gone, run `ringscrape cluster forget NODE`, otherwise check the network",
-            view.this_node
-        ));
-    }
-    if view.is_standing_still {
-        faults.push(format!(
-            "{} was stalled and scrapes nothing until a peer responds",
-            view.this_node
-        ));
-    }
-    for (state, text) in [
-        (MemberState::Suspect, "does not answer"),
-        (MemberState::Dead, "is dead: other nodes took its targets"),
-    ] {
-        let of_state = view.members.iter().filter(|member| member.state == state);
-        faults.extend(of_state.map(|member| format!("{} {text}", member.name)));
-    }
-    if view.targets_refused > 0 {
-        faults.push(format!(
-            "no node has capacity for {} targets (--cluster.samples-per-second-max)",
-            view.targets_refused
-        ));
-    }
-    if unscraped(view) > 0 {
-        faults.push(format!("nobody scrapes {} targets", unscraped(view)));
-    }
-    for job in &view.drift {
-        let others = job.versions.iter().filter(|version| !version.is_in_force);
-        let nodes: Vec<&str> = others
-            .flat_map(|version| &version.nodes)
-            .map(String::as_str)
-            .collect();
-        if nodes.is_empty() {
-            faults.push(format!(
-                "job {} differs between nodes: each scrapes its share with its own settings",
-                job.job
-            ));
-            continue;
-        }
-        faults.push(format!(
-            "job {} differs or is missing on {}: those nodes do not scrape it",
-            job.job,
-            nodes.join(", ")
-        ));
-    }
-    faults
 }
 
 fn member_row(view: &ClusterView, member: &MemberView, fitness: &FitnessView) -> Vec<String> {

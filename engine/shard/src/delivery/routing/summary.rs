@@ -42,6 +42,12 @@ impl Figures {
         self.stats.late_tenants.clear();
     }
 
+    /// The endpoint's `max_disk_usage` in bytes, and its `sample_age_limit` in milliseconds.
+    pub fn caps(&self) -> (u64, u64) {
+        let queue = &self.endpoint.queue;
+        (queue.disk_usage_bytes_max, queue.sample_age_limit_ms)
+    }
+
     /// The endpoint's identity, and what its queue has dropped.
     pub fn dropped(&self) -> (&str, Dropped) {
         (&self.endpoint.identity, self.stats.dropped)

@@ -69,9 +69,15 @@ fn two() -> ClusterView {
 fn status_of_two() {
     let expected = "\
 cluster blue, founded 2h1m ago, as a sees it
-! b is dead: other nodes took its targets
-! nobody scrapes 2 targets
-! job node differs or is missing on b: those nodes do not scrape it
+! A node is down or cut off
+    b is dead: other nodes took its targets
+  Start it again with its disk, or repair the network. See /runbooks#a-lost-node
+! Targets are not scraped
+    nobody scrapes 2 targets
+  Add nodes, or raise their limits. See /runbooks#targets-are-not-scraped
+! Configurations differ
+    job node differs or is missing on b: those nodes do not scrape it
+  Give all nodes the same file, and reload them. See /runbooks#configurations-differ
 
 NODE  STATE         SHARE  TARGETS  SAMPLES/S  WEIGHT  ZONE          LAST SEEN  CLOCK   \
          NEXT CHANGE                    ADDRESS
@@ -97,15 +103,12 @@ fn only_what_is_wrong_is_a_fault() {
     view.members.truncate(1);
     view.drift.clear();
     view.targets_unowned = 0;
-    assert!(faults(&view, &FitnessView::default()).is_empty());
+    assert!(incidents(&view, &[]).is_empty());
     view.is_isolated = true;
-    assert!(faults(&view, &FitnessView::default())[0].contains("a is isolated"));
+    assert!(incidents(&view, &[])[0].details[0].contains("a is isolated"));
     view.is_isolated = false;
     view.members[0].state = MemberState::Suspect;
-    assert_eq!(
-        faults(&view, &FitnessView::default()),
-        ["a does not answer"]
-    );
+    assert_eq!(incidents(&view, &[])[0].details, ["a does not answer"]);
 }
 
 #[test]

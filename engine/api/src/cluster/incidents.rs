@@ -1,0 +1,282 @@
+//! Groups the problems of all nodes by their cause, for the pages and for `cluster status`.
+
+use super::fitness::{Cause, NodeFitness, Problem};
+use super::view::{ClusterView, MemberState};
+use ringscrape_config::format_duration;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The most details of one incident, and the most nodes that one detail names.
+const SHOWN_MAX: usize = 6;
+
+/// Everything that one cause does to the cluster.
+#[derive(Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Incident {
+    /// What is wrong.
+    pub title: String,
+    /// What the nodes report, and how a backlog is going to end.
+    pub details: Vec<String>,
+    /// What to do.
+    pub advice: &'static str,
+    /// The anchor of its section on the page `/runbooks`.
+    pub runbook: &'static str,
+    /// A warning does not fail `cluster status --check`.
+    pub is_warning: bool,
+}
+
+/// The title, the advice and the runbook of a cause. A problem's subject completes the title.
+#[rustfmt::skip]
+fn wording(cause: Cause) -> [&'static str; 3] {
+    match cause {
+        Cause::Endpoint => ["Samples are late for the endpoint",
+            "Repair the receiver or the way to it. Samples wait in the WAL.", "samples-are-late"],
+        Cause::NodeDown => ["A node is down or cut off",
+            "Start it again with its disk, or repair the network.", "a-lost-node"],
+        Cause::Disk => ["The WAL cannot be written",
+            "Free or repair the disk. A restart loses what is only in memory.", "a-full-disk"],
+        Cause::HungDisk => ["A disk does not answer",
+            "Repair the volume. A restart loses what is only in memory.", "a-hung-disk"],
+        Cause::Unscraped => ["Targets are not scraped",
+            "Add nodes, or raise their limits.", "targets-are-not-scraped"],
+        Cause::Held => ["Samples wait for another node",
+            "Check that it runs and can send.", "samples-are-late"],
+        Cause::Lost => ["Samples were lost",
+            "The node's log names the cause.", "samples-are-lost"],
+        Cause::Unaccounted => ["Samples are unaccounted for",
+            "Check the receiver for gaps, and report a bug.", "samples-may-be-missing"],
+        Cause::Damage => ["A WAL is damaged",
+            "Run `ringscrape wal verify`, and check the disk.", "a-damaged-wal"],
+        Cause::Orphan => ["A backlog has no endpoint",
+            "Give it to another endpoint, or let it expire.", "a-backlog-without-an-endpoint"],
+        Cause::Unfit => ["A node is unfit",
+            "Check its log, network and memory limit.", "a-node-that-gives-up-its-targets"],
+        Cause::Drift => ["Configurations differ",
+            "Give all nodes the same file, and reload them.", "configurations-differ"],
+        Cause::EmptyJob => ["A job has lost all its targets",
+            "Check its sources and rules on /service-discovery.", "a-job-has-no-targets"],
+        Cause::Series => ["Series are left out",
+            "Drop the metric that has grown, or raise the limit.", "series-are-left-out"],
+        Cause::Doubtful => ["Samples may be missing",
+            "They have usually arrived. Check the receiver for gaps.", "samples-may-be-missing"],
+        Cause::Other => ["Nodes of another release have problems", "See their logs.", ""],
+    }
+}
+
+/// The incidents of a cluster, the most urgent first.
+pub fn incidents(view: &ClusterView, nodes: &[NodeFitness]) -> Vec<Incident> {
+    let mut all = of_cluster(view);
+    for node in nodes {
+        let has_cause = |text: &String| node.causes.iter().any(|one| one.text == *text);
+        for (texts, is_warning) in [(&node.problems, false), (&node.warnings, true)] {
+            for text in texts.iter().filter(|text| !has_cause(text)) {
+                let mut problem = Problem::new(Cause::Other, text);
+                problem.is_warning = is_warning;
+                all.push((&node.name, problem));
+            }
+        }
+        all.extend(node.causes.iter().map(|one| (&*node.name, one.clone())));
+    }
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (node, problem) in &all {
+        let key = (problem.cause, &*problem.subject);
+        groups.entry(key).or_default().push((*node, problem));
+    }
+    // Samples wait for a node because that is down or cannot send.
+    let is_reason = |key: &(Cause, _)| matches!(key.0, Cause::Endpoint | Cause::NodeDown);
+    if let Some(reason) = groups.keys().copied().find(is_reason) {
+        let held = groups.remove(&(Cause::Held, "")).unwrap_or_default();
+        groups.entry(reason).or_default().extend(held);
+    }
+    let incident = |((cause, subject), problems): (_, Vec<(_, &Problem)>)| {
+        let [title, advice, runbook] = wording(cause);
+        let mut incident = Incident {
+            title: format!("{title} {subject}").trim_end().to_owned(),
+            details: details(&problems),
+            advice,
+            runbook,
+            is_warning: problems.iter().all(|(_, one)| one.is_warning),
+        };
+        add_backlog(&mut incident, &problems);
+        incident
+    };
+    groups.into_iter().map(incident).collect()
+}
+
+/// The problems that the view shows, each with the words that begin its sentence.
+fn of_cluster(view: &ClusterView) -> Vec<(&str, Problem)> {
+    let mut all = Vec::new();
+    let mut add = |who, cause, text: &str| all.push((who, Problem::new(cause, text)));
+    if view.is_isolated {
+        let text = "is isolated: it sees fewer than half of the members and keeps its targets; if \
+                    the others are gone, run `ringscrape cluster forget NODE`";
+        add(&*view.this_node, Cause::NodeDown, text);
+    }
+    if view.is_standing_still {
+        let text = "was stalled and scrapes nothing until a peer responds";
+        add(&view.this_node, Cause::NodeDown, text);
+    }
+    for member in &view.members {
+        let text = match member.state {
+            MemberState::Suspect => "does not answer",
+            MemberState::Dead => "is dead: other nodes took its targets",
+            _ => continue,
+        };
+        add(&member.name, Cause::NodeDown, text);
+    }
+    if let count @ 1.. = view.targets_refused {
+        let text = format!("has capacity for {count} targets (--cluster.samples-per-second-max)");
+        add("no node", Cause::Unscraped, &text);
+    }
+    // Release 0.1.0 reports only the targets without an owner.
+    if let count @ 1.. = view.targets_unscraped.max(view.targets_unowned) {
+        let cause = match count > view.targets_unowned {
+            true => Cause::NodeDown,
+            false => Cause::Unscraped,
+        };
+        add("nobody", cause, &format!("scrapes {count} targets"));
+    }
+    for job in &view.drift {
+        let others = job.versions.iter().filter(|version| !version.is_in_force);
+        let text = match &*Vec::from_iter(others.map(|one| one.nodes.join(", "))).join(", ") {
+            "" => "between nodes: each scrapes its share with its own settings".to_owned(),
+            nodes => format!("or is missing on {nodes}: those nodes do not scrape it"),
+        };
+        add("job", Cause::Drift, &format!("{} differs {text}", job.job));
+    }
+    all
+}
+
+/// One line for each different problem, with all nodes that have it.
+fn details(problems: &[(&str, &Problem)]) -> Vec<String> {
+    let mut by_text = BTreeMap::<_, Vec<_>>::new();
+    for (node, one) in problems.iter().filter(|(_, one)| one.backlog.is_none()) {
+        let nodes = by_text.entry((one.cause, &one.text)).or_default();
+        nodes.push(node.to_string());
+    }
+    let lines = by_text.into_iter().map(|((_, text), mut nodes)| {
+        match (nodes.remove(0), &*shortened(nodes).join(", ")) {
+            (first, "") => format!("{first} {text}"),
+            (first, others) => format!("{first} {text} (also {others})"),
+        }
+    });
+    shortened(lines.collect())
+}
+
+fn shortened(mut texts: Vec<String>) -> Vec<String> {
+    if let more @ 2.. = texts.len().saturating_sub(SHOWN_MAX) {
+        texts.truncate(SHOWN_MAX);
+        texts.push(format!("and {more} more"));
+    }
+    texts
+}
+
+/// Sums up the nodes' backlogs: the receiver's answer, their size, and when they end.
+fn add_backlog(incident: &mut Incident, problems: &[(&str, &Problem)]) {
+    let all = problems.iter();
+    let all = all.filter_map(|(node, one)| Some((node, &one.text, one.backlog.as_ref()?)));
+    let worst = (all.clone()).max_by_key(|(.., one)| (!one.error.is_empty(), one.lag_ms));
+    let Some((node, text, worst)) = worst else {
+        return;
+    };
+    if !worst.error.is_empty() {
+        incident.title += &format!(": {}", worst.error);
+    }
+    incident.advice = match worst.status {
+        401 | 403 => "Give the endpoint valid credentials. Samples wait in the WAL.",
+        429 => "Raise the receiver's limits. Samples wait in the WAL.",
+        _ if worst.error.is_empty() => "If the backlog grows, check `rate_limit` and the CPU.",
+        _ => incident.advice,
+    };
+    let samples = (all.clone()).fold(0, |sum, (.., one)| one.samples.saturating_add(sum));
+    let names = shortened(all.clone().map(|(node, ..)| node.to_string()).collect()).join(", ");
+    let gone_s = (all.clone()).try_fold(0, |most, (.., one)| Some(one.gone_in_s?.max(most)));
+    let first_full = all.filter_map(|(node, _, one)| Some((one.full.as_ref()?, node)));
+    let outlook = match (gone_s, first_full.min()) {
+        (Some(seconds), _) => format!("will be gone in about {}", roughly(seconds)),
+        (_, Some(((0, limit), node))) => format!("has filled {limit} of {node}"),
+        (_, Some(((seconds, limit), node))) => {
+            format!("will fill {limit} of {node} in about {}", roughly(*seconds))
+        }
+        (None, None) => "is not shrinking".to_owned(),
+    };
+    let backlog = format!("the backlog of {samples} samples on {names} {outlook}");
+    incident.details.extend([format!("{node} {text}"), backlog]);
+}
+
+/// Rounds a forecast down to the largest unit of which it has at least two.
+fn roughly(seconds: u64) -> String {
+    let mut units = [86_400, 3_600, 60].into_iter();
+    let unit = units.find(|unit| seconds >= 2 * unit).unwrap_or(1);
+    format_duration((seconds - seconds % unit).saturating_mul(1_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::fitness::Backlog;
+
+    fn behind(name: &str, backlog: Backlog) -> NodeFitness {
+        let mut node = NodeFitness {
+            name: name.to_owned(),
+            ..NodeFitness::default()
+        };
+        node.add(Problem::of_endpoint("main", "is behind", Some(backlog)));
+        node
+    }
+
+    #[test]
+    fn an_outage_is_one_incident_with_its_answer_and_the_first_full_disk() {
+        let nodes = [("a", 90_000), ("b", 11_000), ("c", 50_000)].map(|(name, seconds)| {
+            let backlog = Backlog {
+                samples: 100,
+                lag_ms: seconds,
+                status: 401,
+                error: "it answers 401".to_owned(),
+                full: Some((seconds, "the disk".to_owned())),
+                gone_in_s: None,
+            };
+            let mut node = behind(name, backlog);
+            node.add(Problem::new(Cause::Held, "holds samples"));
+            node.add(Problem::of_endpoint("main", "cannot send", None));
+            node
+        });
+        let expected = Incident {
+            title: "Samples are late for the endpoint main: it answers 401".to_owned(),
+            details: vec![
+                "a cannot send (also b, c)".to_owned(),
+                "a holds samples (also b, c)".to_owned(),
+                "a is behind".to_owned(),
+                "the backlog of 300 samples on a, b, c will fill the disk of b in about 3h".into(),
+            ],
+            advice: "Give the endpoint valid credentials. Samples wait in the WAL.",
+            runbook: "samples-are-late",
+            is_warning: false,
+        };
+        assert_eq!(incidents(&ClusterView::default(), &nodes), [expected]);
+    }
+
+    #[test]
+    fn a_backlog_is_gone_when_the_last_node_has_sent_it() {
+        for (second, end) in [(Some(200), "gone in about 3m"), (None, "not shrinking")] {
+            let backlogs = [Some(20), second].map(|gone_in_s| Backlog {
+                gone_in_s,
+                ..Backlog::default()
+            });
+            let found = incidents(&ClusterView::default(), &backlogs.map(|it| behind("a", it)));
+            assert!(found[0].details[1].ends_with(end), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn the_problems_of_older_and_newer_releases_are_shown() {
+        let nodes = serde_json::json!([
+            {"name": "a", "problems": ["fails"]},
+            {"name": "b", "problems": ["fails"], "causes": [{"cause": "later", "text": "fails"}]},
+        ]);
+        let nodes: Vec<_> = serde_json::from_value(nodes).unwrap();
+        let found = incidents(&ClusterView::default(), &nodes);
+        assert_eq!(found[0].details, ["a fails (also b)"]);
+        assert!(found.len() == 1 && !found[0].is_warning);
+    }
+}
