@@ -3,6 +3,7 @@
 mod image;
 mod installed;
 mod node;
+mod runbook;
 mod stand_in;
 mod upgrades;
 mod values;

@@ -16,6 +16,7 @@ mod faults;
 mod forms;
 mod grafana_agent;
 mod histograms;
+mod incidents;
 mod io;
 mod kubernetes;
 mod lifecycle;

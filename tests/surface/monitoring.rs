@@ -85,7 +85,7 @@ const MIXIN_PANELS: [&str; 17] = [
      >= ignoring (consumer) prometheus_wal_watcher_current_segment > 0",
 ];
 
-/// The ringscrape alerts that this test triggers; `alerts_test.yml` covers the others.
+/// The ringscrape alerts that this test triggers.
 const OWN: [&str; 6] = [
     "ReloadFailed",
     "DiscoveryFailing",
@@ -179,6 +179,7 @@ fn alerts_fire_on_faults_and_dashboards_have_data() {
     for query in MIXIN_PANELS {
         wait_for_data(&prometheus, query);
     }
+    wait_for_data(&prometheus, "ringscrape_wanted_samples_per_second == 7");
     let dashboard: Value = serde_json::from_str(&shipped("dashboard.json")).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         if panel["type"] != "row" {
@@ -245,16 +246,31 @@ fn shipped_rules_pass_promtool_and_use_metrics_that_exist() {
         .split(|c: char| !c.is_alphanumeric() && c != '_')
         .collect();
     for word in words {
-        if let Some(alert) = word.strip_prefix("Ringscrape") {
-            assert!(
-                OWN.contains(&alert) || tested.contains(word),
-                "{word} fires in no test"
-            );
+        if word.starts_with("Ringscrape") {
+            assert!(tested.contains(word), "{word} fires in no test");
         } else if word.starts_with("ringscrape_") {
             assert!(
                 documented.contains(&format!("`{word}`")),
                 "{word} is no metric"
             );
         }
+    }
+}
+
+#[test]
+fn each_alert_links_to_a_runbook_that_names_it() {
+    let runbooks = include_str!("../../engine/docs/runbooks.md").split("\n## ");
+    let (rules, mut names) = (shipped("alerts.yml"), BTreeSet::new());
+    for rule in rules.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap();
+        assert!(names.insert(name), "{name} is there twice");
+        let is_linked = |text: &&str| {
+            let title = text.lines().next().unwrap().to_lowercase();
+            rule.contains(&format!("/runbooks#{}\n", title.replace(' ', "-")))
+        };
+        assert!(
+            runbooks.clone().find(is_linked).expect(name).contains(name),
+            "{name}"
+        );
     }
 }

@@ -46,6 +46,21 @@ fn the_schema_takes_good_files_and_names_what_is_wrong_with_others() {
         (&config, "remote_write: [{oauth2: {tls_config: {cafile: a}}}]", "'cafile'"),
         (&config, "remote_write: [{aggregation: {rules: [{output: []}]}}]", "'output'"),
         (&config, "metrics: {configs: [{scrape_configs: [{jobname: a}]}]}", "'jobname'"),
+        (&config, "global: {scrape_interval: 15}", "scrape_interval"),
+        (&config, "global: {scrape_interval: 30s1m}", "scrape_interval"),
+        (&config, "global: {scrape_interval: 1m30s, scrape_timeout: 0, sample_limit: 5e3}", ""),
+        (&config, "global: {body_size_limit: 10Mi}", "body_size_limit"),
+        (&config, "global: {sample_limit: -1}", "sample_limit"),
+        (&config, "scrape_configs: [{}]", "'job_name'"),
+        (&config, "scrape_configs: [{kubernetes_sd_configs: [{role: pods}]}]", "'pods'"),
+        (&config, "scrape_configs: [{kubernetes_sd_configs: [{}]}]", "'role'"),
+        (&config, "scrape_configs: [{relabel_configs: [{action: kep}]}]", "'kep'"),
+        (&config, "scrape_configs: [{job_name: a, relabel_configs: [{action: Keep}]}]", ""),
+        (&config, "remote_write: [{name: a}]", "remote_write[0]"),
+        (&config, "remote_write: [{url: 'r:9090/write'}]", "url"),
+        (&config, "remote_write: [{url: 'http://r', protocol: otlp}]", "'otlp'"),
+        (&config, "scraping_service: {enabled: false}", ""),
+        (&config, "server: {http_listen_port: -1}", ""),
         (&jobs, "{scrape_configs: [], global: {}}", "('global' was"),
         (&stored, "{name: a, distribute: config}", "('distribute' was"),
         (&web, "tls_server_config: {cert_file: a, keyfile: b}", "('keyfile' was"),
@@ -67,6 +82,49 @@ fn the_schema_takes_good_files_and_names_what_is_wrong_with_others() {
             "" => assert_eq!(errors, "", "{}", pairs[index].1),
             named => assert_contains(errors.as_str().unwrap(), named),
         }
+    }
+}
+
+/// Reduces a schema to its keys. The chart adds to jobs, so it cannot tell what is missing.
+fn only_keys(schema: &Value, definitions: &Value) -> Value {
+    let mut kept = json!({});
+    let reduced = |inner| only_keys(inner, definitions);
+    for (word, inner) in entries(schema) {
+        kept[word] = match (&**word, inner) {
+            ("allOf", _) => return reduced(&inner[0]),
+            ("$ref", Value::String(path)) if path.contains("/shared.") => {
+                return reduced(&definitions[path.trim_start_matches("#/definitions/")]);
+            }
+            ("$ref", _) | ("additionalProperties", Value::Bool(false)) => inner.clone(),
+            ("properties", _) => entries(inner).map(|(key, it)| (key, reduced(it))).collect(),
+            ("items" | "additionalProperties", _) if reduced(inner) != json!({}) => reduced(inner),
+            _ => continue,
+        };
+    }
+    kept
+}
+
+#[test]
+fn the_chart_knows_the_keys_of_the_program() {
+    let schema = run(&mut cli(&["generate", "schema", "config"])).expect(0);
+    let schema: Value = serde_json::from_str(&schema.stdout).unwrap();
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../tools/deploy/helm/values.schema.json"
+    );
+    let (old, all) = (
+        std::fs::read_to_string(path).unwrap(),
+        &schema["definitions"],
+    );
+    let (head, _) = old.rsplit_once("\n    \"config\": ").unwrap();
+    let mut new = format!("{head}\n    \"config\": {}", schema["allOf"][0]["else"]);
+    for (name, one) in entries(all).filter(|(name, _)| !name.starts_with("shared.")) {
+        new += &format!(",\n    \"{name}\": {}", only_keys(one, all));
+    }
+    new += "\n  }\n}\n";
+    match std::env::var_os("UPDATE_DOCS") {
+        Some(_) => std::fs::write(path, new).unwrap(),
+        None => assert!(old == new, "run this test with UPDATE_DOCS=1"),
     }
 }
 
@@ -130,6 +188,11 @@ fn the_openapi_file_has_every_route_and_describes_its_answers() {
     for (path, item) in entries(&api["paths"]) {
         operations.extend(entries(item).map(|(method, one)| (method.to_uppercase(), path, one)));
     }
+
+    let ids = operations
+        .iter()
+        .flat_map(|one| one.2["operationId"].as_str());
+    assert_eq!(BTreeSet::from_iter(ids).len(), operations.len());
 
     let named = operations
         .iter()

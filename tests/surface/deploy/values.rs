@@ -92,6 +92,15 @@ fn each_value_takes_effect() {
         ("{web: {routePrefix: b}, serviceMonitor: {enabled: true}}", r#""path":"/b/metrics""#),
         ("extraArgs: ['--web.external-url=https://a.example/b']", "path: /b/-/healthy"),
         ("extraArgs: [--web.route-prefix, /b]", r#""prometheus.io/path":"/b/metrics""#),
+        ("existingConfigMap: own", r#"configMap: {name: "own"}"#),
+        ("updateStrategy: {type: OnDelete}", r#"updateStrategy: {"type":"OnDelete"}"#),
+        ("livenessProbe: {failureThreshold: 33}", "failureThreshold: 33"),
+        ("{kind: DaemonSet, storage: {hostPath: /wal}}", r#"hostPath: {path: "/wal""#),
+        ("dashboard: {enabled: true}", r#"\"panels\""#),
+        ("rbac: {namespaces: [shop]}", r#"namespace: "shop""#),
+        ("autoscaling: {enabled: true, targetSamplesPerSecond: 2000000}", r#"Value: "2000000""#),
+        ("prometheusRule: {enabled: true, runbookUrl: 'http://b'}", "http://b#a-lost-node"),
+        ("{prometheusRule: {enabled: true}, web: {externalUrl: 'http://b/'}}", "//b/runbooks#"),
         ("configInSecret: true", "secretName: agent-config-file"),
     ];
     for (values, expected) in cases {
@@ -111,6 +120,12 @@ fn each_value_takes_effect() {
         (
             "podDisruptionBudget: {enabled: false}",
             "PodDisruptionBudget",
+        ),
+        ("existingConfigMap: own", "kind: ConfigMap"),
+        ("rbac: {namespaces: [shop]}", "ClusterRole"),
+        (
+            "prometheusRule: {enabled: true, disabled: [RingscrapeDown]}",
+            "RingscrapeDown",
         ),
         ("replicas: 1", "--cluster.wait-for-size"),
         ("extraArgs: [--cluster.wait-for-size=3]", "wait-for-size=2"),
@@ -134,6 +149,21 @@ fn wrong_values_are_refused_by_name() {
         ("jobs: {settings: {node: {}}}", "node"),
         ("web: {config: {a: b}, configSecret: c}", "only one of"),
         ("networkPolicy: {monitoringFrom: [{}]}", "needs web.config"),
+        ("config: {global: {scrape_intervall: 1m}}", "intervall"),
+        (
+            "config: {remote_write: [{tls_config: {cafile: a}}]}",
+            "cafile",
+        ),
+        ("jobs: {settings: {pods: {shceme: https}}}", "shceme"),
+        (
+            "jobs: {extraRules: {pods: {relabel_configs: [{regx: a}]}}}",
+            "regx",
+        ),
+        (
+            "prometheusRule: {enabled: true, disabled: [Down]}",
+            "no alert Down",
+        ),
+        ("storage: {hostPath: /wal}", "kind=DaemonSet"),
         ("kind: Deployment", "kind"),
         ("storage: {retention: much}", "storage.retention"),
         ("storage: {size: 5Gi, retention: 8GB}", "below storage.size"),
@@ -186,6 +216,13 @@ fn the_jobs_follow_the_values() {
         6,
         "{zones}"
     );
+
+    let added = configuration("jobs: {extraRules: {pods: {relabel_configs: [{action: drop}]}}}");
+    assert_contains(&added.unwrap(), "target_label: pod - action: drop");
+
+    let limited = configuration("{rbac: {namespaces: [shop]}, jobs: {monitors: true}}").unwrap();
+    assert_eq!(limited.matches("names: - monitoring - shop").count(), 2);
+    assert_eq!(limited.matches("job_name").count(), 1, "{limited}");
 
     let own = configuration("config: {scrape_configs: [{job_name: probes}]}").unwrap();
     assert!(!own.contains("/metrics/probes"), "{own}");
@@ -268,7 +305,8 @@ fn each_secret_key_of_the_manual_puts_the_file_into_a_secret() {
     ];
     cases.extend(others.map(str::to_owned));
     for values in cases {
-        let Some(rendered) = render(&values, &[]) else {
+        // Most of the keys belong deeper in a job.
+        let Some(rendered) = render(&values, &["--skip-schema-validation"]) else {
             return;
         };
         let text = rendered.expect(0).stdout;

@@ -24,6 +24,9 @@ autoscaling:
   minReplicas: 3
   maxReplicas: 10
   targetCPUUtilizationPercentage: 70
+  # Above 0, the samples per second for each pod replace CPU, which also rises while a backlog is
+  # sent. A custom metrics adapter must serve ringscrape_wanted_samples_per_second for the pods.
+  targetSamplesPerSecond: 0
   # More metrics for the HorizontalPodAutoscaler.
   metrics: []
   behavior:
@@ -31,6 +34,8 @@ autoscaling:
       stabilizationWindowSeconds: 600
       policies: [{type: Pods, value: 1, periodSeconds: 120}]
 
+# That of the StatefulSet or DaemonSet, such as {type: OnDelete}.
+updateStrategy: {}
 podDisruptionBudget:
   enabled: true
 
@@ -39,6 +44,9 @@ storage:
   persistent: true
   size: 10Gi
   className: ""
+  # For a DaemonSet: a folder on each host, in which the WAL outlasts the pod. It must exist and be
+  # writable for the pod's user, and the namespace must allow hostPath volumes.
+  hostPath: ""
   # Beyond this size, such as 8Gi, the oldest unsent samples are deleted. The default is four
   # fifths of `size`; 0 means no bound.
   retention: ""
@@ -55,6 +63,8 @@ config:
 # parameter, or a URL with a user or a query. Set this if it has a secret in another place.
 # A change from one to the other restarts the pods.
 configInSecret: false
+# A ConfigMap of yours whose `ringscrape.yml` replaces `config` and the jobs below.
+existingConfigMap: ""
 
 # Jobs that are added to `config`.
 jobs:
@@ -71,8 +81,10 @@ jobs:
   # plain: job="kubelet" or job="cadvisor", `instance` is the node's name, and probes are left out.
   kubeletLabels: kube-prometheus
   # Keys that replace those of the jobs pods, kubelet, cadvisor, probes and apiserver. For example:
-  # {cadvisor: {scrape_interval: 10s, metric_relabel_configs: [...]}}
+  # {cadvisor: {scrape_interval: 10s}}. A `relabel_configs` here replaces the job's own rules.
   settings: {}
+  # Rules that run after a job's own: {pods: {relabel_configs: [...], metric_relabel_configs: [...]}}
+  extraRules: {}
   # The Prometheus Operator's ServiceMonitor, PodMonitor, Probe and ScrapeConfig objects. The jobs
   # above then leave out the targets that these have. `config.kubernetes_monitors` has more keys.
   monitors: false
@@ -89,6 +101,9 @@ serviceAccount:
 
 rbac:
   create: true
+  # Limits the agent to these namespaces and the release's, with a Role in each instead of a
+  # ClusterRole. Kubelets and API servers are then left out. Your own jobs must list `namespaces`.
+  namespaces: []
   # Lets the agent read Secrets and ConfigMaps in these namespaces, for monitors that refer to them.
   secretNamespaces: []
   # The same for all namespaces.
@@ -159,6 +174,16 @@ serviceMonitor:
 prometheusRule:
   enabled: false
   labels: {}
+  # The names of alerts to leave out.
+  disabled: []
+  # The page to which alerts link. The default is /runbooks under `web.externalUrl`, or else under
+  # http://127.0.0.1:9095 for `kubectl port-forward`.
+  runbookUrl: ""
+# A ConfigMap with the dashboard, for Grafana's sidecar. It has the label grafana_dashboard: "1".
+dashboard:
+  enabled: false
+  labels: {}
+  annotations: {}
 
 # Secrets that are mounted at /etc/ringscrape-secrets/NAME, for passwords and certificates.
 secrets: []
@@ -173,6 +198,10 @@ extraContainers: []
 extraObjects: []
 # HTTPS if `extraArgs` gives a --web.config.file with TLS. It has no effect with `web.config`.
 probeScheme: HTTP
+# Fields that replace those of the probes, such as {failureThreshold: 30}.
+startupProbe: {}
+readinessProbe: {}
+livenessProbe: {}
 
 # Scrape threads. Without the flag, their number would follow the load.
 shards: 2

@@ -55,6 +55,7 @@ const NEEDED_DEEP: &[(&str, &str)] = &[
     // The kubelet's container runtime, and the network of its pods.
     ("containerd", "containerd"),
     ("/usr/lib/cni/bridge", "containernetworking-plugins"),
+    ("jq", "jq"),
     ("java", "default-jre-headless"),
     ("/usr/share/java/zookeeper.jar", "libzookeeper-java"),
 ];

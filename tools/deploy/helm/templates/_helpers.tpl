@@ -100,6 +100,11 @@ name: {{ include "ringscrape.fullname" . | quote }}
 {{ .Values.serviceAccount.name | default (include "ringscrape.fullname" .) | quote }}
 {{- end }}
 
+{{/* The `namespaces` of a discovery that `rbac.namespaces` limits. The agents must find themselves. */}}
+{{- define "ringscrape.namespaces" -}}
+{{ dict "names" (prepend .Values.rbac.namespaces .Release.Namespace | uniq) | toJson }}
+{{- end }}
+
 {{- define "ringscrape.accountFolder" -}}
 /var/run/secrets/kubernetes.io/serviceaccount
 {{- end }}
@@ -136,7 +141,7 @@ name: {{ include "ringscrape.fullname" . | quote }}
 
 {{/* Not empty if the configuration file may hold credentials. In doubt it does. */}}
 {{- define "ringscrape.isConfigSecret" -}}
-{{- $text := regexReplaceAll `"\w+_file":|"headers":\{"x-scope-orgid":"[^"]*"\}` (list .Values.config .Values.jobs.settings | toJson | lower) "" }}
+{{- $text := regexReplaceAll `"\w+_file":|"headers":\{"x-scope-orgid":"[^"]*"\}` (list .Values.config .Values.jobs.settings .Values.jobs.extraRules | toJson | lower) "" }}
 {{- $keys := `(passw|passphrase|secret|token|credential|key|external_id|header|param|claims)[^"]*":` }}
 {{- if or .Values.configInSecret (regexMatch (print $keys `|__param_|://[^"]*[@?]`) $text) }}true{{ end }}
 {{- end }}

@@ -6,7 +6,12 @@
 jobs:
 {{- if .Values.jobs.pods }}
 - job_name: pods
-  kubernetes_sd_configs: [{role: pod, own_node: {{ $ownNode }}}]
+  kubernetes_sd_configs:
+  - role: pod
+    own_node: {{ $ownNode }}
+    {{- if .Values.rbac.namespaces }}
+    namespaces: {{ include "ringscrape.namespaces" . }}
+    {{- end }}
   relabel_configs:
   - {source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scrape], regex: 'true', action: keep}
   - {source_labels: [__meta_kubernetes_pod_phase], regex: Pending|Succeeded|Failed, action: drop}
@@ -24,7 +29,7 @@ jobs:
   - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
 {{- end }}
 
-{{- if .Values.jobs.kubelets }}
+{{- if and .Values.jobs.kubelets (not .Values.rbac.namespaces) }}
 {{- $isPlain := eq .Values.jobs.kubeletLabels "plain" }}
 {{- $paths := dict "kubelet" "/metrics" "cadvisor" "/metrics/cadvisor" }}
 {{- if not $isPlain }}
@@ -53,7 +58,7 @@ jobs:
 {{- end }}
 {{- end }}
 
-{{- if and .Values.jobs.apiServer (not $ownNode) }}
+{{- if and .Values.jobs.apiServer (not $ownNode) (not .Values.rbac.namespaces) }}
 - job_name: apiserver
   kubernetes_sd_configs:
   - role: endpointslice

@@ -41,12 +41,17 @@ spec:
   maxReplicas: {{ .maxReplicas }}
   behavior: {{ toJson .behavior }}
   metrics:
-    {{- with .targetCPUUtilizationPercentage }}
+    {{- if .targetSamplesPerSecond }}
+    - type: Pods
+      pods:
+        metric: {name: ringscrape_wanted_samples_per_second}
+        target: {type: AverageValue, averageValue: {{ int64 .targetSamplesPerSecond | quote }}}
+    {{- else if .targetCPUUtilizationPercentage }}
     - type: ContainerResource
       containerResource:
         name: cpu
         container: ringscrape
-        target: {type: Utilization, averageUtilization: {{ . }}}
+        target: {type: Utilization, averageUtilization: {{ .targetCPUUtilizationPercentage }}}
     {{- end }}
     {{- range .metrics }}
     - {{ toJson . }}

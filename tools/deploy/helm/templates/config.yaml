@@ -1,4 +1,5 @@
 {{- include "ringscrape.completeValues" . }}
+{{- if not .Values.existingConfigMap }}
 {{- $fullname := include "ringscrape.fullname" . }}
 {{- $config := deepCopy .Values.config }}
 {{- if not (or $config.remote_write $config.scraping_service) }}
@@ -21,6 +22,9 @@
 {{- range $key, $value := get ($.Values.jobs.settings | default dict) $job.job_name | default dict }}
 {{- $_ := set $job $key $value }}
 {{- end }}
+{{- range $key, $rules := get ($.Values.jobs.extraRules | default dict) $job.job_name | default dict }}
+{{- $_ := set $job $key (concat (get $job $key | default list) ($rules | default list)) }}
+{{- end }}
 {{- /* A job of `config` replaces the chart's job of the same name. */}}
 {{- if not (has $job.job_name $ownNames) }}
 {{- $jobs = append $jobs $job }}
@@ -42,6 +46,9 @@
 {{- $monitors := $config.kubernetes_monitors | default dict }}
 {{- if and .Values.jobs.monitors (not (hasKey $monitors "own_node")) }}
 {{- $_ := set $monitors "own_node" (eq .Values.kind "DaemonSet") }}
+{{- end }}
+{{- if and .Values.rbac.namespaces (not $monitors.namespaces) }}
+{{- $_ := set $monitors "namespaces" (include "ringscrape.namespaces" . | fromJson) }}
 {{- end }}
 {{- /* The image of version 0.1.0, which `--reuse-values` keeps too, would refuse these keys. */}}
 {{- if or (not .Values.jobs.hasPlainMonitors) .Values.jobs.monitorTokenNamespaces }}
@@ -91,4 +98,5 @@ metadata:
 data:
   ringscrape.yml: |
     {{- toYaml $config | nindent 4 }}
+{{- end }}
 {{- end }}

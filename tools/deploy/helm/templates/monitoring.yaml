@@ -26,6 +26,39 @@ metadata:
   {{ include "ringscrape.name" $ }}
   labels: {{ merge (dict) $labels (.labels | default dict) ($.Values.commonLabels | default dict) | toJson }}
 spec:
-  {{- $.Files.Get "alerts.yml" | fromYaml | toYaml | nindent 2 }}
+  {{- $local := "http://127.0.0.1:9095" }}
+  {{- $pages := ($.Values.web).externalUrl | default (print $local (include "ringscrape.prefix" $)) }}
+  {{- $url := .runbookUrl | default (print (trimSuffix "/" $pages) "/runbooks") }}
+  {{- $text := $.Files.Get "alerts.yml" | replace (print $local "/runbooks") $url }}
+  {{- $disabled := .disabled | default list }}
+  {{- range $disabled }}
+  {{- if not (contains (printf "alert: %s\n" .) $text) }}
+  {{- fail (printf "prometheusRule.disabled: there is no alert %s" .) }}
+  {{- end }}
+  {{- end }}
+  groups:
+    {{- range (fromYaml $text).groups }}
+    - name: {{ .name }}
+      rules:
+        {{- range .rules }}
+        {{- if not (has .alert $disabled) }}
+        {{- list . | toYaml | nindent 8 }}
+        {{- end }}
+        {{- end }}
+    {{- end }}
+{{- end }}
+{{- end }}
+{{- with .Values.dashboard }}
+{{- if .enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "ringscrape.fullname" $ }}-dashboard
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{ merge (dict) $labels (.labels | default dict) (dict "grafana_dashboard" "1") ($.Values.commonLabels | default dict) | toJson }}
+  annotations: {{ toJson .annotations }}
+data:
+  ringscrape.json: {{ $.Files.Get "dashboard.json" | toJson }}
 {{- end }}
 {{- end }}

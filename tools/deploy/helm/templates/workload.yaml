@@ -5,6 +5,12 @@
 {{- if and $scales (not $isCluster) }}
 {{- fail "autoscaling.enabled needs kind=StatefulSet" }}
 {{- end }}
+{{- if and .Values.storage.hostPath $isCluster }}
+{{- fail "storage.hostPath needs kind=DaemonSet" }}
+{{- end }}
+{{- if and .Values.rbac.namespaces .Values.cluster.zoneAware }}
+{{- fail "cluster.zoneAware reads nodes, which rbac.namespaces does not allow" }}
+{{- end }}
 {{- $labels := include "ringscrape.labels" . }}
 {{- $hasClaim := include "ringscrape.hasClaim" . }}
 {{- $webSecret := include "ringscrape.webSecret" . }}
@@ -16,6 +22,9 @@ metadata:
   labels: {{ include "ringscrape.allLabels" $ }}
 spec:
   selector: {matchLabels: {{ $labels }}}
+  {{- with .Values.updateStrategy }}
+  updateStrategy: {{ toJson . }}
+  {{- end }}
   {{- if $isCluster }}
   serviceName: {{ $fullname }}-cluster
   {{- if not $scales }}
@@ -156,15 +165,13 @@ spec:
             {{- end }}
           startupProbe:
             httpGet: {path: {{ $port.prefix }}/-/healthy, port: {{ $port.name }}, scheme: {{ $port.scheme }}}
-            periodSeconds: 1
-            failureThreshold: 120
+            {{- merge (dict) (.Values.startupProbe | default dict) (dict "periodSeconds" 1 "failureThreshold" 120) | toYaml | nindent 12 }}
           readinessProbe:
             httpGet: {path: {{ $port.prefix }}/-/ready, port: {{ $port.name }}, scheme: {{ $port.scheme }}}
-            periodSeconds: 5
+            {{- merge (dict) (.Values.readinessProbe | default dict) (dict "periodSeconds" 5) | toYaml | nindent 12 }}
           livenessProbe:
             httpGet: {path: {{ $port.prefix }}/-/healthy, port: {{ $port.name }}, scheme: {{ $port.scheme }}}
-            timeoutSeconds: 5
-            failureThreshold: 6
+            {{- merge (dict) (.Values.livenessProbe | default dict) (dict "timeoutSeconds" 5 "failureThreshold" 6) | toYaml | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           securityContext: {{ toJson .Values.securityContext }}
           volumeMounts:
@@ -186,7 +193,9 @@ spec:
         - {{ toJson . }}
         {{- end }}
       volumes:
-        {{- if include "ringscrape.isConfigSecret" . }}
+        {{- if .Values.existingConfigMap }}
+        - {name: config, configMap: {name: {{ quote .Values.existingConfigMap }}}}
+        {{- else if include "ringscrape.isConfigSecret" . }}
         - {name: config, secret: {secretName: {{ $fullname }}-config-file}}
         {{- else }}
         - {name: config, configMap: {name: {{ $fullname }}}}
@@ -200,7 +209,9 @@ spec:
             secretName: {{ .Values.cluster.keySecret | default (printf "%s-key" $fullname) }}
             defaultMode: 0440
         {{- end }}
-        {{- if not $hasClaim }}
+        {{- if .Values.storage.hostPath }}
+        - {name: data, hostPath: {path: {{ quote .Values.storage.hostPath }}, type: Directory}}
+        {{- else if not $hasClaim }}
         - {name: data, emptyDir: {sizeLimit: {{ toJson .Values.storage.size }}}}
         {{- end }}
         {{- range $index, $name := .Values.secrets }}
