@@ -361,3 +361,9 @@ fn neither_age_nor_the_length_of_a_search_costs_valid_samples() {
     simulate(14_260_117_010_163_983_018, false).expect("everything arrives");
     simulate(16_029_908_073_419_508_935, true).expect("everything arrives");
 }
+
+#[test]
+fn a_series_that_stays_out_of_order_does_not_use_up_the_credit_for_searches() {
+    simulate(3_584, true).expect("everything arrives");
+    simulate(7_325_587_518_021_826_961, true).expect("everything arrives");
+}

@@ -7,6 +7,7 @@ use super::model::endpoint;
 use super::simulation::Receiver;
 use crate::queue::causes::Cause;
 use crate::queue::endpoint::{Asker, EndpointQueue, Event, Fronts};
+use ringscrape_model::relabel::{RuleConfig, Rules};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::cursor::Part;
@@ -26,6 +27,8 @@ struct World {
     parts: Vec<Part>,
     receiver: Receiver,
     now_ms: u64,
+    /// Whether samples may be sent again that are older than those stored.
+    may_repeat: bool,
 }
 
 impl World {
@@ -50,6 +53,7 @@ impl World {
                 ..Receiver::default()
             },
             now_ms: START_MS,
+            may_repeat: false,
         }
     }
 
@@ -87,13 +91,16 @@ impl World {
         }
         for request in out.into_iter().map(|one| one.request) {
             let series = decode_scraped(&request.body).series;
-            let code = if series.iter().any(is_bad) { code } else { 204 };
+            let (code, text) = match series.iter().any(is_bad) {
+                true => (code, ""),
+                false => self.receiver.take(request.form, &series),
+            };
+            assert!(code != 400 || self.may_repeat, "{text}");
             if code == 204 {
-                assert_eq!(self.receiver.take(request.form, &series).0, 204);
                 stored.extend(series.iter().map(|one| one.samples[0].1));
             }
             self.queue
-                .on_result(request.id, &status(code, ""), 1_000, now);
+                .on_result(request.id, &status(code, text), 1_000, now);
         }
         stored
     }
@@ -245,4 +252,23 @@ fn a_target_that_returns_sends_its_deferred_series_only_up_to_its_absence() {
     assert_eq!(own.run(4, 500, NOTHING), 16 * good + 8);
     own.queue.let_go(1, &[]);
     assert_eq!(own.run(2, 500, NOTHING), 18 * TARGETS * SERIES);
+}
+
+#[test]
+fn a_deferred_series_arrives_whole_whether_or_not_a_new_rule_changes_it() {
+    for regex in ["m3;t1", "another"] {
+        let mut world = World::new(false);
+        world.run(20, 403, A_SERIES);
+        let rule = RuleConfig {
+            source_labels: Some(vec!["__name__".into(), "target".into()]),
+            regex: Some(regex.into()),
+            target_label: "version".into(),
+            replacement: "new".into(),
+            ..RuleConfig::default()
+        };
+        world.endpoint.write_relabel_configs = Rules::new(vec![rule]).unwrap();
+        world.may_repeat = true;
+        world.restart();
+        assert_eq!(world.run(4, 403, NOTHING), 24 * TARGETS * SERIES, "{regex}");
+    }
 }

@@ -3,8 +3,8 @@
 //! Their parts are named `deferred N LABELS TARGET SERIES`, after the tenant's own if there are
 //! tenants. Each has the position at which these series go on, and that of the stream's head.
 //! Without `SERIES` it stands for the rest of the target, and `deferred N SAMPLES` counts the
-//! samples that wait in one segment. A release that ignores these parts sends all from the cursor
-//! on again.
+//! samples that wait in one segment. `deferred N 0 TARGET METRICS` helps to find the series again
+//! after a change of labels. A release that ignores these parts sends all from the cursor on again.
 
 use super::EndpointQueue;
 use super::tenant::{Tenant, gate, tenant_of};
@@ -144,6 +144,9 @@ impl EndpointQueue {
                 .saved()
                 .into_iter()
                 .map(|(target, at, series)| (at, [vec![labels, target], series].concat()));
+            let metrics = deferred
+                .saved_metrics()
+                .map(|(target, names)| (oldest, [vec![0, target], names].concat()));
             let counts = deferred
                 .samples
                 .iter()
@@ -152,7 +155,7 @@ impl EndpointQueue {
                 self.prefix(tenant),
                 stream.low_water_of_head(self.dealer.head),
             );
-            for (at, numbers) in places.chain(counts) {
+            for (at, numbers) in places.chain(metrics).chain(counts) {
                 let words = String::from_iter(numbers.iter().map(|number| format!(" {number:x}")));
                 parts.push(Part {
                     name: format!("{prefix}{}{words}", parts.len()).into(),
@@ -195,7 +198,8 @@ impl EndpointQueue {
                         [then, target, series @ ..] if *then == labels => {
                             deferred.restore(*target, range, series)
                         }
-                        [_, target, ..] => deferred.restore(*target, range, &[]),
+                        [0, target, metrics @ ..] => deferred.restore_metrics(*target, metrics),
+                        [_, target, series @ ..] => deferred.restore_former(*target, range, series),
                         count => drop(
                             deferred
                                 .samples

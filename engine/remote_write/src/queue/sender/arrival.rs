@@ -11,7 +11,10 @@
 //! are tested one by one.
 
 use super::Sender;
+use super::culprits::dividing;
+use super::deferred::Likeness;
 use super::search::splits_to_single;
+use super::window::Kind;
 use crate::queue::Now;
 use crate::queue::batch::{ArrivalTest, Payload, RecordSlice, Scope};
 use crate::queue::causes::Cause;
@@ -39,6 +42,9 @@ struct Candidate {
 impl Sender {
     /// Handles the refusal of the batch's first payload as out of order or too old.
     pub(super) fn out_of_order(&mut self, sequence: u64, result: &SendResult, now: Now) {
+        if self.set_unsent_apart(sequence) {
+            return;
+        }
         let batch = self.lane.window.get(sequence);
         let payload = &batch.payloads[0];
         if let Some(test) = payload.test {
@@ -85,6 +91,22 @@ impl Sender {
         self.put_parts(sequence, parts);
     }
 
+    /// After a change of labels, deferred series are sent with the rest of their target, which has
+    /// arrived long ago and cannot speak for them. Returns whether the payload has been divided.
+    fn set_unsent_apart(&mut self, sequence: u64) -> bool {
+        let (batch, deferred) = (self.lane.window.get_mut(sequence), &self.lane.deferred);
+        if batch.kind != Kind::Deferred {
+            return false;
+        }
+        let all = batch.payloads[0].list();
+        let most = all.iter().map(|one| deferred.likeness(one)).max();
+        if let Some(are_first) = dividing(&all, |one| Some(deferred.likeness(one)) == most) {
+            return self.split_first(sequence, &are_first);
+        }
+        batch.payloads[0].has_passed_test |= most == Some(Likeness::Metric);
+        false
+    }
+
     fn halve_records(&mut self, sequence: u64) {
         let payload = self.take_payload(sequence);
         let parts = payload.halve_between_slices(&mut self.compressor);
@@ -99,14 +121,19 @@ impl Sender {
             && let Some(series) = first_choice(&all_series(payload))
         {
             self.send_test(sequence, series, Scope::Record, None);
-        } else if payload.series > 1 && self.lane.budget.has_credit_for(splits_to_single(payload)) {
+        } else if payload.series > 1
+            && (self.lane.budget.has_credit_for(splits_to_single(payload))
+                || self.lane.culprits.in_order(&payload.list()).is_some())
+        {
             // Part of a newer record may have arrived, in which case this search finds nothing. So
             // it leaves credit for others.
             self.refused(sequence, Cause::OutOfOrder, result, now);
         } else {
-            let found = payload
-                .may_be_superseded
-                .then(|| xxh3_64(&payload.first_labels()));
+            let hash = xxh3_64(&payload.first_labels());
+            let found = payload.may_be_superseded.then_some(hash);
+            if payload.series == 1 {
+                self.lane.culprits.add_late(hash);
+            }
             self.lane.window.get_mut(sequence).found.extend(found);
             self.drop_resent(sequence, result, now);
         }

@@ -17,6 +17,8 @@ pub(super) struct Culprits {
     kind: Option<u8>,
     /// How many in a row have been of that kind.
     streak: u32,
+    /// The label hashes of the series that were out of order. Another sender may be far ahead.
+    late: AHashSet<u64>,
 }
 
 impl Culprits {
@@ -29,7 +31,22 @@ impl Culprits {
         self.kind = Some(series.kind).filter(|kind| *kind > 0).or(self.kind);
     }
 
+    pub(super) fn add_late(&mut self, hash: u64) {
+        if self.late.len() >= NAMES_MAX {
+            self.late.clear();
+        }
+        self.late.insert(hash);
+    }
+
+    /// Says of each series whether it has not been out of order, if that divides them.
+    pub(super) fn in_order(&self, all: &[Series]) -> Option<Vec<bool>> {
+        dividing(all, |one| !self.late.contains(&one.hash))
+    }
+
     pub(super) fn note_accepted(&mut self, all: &[Series]) {
+        for series in all {
+            self.late.remove(&series.hash);
+        }
         self.kind
             .take_if(|kind| all.iter().any(|one| one.kind == *kind));
     }

@@ -13,7 +13,7 @@ use crate::queue::batch::{Payload, RecordSlice, Series};
 use crate::queue::fences::HeldSeries;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -30,6 +30,14 @@ pub(crate) struct Awaited {
     pub(crate) targets: Vec<u64>,
     /// By target key and label hash.
     pub(crate) series: Vec<(u64, u64)>,
+}
+
+/// What a series has in common with one that waited alone until the labels were changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Likeness {
+    Nothing,
+    Metric,
+    Labels,
 }
 
 /// Where some series of a target are in the log.
@@ -50,6 +58,10 @@ struct Place {
 struct Target {
     /// Single series, by label hash.
     named: AHashMap<u64, Place>,
+    /// The hashes of their metrics' names.
+    metrics: BTreeSet<u64>,
+    /// The label hashes of the series that waited alone until the labels were changed.
+    former: AHashSet<u64>,
     /// All others, unless they go with the head.
     others: Option<Place>,
     /// The end of the latest record of which the head has left anything out.
@@ -170,6 +182,7 @@ impl Deferred {
             |Series {
                  record,
                  hash,
+                 name,
                  samples,
                  ..
              }| {
@@ -179,6 +192,9 @@ impl Deferred {
                 let goes = target
                     .place(*hash)
                     .is_none_or(|place| record.position < place.next);
+                if target.named.contains_key(hash) {
+                    target.metrics.insert(*name);
+                }
                 if !goes {
                     target.end = target.end.max(record.end);
                     *self.samples.entry(record.position.segment).or_default() +=
@@ -506,6 +522,35 @@ impl Deferred {
             );
         }
         all
+    }
+
+    /// The metrics of each target's single series, which outlast most changes of labels.
+    pub(crate) fn saved_metrics(&self) -> impl Iterator<Item = (u64, Vec<u64>)> {
+        let all = self
+            .targets
+            .iter()
+            .filter(|(_, one)| !one.metrics.is_empty());
+        all.map(|(key, one)| (*key, one.metrics.iter().copied().collect()))
+    }
+
+    pub(crate) fn restore_metrics(&mut self, key: u64, metrics: &[u64]) {
+        self.targets.entry(key).or_default().metrics.extend(metrics);
+    }
+
+    /// Like `restore`, for series whose labels may be others now. So their whole target waits.
+    pub(crate) fn restore_former(&mut self, key: u64, range: Range<Position>, series: &[u64]) {
+        self.targets.entry(key).or_default().former.extend(series);
+        self.restore(key, range, &[]);
+    }
+
+    pub(super) fn likeness(&self, series: &Series) -> Likeness {
+        match self.targets.get(&series.record.target) {
+            Some(own) if own.former.contains(&series.hash) => Likeness::Labels,
+            Some(own) if !own.former.is_empty() && own.metrics.contains(&series.name) => {
+                Likeness::Metric
+            }
+            _ => Likeness::Nothing,
+        }
     }
 
     /// The reverse of `saved`, for series that wait in this `range` of the log.

@@ -82,7 +82,7 @@ impl Sender {
     pub(super) fn taken(&mut self, payload: &Payload) {
         let lane = &mut *self.lane;
         lane.budget.note_taken();
-        if lane.refusals.concern(payload) || payload.history.is_refused() {
+        if lane.refusals.concern(payload) || payload.history.is_searched() {
             let all = payload.list();
             lane.culprits.note_accepted(&all);
             if all.iter().filter(|one| lane.refusals.accept(one)).count() > 0 {
@@ -148,14 +148,15 @@ impl Sender {
         let (budget, splits) = (&self.lane.budget, splits_to_single(payload));
         let is_saving =
             are_suspects && !(budget.can_spare(splits) && budget.has_credit_for(splits));
-        let are_unlike = self
-            .lane
-            .culprits
-            .unlike(&all)
-            .filter(|_| !is_saving && cause != Cause::OutOfOrder);
+        let are_unlike = match cause {
+            _ if is_saving => None,
+            Cause::OutOfOrder => self.lane.culprits.in_order(&all),
+            _ => self.lane.culprits.unlike(&all),
+        };
         let is_in_vain = self.lane.trials.has_stored(payload)
             || (self.lane.culprits.explain(&all) && !(are_suspects && self.lane.budget.is_idle()));
-        // It is always worth a request to set apart a whole kind, or a target that may be sound.
+        // It is always worth a request to set apart a whole kind, the series that were out of
+        // order before, or a target that may be sound.
         let targets = payload.targets();
         let has_sound_target = targets.len() > 1
             && cause == Cause::Refused
@@ -165,7 +166,8 @@ impl Sender {
                 .iter()
                 .any(|key| self.lane.refusals.could_add_target(*key));
         let is_free = has_sound_target
-            || (are_unlike.is_some() && all.iter().any(|one| one.kind != all[0].kind));
+            || (are_unlike.is_some()
+                && (cause == Cause::OutOfOrder || all.iter().any(|one| one.kind != all[0].kind)));
         let is_spent = !is_free && (is_in_vain || self.search_is_spent(sequence, now));
         let is_last_step = payload.series == 1 || is_saving || is_spent;
         let may_drop = match cause {
@@ -293,9 +295,9 @@ impl Sender {
                 refusals.suspect(series, now.monotonic_ms);
             }
         }
-        if let [series] = all
-            && !is_late
-        {
+        if is_late && all.len() == 1 {
+            lane.culprits.add_late(all[0].hash);
+        } else if let [series] = all {
             lane.culprits.add(series);
             if lane.ages.is_cleared(series, now) && is_no_repeat {
                 refusals.blame(series, payload, answer_text(result));
