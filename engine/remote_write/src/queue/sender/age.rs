@@ -129,8 +129,14 @@ impl Sender {
             true => ages.is_old(oldest_ms, result, now),
             false => ages.is_doubtful(oldest_ms, result, now),
         };
+        let refusals = &self.lane.refusals;
+        let is_expected = refusals.concern(payload)
+            && payload
+                .list()
+                .iter()
+                .all(|one| one.has_own_time() && refusals.is_suspect(one));
         if !(std::mem::take(&mut payload.is_age_test)
-            || (is_doubtful && ages.begin_test(result, batch.elapsed_ms, now)))
+            || (is_doubtful && !is_expected && ages.begin_test(result, batch.elapsed_ms, now)))
         {
             return false;
         }
@@ -192,18 +198,25 @@ impl Sender {
                     self.lane.ages.tested = None;
                 }
             }
+            Next::NoEdge
+                if is_taken
+                    && probe.timestamp_ms <= self.lane.window.get(sequence).timestamp_ms_oldest =>
+            {
+                self.note_canary_taken(id, probe.timestamp_ms, now)
+            }
             Next::NoEdge => {}
         }
     }
 
     /// Divides the batch's first payload at a known edge, so that young samples are sent only once.
+    /// The cut lies well beyond the edge, or the requests would only keep pace with it.
     pub(super) fn cut_at_edge(&mut self, sequence: u64, now: Now) {
         let batch = self.lane.window.get_mut(sequence);
         if let Some(edge) = fresh(self.lane.ages.edge, now)
             && let edge_ms = now.unix_ms - edge.taken_age_ms + SLACK_MS / 2
             && let Some(first) = batch
                 .payloads
-                .pop_front_if(|one| one.timestamp_ms <= edge_ms)
+                .pop_front_if(|one| one.timestamp_ms <= edge_ms - SLACK_MS / 3)
         {
             let parts = first.split_slices(&mut self.compressor, |one| one.timestamp_ms <= edge_ms);
             self.put_parts(sequence, parts);
@@ -230,6 +243,9 @@ impl Sender {
             return false;
         }
         let until_ms = until_ms + (MARGIN_REQUESTS * elapsed_ms as i64).min(SLACK_MS);
+        if self.lane.is_stalled() {
+            self.lane.size.doubt();
+        }
         self.lane
             .size
             .accepted(first.series, elapsed_ms, now.monotonic_ms);

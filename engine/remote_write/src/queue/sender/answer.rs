@@ -224,6 +224,14 @@ impl Sender {
                 .was_read(batch.form, batch.failure.take(), now_ms);
             return Reading::Read;
         }
+        // If all of a queue's series are deferred, none can pass to show that 2.0 is not read.
+        if has_got_further
+            && batch.kind == Kind::Deferred
+            && let Some((form, Some(400))) = batch.failure
+        {
+            self.negotiation
+                .was_read(batch.form, Some((form, None)), now_ms);
+        }
         batch.failure = Some((batch.form, result.status()));
         Reading::Unknown
     }

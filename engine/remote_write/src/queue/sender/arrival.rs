@@ -16,7 +16,7 @@ use super::deferred::Likeness;
 use super::search::splits_to_single;
 use super::window::Kind;
 use crate::queue::Now;
-use crate::queue::batch::{ArrivalTest, Payload, RecordSlice, Scope};
+use crate::queue::batch::{ArrivalTest, Payload, RecordSlice, Scope, Series};
 use crate::queue::causes::Cause;
 use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
 use ahash::{AHashMap, AHashSet};
@@ -26,6 +26,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The encoded names of the first two series that a scrape adds.
 const NAME_UP: &[u8] = b"\x0a\x08__name__\x12\x02up";
 const NAME_AFTER_UP: &[u8] = b"\x0a\x08__name__\x12\x17scrape_duration_seconds";
+
+/// A sample that is this much older than its scrape explains a complaint about age.
+const OWN_AGE_MS: i64 = 60 * 60_000;
 
 /// A series that could be sent as a test.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +61,10 @@ impl Sender {
         {
             return self.drop_resent(sequence, result, now);
         }
+        let is_old = |one: &Series| one.timestamp_ms < payload.timestamp_ms - OWN_AGE_MS;
+        if is_too_old(result) && payload.list().iter().any(is_old) {
+            return self.refused(sequence, Cause::OutOfOrder, result, now);
+        }
         let is_from_earlier_run = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
         if payload.may_have_arrived
             && !is_too_old(result)
@@ -81,6 +88,14 @@ impl Sender {
         }
         if payload.slices.len() == 1 {
             return self.record_refused(sequence, result, now);
+        }
+        if payload.may_be_superseded
+            && batch.kind != Kind::Deferred
+            && let targets @ [_, _, ..] = &payload.targets()[..]
+        {
+            // Their tests can then be in flight together.
+            self.set_halves_aside(sequence, targets, now);
+            return;
         }
         let is_doubtful = |slice: &RecordSlice| doubtful.contains(&slice.position);
         if payload.slices.iter().all(is_doubtful) {
@@ -130,7 +145,8 @@ impl Sender {
             self.refused(sequence, Cause::OutOfOrder, result, now);
         } else {
             let hash = xxh3_64(&payload.first_labels());
-            let found = payload.may_be_superseded.then_some(hash);
+            let is_deferred = self.lane.window.get(sequence).kind == Kind::Deferred;
+            let found = (payload.may_be_superseded || is_deferred).then_some(hash);
             if payload.series == 1 {
                 self.lane.culprits.add_late(hash);
             }

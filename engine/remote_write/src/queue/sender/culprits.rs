@@ -55,6 +55,11 @@ impl Culprits {
         Some(series.kind) == self.kind || self.names.contains(&series.name)
     }
 
+    /// The kind of metric that the latest few have shared.
+    pub(super) fn likely_kind(&self) -> Option<u8> {
+        self.kind.filter(|_| self.streak > 0)
+    }
+
     /// Whether a search among these series would probably find that all of them fail.
     pub(super) fn explain(&self, all: &[Series]) -> bool {
         self.streak >= STREAK && all.iter().all(|one| Some(one.kind) == self.kind)

@@ -7,7 +7,7 @@
 //! token. `size` and `negotiation` work up again.
 
 use super::Sender;
-use super::window::{Question, State};
+use super::window::{Kind, Question, State};
 use crate::compress::request::{Form, Message};
 use crate::compress::v2::rewrite::fit_first_version;
 use crate::queue::Now;
@@ -90,6 +90,12 @@ impl Sender {
             (_, 415) | (Message::V2, 400 | 406) => {
                 !payload.has_tried_other_form || negotiation.is_doubted()
             }
+            // No other request may be left to show that 2.0 has stopped working.
+            (Message::V2, 500)
+                if batch.kind == Kind::Deferred && self.lane.retries.do_all_fail() =>
+            {
+                true
+            }
             (Message::V2, 500) => {
                 batch.attempt == 0 && (!negotiation.has_worked() || negotiation.is_doubted())
             }
@@ -151,7 +157,10 @@ impl Sender {
         let (samples, lost_ms) = (batch.payloads[0].series, batch.elapsed_ms + pause_ms);
         batch.payloads[0].is_plain |= !self.negotiation.is_known();
         let was_sent = !matches!(result, SendResult::Unreached(_));
-        let is_smaller = was_sent && lane.size.failed_again(samples, lost_ms, now_ms);
+        let may_be_chance =
+            batch.attempt == 1 && lost_ms < COSTLY_MS && matches!(result.status(), Some(502..=504));
+        let is_smaller =
+            was_sent && !may_be_chance && lane.size.failed_again(samples, lost_ms, now_ms);
         let since_ms =
             (batch.failing_since_ms).get_or_insert(now_ms.saturating_sub(batch.elapsed_ms));
         if !is_smaller && result.status() == Some(429) && result.retry_after_ms().is_some() {

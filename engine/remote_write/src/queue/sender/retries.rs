@@ -32,6 +32,8 @@ const LASTING_MS: u64 = 10 * 60_000;
 #[derive(Debug)]
 pub(super) struct Retry {
     pub(super) payload: Payload,
+    /// The kind of its metrics, if they have only one.
+    pub(super) kind: Option<u8>,
     /// The batch that is sending it.
     pub(super) batch: Option<u64>,
     /// When its samples were deferred.
@@ -81,7 +83,9 @@ impl Retries {
 
     pub(super) fn add(&mut self, mut payload: Payload, now_ms: u64) -> &mut Retry {
         payload.is_plain = true;
+        let all = payload.list();
         self.all.push_mut(Retry {
+            kind: Some(all[0].kind).filter(|kind| all.iter().all(|one| one.kind == *kind)),
             payload,
             batch: None,
             since_ms: now_ms,
@@ -193,13 +197,19 @@ impl Retries {
             one.payload.series > 1 && (one.misses == 0 || self.all.len() < DOUBTFUL_MAX)
         };
         let is_woken = |one: &Retry| one.failed_ms.is_none() && one.payload.failed_with.is_some();
+        // If one kind of metric keeps failing, the others have failed along with it or by chance.
+        let likely_kind = known.0.likely_kind();
+        let is_promising =
+            |one: &Retry| likely_kind.is_some() && one.kind != likely_kind && one.misses < UNLIKELY;
         let is_worth_it = |(_, one): &(usize, &Retry)| match one.failed_ms {
+            _ if is_promising(one) => true,
             None => !is_woken(one) || (budget.can_spare(0) && in_flight < IN_FLIGHT_MAX / 2),
             Some(_) if one.misses > 0 && self.do_all_fail() => false,
             Some(_) => is_divisible(one) && budget.can_spare(1 + SPARE_PER_MISS * one.misses),
         };
         let rank = |(_, one): &(usize, &Retry)| {
             (
+                !is_promising(one),
                 is_woken(one).then_some(one.sent_ms),
                 one.failed_ms.is_some(),
                 one.misses,
@@ -221,6 +231,8 @@ impl Retries {
             && (!is_in_turn || self.turns % 8 == 7 || (self.turns % 2 == 1 && !self.do_all_fail()))
         {
             index = self.divide(index, known, compressor);
+        } else if chosen.failed_ms.is_some() && !is_in_turn {
+            self.all[index].misses += 1;
         }
         self.turns += u64::from(is_in_turn);
         let lasted_ms = self

@@ -201,7 +201,9 @@ impl Sender {
         }
         if may_drop && is_last_step {
             self.lane.note_progress(now);
-            if is_saving || (are_suspects && is_in_vain) || !self.spare_some(sequence) {
+            let has_many = self.lane.window.get(sequence).found.len() >= FOUND_MANY;
+            if is_saving || (are_suspects && (is_in_vain || has_many)) || !self.spare_some(sequence)
+            {
                 self.give_up_refused(sequence, &all, cause, result, now);
             }
         } else if let Some(are_unlike) = are_unlike {
@@ -210,17 +212,27 @@ impl Sender {
             let firsts = self.lane.window.get(sequence).payloads[0].first_records();
             let are_earlier = dividing(&all, |one| firsts.contains(&one.record.position));
             self.split_first(sequence, &are_earlier.unwrap_or(are_unlike));
-        } else if kind == Kind::Deferred || (kind == Kind::Aside && targets.len() == 1) {
+        } else if kind == Kind::Deferred
+            || (kind == Kind::Aside && self.lane.window.get(sequence).targets().len() == 1)
+        {
             self.halve_first(sequence, are_suspects);
-        } else {
-            for half in targets.chunks(targets.len().div_ceil(2)) {
-                let (window, compressor) = (&mut self.lane.window, &mut self.compressor);
-                let aside = window.set_aside(sequence, half, compressor, now.monotonic_ms);
-                if targets.len() == 1 {
-                    self.halve_first(aside, are_suspects);
-                }
-            }
+        } else if let [aside] = self.set_halves_aside(sequence, &targets, now)[..] {
+            self.halve_first(aside, are_suspects);
         }
+    }
+
+    /// Moves each half of these targets to a batch of its own, and returns the new batches.
+    pub(super) fn set_halves_aside(
+        &mut self,
+        sequence: u64,
+        targets: &[u64],
+        now: Now,
+    ) -> Vec<u64> {
+        let (window, compressor) = (&mut self.lane.window, &mut self.compressor);
+        let halves = targets.chunks(targets.len().div_ceil(2));
+        halves
+            .map(|half| window.set_aside(sequence, half, compressor, now.monotonic_ms))
+            .collect()
     }
 
     /// Splits a payload that is about to be dropped, if it has more than Prometheus would lose:

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 /// A queue with deferred series is polled at least this often.
 const DEFERRED_LOOK_MS: u64 = 250;
 /// Up to this many suspects are sent one by one.
-const FEW_SUSPECTS: usize = 4;
+const FEW_SUSPECTS: usize = 8;
 /// A batch that is aside is divided by target if it has more payloads.
 const QUEUED_MAX: usize = 4;
 
@@ -63,6 +63,7 @@ impl Sender {
         lane.budget.refill(now.monotonic_ms);
         lane.refusals.sweep(now.monotonic_ms);
         lane.trials.expire(now);
+        lane.size.is_read_early = lane.window.has_aside();
         out.allows_trial = !out.is_full() && lane.paused_until_ms(now).is_none();
         if !self.takes_batches(now) {
             out.free = 0;

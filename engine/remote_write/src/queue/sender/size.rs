@@ -57,6 +57,8 @@ pub(crate) struct SizeLimit {
     configured_bytes: Option<usize>,
     timeout_ms: u64,
     samples: u32,
+    /// Whether batches may wait behind a search, at whose end the full size will be back.
+    pub(super) is_read_early: bool,
     /// One up to the plain size and one above, so that an outage does not erase a receiver's limit.
     ceilings: [Option<Ceiling>; 2],
 }
@@ -69,6 +71,7 @@ impl SizeLimit {
             configured_bytes: endpoint.otlp().map(|otlp| otlp.bytes_per_send_max),
             timeout_ms: endpoint.remote_timeout_ms,
             samples: configured,
+            is_read_early: false,
             ceilings: [None; 2],
         }
     }
@@ -87,6 +90,10 @@ impl SizeLimit {
     /// The samples at which a batch is full. A limit below the plain size seldom lasts, and
     /// batches can be cut but not joined.
     pub(crate) fn batch_samples(&self) -> u32 {
+        if self.is_read_early && self.ceilings[1].is_none_or(|one| one.avoided_ms <= AVOIDED_MS_MIN)
+        {
+            return self.configured;
+        }
         self.samples.max(self.plain())
     }
 
@@ -129,6 +136,10 @@ impl SizeLimit {
             return false;
         }
         let avoided_ms_max = match is_large || lost_ms >= self.timeout_ms {
+            // One timeout may have been a short outage.
+            true if lost_ms >= self.timeout_ms && ceiling.avoided_ms <= PLAIN_AVOIDED_MS_MAX => {
+                2 * PLAIN_AVOIDED_MS_MAX
+            }
             true => AVOIDED_MS_MAX,
             false => PLAIN_AVOIDED_MS_MAX,
         };
@@ -224,6 +235,8 @@ impl SizeLimit {
             let Some(ceiling) = place else { continue };
             ceiling.accepted = ceiling.accepted.max(Some(samples));
             if now_ms < ceiling.until_ms {
+                // It may have been in flight when the limit was lowered.
+                ceiling.limit = ceiling.limit.max(samples);
                 limit = limit.min(ceiling.limit);
             } else if ceiling.avoided_ms > 0 {
                 let step = samples.max(ceiling.limit).saturating_mul(2);

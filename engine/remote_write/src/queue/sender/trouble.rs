@@ -175,7 +175,8 @@ impl Sender {
         let mut is_stubborn = stuck_ms >= if is_shared { APART_MS } else { PATIENCE_MS };
         if let Some(retry) = lane.retries.of_batch(sequence) {
             retry.is_stubborn |= is_stubborn || (retry.is_in_turn && !is_shared);
-            is_stubborn = retry.is_stubborn;
+            // Dividing by kind takes less time than waiting.
+            is_stubborn = retry.is_stubborn || (retry.kind.is_none() && status != 429);
         }
         !is_stubborn
             && lane.trouble.is_passing(status, now)
@@ -267,7 +268,7 @@ impl Sender {
                 .retry_after_ms()
                 .is_some_and(|ms| failing_ms + 2 * ms.min(APART_MS) >= PATIENCE_MS);
         if is_soon_lasting && !have_others_passed && now_ms >= trouble.empty_ms {
-            trouble.empty_ms = now_ms + (failing_ms / 4).clamp(PATIENCE_MS / 2, APART_MS);
+            trouble.empty_ms = now_ms + (failing_ms / 4).clamp(PATIENCE_MS / 2, APART_MS / 4);
             batch.form = self.negotiation.plain();
             batch.question = Some((Question::Empty, result.clone()));
         }
@@ -280,6 +281,10 @@ impl Sender {
     fn retry_failed(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let is_forbidden = self.action(result) == Action::ConfigFault;
         let (lane, now_ms) = (&mut *self.lane, now.monotonic_ms);
+        if !lane.is_retrying() {
+            // The expected failure is back, so any other that came between was no outage.
+            lane.outage.take_if(|one| !one.is_stall());
+        }
         let retry = (lane.retries.of_batch(sequence)).expect("BUG: the batch is no retry");
         let first = retry.payload.slices[0];
         let has_passed = lane.deferred.has_passed(first.target);

@@ -247,6 +247,10 @@ impl Window {
         !self.aside.is_empty() && self.aside.contains_key(&target)
     }
 
+    pub(super) fn has_aside(&self) -> bool {
+        !self.aside.is_empty()
+    }
+
     /// Whether the target has a separate batch, in which even the newest samples have been refused.
     pub(super) fn has_only_refused(&self, target: u64) -> bool {
         let newest = self
@@ -439,6 +443,8 @@ impl Window {
             ),
             failures: from.failures.clone(),
             is_uneven: from.is_uneven,
+            began_ms: from.began_ms,
+            found: from.found.clone(),
             ..Batch::new(from.kind, payloads, from.backoff, timestamps_ms, now_ms)
         };
         for (key, _) in &batch.targets {

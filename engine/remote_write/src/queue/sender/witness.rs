@@ -9,7 +9,7 @@
 use super::Sender;
 use super::window::{Kind, Question, State};
 use crate::queue::Now;
-use crate::queue::batch::RecordSlice;
+use crate::queue::batch::{Payload, RecordSlice};
 use crate::queue::evidence::{Canary, Refused, Verdict, has_own_words, speaks_of_age};
 use crate::queue::retry::{Action, SendResult};
 use ahash::{AHashMap, AHashSet};
@@ -140,12 +140,7 @@ impl Sender {
         let action = self.action(result);
         let next = match question {
             Question::Canary(timestamp_ms) if self.has_taken_canary(result) => {
-                let (at, until_ms) = (id, now.monotonic_ms + CANARY_AGAIN_MS);
-                return self.lane.evidence.note_canary(Some(Canary {
-                    at,
-                    timestamp_ms,
-                    until_ms,
-                }));
+                return self.note_canary_taken(id, timestamp_ms, now);
             }
             Question::Canary(_) => {
                 self.lane.evidence.note_canary(None);
@@ -165,6 +160,16 @@ impl Sender {
             }
             None => self.send_witness(sequence, refusal, now),
         }
+    }
+
+    /// Notes that the request that began `at` has left a canary, so that others may follow at once.
+    pub(super) fn note_canary_taken(&mut self, at: u64, timestamp_ms: i64, now: Now) {
+        let until_ms = now.monotonic_ms + CANARY_AGAIN_MS;
+        self.lane.evidence.note_canary(Some(Canary {
+            at,
+            timestamp_ms,
+            until_ms,
+        }));
     }
 
     /// Has a witness sent after a pause, or else the refused payload again.
@@ -197,7 +202,11 @@ impl Sender {
         // Only the oldest sample of a series can go ahead, and only from its target's first record
         // with untried samples: `arrival` takes a stored record as proof of those before it.
         let (mut seen, mut records) = (AHashSet::new(), AHashMap::new());
-        let (mut new, mut tried) = (Vec::new(), None);
+        let (mut new, mut tried, mut decisive) = (Vec::new(), None, None);
+        let is_decisive = |one: &Payload| {
+            one.history.latest_kind() == batch.payloads[0].history.latest_kind()
+                && self.lane.evidence.is_decisive(&one.history)
+        };
         for (place, payload) in batch.payloads.iter().enumerate().take(CANDIDATES) {
             let of_slice = |slice: &RecordSlice| repeat_n(slice.position, slice.series as usize);
             let mut samples = (0..).zip(payload.slices.iter().flat_map(of_slice));
@@ -206,6 +215,7 @@ impl Sender {
                     return;
                 };
                 match seen.insert(xxh3_64(labels)) {
+                    true if is_decisive(payload) => decisive = Some((place, index)),
                     true if payload.history.is_refused_alone() => tried = Some((place, index)),
                     true if *records.entry(target).or_insert(record) == record => {
                         new.push((place, index))
@@ -229,7 +239,8 @@ impl Sender {
             || (has_invalid && batch.attempt < 16)
             || batch.attempt.is_multiple_of(32)
             || tried.is_none_or(|(at, _)| at == 0);
-        let Some((place, index)) = new.copied().filter(|_| is_new_due).or(tried) else {
+        let Some((place, index)) = decisive.or(new.copied().filter(|_| is_new_due)).or(tried)
+        else {
             return;
         };
         // An arrival test speaks for the payload behind it, which may be another one now.

@@ -133,6 +133,15 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (3_502, "several targets are aside together"),
         (4_216, "zstd fails while all samples are too old"),
         (5_491, "other targets have spent the credit"),
+        (100_578, "requests could keep pace with the window's end"),
+        (101_904, "2.0 gets 400, and all series of a shard 500"),
+        (103_624, "gauges have failed along with counters"),
+        (104_800, "the backlog is read during a search"),
+        (107_360, "deferred series also get random errors"),
+        (109_934, "all witnesses are of the refused kind"),
+        (119_795, "an outage is over after one timeout"),
+        (121_897, "a sound target is aside with a refused one"),
+        (123_676, "the rest of many targets is stored"),
     ] {
         let mut world = World::new(seed);
         add_refusal(&mut world);
