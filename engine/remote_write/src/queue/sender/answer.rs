@@ -161,6 +161,19 @@ impl Sender {
         let is_plain = self.lane.window.get(sequence).form == self.negotiation.plain();
         match (reading, asked_after.filter(|_| !is_plain)) {
             (Reading::Read, _) => self.act(sequence, id, result, now),
+            // It is still open whether the samples or their form were refused.
+            (_, Some(failure))
+                if message == Message::V2
+                    && self.action(&failure) == Action::Refused
+                    && matches!(
+                        self.action(result),
+                        Action::Retry { .. } | Action::ConfigFault
+                    )
+                    && !matches!(result.status(), Some(406 | 415)) =>
+            {
+                self.lane.window.get_mut(sequence).payloads[0].has_tried_other_form = false;
+                self.act(sequence, id, result, now)
+            }
             // A 2.0 that only gets errors hides what the receiver says of the samples.
             (_, Some(_))
                 if message == Message::V2

@@ -283,6 +283,7 @@ impl Sender {
                 // Only a sample that goes alone at its first attempt can blame its series.
                 if let [None, Some(few)] = &parts
                     && lane.budget.can_spare(FEW_SUSPECTS as u32)
+                    && !lane.sent.may_be_resent(&few.slices[0])
                     && are_few(few)
                 {
                     lane.budget.spend_on_suspects(0);

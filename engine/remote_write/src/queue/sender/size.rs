@@ -57,7 +57,7 @@ pub(crate) struct SizeLimit {
     configured_bytes: Option<usize>,
     timeout_ms: u64,
     samples: u32,
-    /// Whether batches may wait behind a search, at whose end the full size will be back.
+    /// Whether batches may wait behind a search, at whose end the full size may be back.
     pub(super) is_read_early: bool,
     /// One up to the plain size and one above, so that an outage does not erase a receiver's limit.
     ceilings: [Option<Ceiling>; 2],
@@ -90,8 +90,7 @@ impl SizeLimit {
     /// The samples at which a batch is full. A limit below the plain size seldom lasts, and
     /// batches can be cut but not joined.
     pub(crate) fn batch_samples(&self) -> u32 {
-        if self.is_read_early && self.ceilings[1].is_none_or(|one| one.avoided_ms <= AVOIDED_MS_MIN)
-        {
+        if self.is_read_early {
             return self.configured;
         }
         self.samples.max(self.plain())

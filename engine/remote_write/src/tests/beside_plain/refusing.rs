@@ -133,6 +133,7 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (3_502, "several targets are aside together"),
         (4_216, "zstd fails while all samples are too old"),
         (5_491, "other targets have spent the credit"),
+        (6_285, "2.0 gets 400, and 1.0 a random error"),
         (100_578, "requests could keep pace with the window's end"),
         (101_904, "2.0 gets 400, and all series of a shard 500"),
         (103_624, "gauges have failed along with counters"),
