@@ -283,7 +283,6 @@ impl Sender {
                 // Only a sample that goes alone at its first attempt can blame its series.
                 if let [None, Some(few)] = &parts
                     && lane.budget.can_spare(FEW_SUSPECTS as u32)
-                    && !lane.sent.may_be_resent(&few.slices[0])
                     && are_few(few)
                 {
                     lane.budget.spend_on_suspects(0);
@@ -337,7 +336,11 @@ impl Sender {
             is_form_known: form == self.negotiation.form() && self.negotiation.is_known(),
         });
         (batch.state, batch.form) = (State::InFlight(id), form);
-        (batch.taken, batch.passed_at) = (self.lane.evidence.taken(), self.lane.trouble.passed_at);
+        batch.passed_at = self.lane.trouble.passed_at;
+        // If a question fails, the refusal before it is judged, of which later samples say nothing.
+        if batch.question.is_none() {
+            batch.taken = self.lane.evidence.taken();
+        }
     }
 
     /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.

@@ -90,7 +90,8 @@ impl SizeLimit {
     /// The samples at which a batch is full. A limit below the plain size seldom lasts, and
     /// batches can be cut but not joined.
     pub(crate) fn batch_samples(&self) -> u32 {
-        if self.is_read_early {
+        if self.is_read_early && self.ceilings[1].is_none_or(|one| one.avoided_ms <= AVOIDED_MS_MIN)
+        {
             return self.configured;
         }
         self.samples.max(self.plain())

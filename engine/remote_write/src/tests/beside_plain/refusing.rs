@@ -47,7 +47,7 @@ fn check_samples(
         .flatten()
         .filter(|at_ms| **at_ms >= outage_ms.end)
         .min();
-    let is_final = refusal.is_final();
+    let (is_final, mut in_time) = (refusal.is_final(), Ok(()));
     for (sample, (real_ms, plain_ms)) in (0..).zip(real.arrivals_ms.iter().zip(&plain.arrivals_ms))
     {
         let scraped_ms = world.scraped_ms(sample);
@@ -66,17 +66,20 @@ fn check_samples(
         let is_owed =
             is_good || (end_ms < u64::MAX && (!is_final || scraped_ms > end_ms + LATER_MS_MAX));
         let is_late = is_good && due_ms.is_some() && *real_ms > due_ms;
-        if is_late || (is_owed && real_ms.is_none()) {
-            let (what, target) = (
-                if is_late { "late" } else { "missing" },
-                world.target_of(sample),
-            );
-            return Err(format!(
+        let complaint = |what: &str| {
+            let target = world.target_of(sample);
+            Err(format!(
                 "{what}: sample {sample} of target {target} from {scraped_ms} came at {real_ms:?} against {plain_ms:?}"
-            ));
+            ))
+        };
+        if is_owed && real_ms.is_none() {
+            return complaint("missing");
+        } else if is_late && in_time.is_ok() {
+            // A late sample must not hide one that is missing.
+            in_time = complaint("late");
         }
     }
-    Ok(())
+    in_time
 }
 
 fn check(world: &mut World) -> Result<(), String> {
@@ -143,6 +146,7 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (119_795, "an outage is over after one timeout"),
         (121_897, "a sound target is aside with a refused one"),
         (123_676, "the rest of many targets is stored"),
+        (501_090, "the outage ends before zstd is tried"),
     ] {
         let mut world = World::new(seed);
         add_refusal(&mut world);
