@@ -23,7 +23,7 @@ const SLACK_MS: i64 = 10_000;
 /// No receiver refuses samples for being less far in the future.
 const AHEAD_MS: i64 = 60_000;
 /// Samples that would become too old within this many requests go with those that are.
-const MARGIN_REQUESTS: i64 = 8;
+const MARGIN_REQUESTS: i64 = 4;
 /// The least pause between two tests for one error, also as the time of so many requests.
 const TEST_PAUSE_MS: u64 = 500;
 const TEST_PAUSE_REQUESTS: u64 = 10;

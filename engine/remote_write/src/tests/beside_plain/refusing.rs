@@ -147,6 +147,7 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (121_897, "a sound target is aside with a refused one"),
         (123_676, "the rest of many targets is stored"),
         (501_090, "the outage ends before zstd is tried"),
+        (605_759, "a sample is 15 requests away from being too old"),
     ] {
         let mut world = World::new(seed);
         add_refusal(&mut world);
