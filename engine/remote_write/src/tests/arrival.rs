@@ -148,3 +148,15 @@ fn a_record_that_arrived_in_part_is_completed_although_repeats_are_refused() {
         assert_eq!(one.bench.queue.stats().samples_resent, 2);
     }
 }
+
+#[test]
+fn a_slot_that_another_node_has_scraped_too_takes_no_newer_ones_along() {
+    for case @ (targets, has_up, doubt) in cases() {
+        let mut one = Case::new(targets, has_up, doubt, false);
+        let oldest_ms = one.bench.log.entries[0].scrape.timestamp_ms;
+        let (_, stored) = one.run(|series| {
+            (series.samples[0].1 == oldest_ms).then_some("duplicate sample for timestamp")
+        });
+        assert_eq!(stored, (SCRAPES - 1) * 4 * targets as usize, "{case:?}");
+    }
+}

@@ -208,6 +208,8 @@ impl Sender {
                 }
             }
             _ if is_too_old(result) => self.refused(sequence, Cause::OutOfOrder, result, now),
+            // The receiver has no newer sample, as it would if it had stored the request.
+            _ if is_duplicate(result) && rest.slices.len() > 1 => self.halve_records(sequence),
             (_, Some(first)) if first != target => self.drop_resent(sequence, result, now),
             (_, Some(_)) => self.drop_older_records(sequence, target),
             (_, None) => {
