@@ -9,7 +9,7 @@ use super::age_probe::{Edge, Next, Probe};
 use super::culprits::dividing;
 use super::window::Question;
 use crate::queue::Now;
-use crate::queue::batch::Series;
+use crate::queue::batch::{Payload, Series};
 use crate::queue::causes::Cause;
 use crate::queue::evidence::ErrorKind;
 use crate::queue::retry::{Action, SendResult, is_about_age, is_out_of_order};
@@ -24,6 +24,8 @@ const SLACK_MS: i64 = 10_000;
 const AHEAD_MS: i64 = 60_000;
 /// Samples that would become too old within this many requests go with those that are.
 const MARGIN_REQUESTS: i64 = 4;
+/// Each request that is refused as too old speaks for this many further ones beyond the edge.
+const SPARED_PER_REFUSAL: u32 = 3;
 /// The least pause between two tests for one error, also as the time of so many requests.
 const TEST_PAUSE_MS: u64 = 500;
 const TEST_PAUSE_REQUESTS: u64 = 10;
@@ -38,6 +40,8 @@ pub(super) struct Ages {
     edge: Option<(Edge, u64)>,
     /// The error for which the edge was sought.
     error: Option<ErrorKind>,
+    /// How many batches beyond the edge need not be sent, and as what they are counted.
+    spared: Option<(u32, Cause)>,
     /// When the first of the latest tests began, when the last ended, and their errors.
     tested: Option<(u64, u64, Vec<ErrorKind>)>,
 }
@@ -223,6 +227,21 @@ impl Sender {
         }
     }
 
+    /// Drops a new payload if it is beyond an edge that a refusal has just confirmed, and returns
+    /// whether it did. The rest of the backlog would become too old while all these are sent.
+    pub(super) fn drop_unsent(&mut self, payload: &Payload, newest_ms: i64, now: Now) -> bool {
+        let lane = &mut *self.lane;
+        if fresh(lane.ages.edge, now).is_some_and(|edge| newest_ms <= edge.refused_ms)
+            && !payload.first.is_some_and(|at| lane.sent.was_sent(at))
+            && let Some((left @ 1.., cause)) = &mut lane.ages.spared
+        {
+            *left -= 1;
+            self.stats.drop_samples(*cause, payload.samples().into());
+            return true;
+        }
+        false
+    }
+
     /// Drops the samples of a refused batch that are beyond a known edge. Returns whether its
     /// first payload had any.
     pub(super) fn drop_too_old(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
@@ -259,6 +278,7 @@ impl Sender {
         } else {
             Cause::Refused
         };
+        self.lane.ages.spared = Some((SPARED_PER_REFUSAL, cause));
         for payload in std::mem::take(&mut batch.payloads) {
             let [old, rest] =
                 payload.split_slices(&mut self.compressor, |one| one.timestamp_ms <= until_ms);

@@ -112,6 +112,9 @@ impl Sender {
     ) {
         self.stats.bytes_raw += payload.raw_len as u64;
         self.lane.sent.extend_to(closed.end);
+        if self.drop_unsent(&payload, closed.timestamps_ms.1, now) {
+            return;
+        }
         let replicas = std::mem::take(&mut closed.replicas);
         if replicas.is_empty() {
             return self.add_batch([payload].into(), closed, now, out);

@@ -148,6 +148,7 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (123_676, "the rest of many targets is stored"),
         (501_090, "the outage ends before zstd is tried"),
         (605_759, "a sample is 15 requests away from being too old"),
+        (701_090, "a large target has minutes that are too old"),
     ] {
         let mut world = World::new(seed);
         add_refusal(&mut world);
