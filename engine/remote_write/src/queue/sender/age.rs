@@ -123,17 +123,17 @@ impl Sender {
     pub(super) fn probe_age(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
         if !self.may_be_about_age(result) {
             return false;
-        } else if self.lane.is_probing() {
+        } else if self.flow.is_probing() {
             return true;
         }
-        let (ages, batch) = (&mut self.lane.ages, self.lane.window.get_mut(sequence));
+        let (ages, batch) = (&mut self.flow.ages, self.flow.window.get_mut(sequence));
         let payload = &mut batch.payloads[0];
         let (oldest_ms, is_single) = (payload.timestamp_ms, payload.series == 1);
         let is_doubtful = match is_single {
             true => ages.is_old(oldest_ms, result, now),
             false => ages.is_doubtful(oldest_ms, result, now),
         };
-        let refusals = &self.lane.refusals;
+        let refusals = &self.flow.refusals;
         let is_expected = refusals.concern(payload)
             && payload
                 .list()
@@ -163,7 +163,7 @@ impl Sender {
                 sequence,
                 &Vec::from_iter((0..all.len()).map(|at| Some(at) == test)),
             );
-            self.lane.window.get_mut(sequence).payloads[0].is_age_test = true;
+            self.flow.window.get_mut(sequence).payloads[0].is_age_test = true;
         }
         true
     }
@@ -179,15 +179,15 @@ impl Sender {
     ) {
         let (is_taken, elapsed_ms) = (
             self.has_taken_canary(result),
-            self.lane.window.get(sequence).elapsed_ms,
+            self.flow.window.get(sequence).elapsed_ms,
         );
         if is_taken {
-            self.lane
+            self.flow
                 .ages
                 .note_taken(probe.timestamp_ms, elapsed_ms, now);
-            self.lane.evidence.note_samples_taken(id);
+            self.flow.evidence.note_samples_taken(id);
         }
-        if let Some((_, last_ms, _)) = &mut self.lane.ages.tested {
+        if let Some((_, last_ms, _)) = &mut self.flow.ages.tested {
             *last_ms = now.monotonic_ms;
         }
         if !is_taken && result.status() != refusal.status() {
@@ -196,15 +196,15 @@ impl Sender {
         match probe.answered(is_taken, elapsed_ms as i64, now.unix_ms) {
             Next::Ask(next) => self.ask(sequence, Question::Age(next), refusal),
             Next::Found(edge) => {
-                self.lane.ages.edge = Some((edge, now.monotonic_ms));
-                self.lane.ages.error = Some(ErrorKind::of(refusal));
+                self.flow.ages.edge = Some((edge, now.monotonic_ms));
+                self.flow.ages.error = Some(ErrorKind::of(refusal));
                 if self.drop_too_old(sequence, refusal, now) {
-                    self.lane.ages.tested = None;
+                    self.flow.ages.tested = None;
                 }
             }
             Next::NoEdge
                 if is_taken
-                    && probe.timestamp_ms <= self.lane.window.get(sequence).timestamp_ms_oldest =>
+                    && probe.timestamp_ms <= self.flow.window.get(sequence).timestamp_ms_oldest =>
             {
                 self.note_canary_taken(id, probe.timestamp_ms, now)
             }
@@ -215,8 +215,8 @@ impl Sender {
     /// Divides the batch's first payload at a known edge, so that young samples are sent only once.
     /// The cut lies well beyond the edge, or the requests would only keep pace with it.
     pub(super) fn cut_at_edge(&mut self, sequence: u64, now: Now) {
-        let batch = self.lane.window.get_mut(sequence);
-        if let Some(edge) = fresh(self.lane.ages.edge, now)
+        let batch = self.flow.window.get_mut(sequence);
+        if let Some(edge) = fresh(self.flow.ages.edge, now)
             && let edge_ms = now.unix_ms - edge.taken_age_ms + SLACK_MS / 2
             && let Some(first) = batch
                 .payloads
@@ -230,10 +230,10 @@ impl Sender {
     /// Drops a new payload if it is beyond an edge that a refusal has just confirmed, and returns
     /// whether it did. The rest of the backlog would become too old while all these are sent.
     pub(super) fn drop_unsent(&mut self, payload: &Payload, newest_ms: i64, now: Now) -> bool {
-        let lane = &mut *self.lane;
-        if fresh(lane.ages.edge, now).is_some_and(|edge| newest_ms <= edge.refused_ms)
-            && !payload.first.is_some_and(|at| lane.sent.was_sent(at))
-            && let Some((left @ 1.., cause)) = &mut lane.ages.spared
+        let flow = &mut *self.flow;
+        if fresh(flow.ages.edge, now).is_some_and(|edge| newest_ms <= edge.refused_ms)
+            && !payload.first.is_some_and(|at| flow.sent.was_sent(at))
+            && let Some((left @ 1.., cause)) = &mut flow.ages.spared
         {
             *left -= 1;
             self.stats.drop_samples(*cause, payload.samples().into());
@@ -245,15 +245,15 @@ impl Sender {
     /// Drops the samples of a refused batch that are beyond a known edge. Returns whether its
     /// first payload had any.
     pub(super) fn drop_too_old(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
-        let Some(edge) = fresh(self.lane.ages.edge, now).filter(|_| self.may_be_about_age(result))
+        let Some(edge) = fresh(self.flow.ages.edge, now).filter(|_| self.may_be_about_age(result))
         else {
             return false;
         };
-        let batch = self.lane.window.get(sequence);
+        let batch = self.flow.window.get(sequence);
         let (first, elapsed_ms) = (&batch.payloads[0], batch.elapsed_ms);
         // Most edges move with the clock, but that is assumed only when it must be.
         let until_ms = match first.timestamp_ms <= edge.refused_ms
-            || self.lane.ages.error != Some(ErrorKind::of(result))
+            || self.flow.ages.error != Some(ErrorKind::of(result))
         {
             true => edge.refused_ms,
             false => now.unix_ms - edge.taken_age_ms,
@@ -262,15 +262,15 @@ impl Sender {
             return false;
         }
         let until_ms = until_ms + (MARGIN_REQUESTS * elapsed_ms as i64).min(SLACK_MS);
-        if self.lane.is_stalled() {
-            self.lane.size.doubt();
+        if self.flow.is_stalled() {
+            self.flow.size.doubt();
         }
-        self.lane
+        self.flow
             .size
             .accepted(first.series, elapsed_ms, now.monotonic_ms);
-        self.lane.reports.note_answer(result, now);
-        self.lane.note_progress(now);
-        let batch = self.lane.window.get_mut(sequence);
+        self.flow.reports.note_answer(result, now);
+        self.flow.note_progress(now);
+        let batch = self.flow.window.get_mut(sequence);
         batch.payloads[0].note_refused(result);
         batch.begin_payload();
         let cause = if is_about_age(result.text()) {
@@ -278,14 +278,14 @@ impl Sender {
         } else {
             Cause::Refused
         };
-        self.lane.ages.spared = Some((SPARED_PER_REFUSAL, cause));
+        self.flow.ages.spared = Some((SPARED_PER_REFUSAL, cause));
         for payload in std::mem::take(&mut batch.payloads) {
             let [old, rest] =
                 payload.split_slices(&mut self.compressor, |one| one.timestamp_ms <= until_ms);
-            self.lane.window.get_mut(sequence).payloads.extend(rest);
+            self.flow.window.get_mut(sequence).payloads.extend(rest);
             let Some(old) = old else { continue };
             let [resent, lost] = old.split_slices(&mut self.compressor, |one| {
-                self.lane.sent.was_sent(one.position)
+                self.flow.sent.was_sent(one.position)
             });
             self.stats.samples_resent += resent.map_or(0, |one| u64::from(one.samples()));
             if let Some(lost) = lost {
@@ -307,9 +307,9 @@ impl Sender {
         result: &SendResult,
         now: Now,
     ) -> bool {
-        let lane = &mut *self.lane;
+        let flow = &mut *self.flow;
         let is_old =
-            |one: &Series| one.has_own_time() && lane.ages.is_old(one.timestamp_ms, result, now);
+            |one: &Series| one.has_own_time() && flow.ages.is_old(one.timestamp_ms, result, now);
         let is_past = |one: &Series| one.timestamp_ms <= now.unix_ms + AHEAD_MS;
         if let Some(are_older) = dividing(all, is_old).or_else(|| dividing(all, is_past)) {
             return self.split_first(sequence, &are_older);
@@ -322,16 +322,16 @@ impl Sender {
             times().fold(i64::MAX, i64::min),
             times().fold(i64::MIN, i64::max),
         );
-        let are_suspects = all.iter().all(|one| lane.refusals.is_suspect(one));
+        let are_suspects = all.iter().all(|one| flow.refusals.is_suspect(one));
         if newest_ms.saturating_sub(oldest_ms) > if are_suspects { AHEAD_MS } else { 0 } {
             let middle_ms = oldest_ms.midpoint(newest_ms - 1);
             return self.split_first(sequence, &Vec::from_iter(times().map(|ms| ms <= middle_ms)));
         } else if !(are_suspects || all.len() == 1 || is_about_age(result.text())) {
             return false;
         }
-        lane.note_progress(now);
+        flow.note_progress(now);
         for series in all {
-            lane.refusals.suspect(series, now.monotonic_ms);
+            flow.refusals.suspect(series, now.monotonic_ms);
         }
         self.give_up(sequence, cause, result, now);
         true

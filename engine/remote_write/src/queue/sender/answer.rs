@@ -103,7 +103,7 @@ impl Sender {
             SendResult::Status { code, .. } => usize::from(code / 100).min(5),
             _ => 0,
         };
-        if let Some(families) = self.lane.metadata_requests.end(id) {
+        if let Some(families) = self.flow.metadata_requests.end(id) {
             self.stats.requests[class] += 1;
             match class {
                 2 => self.stats.metadata_sent += u64::from(families),
@@ -111,11 +111,11 @@ impl Sender {
             }
             return;
         }
-        if self.lane.trials.in_flight() == Some(id) {
+        if self.flow.trials.in_flight() == Some(id) {
             self.stats.requests[class] += 1;
             return self.on_trial_result(result, now);
         }
-        let Some(sequence) = self.lane.window.find(id) else {
+        let Some(sequence) = self.flow.window.find(id) else {
             return;
         };
         self.stats.requests[class] += 1;
@@ -132,9 +132,9 @@ impl Sender {
         elapsed_us: u64,
         now: Now,
     ) {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         (batch.state, batch.earliest_retry_ms) = (State::Due(now.monotonic_ms), None);
-        self.lane.alone.take_if(|alone| *alone == sequence);
+        self.flow.alone.take_if(|alone| *alone == sequence);
         batch.elapsed_ms = elapsed_us / 1_000;
         if matches!(result.status(), Some(400..=499)) && batch.payloads[0].repeat == Repeat::No {
             batch.accepted_again.clear();
@@ -148,7 +148,7 @@ impl Sender {
         };
         self.stats.latency.record(elapsed_us);
         let is_unexplained = result.status().is_some() && !is_judgement(self.action(result));
-        let payload = &mut self.lane.window.get_mut(sequence).payloads[0];
+        let payload = &mut self.flow.window.get_mut(sequence).payloads[0];
         payload.may_be_superseded |=
             is_unexplained && result.written().is_none() && payload.has_a_target_twice();
         let message = self.form().message;
@@ -158,7 +158,7 @@ impl Sender {
             return;
         }
         // If the form that failed has been given up meanwhile, the failure says nothing more.
-        let is_plain = self.lane.window.get(sequence).form == self.negotiation.plain();
+        let is_plain = self.flow.window.get(sequence).form == self.negotiation.plain();
         match (reading, asked_after.filter(|_| !is_plain)) {
             (Reading::Read, _) => self.act(sequence, id, result, now),
             // It is still open whether the samples or their form were refused.
@@ -171,19 +171,19 @@ impl Sender {
                     )
                     && !matches!(result.status(), Some(406 | 415)) =>
             {
-                self.lane.window.get_mut(sequence).payloads[0].has_tried_other_form = false;
+                self.flow.window.get_mut(sequence).payloads[0].has_tried_other_form = false;
                 self.act(sequence, id, result, now)
             }
             // A 2.0 that only gets errors hides what the receiver says of the samples.
             (_, Some(_))
                 if message == Message::V2
-                    && (!self.negotiation.has_worked() || self.lane.is_stalled())
+                    && (!self.negotiation.has_worked() || self.flow.is_stalled())
                     && !matches!(result.status(), Some(406 | 415)) =>
             {
                 self.act(sequence, id, result, now)
             }
             (_, Some(failure)) => {
-                self.lane.window.get_mut(sequence).form = self.negotiation.plain();
+                self.flow.window.get_mut(sequence).form = self.negotiation.plain();
                 self.act(sequence, id, &failure, now)
             }
             (Reading::Unsupported, None) => {}
@@ -195,7 +195,7 @@ impl Sender {
     /// Tells the operator if this failure has ended the use of 2.0.
     pub(super) fn note_fallback(&mut self, before: Message, failure: &SendResult) {
         if (before, self.form().message) == (Message::V2, Message::V1) {
-            self.lane.reports.note_fallback(failure);
+            self.flow.reports.note_fallback(failure);
         }
     }
 
@@ -203,7 +203,7 @@ impl Sender {
     pub(super) fn action(&self, result: &SendResult) -> Action {
         match decide(result, self.endpoint.queue.retry_on_http_429) {
             Action::Refused | Action::OutOfOrder
-                if self.lane.trials.has_stored_the_rest(result) =>
+                if self.flow.trials.has_stored_the_rest(result) =>
             {
                 Action::PartlyStored
             }
@@ -214,7 +214,7 @@ impl Sender {
     /// Learns from a response whether the receiver reads the form of the batch's latest attempt.
     fn negotiate(&mut self, sequence: u64, result: &SendResult, now: Now) -> Reading {
         let (action, now_ms) = (self.action(result), now.monotonic_ms);
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         if self.negotiation.is_unsupported(batch.form, result, now_ms) {
             batch.payloads[0].may_have_arrived |= action == Action::Done;
             return Reading::Unsupported;
@@ -251,30 +251,30 @@ impl Sender {
 
     /// Acts on a response that was not caused by the request's form, as far as is known.
     fn act(&mut self, sequence: u64, id: RequestId, result: &SendResult, now: Now) {
-        let (action, is_stalled) = (self.action(result), self.lane.is_stalled());
-        match self.lane.window.get(sequence).kind {
+        let (action, is_stalled) = (self.action(result), self.flow.is_stalled());
+        match self.flow.window.get(sequence).kind {
             Kind::Deferred if action != Action::Done && !is_stalled => {
-                self.lane.reports.note_complaint(result, now)
+                self.flow.reports.note_complaint(result, now)
             }
-            _ => self.lane.reports.note_answer(result, now),
+            _ => self.flow.reports.note_answer(result, now),
         }
         if is_judgement(action) {
             self.note_passed(sequence, id.0, now);
-            self.lane.evidence.note_samples_taken(id.0);
+            self.flow.evidence.note_samples_taken(id.0);
             self.stats.has_come_too_late |= is_out_of_order(result.text());
-            let batch = self.lane.window.get(sequence);
-            (self.lane.size).accepted(batch.payloads[0].series, batch.elapsed_ms, now.monotonic_ms);
+            let batch = self.flow.window.get(sequence);
+            (self.flow.size).accepted(batch.payloads[0].series, batch.elapsed_ms, now.monotonic_ms);
             if batch.attempt > 0 {
                 self.shorten_backoffs(now);
             }
-            self.lane.note_progress(now);
+            self.flow.note_progress(now);
         }
         match action {
             Action::Done | Action::PartlyStored => {
                 self.stats.requests_partly_stored += u64::from(action == Action::PartlyStored);
                 self.acknowledged(sequence, result, now);
-                if !self.lane.is_retrying() {
-                    self.lane.reports.note_recovered();
+                if !self.flow.is_retrying() {
+                    self.flow.reports.note_recovered();
                 }
             }
             Action::ConfigFault | Action::RateLimited if self.try_plain_size(sequence, now) => {}
@@ -284,20 +284,20 @@ impl Sender {
             Action::ConfigFault => {
                 self.retry(sequence, result, now);
                 self.stats.config_faults += 1;
-                self.lane.reports.note_config_fault(result);
+                self.flow.reports.note_config_fault(result);
             }
             Action::RateLimited => self.give_up(sequence, Cause::RateLimited, result, now),
             Action::TooLarge => self.too_large(sequence, result, now),
             Action::OutOfOrder if self.probe_age(sequence, result, now) => {}
             Action::OutOfOrder => {
-                let batch = self.lane.window.get_mut(sequence);
+                let batch = self.flow.window.get_mut(sequence);
                 batch.payloads[0].history.note_explained(id.0);
                 self.out_of_order(sequence, result, now);
             }
             Action::Refused
-                if !self.lane.evidence.is_proven(result) && self.try_plain_size(sequence, now) =>
+                if !self.flow.evidence.is_proven(result) && self.try_plain_size(sequence, now) =>
             {
-                self.lane.window.get_mut(sequence).payloads[0].note_refused(result);
+                self.flow.window.get_mut(sequence).payloads[0].note_refused(result);
             }
             Action::Refused if self.probe_age(sequence, result, now) => {}
             Action::Refused => self.refused(sequence, Cause::Refused, result, now),
@@ -307,26 +307,26 @@ impl Sender {
     /// Like `retry`, and tells the operator.
     pub(super) fn retry_aloud(&mut self, sequence: u64, result: &SendResult, now: Now) {
         self.retry(sequence, result, now);
-        self.lane.reports.note_retry(result, now);
+        self.flow.reports.note_retry(result, now);
     }
 
     /// Drops all remaining payloads of a batch and counts their samples under `cause`.
     pub(super) fn drop_batch(&mut self, sequence: u64, cause: Cause) {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         let samples: u64 = batch
             .payloads
             .drain(..)
             .map(|payload| u64::from(payload.samples()))
             .sum();
         self.stats.drop_samples(cause, samples);
-        self.lane.window.finish(sequence);
+        self.flow.window.finish(sequence);
     }
 
     /// Handles a response which says that the receiver has stored the valid samples of the batch's
     /// first request body.
     fn acknowledged(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let is_accepted = matches!(result.status(), Some(200..=299));
-        let newest = self.lane.window.get(sequence).timestamp_ms_newest;
+        let newest = self.flow.window.get(sequence).timestamp_ms_newest;
         let payload = self.take_payload(sequence);
         let samples = payload.samples();
         self.taken(&payload);
@@ -336,15 +336,15 @@ impl Sender {
         let partial = Outcome::of_partial(result, &payload);
         if let Some(partial) = &partial {
             self.stats.requests_partly_stored += u64::from(partial.refused > 0);
-            self.lane.reports.note_complaint(result, now);
+            self.flow.reports.note_complaint(result, now);
             if partial.refused == 0 {
-                self.lane.reports.note_unwritten(0, samples, result, now);
+                self.flow.reports.note_unwritten(0, samples, result, now);
             }
         }
         if is_accepted {
             self.accepted(sequence, &payload, now);
         } else {
-            self.lane.trials.note_partly_stored(&payload, result, now);
+            self.flow.trials.note_partly_stored(&payload, result, now);
         }
         if let Some(test) = payload.test.filter(|_| is_accepted) {
             self.test_accepted(sequence, test);
@@ -365,7 +365,7 @@ impl Sender {
             self.stats
                 .drop_samples(outcome.cause, outcome.refused.into());
             self.stats.drop_samples(Cause::BudgetSpent, unknown.into());
-            self.lane
+            self.flow
                 .reports
                 .note_unwritten(outcome.refused, samples, result, now);
         }
@@ -373,7 +373,7 @@ impl Sender {
     }
 
     pub(super) fn take_payload(&mut self, sequence: u64) -> Payload {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         batch.begin_payload();
         batch
             .payloads
@@ -382,14 +382,14 @@ impl Sender {
     }
 
     pub(super) fn end_payload(&mut self, sequence: u64) {
-        if self.lane.window.get(sequence).payloads.is_empty() {
-            self.lane.window.finish(sequence);
+        if self.flow.window.get(sequence).payloads.is_empty() {
+            self.flow.window.finish(sequence);
         }
     }
 
     /// Puts the parts of a split payload at the front of the batch, in the given order.
     pub(super) fn put_parts(&mut self, sequence: u64, parts: [Option<Payload>; 2]) {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         if let [Some(first), Some(second)] = &parts {
             batch.is_uneven |= first.overtakes(second);
         }
@@ -439,26 +439,26 @@ impl Sender {
         describe: impl FnOnce() -> (String, String),
     ) {
         self.stats.drop_samples(cause, samples.into());
-        self.lane
+        self.flow
             .reports
             .note_dropped(cause.group(), samples, now, describe);
     }
 
     /// Handles a 413. The payload is cut to the new limit when it is sent again.
     fn too_large(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         let samples = batch.payloads[0].series;
         if samples == 1 {
             return self.refused(sequence, Cause::TooLarge, result, now);
         }
-        batch.halvings += u32::from(samples <= self.lane.size.plain());
+        batch.halvings += u32::from(samples <= self.flow.size.plain());
         batch.payloads[0].is_plain |= batch.halvings > 1;
         // Each step leaves a small request behind, so a 413 that every request gets takes few.
         let parts = if batch.halvings > 2 { 8 } else { 2 };
-        let before = self.lane.size.samples();
-        self.lane
+        let before = self.flow.size.samples();
+        self.flow
             .size
             .too_large((samples, parts), batch.elapsed_ms, now.monotonic_ms);
-        self.stats.batch_halvings += u64::from(self.lane.size.samples() < before);
+        self.stats.batch_halvings += u64::from(self.flow.size.samples() < before);
     }
 }

@@ -48,7 +48,7 @@ impl Sender {
         if self.set_unsent_apart(sequence) {
             return;
         }
-        let batch = self.lane.window.get(sequence);
+        let batch = self.flow.window.get(sequence);
         let payload = &batch.payloads[0];
         if let Some(test) = payload.test {
             return self.test_refused(sequence, test, result, now);
@@ -65,7 +65,7 @@ impl Sender {
         if is_too_old(result) && payload.list().iter().any(is_old) {
             return self.refused(sequence, Cause::OutOfOrder, result, now);
         }
-        let is_from_earlier_run = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
+        let is_from_earlier_run = |slice: &RecordSlice| self.flow.sent.may_be_resent(slice);
         if payload.may_have_arrived
             && !is_too_old(result)
             && !payload.slices.iter().any(is_from_earlier_run)
@@ -83,7 +83,7 @@ impl Sender {
         let doubtful = AHashSet::from_iter(doubtful.map(|slice| slice.position));
         if doubtful.is_empty() {
             // Age hides whether the newer samples have arrived.
-            self.lane.window.get_mut(sequence).payloads[0].may_have_arrived &= is_too_old(result);
+            self.flow.window.get_mut(sequence).payloads[0].may_have_arrived &= is_too_old(result);
             return self.refused(sequence, Cause::OutOfOrder, result, now);
         }
         if payload.slices.len() == 1 {
@@ -109,7 +109,7 @@ impl Sender {
     /// After a change of labels, deferred series are sent with the rest of their target, which has
     /// arrived long ago and cannot speak for them. Returns whether the payload has been divided.
     fn set_unsent_apart(&mut self, sequence: u64) -> bool {
-        let (batch, deferred) = (self.lane.window.get_mut(sequence), &self.lane.deferred);
+        let (batch, deferred) = (self.flow.window.get_mut(sequence), &self.flow.deferred);
         if batch.kind != Kind::Deferred {
             return false;
         }
@@ -130,27 +130,27 @@ impl Sender {
 
     /// Handles the refusal of samples of one record, which the receiver may have already.
     fn record_refused(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let payload = &self.lane.window.get(sequence).payloads[0];
+        let payload = &self.flow.window.get(sequence).payloads[0];
         if payload.series > 1
             && !payload.has_passed_test
             && let Some(series) = first_choice(&all_series(payload))
         {
             self.send_test(sequence, series, Scope::Record, None);
         } else if payload.series > 1
-            && (self.lane.budget.has_credit_for(splits_to_single(payload))
-                || self.lane.culprits.in_order(&payload.list()).is_some())
+            && (self.flow.budget.has_credit_for(splits_to_single(payload))
+                || self.flow.culprits.in_order(&payload.list()).is_some())
         {
             // Part of a newer record may have arrived, in which case this search finds nothing. So
             // it leaves credit for others.
             self.refused(sequence, Cause::OutOfOrder, result, now);
         } else {
             let hash = xxh3_64(&payload.first_labels());
-            let is_deferred = self.lane.window.get(sequence).kind == Kind::Deferred;
+            let is_deferred = self.flow.window.get(sequence).kind == Kind::Deferred;
             let found = (payload.may_be_superseded || is_deferred).then_some(hash);
             if payload.series == 1 {
-                self.lane.culprits.add_late(hash);
+                self.flow.culprits.add_late(hash);
             }
-            self.lane.window.get_mut(sequence).found.extend(found);
+            self.flow.window.get_mut(sequence).found.extend(found);
             self.drop_resent(sequence, result, now);
         }
     }
@@ -172,7 +172,7 @@ impl Sender {
 
     /// Notes that the receiver has accepted a test, whose other series are now the first payload.
     pub(super) fn test_accepted(&mut self, sequence: u64, test: ArrivalTest) {
-        if let Some(rest) = self.lane.window.get_mut(sequence).payloads.front_mut() {
+        if let Some(rest) = self.flow.window.get_mut(sequence).payloads.front_mut() {
             match test.scope {
                 Scope::Request => rest.may_have_arrived = false,
                 Scope::Record => rest.has_passed_test = true,
@@ -183,7 +183,7 @@ impl Sender {
     /// A refused test is believed for its target if it was `up` or the second, and for a whole
     /// request if a test of another target was refused before.
     fn test_refused(&mut self, sequence: u64, test: ArrivalTest, result: &SendResult, now: Now) {
-        let payloads = &self.lane.window.get(sequence).payloads;
+        let payloads = &self.flow.window.get(sequence).payloads;
         let (target, has_rest) = (payloads[0].slices[0].target, payloads.len() > 1);
         let tested = xxh3_64(&payloads[0].first_labels());
         let is_believed = test.is_up || test.refused.is_some();
@@ -195,11 +195,11 @@ impl Sender {
         if test.scope == Scope::Record && is_duplicate(result) {
             return self.test_accepted(sequence, test);
         }
-        let rest = &self.lane.window.get(sequence).payloads[0];
+        let rest = &self.flow.window.get(sequence).payloads[0];
         match (test.scope, test.refused) {
             (Scope::Record, _) if is_believed => {
                 let record = rest.first.filter(|_| rest.may_be_superseded);
-                self.lane.window.get_mut(sequence).superseded.extend(record);
+                self.flow.window.get_mut(sequence).superseded.extend(record);
                 self.drop_resent(sequence, result, now)
             }
             (Scope::Record, _) => {
@@ -243,7 +243,7 @@ impl Sender {
 
     /// Counts the first payload as doubtful, or as lost if some of it is `unsent`.
     fn drop_resent(&mut self, sequence: u64, result: &SendResult, now: Now) {
-        let payload = &self.lane.window.get(sequence).payloads[0];
+        let payload = &self.flow.window.get(sequence).payloads[0];
         if self.unsent(payload, result) > 0 {
             return self.give_up(sequence, Cause::OutOfOrder, result, now);
         }
@@ -261,7 +261,7 @@ impl Sender {
         let SendResult::Status { reason, .. } = result else {
             return false;
         };
-        let before = |slice: &RecordSlice| self.lane.sent.may_be_resent(slice);
+        let before = |slice: &RecordSlice| self.flow.sent.may_be_resent(slice);
         is_out_of_order(reason)
             && (payload.may_have_arrived || payload.slices.iter().any(before))
             && self.unsent(payload, result) < payload.samples()
@@ -273,8 +273,8 @@ impl Sender {
     pub(super) fn unsent(&self, payload: &Payload, result: &SendResult) -> u32 {
         let is_unsent = |slice: &&RecordSlice| match is_too_old(result) {
             _ if payload.may_have_arrived => false,
-            true => !self.lane.sent.was_sent(slice.position),
-            false => !self.lane.sent.may_be_resent(slice),
+            true => !self.flow.sent.was_sent(slice.position),
+            false => !self.flow.sent.may_be_resent(slice),
         };
         let unsent = payload.slices.iter().filter(is_unsent);
         unsent.map(|slice| slice.samples).sum()

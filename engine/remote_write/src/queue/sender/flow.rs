@@ -53,7 +53,7 @@ pub(crate) struct Flow {
 
 impl Flow {
     pub(crate) fn new(options: &QueueOptions, now: Now) -> Self {
-        let mut lane = Self {
+        let mut flow = Self {
             sent: Sent::new(options.highest_sent, options.run_start),
             size: SizeLimit::new(&options.endpoint),
             deferred_size: SizeLimit::new(&options.endpoint),
@@ -75,8 +75,8 @@ impl Flow {
             alone: None,
             paused_until_ms: 0,
         };
-        lane.schedule_metadata(&options.endpoint, now);
-        lane
+        flow.schedule_metadata(&options.endpoint, now);
+        flow
     }
 
     /// Notes that the receiver has stored or judged samples, which ends an outage.

@@ -69,7 +69,7 @@ pub(super) struct Sender {
     ids: RequestIds,
     negotiation: ProtocolNegotiation,
     stats: Counters,
-    lane: Box<Flow>,
+    flow: Box<Flow>,
     /// Series may be deferred only if the parts of the cursor are saved, which say which they are.
     pub(super) may_defer: bool,
     /// The requests of all shards' searches, and how many they may be in a second.
@@ -86,7 +86,7 @@ impl Sender {
             stats: Counters::default(),
             may_defer: false,
             all_searches: None,
-            lane: Box::new(Flow::new(options, now)),
+            flow: Box::new(Flow::new(options, now)),
         }
     }
 
@@ -98,26 +98,26 @@ impl Sender {
     pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>, now: Now) {
         self.negotiation = ProtocolNegotiation::new(&endpoint);
         self.endpoint = endpoint;
-        for sequence in self.lane.window.active().to_vec() {
+        for sequence in self.flow.window.active().to_vec() {
             let backoff = self.backoff();
-            let batch = self.lane.window.get_mut(sequence);
+            let batch = self.flow.window.get_mut(sequence);
             batch.backoff = backoff;
             if let State::Due(due_ms) = &mut batch.state {
                 *due_ms = now.monotonic_ms;
                 batch.question = None;
             }
         }
-        let lane = &mut self.lane;
+        let flow = &mut self.flow;
         // With new labels or a new receiver, series that were refused may be accepted.
-        lane.refusals = Refusals::default();
-        lane.retries.end_pause();
-        lane.trials.reset();
-        lane.size = SizeLimit::new(&self.endpoint);
-        lane.deferred_size = lane.size;
-        lane.evidence.doubt();
-        lane.end_pause();
-        lane.reports.forget_fallback();
-        lane.schedule_metadata(&self.endpoint, now);
+        flow.refusals = Refusals::default();
+        flow.retries.end_pause();
+        flow.trials.reset();
+        flow.size = SizeLimit::new(&self.endpoint);
+        flow.deferred_size = flow.size;
+        flow.evidence.doubt();
+        flow.end_pause();
+        flow.reports.forget_fallback();
+        flow.schedule_metadata(&self.endpoint, now);
     }
 
     fn backoff(&self) -> Backoff {
@@ -126,11 +126,11 @@ impl Sender {
     }
 
     pub(super) fn flow(&self) -> &Flow {
-        &self.lane
+        &self.flow
     }
 
     pub(super) fn flow_mut(&mut self) -> &mut Box<Flow> {
-        &mut self.lane
+        &mut self.flow
     }
 
     pub(super) fn compressor(&mut self) -> &mut Compressor {
@@ -148,17 +148,17 @@ impl Sender {
 
     /// How large new batches may be.
     pub(super) fn size(&self) -> &SizeLimit {
-        &self.lane.size
+        &self.flow.size
     }
 
     /// Whether neither a pause nor a trial keeps batches from being sent.
     pub(super) fn takes_batches(&self, now: Now) -> bool {
-        self.lane.paused_until_ms(now).is_none() && !self.lane.trials.is_running()
+        self.flow.paused_until_ms(now).is_none() && !self.flow.trials.is_running()
     }
 
     /// Whether the number of unfinished batches allows another.
     pub(super) fn has_room(&self) -> bool {
-        let (window, reports) = (&self.lane.window, &self.lane.reports);
+        let (window, reports) = (&self.flow.window, &self.flow.reports);
         let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
         if reports.is_retrying() {
             batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
@@ -168,36 +168,36 @@ impl Sender {
 
     /// Whether the open batch, which has these `targets`, may be sent now.
     pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, is_full: bool) -> bool {
-        let window = &mut self.lane.window;
+        let window = &mut self.flow.window;
         let keys = targets.keys().take_while(|_| window.apart() > 0);
         let aside = keys.filter(|key| window.is_aside(**key)).count();
         // Without progress, other targets or newer samples are needed as witnesses.
         let is_needed = || {
-            self.lane.outage.is_some()
-                && !self.lane.budget.is_full()
+            self.flow.outage.is_some()
+                && !self.flow.budget.is_full()
                 && (aside < targets.len()
                     || targets.keys().any(|key| window.has_only_refused(*key)))
         };
-        (aside == 0 || is_needed() || self.lane.budget.has_room(is_full || aside < targets.len()))
+        (aside == 0 || is_needed() || self.flow.budget.has_room(is_full || aside < targets.len()))
             && !window.conflicts(targets)
             && self.has_room()
     }
 
     /// Whether a batch with these records of a target would have to wait for an earlier one.
     pub(super) fn blocks(&self, target: u64, span: Span) -> bool {
-        self.lane.window.blocks(target, span)
+        self.flow.window.blocks(target, span)
     }
 
     /// Whether a batch with these targets would have to wait for an earlier one.
     pub(super) fn blocks_any(&mut self, targets: &AHashMap<u64, Span>) -> bool {
-        self.lane.window.conflicts(targets)
+        self.flow.window.conflicts(targets)
     }
 
     /// Drops the batches that begin before `until` and wait for a retry. Those in flight may still
     /// arrive.
     pub(super) fn lose(&mut self, until: Position, cause: Cause) {
-        for sequence in self.lane.window.active().to_vec() {
-            let batch = self.lane.window.get(sequence);
+        for sequence in self.flow.window.active().to_vec() {
+            let batch = self.flow.window.get(sequence);
             if matches!(batch.state, State::Due(_)) && batch.first() < until {
                 self.drop_batch(sequence, cause);
             }
@@ -212,7 +212,7 @@ impl Sender {
     /// The counters, and the gauges that belong to no flow.
     pub(super) fn stats(&self) -> QueueStats {
         let mut stats = self.stats.clone();
-        stats.samples_per_send = self.lane.size.samples();
+        stats.samples_per_send = self.flow.size.samples();
         stats.form = self.form();
         stats
     }

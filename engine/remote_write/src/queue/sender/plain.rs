@@ -64,7 +64,7 @@ impl Sender {
     /// has failed. Returns whether it did.
     pub(super) fn try_other_form(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
         let (action, negotiation) = (self.action(result), &self.negotiation);
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
         let is_refused = match action {
             Action::Retry {
@@ -92,7 +92,7 @@ impl Sender {
             }
             // No other request may be left to show that 2.0 has stopped working.
             (Message::V2, 500)
-                if batch.kind == Kind::Deferred && self.lane.retries.do_all_fail() =>
+                if batch.kind == Kind::Deferred && self.flow.retries.do_all_fail() =>
             {
                 true
             }
@@ -105,7 +105,7 @@ impl Sender {
         let is_possible = other.message == Message::V2
             || matches!(status, 400 | 415)
             || (batch.form.message == Message::V2 && matches!(status, 406 | 422 | 500));
-        let outage = self.lane.outage.as_mut().filter(|_| is_possible);
+        let outage = self.flow.outage.as_mut().filter(|_| is_possible);
         match outage.filter(|outage| now.monotonic_ms >= outage.other_form_ms + STALL_MS) {
             Some(outage) => outage.other_form_ms = now.monotonic_ms,
             None if is_likely => {}
@@ -116,7 +116,7 @@ impl Sender {
 
     /// Has the next attempt made in `form`, if that can carry any of the first payload.
     fn ask_in_form(&mut self, sequence: u64, form: Form, result: &SendResult) -> bool {
-        let payloads = &mut self.lane.window.get_mut(sequence).payloads;
+        let payloads = &mut self.flow.window.get_mut(sequence).payloads;
         if payloads[0].form.message == Message::V2 {
             let fit = fit_first_version(&payloads[0].raw());
             if !fit.contains(&true) {
@@ -127,7 +127,7 @@ impl Sender {
                 self.put_parts(sequence, parts);
             }
         }
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         batch.payloads[0].has_tried_other_form = true;
         batch.question = Some((Question::Form(form), result.clone()));
         true
@@ -136,7 +136,7 @@ impl Sender {
     /// Has a refused payload that is larger than a plain one sent again at once: in parts, or once
     /// more whole if its size is known to pass. Returns whether it did.
     pub(super) fn try_plain_size(&mut self, sequence: u64, now: Now) -> bool {
-        let (size, batch) = (&mut self.lane.size, self.lane.window.get_mut(sequence));
+        let (size, batch) = (&mut self.flow.size, self.flow.window.get_mut(sequence));
         let samples = batch.payloads[0].series;
         let is_large = samples > size.plain();
         if is_large && batch.attempt == 0 && size.has_passed(samples) {
@@ -151,48 +151,48 @@ impl Sender {
     pub(super) fn retry(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let now_ms = now.monotonic_ms;
         let pause_ms = self.schedule_retry(sequence, result, now_ms);
-        let lane = &mut self.lane;
-        lane.budget.begin_waiting();
-        let batch = lane.window.get_mut(sequence);
+        let flow = &mut self.flow;
+        flow.budget.begin_waiting();
+        let batch = flow.window.get_mut(sequence);
         let (samples, lost_ms) = (batch.payloads[0].series, batch.elapsed_ms + pause_ms);
         batch.payloads[0].is_plain |= !self.negotiation.is_known();
         let was_sent = !matches!(result, SendResult::Unreached(_));
         let may_be_chance =
             batch.attempt == 1 && lost_ms < COSTLY_MS && matches!(result.status(), Some(502..=504));
         let is_smaller =
-            was_sent && !may_be_chance && lane.size.failed_again(samples, lost_ms, now_ms);
+            was_sent && !may_be_chance && flow.size.failed_again(samples, lost_ms, now_ms);
         let since_ms =
             (batch.failing_since_ms).get_or_insert(now_ms.saturating_sub(batch.elapsed_ms));
         if !is_smaller && result.status() == Some(429) && result.retry_after_ms().is_some() {
-            lane.size.keep_plain(samples, lost_ms, now_ms);
+            flow.size.keep_plain(samples, lost_ms, now_ms);
         }
         if !is_smaller && (batch.attempt > 1 || lost_ms >= COSTLY_MS) {
             batch.payloads[0].is_plain = true;
-            lane.size.make_plain(samples);
-            if was_sent && samples <= lane.size.samples() && now_ms >= *since_ms + SHRINK_MS {
+            flow.size.make_plain(samples);
+            if was_sent && samples <= flow.size.samples() && now_ms >= *since_ms + SHRINK_MS {
                 // Each step leaves a small request behind, so an outage takes few.
-                let is_outage = lane.progress_ms < Some(*since_ms);
-                lane.size.divide(samples, if is_outage { 8 } else { 2 });
+                let is_outage = flow.progress_ms < Some(*since_ms);
+                flow.size.divide(samples, if is_outage { 8 } else { 2 });
             }
         }
-        if lane.size.samples() < samples {
+        if flow.size.samples() < samples {
             batch.failing_since_ms = None;
         }
-        if let Some(outage) = &mut lane.outage
+        if let Some(outage) = &mut flow.outage
             && now_ms >= outage.since_ms + STALL_MS
             && !std::mem::replace(&mut outage.is_stall, true)
         {
-            lane.refusals.doubt();
-            lane.trials.reset();
-            lane.evidence.doubt();
+            flow.refusals.doubt();
+            flow.trials.reset();
+            flow.evidence.doubt();
         }
     }
 
     /// Sets the time of the batch's next attempt, and returns the pause before it.
     fn schedule_retry(&mut self, sequence: u64, result: &SendResult, now_ms: u64) -> u64 {
         let (action, queue) = (self.action(result), &self.endpoint.queue);
-        let lane = &mut self.lane;
-        let outage = lane.outage.get_or_insert(Outage {
+        let flow = &mut self.flow;
+        let outage = flow.outage.get_or_insert(Outage {
             since_ms: now_ms,
             is_stall: false,
             other_form_ms: now_ms,
@@ -205,8 +205,8 @@ impl Sender {
             Action::ConfigFault if !is_passing => Some(CONFIG_FAULT_PAUSE_MS),
             _ => None,
         };
-        let is_crowded = lane.window.active().len() > BATCHES_IN_OUTAGE_MAX;
-        let batch = lane.window.get_mut(sequence);
+        let is_crowded = flow.window.active().len() > BATCHES_IN_OUTAGE_MAX;
+        let batch = flow.window.get_mut(sequence);
         batch.attempt += 1;
         let mut pause_ms = batch.backoff.pause_ms(asked_ms);
         if matches!(result, SendResult::Unreached(_)) {
@@ -226,11 +226,11 @@ impl Sender {
         };
         // While other requests pass, a pause concerns only this one, as in Prometheus.
         if asked_ms.is_some()
-            && lane
+            && flow
                 .progress_ms
                 .is_none_or(|at_ms| at_ms + pause_ms <= now_ms)
         {
-            lane.pause(due_ms);
+            flow.pause(due_ms);
         }
         pause_ms
     }
@@ -240,9 +240,9 @@ impl Sender {
     pub(super) fn shorten_backoffs(&mut self, now: Now) {
         // Requests that fail and pass in turns meet a limit, which has room for one at a time.
         let is_brief = |outage: &Outage| now.monotonic_ms < outage.since_ms + BRIEF_MS;
-        let is_limit = self.lane.outage.as_ref().is_some_and(is_brief);
-        for sequence in self.lane.window.active().to_vec() {
-            let batch = self.lane.window.get_mut(sequence);
+        let is_limit = self.flow.outage.as_ref().is_some_and(is_brief);
+        for sequence in self.flow.window.active().to_vec() {
+            let batch = self.flow.window.get_mut(sequence);
             if let State::Due(due_ms) = &mut batch.state
                 && let Some(earliest_ms) = batch.earliest_retry_ms
             {

@@ -20,10 +20,10 @@ const REPEATS_MAX: u32 = 2;
 impl Sender {
     /// Has the batch's next request ask about this `failure`.
     pub(super) fn ask(&mut self, sequence: u64, question: Question, failure: &SendResult) {
-        self.lane.window.get_mut(sequence).question = Some((question, failure.clone()));
+        self.flow.window.get_mut(sequence).question = Some((question, failure.clone()));
         if matches!(question, Question::Age(_)) {
             // The other batches are about as old, and would only take its turns.
-            self.lane.alone = Some(sequence);
+            self.flow.alone = Some(sequence);
         }
     }
 
@@ -34,7 +34,7 @@ impl Sender {
         question: Question,
         now: Now,
     ) -> (Bytes, Form, u32) {
-        let (batch, compressor) = (self.lane.window.get(sequence), &mut self.compressor);
+        let (batch, compressor) = (self.flow.window.get(sequence), &mut self.compressor);
         let (payload, mut form) = (&batch.payloads[0], batch.form);
         let (timestamp_ms, unit_s) = match question {
             Question::Form(form) => {
@@ -87,7 +87,7 @@ impl Sender {
         let may_be_chance = matches!(result.status(), Some(500..))
             && result.status() != failure.status()
             && result.retry_after_ms().is_none();
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         let repeats = std::mem::take(&mut batch.repeats);
         match question {
             Question::Try(timestamp_ms) => self.on_try_result(sequence, timestamp_ms, result, now),
@@ -119,7 +119,7 @@ impl Sender {
                 }
                 match may_be_outage {
                     true => self.ask(sequence, Question::AnySample, failure),
-                    false => self.lane.trouble.note_answered(id),
+                    false => self.flow.trouble.note_answered(id),
                 }
             }
             _ => self.on_stand_in_result((sequence, id), question, result, failure, now),
@@ -128,12 +128,12 @@ impl Sender {
 
     fn on_try_result(&mut self, sequence: u64, timestamp_ms: i64, result: &SendResult, now: Now) {
         if self.has_taken_canary(result) {
-            self.lane.tries.taken_ms = timestamp_ms;
+            self.flow.tries.taken_ms = timestamp_ms;
         } else if !matches!(result.status(), None | Some(429 | 502..=504)) {
             // The receiver may never take a canary.
-            self.lane.tries.needs_record = true;
+            self.flow.tries.needs_record = true;
             return;
         }
-        self.lane.window.get_mut(sequence).state = State::Due(now.monotonic_ms + TRY_MS);
+        self.flow.window.get_mut(sequence).state = State::Due(now.monotonic_ms + TRY_MS);
     }
 }

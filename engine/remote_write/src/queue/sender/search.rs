@@ -39,7 +39,7 @@ impl Sender {
     /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
     /// if the request may be sent, and otherwise the time at which to try again.
     pub(super) fn search_wait(&mut self, sequence: u64, now: Now) -> Option<u64> {
-        let batch = self.lane.window.get(sequence);
+        let batch = self.flow.window.get(sequence);
         // Only the first attempt at a bisection step needs a token.
         if !batch.is_searched || batch.attempt > 0 || self.search_is_spent(sequence, now) {
             return None;
@@ -53,7 +53,7 @@ impl Sender {
 
     /// Uses this shard's share of the rate, or else what the others leave of theirs.
     fn take_token(&mut self, now: Now) -> bool {
-        let has_own = self.lane.budget.take_token();
+        let has_own = self.flow.budget.take_token();
         match &self.all_searches {
             Some((rate, per_s)) => rate.admit(has_own, *per_s, now.monotonic_ms),
             None => has_own,
@@ -61,7 +61,7 @@ impl Sender {
     }
 
     fn waits_for_its_kind(&self, sequence: u64, now: Now) -> bool {
-        let window = &self.lane.window;
+        let window = &self.flow.window;
         let is_in_kind =
             |at: &u64| window.get(*at).has_one_kind && window.get(*at).payloads[0].is_examined();
         let older = window.active().iter().take_while(|at| **at < sequence);
@@ -71,8 +71,8 @@ impl Sender {
     }
 
     fn search_is_spent(&self, sequence: u64, now: Now) -> bool {
-        let batch = self.lane.window.get(sequence);
-        self.lane.budget.is_spent()
+        let batch = self.flow.window.get(sequence);
+        self.flow.budget.is_spent()
             || batch.payloads.len() > PAYLOADS_MAX
             || (batch.found.len() >= FOUND_MANY
                 && now.monotonic_ms >= batch.began_ms + SEARCH_MS_MAX)
@@ -80,48 +80,48 @@ impl Sender {
 
     /// Notes that the receiver accepted a payload.
     pub(super) fn taken(&mut self, payload: &Payload) {
-        let lane = &mut *self.lane;
-        lane.budget.note_taken();
-        if lane.refusals.concern(payload) || payload.history.is_searched() {
+        let flow = &mut *self.flow;
+        flow.budget.note_taken();
+        if flow.refusals.concern(payload) || payload.history.is_searched() {
             let all = payload.list();
-            lane.culprits.note_accepted(&all);
-            if all.iter().filter(|one| lane.refusals.accept(one)).count() > 0 {
-                lane.budget.note_found();
+            flow.culprits.note_accepted(&all);
+            if all.iter().filter(|one| flow.refusals.accept(one)).count() > 0 {
+                flow.budget.note_found();
             }
         }
     }
 
     /// Notes what the receiver's acceptance of a whole payload shows about it.
     pub(super) fn accepted(&mut self, sequence: u64, payload: &Payload, now: Now) {
-        let elapsed_ms = self.lane.window.get(sequence).elapsed_ms;
-        self.lane
+        let elapsed_ms = self.flow.window.get(sequence).elapsed_ms;
+        self.flow
             .ages
             .note_taken(payload.timestamp_ms, elapsed_ms, now);
-        if self.lane.trials.is_due()
+        if self.flow.trials.is_due()
             && let Some(last) = payload.slices.last()
         {
-            let has_refusals = self.lane.window.get(sequence).is_searched
-                || self.lane.refusals.has_target(last.target);
-            self.lane.trials.note_accepted(payload, has_refusals, now);
+            let has_refusals = self.flow.window.get(sequence).is_searched
+                || self.flow.refusals.has_target(last.target);
+            self.flow.trials.note_accepted(payload, has_refusals, now);
         }
         // A refusal that was not about the samples has stored none, so they were no repeats.
         if self
-            .lane
+            .flow
             .evidence
             .note_accepted(&payload.history, payload.series, now.monotonic_ms)
         {
-            return self.lane.refusals.forget_tolerated();
+            return self.flow.refusals.forget_tolerated();
         }
-        if !payload.history.is_refused() || self.lane.refusals.tolerates(payload.repeat) {
+        if !payload.history.is_refused() || self.flow.refusals.tolerates(payload.repeat) {
             return;
         }
-        self.lane.refusals.note_tolerated(Repeat::Same);
+        self.flow.refusals.note_tolerated(Repeat::Same);
         if payload.repeat == Repeat::Older {
             // Had the receiver stored the rest, it would take only the latest sample of a series.
-            let seen = &mut self.lane.window.get_mut(sequence).accepted_again;
+            let seen = &mut self.flow.window.get_mut(sequence).accepted_again;
             payload.each_labels(|_, labels| {
                 if !seen.insert(xxh3_64(labels)) {
-                    self.lane.refusals.note_tolerated(Repeat::Older);
+                    self.flow.refusals.note_tolerated(Repeat::Older);
                 }
             });
         }
@@ -130,7 +130,7 @@ impl Sender {
     /// How the payload's samples may relate to those that the receiver has from earlier requests.
     pub(super) fn repeat_of(&self, payload: &Payload) -> Repeat {
         let mut slices = payload.slices.iter();
-        if slices.any(|slice| self.lane.sent.may_be_resent(slice)) {
+        if slices.any(|slice| self.flow.sent.may_be_resent(slice)) {
             Repeat::Older
         } else if payload.may_have_arrived {
             payload.repeat_after_sending()
@@ -141,20 +141,20 @@ impl Sender {
 
     /// Splits the first payload after a refusal, or drops it for `cause` if it cannot be split.
     pub(super) fn refused(&mut self, sequence: u64, cause: Cause, result: &SendResult, now: Now) {
-        let payload = &self.lane.window.get(sequence).payloads[0];
+        let payload = &self.flow.window.get(sequence).payloads[0];
         let all = payload.list();
-        let are_suspects = all.iter().all(|one| self.lane.refusals.is_suspect(one));
+        let are_suspects = all.iter().all(|one| self.flow.refusals.is_suspect(one));
         // A search that ends above single series proves nothing, so save up for a whole one.
-        let (budget, splits) = (&self.lane.budget, splits_to_single(payload));
+        let (budget, splits) = (&self.flow.budget, splits_to_single(payload));
         let is_saving =
             are_suspects && !(budget.can_spare(splits) && budget.has_credit_for(splits));
         let are_unlike = match cause {
             _ if is_saving => None,
-            Cause::OutOfOrder => self.lane.culprits.in_order(&all),
-            _ => self.lane.culprits.unlike(&all),
+            Cause::OutOfOrder => self.flow.culprits.in_order(&all),
+            _ => self.flow.culprits.unlike(&all),
         };
-        let is_in_vain = self.lane.trials.has_stored(payload)
-            || (self.lane.culprits.explain(&all) && !(are_suspects && self.lane.budget.is_idle()));
+        let is_in_vain = self.flow.trials.has_stored(payload)
+            || (self.flow.culprits.explain(&all) && !(are_suspects && self.flow.budget.is_idle()));
         // It is always worth a request to set apart a whole kind, the series that were out of
         // order before, or a target that may be sound.
         let targets = payload.targets();
@@ -164,7 +164,7 @@ impl Sender {
             && !budget.is_full()
             && targets
                 .iter()
-                .any(|key| self.lane.refusals.could_add_target(*key));
+                .any(|key| self.flow.refusals.could_add_target(*key));
         let is_free = has_sound_target
             || (are_unlike.is_some()
                 && (cause == Cause::OutOfOrder || all.iter().any(|one| one.kind != all[0].kind)));
@@ -175,33 +175,33 @@ impl Sender {
             _ => self.weigh_refusal(sequence, (is_last_step, are_suspects), result, now),
         };
         let Some(may_drop) = may_drop else { return };
-        let lane = &mut *self.lane;
-        let batch = lane.window.get_mut(sequence);
+        let flow = &mut *self.flow;
+        let batch = flow.window.get_mut(sequence);
         batch.has_one_kind = all
             .iter()
             .all(|one| one.kind > 0 && one.kind == all[0].kind);
         let (payload, kind) = (&mut batch.payloads[0], batch.kind);
-        lane.trials.note_refused(payload, result);
+        flow.trials.note_refused(payload, result);
         payload.note_refused(result);
         match may_drop {
-            true => lane.budget.end_waiting(),
-            false => lane.budget.begin_waiting(),
+            true => flow.budget.end_waiting(),
+            false => flow.budget.begin_waiting(),
         }
         if may_drop && cause == Cause::Refused {
-            (lane.size).accepted(payload.series, batch.elapsed_ms, now.monotonic_ms);
+            (flow.size).accepted(payload.series, batch.elapsed_ms, now.monotonic_ms);
         }
         if are_suspects && !is_last_step {
-            lane.budget
-                .spend_on_suspects(lane.evidence.refusals_in_a_row());
+            flow.budget
+                .spend_on_suspects(flow.evidence.refusals_in_a_row());
         }
         if self.divide_by_age(sequence, &all, may_drop.then_some(cause), result, now) {
             return;
         } else if !is_saving {
-            self.lane.budget.note_refused();
+            self.flow.budget.note_refused();
         }
         if may_drop && is_last_step {
-            self.lane.note_progress(now);
-            let has_many = self.lane.window.get(sequence).found.len() >= FOUND_MANY;
+            self.flow.note_progress(now);
+            let has_many = self.flow.window.get(sequence).found.len() >= FOUND_MANY;
             if is_saving || (are_suspects && (is_in_vain || has_many)) || !self.spare_some(sequence)
             {
                 self.give_up_refused(sequence, &all, cause, result, now);
@@ -209,11 +209,11 @@ impl Sender {
         } else if let Some(are_unlike) = are_unlike {
             // No series may get a record ahead of others, which `arrival` would then take for
             // stored.
-            let firsts = self.lane.window.get(sequence).payloads[0].first_records();
+            let firsts = self.flow.window.get(sequence).payloads[0].first_records();
             let are_earlier = dividing(&all, |one| firsts.contains(&one.record.position));
             self.split_first(sequence, &are_earlier.unwrap_or(are_unlike));
         } else if kind == Kind::Deferred
-            || (kind == Kind::Aside && self.lane.window.get(sequence).targets().len() == 1)
+            || (kind == Kind::Aside && self.flow.window.get(sequence).targets().len() == 1)
         {
             self.halve_first(sequence, are_suspects);
         } else if let [aside] = self.set_halves_aside(sequence, &targets, now)[..] {
@@ -228,7 +228,7 @@ impl Sender {
         targets: &[u64],
         now: Now,
     ) -> Vec<u64> {
-        let (window, compressor) = (&mut self.lane.window, &mut self.compressor);
+        let (window, compressor) = (&mut self.flow.window, &mut self.compressor);
         let halves = targets.chunks(targets.len().div_ceil(2));
         halves
             .map(|half| window.set_aside(sequence, half, compressor, now.monotonic_ms))
@@ -239,8 +239,8 @@ impl Sender {
     /// more samples than a plain request, or newer records, in which the fault may have ended.
     fn spare_some(&mut self, sequence: u64) -> bool {
         let (payload, plain) = (
-            &self.lane.window.get(sequence).payloads[0],
-            self.lane.size.plain(),
+            &self.flow.window.get(sequence).payloads[0],
+            self.flow.size.plain(),
         );
         if payload.has_a_target_twice() {
             self.split_into_rounds(sequence);
@@ -267,7 +267,7 @@ impl Sender {
     }
 
     fn halve_first(&mut self, sequence: u64, are_suspects: bool) {
-        self.lane.window.get_mut(sequence).is_searched = true;
+        self.flow.window.get_mut(sequence).is_searched = true;
         let payload = self.take_payload(sequence);
         let mut parts = payload.halve(&mut self.compressor);
         // The credit may last for only one path, which must not be the same at every scrape.
@@ -287,9 +287,9 @@ impl Sender {
         result: &SendResult,
         now: Now,
     ) {
-        let repeat = self.repeat_of(&self.lane.window.get(sequence).payloads[0]);
-        let lane = &mut *self.lane;
-        let (batch, refusals) = (lane.window.get_mut(sequence), &mut lane.refusals);
+        let repeat = self.repeat_of(&self.flow.window.get(sequence).payloads[0]);
+        let flow = &mut *self.flow;
+        let (batch, refusals) = (flow.window.get_mut(sequence), &mut flow.refusals);
         let (payload, is_late) = (&batch.payloads[0], is_out_of_order(result.text()));
         let is_found = all.iter().all(|one| one.hash == all[0].hash)
             || all.iter().all(|one| refusals.is_blamed(one));
@@ -300,7 +300,7 @@ impl Sender {
         // The next sample of a series that was out of order may well be accepted.
         let is_narrow = !is_late
             && (is_found
-                || all.iter().all(|one| lane.culprits.is_like(one))
+                || all.iter().all(|one| flow.culprits.is_like(one))
                 || payload.targets().len() == 1);
         for series in all {
             if is_narrow || refusals.is_suspect(series) {
@@ -308,14 +308,14 @@ impl Sender {
             }
         }
         if is_late && all.len() == 1 {
-            lane.culprits.add_late(all[0].hash);
+            flow.culprits.add_late(all[0].hash);
         } else if let [series] = all {
-            lane.culprits.add(series);
-            if lane.ages.is_cleared(series, now) && is_no_repeat {
+            flow.culprits.add(series);
+            if flow.ages.is_cleared(series, now) && is_no_repeat {
                 refusals.blame(series, payload, answer_text(result));
             }
         }
-        let cause = if is_found || lane.culprits.explain(all) {
+        let cause = if is_found || flow.culprits.explain(all) {
             cause
         } else {
             Cause::BudgetSpent

@@ -59,23 +59,23 @@ fn are_few(suspects: &Payload) -> bool {
 impl Sender {
     /// Begins a poll by sending what goes before new batches: retries, some searches and metadata.
     pub(crate) fn begin_poll(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
-        let lane = &mut self.lane;
-        lane.budget.refill(now.monotonic_ms);
-        lane.refusals.sweep(now.monotonic_ms);
-        lane.trials.expire(now);
-        lane.size.is_read_early = lane.window.has_aside();
-        out.allows_trial = !out.is_full() && lane.paused_until_ms(now).is_none();
+        let flow = &mut self.flow;
+        flow.budget.refill(now.monotonic_ms);
+        flow.refusals.sweep(now.monotonic_ms);
+        flow.trials.expire(now);
+        flow.size.is_read_early = flow.window.has_aside();
+        out.allows_trial = !out.is_full() && flow.paused_until_ms(now).is_none();
         if !self.takes_batches(now) {
             out.free = 0;
         }
-        if !self.lane.deferred.is_empty() {
+        if !self.flow.deferred.is_empty() {
             self.queue_retries(now);
         }
         out.due_ms = self.send_some(now, out, false);
-        (self.lane.budget).set_bytes_apart(self.lane.window.bytes_apart());
+        (self.flow.budget).set_bytes_apart(self.flow.window.bytes_apart());
         // Searches for refused series may take some request slots now, and at the end of the poll
         // any that are still free.
-        let withheld = out.free - self.lane.budget.reserved(out.free);
+        let withheld = out.free - self.flow.budget.reserved(out.free);
         out.free -= withheld;
         self.send_apart(now, out);
         out.free += withheld;
@@ -88,10 +88,10 @@ impl Sender {
         if out.allows_trial {
             self.send_trial(out.requests);
         }
-        let metadata_due_ms = self.lane.metadata_requests.due_ms();
-        let paused_until_ms = self.lane.paused_until_ms(now);
+        let metadata_due_ms = self.flow.metadata_requests.due_ms();
+        let paused_until_ms = self.flow.paused_until_ms(now);
         let look_ms =
-            (!self.lane.deferred.is_empty()).then_some(now.monotonic_ms + DEFERRED_LOOK_MS);
+            (!self.flow.deferred.is_empty()).then_some(now.monotonic_ms + DEFERRED_LOOK_MS);
         let due_ms = [
             look_ms,
             out.due_ms,
@@ -111,7 +111,7 @@ impl Sender {
         out: &mut Outbox<'_>,
     ) {
         self.stats.bytes_raw += payload.raw_len as u64;
-        self.lane.sent.extend_to(closed.end);
+        self.flow.sent.extend_to(closed.end);
         if self.drop_unsent(&payload, closed.timestamps_ms.1, now) {
             return;
         }
@@ -139,18 +139,18 @@ impl Sender {
         out: &mut Outbox<'_>,
     ) {
         let (backoff, now_ms) = (self.backoff(), now.monotonic_ms);
-        let (lane, compressor) = (&mut self.lane, &mut self.compressor);
-        if lane.window.apart() > 0 {
+        let (flow, compressor) = (&mut self.flow, &mut self.compressor);
+        if flow.window.apart() > 0 {
             let count = closed.targets.len();
-            lane.window.pass_on(&mut closed, &mut payloads, compressor);
+            flow.window.pass_on(&mut closed, &mut payloads, compressor);
             if closed.targets.len() < count {
-                lane.budget.note_added_apart();
+                flow.budget.note_added_apart();
             }
             if payloads.is_empty() {
                 return;
             }
         }
-        let sequence = lane.window.push(closed, payloads, backoff, now_ms);
+        let sequence = flow.window.push(closed, payloads, backoff, now_ms);
         if !out.is_full() && self.prepare(sequence) && !self.waits_for_quiet(sequence, now) {
             self.start(sequence, now, out);
         }
@@ -159,7 +159,7 @@ impl Sender {
     /// Sends the due payloads of batches that search for or retry refused series. Returns when the
     /// next is due.
     fn send_apart(&mut self, now: Now, out: &mut Outbox<'_>) -> Option<u64> {
-        match self.lane.window.apart() {
+        match self.flow.window.apart() {
             0 => None,
             _ => self.send_some(now, out, true),
         }
@@ -172,10 +172,10 @@ impl Sender {
         let mut later = |at_ms: u64| {
             next_due_ms = Some(next_due_ms.map_or(at_ms, |next| next.min(at_ms)));
         };
-        let mut active = self.lane.window.active().to_vec();
+        let mut active = self.flow.window.active().to_vec();
         if are_apart {
             // They take turns, and a search within one target holds up no other target.
-            let window = &self.lane.window;
+            let window = &self.flow.window;
             active.sort_by_key(|at| {
                 (
                     window.get(*at).is_searched && window.get(*at).kind == Kind::Aside,
@@ -185,7 +185,7 @@ impl Sender {
         }
         active.reverse();
         while let Some(sequence) = active.pop() {
-            let batch = self.lane.window.get(sequence);
+            let batch = self.flow.window.get(sequence);
             let State::Due(due_ms) = batch.state else {
                 continue;
             };
@@ -199,7 +199,7 @@ impl Sender {
             } else if !out.is_full() {
                 if !self.prepare(sequence) {
                     // It may wait for another batch, which must not wait for it.
-                    self.lane.alone.take_if(|alone| *alone == sequence);
+                    self.flow.alone.take_if(|alone| *alone == sequence);
                 } else if self.waits_for_quiet(sequence, now) {
                     later(now.monotonic_ms + QUIET_MS);
                 } else if let Some(later_ms) = self.search_wait(sequence, now) {
@@ -217,10 +217,10 @@ impl Sender {
 
     /// See `Window::fork`. While requests fail or are searched, they go one at a time.
     fn fork(&mut self, sequence: u64, now: Now) -> Option<u64> {
-        let (lane, batch) = (&self.lane, self.lane.window.get(sequence));
-        let is_calm = lane.outage.is_none()
-            && lane.alone.is_none()
-            && lane.size.samples() >= lane.size.plain();
+        let (flow, batch) = (&self.flow, self.flow.window.get(sequence));
+        let is_calm = flow.outage.is_none()
+            && flow.alone.is_none()
+            && flow.size.samples() >= flow.size.plain();
         let is_new = batch.attempt == 0 && batch.failure.is_none() && batch.question.is_none();
         if !is_calm || !is_new || batch.kind == Kind::Deferred || batch.payloads[0].is_examined() {
             return None;
@@ -233,7 +233,7 @@ impl Sender {
             );
             others.retain(|key| !first.contains(key));
             if !others.is_empty() {
-                self.lane.window.set_aside(
+                self.flow.window.set_aside(
                     sequence,
                     &others,
                     &mut self.compressor,
@@ -242,21 +242,21 @@ impl Sender {
             }
         }
         self.fit_payload(sequence);
-        self.lane.window.fork(sequence, now.monotonic_ms)
+        self.flow.window.fork(sequence, now.monotonic_ms)
     }
 
     /// Takes out of the batch's first payload what is not to be sent with it. Returns false if the
     /// batch has ended by that, or has to wait for another.
     fn prepare(&mut self, sequence: u64) -> bool {
-        while self.drop_custom_buckets(sequence) && !self.lane.window.is_ahead(sequence) {
-            let (lane, compressor) = (&mut *self.lane, &mut self.compressor);
-            let (batch, refusals) = (lane.window.get_mut(sequence), &lane.refusals);
-            if (lane.deferred.lets_all_pass() && refusals.is_empty()) || batch.question.is_some() {
+        while self.drop_custom_buckets(sequence) && !self.flow.window.is_ahead(sequence) {
+            let (flow, compressor) = (&mut *self.flow, &mut self.compressor);
+            let (batch, refusals) = (flow.window.get_mut(sequence), &flow.refusals);
+            if (flow.deferred.lets_all_pass() && refusals.is_empty()) || batch.question.is_some() {
                 return true;
             }
             let mut first = batch.payloads.pop_front();
             if batch.kind != Kind::Deferred {
-                first = first.and_then(|payload| lane.deferred.leave_out(payload, compressor));
+                first = first.and_then(|payload| flow.deferred.leave_out(payload, compressor));
             }
             let mut parts = [first, None];
             if let Some(payload) =
@@ -285,10 +285,10 @@ impl Sender {
                 ];
                 // Only a sample that goes alone at its first attempt can blame its series.
                 if let [None, Some(few)] = &parts
-                    && lane.budget.can_spare(FEW_SUSPECTS as u32)
+                    && flow.budget.can_spare(FEW_SUSPECTS as u32)
                     && are_few(few)
                 {
-                    lane.budget.spend_on_suspects(0);
+                    flow.budget.spend_on_suspects(0);
                     parts = few.split(compressor, |index, _| index == 0);
                 }
             }
@@ -307,7 +307,7 @@ impl Sender {
         if self.waits_for_trial(sequence) {
             return;
         }
-        let (tries, batch) = (&mut self.lane.tries, self.lane.window.get_mut(sequence));
+        let (tries, batch) = (&mut self.flow.tries, self.flow.window.get_mut(sequence));
         if let Some(at_ms) = tries
             .canary_ms
             .filter(|_| !std::mem::take(&mut tries.needs_record))
@@ -319,13 +319,13 @@ impl Sender {
             None => {
                 self.cut_at_edge(sequence, now);
                 self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
-                let payload = &self.lane.window.get(sequence).payloads[0];
+                let payload = &self.flow.window.get(sequence).payloads[0];
                 (payload.body.clone(), payload.form, payload.samples())
             }
         };
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         let id = self.ids.take();
-        self.lane.budget.note_started(batch.kind != Kind::Plain);
+        self.flow.budget.note_started(batch.kind != Kind::Plain);
         self.stats.bytes_sent += body.len() as u64;
         if batch.attempt > 0 {
             self.stats.samples_retried += u64::from(samples);
@@ -339,17 +339,17 @@ impl Sender {
             is_form_known: form == self.negotiation.form() && self.negotiation.is_known(),
         });
         (batch.state, batch.form) = (State::InFlight(id), form);
-        batch.passed_at = self.lane.trouble.passed_at;
+        batch.passed_at = self.flow.trouble.passed_at;
         // If a question fails, the refusal before it is judged, of which later samples say nothing.
         if batch.question.is_none() {
-            batch.taken = self.lane.evidence.taken();
+            batch.taken = self.flow.evidence.taken();
         }
     }
 
     /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.
     /// Returns whether anything is left of the batch.
     fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         let payloads = &mut batch.payloads;
         while batch.question.is_none()
             && self.negotiation.form().message == Message::V1
@@ -372,7 +372,7 @@ impl Sender {
         }
         let is_empty = payloads.is_empty();
         if is_empty {
-            self.lane.window.finish(sequence);
+            self.flow.window.finish(sequence);
         }
         !is_empty
     }
@@ -381,12 +381,12 @@ impl Sender {
     /// have changed them since it was encoded.
     fn fit_payload(&mut self, sequence: u64) {
         loop {
-            let payloads = &mut self.lane.window.get_mut(sequence).payloads;
+            let payloads = &mut self.flow.window.get_mut(sequence).payloads;
             let payload = &mut payloads[0];
             if payload.is_plain || payload.form != self.negotiation.form() {
                 payload.transform(self.negotiation.plain(), &mut self.compressor);
             }
-            let mut fitting = self.lane.size.fitting(payload.series, payload.raw_len);
+            let mut fitting = self.flow.size.fitting(payload.series, payload.raw_len);
             if fitting >= payload.series {
                 return;
             }
@@ -403,7 +403,7 @@ impl Sender {
 
     fn is_too_old(&self, sequence: u64, now: Now) -> bool {
         self.timestamp_ms_min(now)
-            .is_some_and(|min| self.lane.window.get(sequence).timestamp_ms_newest < min)
+            .is_some_and(|min| self.flow.window.get(sequence).timestamp_ms_newest < min)
     }
 
     /// The timestamp below which samples are too old to be sent.
@@ -414,7 +414,7 @@ impl Sender {
 
     fn send_metadata(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
         let (requests, message) = (
-            &mut self.lane.metadata_requests,
+            &mut self.flow.metadata_requests,
             self.negotiation.form().message,
         );
         requests.prepare(metadata, message, now.monotonic_ms);

@@ -392,36 +392,36 @@ impl Trials {
 impl Sender {
     /// Whether the batch's first payload, which is about to be sent, has to wait for a trial.
     pub(super) fn waits_for_trial(&mut self, sequence: u64) -> bool {
-        let is_due = self.lane.trials.is_due();
-        if self.lane.trials.is_running() || (!is_due && self.lane.trials.accepted.is_none()) {
-            return self.lane.trials.is_running();
+        let is_due = self.flow.trials.is_due();
+        if self.flow.trials.is_running() || (!is_due && self.flow.trials.accepted.is_none()) {
+            return self.flow.trials.is_running();
         }
-        let batch = self.lane.window.get(sequence);
+        let batch = self.flow.window.get(sequence);
         let payload = &batch.payloads[0];
         if payload.form.message != Message::V1 {
             return false;
         }
         let is_new = batch.attempt == 0 && self.repeat_of(payload) == Repeat::No;
-        self.lane.trials.begin(payload, is_new);
-        if is_due && is_new && self.lane.trials.refused.is_none() && !self.lane.trials.is_running()
+        self.flow.trials.begin(payload, is_new);
+        if is_due && is_new && self.flow.trials.refused.is_none() && !self.flow.trials.is_running()
         {
             self.cut_for_trial(sequence);
         }
-        self.lane.trials.is_running()
+        self.flow.trials.is_running()
     }
 
     /// Sends only the first record of each target for now. With several records, all that is sent
     /// again may be out of order, and a search would not find the sample that a trial needs.
     fn cut_for_trial(&mut self, sequence: u64) {
-        let payload = &self.lane.window.get(sequence).payloads[0];
-        if self.lane.trials.refusals < self.lane.trials.cut_at {
+        let payload = &self.flow.window.get(sequence).payloads[0];
+        if self.flow.trials.refusals < self.flow.trials.cut_at {
             return;
         }
-        self.lane.trials.cut_at = self.lane.trials.refusals * 2;
+        self.flow.trials.cut_at = self.flow.trials.refusals * 2;
         if !payload.has_a_target_twice() {
-            return self.lane.budget.restore_spare();
+            return self.flow.budget.restore_spare();
         }
-        self.lane.budget.restore_credit();
+        self.flow.budget.restore_credit();
         let firsts = payload.first_records();
         let payload = self.take_payload(sequence);
         let parts =
@@ -431,10 +431,10 @@ impl Sender {
 
     /// Sends the trial's next request, once no other request is in flight.
     pub(super) fn send_trial(&mut self, out: &mut Vec<Request>) {
-        let Some(running) = &mut self.lane.trials.running else {
+        let Some(running) = &mut self.flow.trials.running else {
             return;
         };
-        if running.in_flight.is_some() || self.lane.window.in_flight() > 0 {
+        if running.in_flight.is_some() || self.flow.window.in_flight() > 0 {
             return;
         }
         let id = self.ids.take();
@@ -455,9 +455,9 @@ impl Sender {
 
     /// Handles the response to the trial's request.
     pub(super) fn on_trial_result(&mut self, result: &SendResult, now: Now) {
-        if self.lane.trials.answered(result, now) {
+        if self.flow.trials.answered(result, now) {
             // The refused series do no harm to the others, so they need not be left out.
-            self.lane.refusals = Default::default();
+            self.flow.refusals = Default::default();
         }
     }
 }

@@ -71,83 +71,83 @@ impl Trouble {
 impl Sender {
     /// Runs `work` with the size limit that applies to this batch.
     pub(super) fn with_size_of(&mut self, sequence: u64, work: impl FnOnce(&mut Self)) {
-        match self.lane.window.get(sequence).kind {
+        match self.flow.window.get(sequence).kind {
             Kind::Deferred => self.with_deferred_size(work),
             _ => work(self),
         }
     }
 
     pub(crate) fn with_deferred_size<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
-        let usual = std::mem::replace(&mut self.lane.size, self.lane.deferred_size);
+        let usual = std::mem::replace(&mut self.flow.size, self.flow.deferred_size);
         let result = work(self);
-        self.lane.deferred_size = std::mem::replace(&mut self.lane.size, usual);
+        self.flow.deferred_size = std::mem::replace(&mut self.flow.size, usual);
         result
     }
 
     /// Notes that the batch's first payload has passed, in the request that began `at`.
     pub(super) fn note_passed(&mut self, sequence: u64, at: u64, now: Now) {
-        let lane = &mut *self.lane;
-        lane.trouble.note_answered(at);
-        lane.retries.failures = 0;
-        if lane.is_stalled() {
+        let flow = &mut *self.flow;
+        flow.trouble.note_answered(at);
+        flow.retries.failures = 0;
+        if flow.is_stalled() {
             // What has failed in an outage says nothing of its content or size.
-            lane.retries.forget_misses();
-            lane.budget.restore_spare();
-            lane.size.doubt();
+            flow.retries.forget_misses();
+            flow.budget.restore_spare();
+            flow.size.doubt();
         }
-        let batch = lane.window.get(sequence);
+        let batch = flow.window.get(sequence);
         if batch.kind != Kind::Deferred {
             let is_divided = batch.kind == Kind::Aside || batch.payloads.len() > 1;
-            let (slices, oldest) = (&batch.payloads[0].slices, lane.oldest());
-            lane.deferred.note_passed(slices, is_divided, oldest);
+            let (slices, oldest) = (&batch.payloads[0].slices, flow.oldest());
+            flow.deferred.note_passed(slices, is_divided, oldest);
         }
-        if lane.window.get(sequence).is_limited {
-            lane.trouble.limited_ms = Some(now.monotonic_ms);
+        if flow.window.get(sequence).is_limited {
+            flow.trouble.limited_ms = Some(now.monotonic_ms);
         }
-        let Some(status) = lane.window.get(sequence).payloads[0].failed_with else {
+        let Some(status) = flow.window.get(sequence).payloads[0].failed_with else {
             return;
         };
 
-        if let Some(retry) = lane.retries.of_batch(sequence) {
+        if let Some(retry) = flow.retries.of_batch(sequence) {
             retry.payload.failed_with = Some(status);
         }
-        match lane.is_stalled() {
-            true => lane.trouble.lag = None,
-            false => drop(lane.trouble.passing_ms.insert(status, now.monotonic_ms)),
+        match flow.is_stalled() {
+            true => flow.trouble.lag = None,
+            false => drop(flow.trouble.passing_ms.insert(status, now.monotonic_ms)),
         }
     }
 
     /// Handles a failure after which the samples may yet be taken. Returns false if the batch is
     /// to be retried as in an outage.
     pub(super) fn defer(&mut self, sequence: u64, result: &SendResult, now: Now) -> bool {
-        let (lane, now_ms, status) = (
-            &mut *self.lane,
+        let (flow, now_ms, status) = (
+            &mut *self.flow,
             now.monotonic_ms,
             result.status().unwrap_or(0),
         );
-        let batch = lane.window.get_mut(sequence);
+        let batch = flow.window.get_mut(sequence);
         if matches!(result, SendResult::Unreached(_) | SendResult::TimedOut) {
-            (batch.failures, batch.stuck_since_ms, lane.trouble.lag) = Default::default();
+            (batch.failures, batch.stuck_since_ms, flow.trouble.lag) = Default::default();
             return false;
         }
         batch.payloads[0].failed_with = Some(status);
         let stuck_ms = now_ms - *batch.stuck_since_ms.get_or_insert(now_ms);
         let is_expected =
-            batch.kind == Kind::Deferred && lane.trouble.statuses.contains_key(&status);
+            batch.kind == Kind::Deferred && flow.trouble.statuses.contains_key(&status);
         if !is_expected && !self.keeps_failing_alone(sequence, stuck_ms, result, now) {
             return false;
         }
-        self.lane.trouble.statuses.entry(status).or_default();
+        self.flow.trouble.statuses.entry(status).or_default();
         if is_expected && self.is_limited(sequence, status, stuck_ms, now) {
             self.retry(sequence, result, now);
-            let window = &self.lane.window;
+            let window = &self.flow.window;
             let limited = window
                 .active()
                 .iter()
                 .filter(|at| window.get(**at).is_limited)
                 .count();
             let pause_ms = LIMITED_PAUSE_MS * limited.div_ceil(LIMITED_BATCHES).max(1) as u64;
-            let batch = self.lane.window.get_mut(sequence);
+            let batch = self.flow.window.get_mut(sequence);
             // One error may be chance.
             batch.is_limited = status == 429 || batch.attempt > 2;
             if batch.is_limited
@@ -156,7 +156,7 @@ impl Sender {
                 (*due_ms, batch.earliest_retry_ms) =
                     (*due_ms + pause_ms + stuck_ms.min(PATIENCE_MS), None);
             }
-        } else if self.lane.retries.of_batch(sequence).is_some() {
+        } else if self.flow.retries.of_batch(sequence).is_some() {
             self.retry_failed(sequence, result, now);
         } else {
             self.defer_batch(sequence, now);
@@ -166,49 +166,49 @@ impl Sender {
 
     /// Whether a deferred batch has only targets that are above their rate, which no search mends.
     fn is_limited(&mut self, sequence: u64, status: u16, stuck_ms: u64, now: Now) -> bool {
-        let lane = &mut *self.lane;
-        let payload = &lane.window.get(sequence).payloads[0];
+        let flow = &mut *self.flow;
+        let payload = &flow.window.get(sequence).payloads[0];
         if let [target] = payload.targets()[..] {
-            lane.deferred.note_failed_alone(target);
+            flow.deferred.note_failed_alone(target);
         }
-        let is_shared = lane.trouble.is_limited(now);
+        let is_shared = flow.trouble.is_limited(now);
         let mut is_stubborn = stuck_ms >= if is_shared { APART_MS } else { PATIENCE_MS };
-        if let Some(retry) = lane.retries.of_batch(sequence) {
+        if let Some(retry) = flow.retries.of_batch(sequence) {
             retry.is_stubborn |= is_stubborn || (retry.is_in_turn && !is_shared);
             // Dividing by kind takes less time than waiting.
             is_stubborn = retry.is_stubborn || (retry.kind.is_none() && status != 429);
         }
         !is_stubborn
-            && lane.trouble.is_passing(status, now)
+            && flow.trouble.is_passing(status, now)
             && payload
                 .slices
                 .iter()
-                .all(|one| lane.deferred.has_failed_alone(one))
+                .all(|one| flow.deferred.has_failed_alone(one))
     }
 
     /// Gives a batch's samples to `deferred` and `retries`, but none that wait for another batch.
     fn defer_batch(&mut self, sequence: u64, now: Now) {
-        let (lane, compressor) = (&mut *self.lane, &mut self.compressor);
-        let all = lane.window.get(sequence).payloads.iter();
+        let (flow, compressor) = (&mut *self.flow, &mut self.compressor);
+        let all = flow.window.get(sequence).payloads.iter();
         let count = all
-            .take_while(|one| !lane.window.has_older(sequence, one))
+            .take_while(|one| !flow.window.has_older(sequence, one))
             .count();
-        let batch = lane.window.get_mut(sequence);
+        let batch = flow.window.get_mut(sequence);
         let (mut payloads, is_uneven) = (
             Vec::from_iter(batch.payloads.drain(..count)),
             batch.is_uneven,
         );
         batch.begin_payload();
         if batch.kind == Kind::Deferred {
-            lane.trouble.halvings = (lane.trouble.halvings + 2).min(HALVINGS_MAX);
+            flow.trouble.halvings = (flow.trouble.halvings + 2).min(HALVINGS_MAX);
         } else {
             payloads = Vec::from_iter(
                 payloads
                     .into_iter()
-                    .filter_map(|one| lane.deferred.leave_out(one, compressor)),
+                    .filter_map(|one| flow.deferred.leave_out(one, compressor)),
             );
-            if !lane.retries.do_all_fail() {
-                lane.budget.restore_credit();
+            if !flow.retries.do_all_fail() {
+                flow.budget.restore_credit();
             }
         }
         // The receiver may have stored a part, and then refuses the first records as out of order.
@@ -216,13 +216,13 @@ impl Sender {
             .iter()
             .flat_map(|one| &one.slices)
             .map(|one| one.end);
-        lane.sent.doubt_until(ends.max().unwrap_or_default());
-        for payload in lane.deferred.defer(payloads, is_uneven, compressor) {
+        flow.sent.doubt_until(ends.max().unwrap_or_default());
+        for payload in flow.deferred.defer(payloads, is_uneven, compressor) {
             let failed_ms = payload
                 .failed_with
                 .filter(|_| payload.is_plain && payload.series > 1)
                 .map(|_| now.monotonic_ms);
-            lane.retries.add(payload, now.monotonic_ms).failed_ms = failed_ms;
+            flow.retries.add(payload, now.monotonic_ms).failed_ms = failed_ms;
         }
         self.end_payload(sequence);
     }
@@ -236,13 +236,13 @@ impl Sender {
         result: &SendResult,
         now: Now,
     ) -> bool {
-        let (lane, now_ms, status) = (
-            &mut *self.lane,
+        let (flow, now_ms, status) = (
+            &mut *self.flow,
             now.monotonic_ms,
             result.status().unwrap_or(0),
         );
-        let lag_ms = now.unix_ms - lane.oldest_ms().unwrap_or(now.unix_ms);
-        let (trouble, batch) = (&mut lane.trouble, lane.window.get_mut(sequence));
+        let lag_ms = now.unix_ms - flow.oldest_ms().unwrap_or(now.unix_ms);
+        let (trouble, batch) = (&mut flow.trouble, flow.window.get_mut(sequence));
         let before = trouble.lag.filter(|(_, at_ms)| now_ms < at_ms + APART_MS);
         let least_ms = before.map_or(lag_ms, |(least_ms, _)| least_ms.min(lag_ms));
         trouble.lag = Some((least_ms, now_ms));
@@ -275,65 +275,65 @@ impl Sender {
         is_lasting
             && batch.attempt > u32::from(trouble.is_passing(status, now))
             && batch.passed_at >= Some(failed_at)
-            && !lane.retries.is_full()
+            && !flow.retries.is_full()
     }
 
     fn retry_failed(&mut self, sequence: u64, result: &SendResult, now: Now) {
         let is_forbidden = self.action(result) == Action::ConfigFault;
-        let (lane, now_ms) = (&mut *self.lane, now.monotonic_ms);
-        if !lane.is_retrying() {
+        let (flow, now_ms) = (&mut *self.flow, now.monotonic_ms);
+        if !flow.is_retrying() {
             // The expected failure is back, so any other that came between was no outage.
-            lane.outage.take_if(|one| !one.is_stall());
+            flow.outage.take_if(|one| !one.is_stall());
         }
-        let retry = (lane.retries.of_batch(sequence)).expect("BUG: the batch is no retry");
+        let retry = (flow.retries.of_batch(sequence)).expect("BUG: the batch is no retry");
         let first = retry.payload.slices[0];
-        let has_passed = lane.deferred.has_passed(first.target);
+        let has_passed = flow.deferred.has_passed(first.target);
         if retry.shown.is_some()
             && is_forbidden
             && has_passed
-            && lane.progress_ms > retry.failed_ms
+            && flow.progress_ms > retry.failed_ms
             && now.unix_ms - first.timestamp_ms >= FORBIDDEN_MS
         {
             return self.give_up(sequence, Cause::Refused, result, now);
         }
         // The batch may have been split, and some of its parts may have passed.
-        let mut payloads = std::mem::take(&mut lane.window.get_mut(sequence).payloads);
-        lane.window.finish(sequence);
+        let mut payloads = std::mem::take(&mut flow.window.get_mut(sequence).payloads);
+        flow.window.finish(sequence);
         let series: u32 = payloads.iter().map(|one| one.series).sum();
         let failed = (payloads.pop_front()).expect("BUG: an unfinished batch has no payload");
         let mut whole = std::mem::replace(&mut retry.payload, failed);
         (retry.batch, retry.failed_ms) = (None, Some(now_ms));
         if !retry.is_in_turn {
-            lane.budget.spend_spare(1);
+            flow.budget.spend_spare(1);
         }
         if retry.payload.series == 1 {
             let what = if has_passed { "series" } else { "target" };
             let answer = format!("{}; the {what} waits in the WAL", answer_text(result));
             let shown = RefusedSeries::of(&retry.payload, answer, retry.shown.as_ref());
-            lane.reports.note_deferred(retry.shown.insert(shown), now);
-            if lane
+            flow.reports.note_deferred(retry.shown.insert(shown), now);
+            if flow
                 .trouble
                 .statuses
                 .insert(result.status().unwrap_or(0), true)
                 != Some(true)
             {
                 // So it was not their size that made the requests fail.
-                lane.size = SizeLimit::new(&self.endpoint);
-                lane.deferred_size = lane.size;
+                flow.size = SizeLimit::new(&self.endpoint);
+                flow.deferred_size = flow.size;
             }
             if has_passed {
-                lane.culprits.add(&retry.payload.list()[0]);
+                flow.culprits.add(&retry.payload.list()[0]);
             }
         }
         if series < whole.series {
             // It ends like a retry that has passed, which lets those parts' series go on.
             whole.failed_with = None;
-            lane.retries.add(whole, now_ms).batch = Some(sequence);
+            flow.retries.add(whole, now_ms).batch = Some(sequence);
         }
         for payload in payloads {
-            lane.retries.add(payload, now_ms);
+            flow.retries.add(payload, now_ms);
         }
-        lane.retries.note_failed(
+        flow.retries.note_failed(
             result
                 .retry_after_ms()
                 .map(|ms| now_ms + ms.min(RETRY_AFTER_MS_MAX)),
@@ -342,46 +342,46 @@ impl Sender {
 
     /// Lets the deferred series go on whose batches have ended.
     pub(crate) fn settle_deferred(&mut self, now: Now) {
-        let lane = &mut *self.lane;
-        let active = lane.window.active();
+        let flow = &mut *self.flow;
+        let active = flow.window.active();
         let has_ended = |one: &Retry| one.batch.is_some_and(|batch| !active.contains(&batch));
-        for passed in lane.retries.end(&mut lane.deferred, has_ended) {
-            lane.budget.note_found();
+        for passed in flow.retries.end(&mut flow.deferred, has_ended) {
+            flow.budget.note_found();
             if let Some(status) = passed.payload.failed_with {
-                lane.retries.wake(status);
+                flow.retries.wake(status);
             }
-            if passed.pair.is_some() && lane.retries.each().next().is_none() {
+            if passed.pair.is_some() && flow.retries.each().next().is_none() {
                 // All parts have passed, so their content is not at fault.
-                lane.trouble.statuses.clear();
+                flow.trouble.statuses.clear();
             }
         }
-        let is_outage = lane.is_stalled();
-        lane.deferred.end_batches(active, is_outage, now);
+        let is_outage = flow.is_stalled();
+        flow.deferred.end_batches(active, is_outage, now);
         // What is left here was not in the log any more, or has passed `sample_age_limit`.
-        let gone = lane
+        let gone = flow
             .deferred
-            .forget_before(lane.deferred.oldest().map_or(u64::MAX, |at| at.segment));
+            .forget_before(flow.deferred.oldest().map_or(u64::MAX, |at| at.segment));
         if self.endpoint.queue.sample_age_limit_ms > 0 {
             self.stats.drop_samples(Cause::TooOld, gone);
         }
-        if lane.deferred.is_empty() {
-            (lane.trouble.statuses, lane.trouble.halvings) = Default::default();
+        if flow.deferred.is_empty() {
+            (flow.trouble.statuses, flow.trouble.halvings) = Default::default();
         }
     }
 
     /// Makes batches of the retries that are due.
     pub(super) fn queue_retries(&mut self, now: Now) {
-        let (backoff, now_ms, lane) = (self.backoff(), now.monotonic_ms, &mut *self.lane);
-        let (known, do_all_fail) = ((&lane.culprits, &lane.deferred), lane.retries.do_all_fail());
-        while let Some(retry) = lane
+        let (backoff, now_ms, flow) = (self.backoff(), now.monotonic_ms, &mut *self.flow);
+        let (known, do_all_fail) = ((&flow.culprits, &flow.deferred), flow.retries.do_all_fail());
+        while let Some(retry) = flow
             .retries
-            .next(&lane.budget, known, &mut self.compressor, now_ms)
+            .next(&flow.budget, known, &mut self.compressor, now_ms)
         {
             let mut batch = Batch::deferred([retry.payload.clone()].into(), backoff, now_ms);
             batch.is_searched = !retry.is_in_turn;
             // If nothing else passes, the connection or the token may be at fault after all.
             batch.attempt = u32::from(retry.is_in_turn && do_all_fail);
-            retry.batch = Some(lane.window.add(batch));
+            retry.batch = Some(flow.window.add(batch));
         }
     }
 
@@ -391,10 +391,10 @@ impl Sender {
         end: Position,
         now: Now,
     ) -> (AHashMap<u64, Range<Position>>, u32) {
-        let (lane, queue) = (&self.lane, &self.endpoint.queue);
+        let (flow, queue) = (&self.flow, &self.endpoint.queue);
         let batches_max = queue.requests_in_flight_max.div_ceil(4).max(1) as usize;
-        let samples = lane.deferred_size.batch_samples() >> lane.trouble.halvings;
-        let is_limited = lane.trouble.is_limited(now);
+        let samples = flow.deferred_size.batch_samples() >> flow.trouble.halvings;
+        let is_limited = flow.trouble.is_limited(now);
         let batches_max = [
             batches_max,
             if is_limited {
@@ -403,7 +403,7 @@ impl Sender {
                 batches_max
             },
         ];
-        (lane.deferred.to_resume(end, batches_max), samples)
+        (flow.deferred.to_resume(end, batches_max), samples)
     }
 
     /// Takes the `payloads` that reading these `targets` again up to `next` has given.
@@ -414,11 +414,11 @@ impl Sender {
         payloads: Vec<Payload>,
         now: Now,
     ) {
-        let (backoff, lane) = (self.backoff(), &mut *self.lane);
+        let (backoff, flow) = (self.backoff(), &mut *self.flow);
         let timestamp_ms = payloads.first().map(|one| one.timestamp_ms);
         let picked = payloads
             .into_iter()
-            .filter_map(|one| lane.deferred.pick(one, &mut self.compressor));
+            .filter_map(|one| flow.deferred.pick(one, &mut self.compressor));
         let payloads = VecDeque::from_iter(picked);
         let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
         // The slices of one record may be in flight together.
@@ -429,34 +429,34 @@ impl Sender {
             false => vec![payloads],
         };
         let added = groups.into_iter().map(|own| {
-            lane.window
+            flow.window
                 .add(Batch::deferred(own, backoff, now.monotonic_ms))
         });
         let batch = added
             .map(|sequence| sequence..sequence + 1)
             .reduce(|first, last| first.start..last.end);
-        lane.trouble.halvings = lane.trouble.halvings.saturating_sub(1);
+        flow.trouble.halvings = flow.trouble.halvings.saturating_sub(1);
         let batch_of = |key| {
             targets
                 .contains_key(&key)
                 .then(|| batch.clone().filter(|_| keys.contains(&key)))
         };
-        lane.deferred.advance(next, timestamp_ms, batch_of);
+        flow.deferred.advance(next, timestamp_ms, batch_of);
     }
 
     /// Drops the deferred samples before `until`, which were deleted from the log.
     pub(super) fn lose_deferred(&mut self, until: Position, cause: Cause) {
-        let lane = &mut *self.lane;
+        let flow = &mut *self.flow;
         let is_lost = |one: &Retry| {
             one.batch.is_none() && one.payload.slices.iter().all(|one| one.position < until)
         };
-        let lost = lane.retries.end(&mut lane.deferred, is_lost);
+        let lost = flow.retries.end(&mut flow.deferred, is_lost);
         let samples: u64 = lost
             .iter()
             .map(|one| u64::from(one.payload.samples()))
             .sum();
         self.stats
-            .drop_samples(cause, samples + lane.deferred.forget_before(until.segment));
-        lane.deferred.map_positions(|at| at.max(until));
+            .drop_samples(cause, samples + flow.deferred.forget_before(until.segment));
+        flow.deferred.map_positions(|at| at.max(until));
     }
 }

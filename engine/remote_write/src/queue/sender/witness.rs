@@ -44,12 +44,12 @@ impl Sender {
         result: &SendResult,
         now: Now,
     ) -> Option<bool> {
-        let (is_stall, lane) = (self.lane.is_stalled(), &mut self.lane);
-        let batch = lane.window.get_mut(sequence);
+        let (is_stall, flow) = (self.flow.is_stalled(), &mut self.flow);
+        let batch = flow.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
-        let has_refusals = |slice: &RecordSlice| lane.refusals.has_target(slice.target);
+        let has_refusals = |slice: &RecordSlice| flow.refusals.has_target(slice.target);
         let is_too_old =
-            lane.ages.is_old(payload.timestamp_ms, result, now) && speaks_of_age(result);
+            flow.ages.is_old(payload.timestamp_ms, result, now) && speaks_of_age(result);
         let refused = Refused {
             result,
             samples: payload.series,
@@ -61,10 +61,10 @@ impl Sender {
             at: self.ids.count(),
         };
         let has_empty_passed = payload.history.is_followed_by(batch.taken);
-        let has_canary_passed = has_empty_passed && lane.evidence.is_canary_latest();
-        let verdict = (lane.evidence).judge(&refused, &mut payload.history, now.monotonic_ms);
+        let has_canary_passed = has_empty_passed && flow.evidence.is_canary_latest();
+        let verdict = (flow.evidence).judge(&refused, &mut payload.history, now.monotonic_ms);
         let is_stuck =
-            payload.series == 1 || lane.evidence.refusals_in_a_row() >= REFUSALS_IN_A_ROW_MAX;
+            payload.series == 1 || flow.evidence.refusals_in_a_row() >= REFUSALS_IN_A_ROW_MAX;
         let needs_no_witness = match verdict {
             Verdict::Proven => return Some(true),
             Verdict::Likely if is_suspected => return Some(true),
@@ -94,34 +94,34 @@ impl Sender {
     /// Whether the batch has to wait before its next request. One that can prove a refusal goes
     /// alone and after a pause, so that a rate limit has room for it.
     pub(super) fn waits_for_quiet(&mut self, sequence: u64, now: Now) -> bool {
-        let lane = &mut self.lane;
-        lane.alone
-            .take_if(|alone| !lane.window.active().contains(alone));
-        let batch = lane.window.get_mut(sequence);
-        if lane.alone.is_none()
+        let flow = &mut self.flow;
+        flow.alone
+            .take_if(|alone| !flow.window.active().contains(alone));
+        let batch = flow.window.get_mut(sequence);
+        if flow.alone.is_none()
             && batch.question.is_none()
-            && lane.evidence.is_decisive(&batch.payloads[0].history)
+            && flow.evidence.is_decisive(&batch.payloads[0].history)
         {
-            (lane.alone, batch.earliest_retry_ms) = (Some(sequence), None);
+            (flow.alone, batch.earliest_retry_ms) = (Some(sequence), None);
             batch.state = State::Due(now.monotonic_ms + QUIET_MS);
             return true;
         }
-        lane.alone.is_some_and(|alone| alone != sequence)
+        flow.alone.is_some_and(|alone| alone != sequence)
     }
 
     /// The canary, if no witness has settled the batch's refusal in time, or one has just passed.
     fn canary(&self, sequence: u64, now: Now) -> Option<Question> {
         let (payloads, latest) = (
-            &self.lane.window.get(sequence).payloads,
-            self.lane.evidence.canary(),
+            &self.flow.window.get(sequence).payloads,
+            self.flow.evidence.canary(),
         );
         // Witnesses that are as old may be refused for that.
         let is_old = now.unix_ms - payloads[0].timestamp_ms >= CANARY_AGAIN_MS as i64;
         let is_urgent = is_old || payloads.iter().any(|one| !one.history.is_refused());
         let is_due = payloads[0].series == 1
-            && self.lane.evidence.refusals_in_a_row()
+            && self.flow.evidence.refusals_in_a_row()
                 >= REFUSALS_BEFORE_CANARY >> u32::from(is_old)
-            && (self.lane.outage.as_ref()).is_some_and(|it| it.allows_canary(is_urgent, now));
+            && (self.flow.outage.as_ref()).is_some_and(|it| it.allows_canary(is_urgent, now));
         let earliest_ms = latest.map_or(0, |one| one.timestamp_ms + 1);
         (is_due || latest.is_some_and(|one| now.monotonic_ms < one.until_ms))
             .then(|| Question::Canary(payloads[0].timestamp_ms.max(earliest_ms).min(now.unix_ms)))
@@ -143,13 +143,13 @@ impl Sender {
                 return self.note_canary_taken(id, timestamp_ms, now);
             }
             Question::Canary(_) => {
-                self.lane.evidence.note_canary(None);
-                if let Some(outage) = &mut self.lane.outage {
+                self.flow.evidence.note_canary(None);
+                if let Some(outage) = &mut self.flow.outage {
                     outage.postpone_canary(now);
                 }
                 None
             }
-            _ if action == Action::Done => return self.lane.evidence.note_empty_taken(id),
+            _ if action == Action::Done => return self.flow.evidence.note_empty_taken(id),
             // Some receivers take no empty request.
             _ => self.canary(sequence, now),
         };
@@ -165,7 +165,7 @@ impl Sender {
     /// Notes that the request that began `at` has left a canary, so that others may follow at once.
     pub(super) fn note_canary_taken(&mut self, at: u64, timestamp_ms: i64, now: Now) {
         let until_ms = now.monotonic_ms + CANARY_AGAIN_MS;
-        self.lane.evidence.note_canary(Some(Canary {
+        self.flow.evidence.note_canary(Some(Canary {
             at,
             timestamp_ms,
             until_ms,
@@ -174,38 +174,38 @@ impl Sender {
 
     /// Has a witness sent after a pause, or else the refused payload again.
     fn send_witness(&mut self, mut sequence: u64, result: &SendResult, now: Now) {
-        let batch = self.lane.window.get(sequence);
+        let batch = self.flow.window.get(sequence);
         let is_outage = !self
-            .lane
+            .flow
             .evidence
             .has_taken_since(&batch.payloads[0].history);
         // All of its series may be invalid, and then only other targets can bear witness.
-        if batch.kind == Kind::Plain && self.lane.window.apart() < APART_MAX {
+        if batch.kind == Kind::Plain && self.flow.window.apart() < APART_MAX {
             let targets = batch.targets();
-            let (window, compressor) = (&mut self.lane.window, &mut self.compressor);
+            let (window, compressor) = (&mut self.flow.window, &mut self.compressor);
             sequence = window.set_aside(sequence, &targets, compressor, now.monotonic_ms);
         }
-        self.lane.window.rejoin(sequence);
-        let has_invalid = self.lane.evidence.is_proven(result) || !self.lane.refusals.is_empty();
+        self.flow.window.rejoin(sequence);
+        let has_invalid = self.flow.evidence.is_proven(result) || !self.flow.refusals.is_empty();
         self.bring_witness_forward(sequence, has_invalid);
         self.retry(sequence, result, now);
         // The first witnesses usually pass, and then there has been no outage to report.
-        if is_outage && self.lane.is_stalled() {
-            self.lane.reports.note_retry(result, now);
+        if is_outage && self.flow.is_stalled() {
+            self.flow.reports.note_retry(result, now);
         }
     }
 
     /// `has_invalid` says that the receiver refuses some series, so that witnesses may be among
     /// them.
     fn bring_witness_forward(&mut self, sequence: u64, has_invalid: bool) {
-        let batch = self.lane.window.get_mut(sequence);
+        let batch = self.flow.window.get_mut(sequence);
         // Only the oldest sample of a series can go ahead, and only from its target's first record
         // with untried samples: `arrival` takes a stored record as proof of those before it.
         let (mut seen, mut records) = (AHashSet::new(), AHashMap::new());
         let (mut new, mut tried, mut decisive) = (Vec::new(), None, None);
         let is_decisive = |one: &Payload| {
             one.history.latest_kind() == batch.payloads[0].history.latest_kind()
-                && self.lane.evidence.is_decisive(&one.history)
+                && self.flow.evidence.is_decisive(&one.history)
         };
         for (place, payload) in batch.payloads.iter().enumerate().take(CANDIDATES) {
             let of_slice = |slice: &RecordSlice| repeat_n(slice.position, slice.series as usize);
@@ -253,8 +253,8 @@ impl Sender {
         }
         self.put_parts(sequence, [witness, None]);
         // Two batches with slices of one record would each wait for the other.
-        if self.lane.window.is_ahead(sequence) {
-            self.lane
+        if self.flow.window.is_ahead(sequence) {
+            self.flow
                 .window
                 .get_mut(sequence)
                 .payloads
