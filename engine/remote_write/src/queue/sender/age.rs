@@ -26,6 +26,7 @@ const AHEAD_MS: i64 = 60_000;
 const MARGIN_REQUESTS: i64 = 4;
 /// Each request that is refused as too old speaks for this many further ones beyond the edge.
 const SPARED_PER_REFUSAL: u32 = 3;
+const SPARED_MAX: u32 = 32;
 /// The least pause between two tests for one error, also as the time of so many requests.
 const TEST_PAUSE_MS: u64 = 500;
 const TEST_PAUSE_REQUESTS: u64 = 10;
@@ -278,7 +279,8 @@ impl Sender {
         } else {
             Cause::Refused
         };
-        self.flow.ages.spared = Some((SPARED_PER_REFUSAL, cause));
+        let before = self.flow.ages.spared.map_or(0, |(left, _)| left);
+        self.flow.ages.spared = Some((SPARED_MAX.min(before + SPARED_PER_REFUSAL), cause));
         for payload in std::mem::take(&mut batch.payloads) {
             let [old, rest] =
                 payload.split_slices(&mut self.compressor, |one| one.timestamp_ms <= until_ms);
