@@ -16,7 +16,7 @@ const PLAIN: &str = "/ /-/healthy /-/ready /metrics /version /cardinality /clust
     /api/v1/targets /agent/api/v1/instances /agent/api/v1/targets /agent/api/v1/metrics/instances \
     /agent/api/v1/metrics/targets /agent/api/v1/logs/instances /agent/api/v1/logs/targets \
     /agent/api/v1/configs/kept /agent/api/v1/configs/kept/status /health /ready /federate \
-    /api/v1/features /api/v1/openapi.yaml /api/v1/status/walreplay";
+    /api/v1/features /api/v1/openapi.yaml /api/v1/status/walreplay /runbooks /web/runbooks.md";
 /// Routes whose purpose is to stop a node's scrapes.
 const STOPPING: [&str; 2] = ["/-/quit", "/api/v1/cluster/drain"];
 
