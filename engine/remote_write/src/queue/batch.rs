@@ -42,9 +42,10 @@ pub(crate) struct RecordSlice {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Series {
     pub(crate) record: RecordSlice,
-    /// The hashes of its labels as sent, and of its metric's name.
+    /// The hashes of its labels as sent, of its metric's name, and of the labels after that.
     pub(crate) hash: u64,
     pub(crate) name: u64,
+    pub(crate) unnamed: u64,
     /// 0 for a float or a gauge. Histograms and the other types of OTLP each have a number.
     pub(crate) kind: u8,
     /// Its own timestamp, which need not be that of its scrape.
@@ -262,12 +263,14 @@ impl Payload {
                 .find(|(name, _)| *name == "__name__")
                 .unwrap_or_default();
             let (hash, name) = (xxh3_64(labels), xxh3_64(name.as_bytes()));
+            let unnamed = xxh3_64(labels.get(at..).unwrap_or_default());
             let (kind, timestamp_ms) = cut.kind_and_time();
             let samples = self.otlp.as_ref().map_or(1, |own| own.samples[all.len()]);
             all.push(Series {
                 record,
                 hash,
                 name,
+                unnamed,
                 kind,
                 timestamp_ms,
                 samples,
@@ -401,6 +404,36 @@ impl Payload {
             part(&first, slices_first, &points[0]),
             part(&second, slices_second, &points[1]),
         ]
+    }
+
+    /// Whether it has never been sent, and could be appended to `first`. Requests of 2.0 cannot,
+    /// because each has its own table of symbols.
+    pub(crate) fn can_join(&self, first: &Self) -> bool {
+        let is_new = self.repeat == Repeat::No
+            && !(self.is_examined()
+                || self.is_plain
+                || self.may_have_arrived
+                || self.may_be_superseded);
+        let encoding = |one: &Self| one.otlp.as_ref().map(|own| own.encoding);
+        is_new
+            && (self.form, encoding(self)) == (first.form, encoding(first))
+            && (self.otlp.is_some() || self.form.message == Message::V1)
+    }
+
+    /// Makes one payload of `parts` for which `can_join` holds.
+    pub(crate) fn join(parts: &[Self], compressor: &mut Compressor) -> Self {
+        let raw = Vec::from_iter(parts.iter().map(Self::raw)).concat();
+        let slices = parts.iter().flat_map(|one| &one.slices).copied().collect();
+        let points = parts.iter().flat_map(|one| &one.otlp);
+        let samples = points.flat_map(|own| &own.samples).copied().collect();
+        Self {
+            otlp: parts[0]
+                .otlp
+                .as_deref()
+                .map(|own| Box::new(OfPoints { samples, ..*own })),
+            raw_len: raw.len(),
+            ..Self::new(parts[0].compress(&raw, compressor), parts[0].form, slices)
+        }
     }
 
     /// The distinct keys of the payload's targets, in order of first appearance.

@@ -256,13 +256,17 @@ fn a_target_that_returns_sends_its_deferred_series_only_up_to_its_absence() {
 
 #[test]
 fn a_deferred_series_arrives_whole_whether_or_not_a_new_rule_changes_it() {
-    for regex in ["m3;t1", "another"] {
+    for (regex, label) in [
+        ("m3;t1", "version"),
+        ("m3;t1", "__name__"),
+        ("another", "version"),
+    ] {
         let mut world = World::new(false);
         world.run(20, 403, A_SERIES);
         let rule = RuleConfig {
             source_labels: Some(vec!["__name__".into(), "target".into()]),
             regex: Some(regex.into()),
-            target_label: "version".into(),
+            target_label: label.into(),
             replacement: "new".into(),
             ..RuleConfig::default()
         };

@@ -62,6 +62,11 @@ impl Ages {
             .take_if(|(edge, _)| timestamp_ms <= edge.refused_ms);
     }
 
+    /// Whether samples are becoming too old while they wait.
+    pub(super) fn has_edge(&self, now: Now) -> bool {
+        fresh(self.edge, now).is_some()
+    }
+
     /// Whether the sample's age may be the reason for this refusal.
     pub(super) fn is_old(&self, timestamp_ms: i64, result: &SendResult, now: Now) -> bool {
         let taken_ms = fresh(self.taken, now).unwrap_or(0);

@@ -29,6 +29,8 @@ const NAME_AFTER_UP: &[u8] = b"\x0a\x08__name__\x12\x17scrape_duration_seconds";
 
 /// A sample that is this much older than its scrape explains a complaint about age.
 const OWN_AGE_MS: i64 = 60 * 60_000;
+/// At most this many series are tried one by one.
+const RUN_MAX: u32 = 16;
 
 /// A series that could be sent as a test.
 #[derive(Debug, Clone, Copy)]
@@ -89,13 +91,20 @@ impl Sender {
         if payload.slices.len() == 1 {
             return self.record_refused(sequence, result, now);
         }
-        if payload.may_be_superseded
-            && batch.kind != Kind::Deferred
-            && let targets @ [_, _, ..] = &payload.targets()[..]
-        {
-            // Their tests can then be in flight together.
-            self.set_halves_aside(sequence, targets, now);
-            return;
+        // The tests of different targets can be in flight together.
+        if let targets @ [_, _, ..] = &payload.targets()[..] {
+            if batch.kind != Kind::Deferred && payload.may_be_superseded {
+                return drop(self.set_halves_aside(sequence, targets, now));
+            } else if batch.kind == Kind::Deferred && self.flow.retries.of_batch(sequence).is_none()
+            {
+                let (window, half) = (&mut self.flow.window, &targets[..targets.len() / 2]);
+                return window.divide_deferred(
+                    sequence,
+                    half,
+                    &mut self.compressor,
+                    now.monotonic_ms,
+                );
+            }
         }
         let is_doubtful = |slice: &RecordSlice| doubtful.contains(&slice.position);
         if payload.slices.iter().all(is_doubtful) {
@@ -118,8 +127,29 @@ impl Sender {
         if let Some(are_first) = dividing(&all, |one| Some(deferred.likeness(one)) == most) {
             return self.split_first(sequence, &are_first);
         }
-        batch.payloads[0].has_passed_test |= most == Some(Likeness::Metric);
+        batch.payloads[0].has_passed_test |=
+            matches!(most, Some(Likeness::Metric | Likeness::AllButName));
         false
+    }
+
+    /// Has the record or series that follows the refused first payload sent alone. Refusals come in
+    /// runs, through which halving would take twice as many requests.
+    pub(super) fn expect_more_refusals(&mut self, sequence: u64) {
+        let batch = self.flow.window.get_mut(sequence);
+        let (refused, Some(next)) = (&batch.payloads[0], batch.payloads.get(1)) else {
+            return;
+        };
+        let is_same_record = next.first == refused.first;
+        let count = match next.slices[..] {
+            _ if !next.history.is_searched() || next.targets() != refused.targets() => return,
+            [_] if is_same_record && batch.found.len() > 1 && next.series <= RUN_MAX => 1,
+            [first, _, ..] if !is_same_record => first.series,
+            _ => return,
+        };
+        if let [Some(first), Some(rest)] = next.split(&mut self.compressor, |at, _| at < count) {
+            batch.payloads[1] = first;
+            batch.payloads.insert(2, rest);
+        }
     }
 
     fn halve_records(&mut self, sequence: u64) {
@@ -151,6 +181,7 @@ impl Sender {
                 self.flow.culprits.add_late(hash);
             }
             self.flow.window.get_mut(sequence).found.extend(found);
+            self.expect_more_refusals(sequence);
             self.drop_resent(sequence, result, now);
         }
     }
@@ -200,6 +231,7 @@ impl Sender {
             (Scope::Record, _) if is_believed => {
                 let record = rest.first.filter(|_| rest.may_be_superseded);
                 self.flow.window.get_mut(sequence).superseded.extend(record);
+                self.expect_more_refusals(sequence);
                 self.drop_resent(sequence, result, now)
             }
             (Scope::Record, _) => {

@@ -114,7 +114,8 @@ impl SearchBudget {
     }
 
     fn earn_spare(&mut self, requests: f64) {
-        self.spare = (self.spare + requests).min(f64::from(2 * CREDIT));
+        let share = 1.0 / f64::from((1 + self.in_vain / IN_VAIN_MAX).min(4));
+        self.spare = (self.spare + requests * share).min(f64::from(2 * CREDIT));
     }
 
     pub(super) fn spend_spare(&mut self, requests: u32) {

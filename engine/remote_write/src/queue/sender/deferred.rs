@@ -36,6 +36,7 @@ pub(crate) struct Awaited {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Likeness {
     Nothing,
+    AllButName,
     Metric,
     Labels,
 }
@@ -58,7 +59,7 @@ struct Place {
 struct Target {
     /// Single series, by label hash.
     named: AHashMap<u64, Place>,
-    /// The hashes of their metrics' names.
+    /// The hashes of their metrics' names, and those of their labels without the name.
     metrics: BTreeSet<u64>,
     /// The label hashes of the series that waited alone until the labels were changed.
     former: AHashSet<u64>,
@@ -183,6 +184,7 @@ impl Deferred {
                  record,
                  hash,
                  name,
+                 unnamed,
                  samples,
                  ..
              }| {
@@ -193,7 +195,7 @@ impl Deferred {
                     .place(*hash)
                     .is_none_or(|place| record.position < place.next);
                 if target.named.contains_key(hash) {
-                    target.metrics.insert(*name);
+                    target.metrics.extend([*name, *unnamed]);
                 }
                 if !goes {
                     target.end = target.end.max(record.end);
@@ -548,6 +550,9 @@ impl Deferred {
             Some(own) if own.former.contains(&series.hash) => Likeness::Labels,
             Some(own) if !own.former.is_empty() && own.metrics.contains(&series.name) => {
                 Likeness::Metric
+            }
+            Some(own) if !own.former.is_empty() && own.metrics.contains(&series.unnamed) => {
+                Likeness::AllButName
             }
             _ => Likeness::Nothing,
         }

@@ -47,6 +47,8 @@ pub(crate) struct Flow {
     pub(crate) tries: Tries,
     /// The batch that alone may send, for one request.
     pub(super) alone: Option<u64>,
+    /// Whether requests have had to be divided by replica.
+    pub(super) has_replicas: bool,
     /// Monotonic.
     paused_until_ms: u64,
 }
@@ -73,6 +75,7 @@ impl Flow {
             retries: Retries::default(),
             tries: Tries::default(),
             alone: None,
+            has_replicas: false,
             paused_until_ms: 0,
         };
         flow.schedule_metadata(&options.endpoint, now);
@@ -159,13 +162,14 @@ impl Flow {
             + u32::from(self.trials.in_flight().is_some())
     }
 
-    /// Whether the request `id` is in flight with deferred series.
+    /// Whether the request `id` is in flight with series that are deferred, or about to be.
     pub(crate) fn is_deferred(&self, id: RequestId) -> bool {
         !self.deferred.is_empty()
             && self
                 .window
                 .find(id)
-                .is_some_and(|at| self.window.get(at).kind == Kind::Deferred)
+                .map(|at| self.window.get(at))
+                .is_some_and(|one| one.kind == Kind::Deferred || self.trouble.is_shared_by(one))
     }
 
     /// Starts with the size of requests that `other` has found for the same receiver.

@@ -198,7 +198,10 @@ impl Retries {
         };
         let is_woken = |one: &Retry| one.failed_ms.is_none() && one.payload.failed_with.is_some();
         // If one kind of metric keeps failing, the others have failed along with it or by chance.
-        let likely_kind = known.0.likely_kind();
+        let likely_kind = known
+            .0
+            .likely_kind()
+            .filter(|_| self.failures < 4 * FAILURES_MAX);
         let is_promising =
             |one: &Retry| likely_kind.is_some() && one.kind != likely_kind && one.misses < UNLIKELY;
         let is_worth_it = |(_, one): &(usize, &Retry)| match one.failed_ms {
@@ -260,7 +263,7 @@ impl Retries {
             (are_unlike, [0, 1])
         } else if let Some(are_first) = dividing(&all, |one| half.contains(&one.record.target)) {
             (are_first, [0; 2])
-        } else if whole.misses == 0 && !deferred.has_passed(targets[0]) {
+        } else if whole.misses == 0 && whole.kind == Some(0) && !deferred.has_passed(targets[0]) {
             // A scrape's last series is one that the engine adds. If it fails, all probably do.
             (from(all.len() - 1), [UNLIKELY; 2])
         } else {

@@ -15,6 +15,7 @@
 use super::Sender;
 use super::culprits::dividing;
 use super::reports::answer_text;
+use super::trial::is_affordable;
 use super::window::Kind;
 use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat, Series};
@@ -98,6 +99,7 @@ impl Sender {
             .ages
             .note_taken(payload.timestamp_ms, elapsed_ms, now);
         if self.flow.trials.is_due()
+            && is_affordable(elapsed_ms, now.unix_ms - payload.timestamp_ms)
             && let Some(last) = payload.slices.last()
         {
             let has_refusals = self.flow.window.get(sequence).is_searched
@@ -204,6 +206,9 @@ impl Sender {
             let has_many = self.flow.window.get(sequence).found.len() >= FOUND_MANY;
             if is_saving || (are_suspects && (is_in_vain || has_many)) || !self.spare_some(sequence)
             {
+                if !are_suspects && !is_spent {
+                    self.expect_more_refusals(sequence);
+                }
                 self.give_up_refused(sequence, &all, cause, result, now);
             }
         } else if let Some(are_unlike) = are_unlike {

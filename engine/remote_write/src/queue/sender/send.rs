@@ -119,6 +119,7 @@ impl Sender {
         if replicas.is_empty() {
             return self.add_batch([payload].into(), closed, now, out);
         }
+        self.flow.has_replicas = true;
         for payloads in replicas::separate(payload, &replicas, &mut self.compressor) {
             let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
             let targets = closed.targets.iter().filter(|(key, _)| keys.contains(key));
@@ -197,6 +198,7 @@ impl Sender {
             } else if self.is_too_old(sequence, now) {
                 self.drop_batch(sequence, Cause::TooOld);
             } else if !out.is_full() {
+                self.join_backlog(sequence);
                 if !self.prepare(sequence) {
                     // It may wait for another batch, which must not wait for it.
                     self.flow.alone.take_if(|alone| *alone == sequence);
@@ -213,6 +215,34 @@ impl Sender {
             }
         }
         next_due_ms
+    }
+
+    /// Joins the payloads that have queued up behind a search. A backlog would otherwise take a
+    /// request for each scrape of each target.
+    fn join_backlog(&mut self, sequence: u64) {
+        let (flow, batch) = (&self.flow, self.flow.window.get(sequence));
+        if batch.kind != Kind::Aside
+            || batch.payloads.len() <= QUEUED_MAX
+            || batch.attempt > 0
+            || batch.question.is_some()
+            || flow.has_replicas
+        {
+            return;
+        }
+        let (mut series, mut bytes, mut latest) = (0, 0, None);
+        let fits = |one: &&Payload| {
+            (series, bytes) = (series + one.series, bytes + one.raw_len);
+            let last = one.slices.iter().map(|slice| slice.position).max();
+            std::mem::replace(&mut latest, last) < one.first
+                && flow.size.fitting(series, bytes) == series
+                && one.can_join(&batch.payloads[0])
+                && !flow.window.has_older(sequence, one)
+        };
+        if let count @ 2.. = batch.payloads.iter().take_while(fits).count() {
+            let payloads = &mut self.flow.window.get_mut(sequence).payloads;
+            let parts = Vec::from_iter(payloads.drain(..count));
+            payloads.push_front(Payload::join(&parts, &mut self.compressor));
+        }
     }
 
     /// See `Window::fork`. While requests fail or are searched, they go one at a time.
@@ -262,8 +292,9 @@ impl Sender {
             if let Some(payload) =
                 parts[0].take_if(|one| batch.attempt == 0 && refusals.concern(one))
             {
-                let are_clear =
-                    Vec::from_iter(payload.list().iter().map(|one| !refusals.is_suspect(one)));
+                let is_clear =
+                    |one: &Series| !refusals.is_suspect(one) && !flow.culprits.explain(&[*one]);
+                let are_clear = Vec::from_iter(payload.list().iter().map(is_clear));
                 batch.is_uneven |= are_clear.contains(&false) && payload.has_a_target_twice();
                 let [clear, mut suspects] = payload.divide(compressor, &are_clear);
                 // Their refusal is expected, and no reason to try another form.
@@ -286,6 +317,7 @@ impl Sender {
                 // Only a sample that goes alone at its first attempt can blame its series.
                 if let [None, Some(few)] = &parts
                     && flow.budget.can_spare(FEW_SUSPECTS as u32)
+                    && !flow.sent.may_be_resent(&few.slices[0])
                     && are_few(few)
                 {
                     flow.budget.spend_on_suspects(0);
@@ -317,6 +349,8 @@ impl Sender {
         let (body, form, samples) = match batch.question {
             Some((question, _)) => self.encode_question(sequence, question, now),
             None => {
+                // Each guess that fails would cost samples now.
+                batch.payloads[0].is_plain |= self.flow.ages.has_edge(now);
                 self.cut_at_edge(sequence, now);
                 self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
                 let payload = &self.flow.window.get(sequence).payloads[0];

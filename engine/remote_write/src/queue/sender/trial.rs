@@ -46,6 +46,15 @@ const RESULT_MS: u64 = 15 * 60_000;
 const RENEW_MS: u64 = 12 * 60_000;
 /// A renewal picks its series blindly, and picks again this often if they are refused ones.
 const PICKS_MAX: u32 = 16;
+/// With responses as slow as this, a trial pauses the queue for seconds.
+const SLOW_MS: u64 = 100;
+/// A queue with more lag than this is sending a backlog.
+const BEHIND_MS: i64 = 60_000;
+
+/// Whether a queue with this latency and lag has time for a trial.
+pub(super) fn is_affordable(elapsed_ms: u64, lag_ms: i64) -> bool {
+    elapsed_ms < SLOW_MS || lag_ms < BEHIND_MS
+}
 
 /// The kind of a response that refuses samples, unless the table of receivers has it. Without
 /// words, errors of different causes cannot be told apart, so they have no kind.

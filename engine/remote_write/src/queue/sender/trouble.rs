@@ -55,6 +55,11 @@ impl Trouble {
         (self.passed_at, self.empty_ms) = (self.passed_at.max(Some(at)), 0);
     }
 
+    /// Whether the batch has last failed as those that were deferred.
+    pub(super) fn is_shared_by(&self, batch: &Batch) -> bool {
+        batch.failures.latest[1].is_some_and(|status| self.statuses.contains_key(&status))
+    }
+
     /// Whether deferred series compete for a rate.
     fn is_limited(&self, now: Now) -> bool {
         self.limited_ms
@@ -272,7 +277,11 @@ impl Sender {
             batch.form = self.negotiation.plain();
             batch.question = Some((Question::Empty, result.clone()));
         }
+        // Otherwise its compression may be all that is wrong with it.
+        let is_plain =
+            batch.form == self.negotiation.plain() || self.negotiation.is_fallback(batch.form);
         is_lasting
+            && is_plain
             && batch.attempt > u32::from(trouble.is_passing(status, now))
             && batch.passed_at >= Some(failed_at)
             && !flow.retries.is_full()
@@ -356,7 +365,11 @@ impl Sender {
             }
         }
         let is_outage = flow.is_stalled();
-        flow.deferred.end_batches(active, is_outage, now);
+        let reads = active
+            .iter()
+            .map(|at| flow.window.get(*at).part_of.unwrap_or(*at));
+        flow.deferred
+            .end_batches(&Vec::from_iter(reads), is_outage, now);
         // What is left here was not in the log any more, or has passed `sample_age_limit`.
         let gone = flow
             .deferred

@@ -80,6 +80,8 @@ pub(super) struct Batch {
     /// When the current pause may end if the receiver recovers.
     pub(super) earliest_retry_ms: Option<u64>,
     pub(super) kind: Kind,
+    /// The batch of deferred series from which it has taken some targets.
+    pub(super) part_of: Option<u64>,
     /// Whether the search for refused series has narrowed to one target and is bisecting its
     /// series.
     pub(super) is_searched: bool,
@@ -136,6 +138,7 @@ impl Batch {
             backoff,
             earliest_retry_ms: None,
             kind,
+            part_of: None,
             is_searched: false,
             has_one_kind: false,
             accepted_again: AHashSet::new(),
@@ -410,6 +413,25 @@ impl Window {
         aside
     }
 
+    /// Moves some targets of a batch of deferred series to another such batch.
+    pub(super) fn divide_deferred(
+        &mut self,
+        sequence: u64,
+        targets: &[u64],
+        compressor: &mut Compressor,
+        now_ms: u64,
+    ) {
+        let (wanted, from) = (targets.iter().copied().collect(), self.get_mut(sequence));
+        let payloads = take_targets(&mut from.payloads, &wanted, compressor);
+        from.begin_payload();
+        let batch = Batch {
+            part_of: from.part_of.or(Some(sequence)),
+            is_uneven: from.is_uneven,
+            ..Batch::deferred(payloads, from.backoff, now_ms)
+        };
+        self.add(batch);
+    }
+
     /// Moves a batch's first payload to one of its own, if the next can then be in flight too.
     /// Otherwise a large target whose requests were divided might never catch up.
     pub(super) fn fork(&mut self, sequence: u64, now_ms: u64) -> Option<u64> {
@@ -417,7 +439,7 @@ impl Window {
         let first = &from.payloads[0];
         // Only a batch that is aside can wait for the other when it comes to later records.
         let beside = match from.kind {
-            Kind::Aside if from.targets.len() == 1 => 2,
+            Kind::Aside => 2,
             Kind::Plain => usize::MAX,
             _ => return None,
         };

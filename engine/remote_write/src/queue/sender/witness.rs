@@ -48,8 +48,10 @@ impl Sender {
         let batch = flow.window.get_mut(sequence);
         let payload = &mut batch.payloads[0];
         let has_refusals = |slice: &RecordSlice| flow.refusals.has_target(slice.target);
-        let is_too_old =
-            flow.ages.is_old(payload.timestamp_ms, result, now) && speaks_of_age(result);
+        let is_old = |timestamp_ms| flow.ages.is_old(timestamp_ms, result, now);
+        let is_too_old = speaks_of_age(result)
+            && (is_old(payload.timestamp_ms)
+                || payload.list().iter().all(|one| is_old(one.timestamp_ms)));
         let refused = Refused {
             result,
             samples: payload.series,
