@@ -44,6 +44,20 @@ impl Target {
     }
 }
 
+#[doc(hidden)]
+impl Target {
+    /// Begins the name of a label that is an attribute of OTLP's resource, and that no series has.
+    /// It is the last code point, so these labels follow all others.
+    pub const ATTRIBUTE_PREFIX: char = char::MAX;
+
+    /// The labels that the target gives to its series.
+    pub fn series_labels(&self) -> &[(Box<str>, Box<str>)] {
+        let mut names = self.labels.iter().map(|label| &label.0);
+        let last = names.rposition(|name| !name.starts_with(Self::ATTRIBUTE_PREFIX));
+        &self.labels[..last.map_or(0, |last| last + 1)]
+    }
+}
+
 /// Up to about 1,000 series of one scrape response, after relabelling, stored without the target's
 /// labels.
 ///

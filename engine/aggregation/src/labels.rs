@@ -94,15 +94,21 @@ pub(crate) fn hash(name: &str, value: &str) -> u64 {
 
 /// The sum of the hashes of a target's labels.
 pub(crate) fn hash_all(target: &Target) -> u64 {
-    let hashes = target.labels.iter().map(|(name, value)| hash(name, value));
+    let hashes = target
+        .series_labels()
+        .iter()
+        .map(|(name, value)| hash(name, value));
     hashes.fold(0, u64::wrapping_add)
 }
 
 /// A hash of a target's label names, and of the values that are read. Targets with the same shape
 /// share what is worked out for a block.
 pub(crate) fn shape(target: &Target, reads: impl Fn(&str) -> bool) -> u64 {
-    target.labels.iter().fold(0, |shape, (name, value)| {
-        let value = if reads(name) { value.as_bytes() } else { &[] };
-        xxh3_64_with_seed(value, xxh3_64_with_seed(name.as_bytes(), shape))
-    })
+    target
+        .series_labels()
+        .iter()
+        .fold(0, |shape, (name, value)| {
+            let value = if reads(name) { value.as_bytes() } else { &[] };
+            xxh3_64_with_seed(value, xxh3_64_with_seed(name.as_bytes(), shape))
+        })
 }

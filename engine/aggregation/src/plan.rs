@@ -275,7 +275,7 @@ fn plan_block(
     let mut plan = BlockPlan::default();
     let (mut series, mut group, mut bytes) = (Series::default(), LabelsBuilder::new(), Vec::new());
     let bit = |index: usize| 1_u64.checked_shl(index as u32).unwrap_or(0);
-    let all = bit(target.labels.len()).wrapping_sub(1);
+    let all = bit(target.series_labels().len()).wrapping_sub(1);
     for index in 0..block.entries.len() as u32 {
         if !series.read(&block, index, target) || !rule.matches(|name| series.get(name)) {
             continue;

@@ -10,6 +10,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method};
 use ringscrape_model::http_client::{Auth, HttpClientConfig, is_secret_header};
 use ringscrape_model::networks::Networks;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -88,10 +89,16 @@ impl Client {
         &self,
         request: Request,
     ) -> Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send + '_>> {
-        Box::pin(self.follow(request))
+        Box::pin(self.send_to(request, None))
     }
 
-    async fn follow(&self, mut request: Request) -> Result<Response, Failure> {
+    /// Like `send`, but perhaps to a chosen one of the host's `addresses`.
+    #[doc(hidden)]
+    pub async fn send_to(
+        &self,
+        mut request: Request,
+        mut address: Option<SocketAddr>,
+    ) -> Result<Response, Failure> {
         for field in self.credentials.fields().await?.iter() {
             request.add(&field.name, field.value.expose(), field.is_secret)?;
         }
@@ -105,7 +112,7 @@ impl Client {
                     .await
                     .map_err(|cause| format!("sigv4: {cause}"))?;
             }
-            let response = self.transport.send(hop).await?;
+            let response = self.transport.send_to(hop, address.take()).await?;
             let may_follow = self.config.follow_redirects && redirects < REDIRECTS_MAX;
             let Some(next) = location(&request, &response).filter(|_| may_follow) else {
                 return Ok(response);
@@ -180,6 +187,11 @@ impl Client {
     pub fn with_only_http2(mut self) -> Self {
         self.transport.use_only_http2();
         self
+    }
+
+    /// Looks up the allowed addresses of a host name, unless a proxy does that.
+    pub async fn addresses(&self, url: &Url) -> Option<Vec<SocketAddr>> {
+        self.transport.addresses(url).await
     }
 
     /// Makes later requests open new connections, and so look the host's name up again. Requests

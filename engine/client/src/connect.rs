@@ -256,10 +256,15 @@ pub(crate) struct Resolver {
     pub(crate) networks: Option<Arc<Networks>>,
     /// Whether `round_robin_dns` is set.
     pub(crate) shuffles: bool,
+    /// If set, the address of every name. It comes from an earlier lookup.
+    pub(crate) chosen: Option<SocketAddr>,
 }
 
 impl Resolver {
-    async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, String> {
+    pub(crate) async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, String> {
+        if let Some(address) = self.chosen {
+            return Ok(vec![address]);
+        }
         let found = reach::resolve(self.networks.as_deref(), host).await?;
         Ok(self.ordered(found))
     }
@@ -374,6 +379,7 @@ mod tests {
         for (shuffles, count) in [(false, 1), (true, 3)] {
             let resolver = Resolver {
                 networks: None,
+                chosen: None,
                 shuffles,
             };
             let first: HashSet<_> = (0..200)

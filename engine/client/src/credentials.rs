@@ -117,7 +117,7 @@ impl Credentials {
             }
             Some(Auth::Authorization { kind, credentials }) => {
                 let credentials = self.files.line(credentials, "credentials").await?;
-                Secret::new(format!("{kind} {}", credentials.expose()).trim_end())
+                Secret::new(format!("{kind} {}", credentials.expose()).trim())
             }
             // `sigv4` has no fixed header: each request is signed separately.
             _ => return Ok(None),

@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use ringscrape_model::http_client::{HttpClientConfig, Secret, without_user};
 use ringscrape_model::networks::Networks;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -196,6 +197,8 @@ thread_local! {
 #[derive(Debug)]
 struct ThreadPools {
     thread: Weak<()>,
+    /// Set if all their connections go to one of the host's addresses.
+    address: Option<SocketAddr>,
     pools: [Option<Arc<Pool>>; 2],
 }
 
@@ -216,6 +219,7 @@ impl Transport {
                 resolver: Resolver {
                     networks,
                     shuffles: config.round_robin_dns,
+                    chosen: None,
                 },
                 proxies: Arc::new(proxies),
                 tls: None,
@@ -258,7 +262,22 @@ impl Transport {
             .clear();
     }
 
-    pub(crate) async fn send(&self, mut request: Request) -> Result<Response, Failure> {
+    pub(crate) async fn addresses(&self, url: &Url) -> Option<Vec<SocketAddr>> {
+        let connector = self.connector.as_ref().ok()?;
+        let is_direct = connector.proxies.for_url(url).is_none();
+        let name = url.domain().filter(|_| is_direct)?;
+        connector.resolver.resolve(name).await.ok()
+    }
+
+    pub(crate) async fn send(&self, request: Request) -> Result<Response, Failure> {
+        self.send_to(request, None).await
+    }
+
+    pub(crate) async fn send_to(
+        &self,
+        mut request: Request,
+        address: Option<SocketAddr>,
+    ) -> Result<Response, Failure> {
         let connector = self.connector.as_ref().map_err(String::clone)?;
         let is_https = match request.url.scheme() {
             "http" => false,
@@ -296,7 +315,7 @@ impl Transport {
             .map_err(|cause| format!("not a URL: {cause}"))?;
         *outgoing.method_mut() = request.method;
         *outgoing.headers_mut() = request.headers;
-        let pool = self.pool(connector, tls);
+        let pool = self.pool(connector, tls, address);
         let outcome = match pool.multiplexer.as_ref().filter(|_| is_https) {
             Some(multiplexer) => {
                 let outcome = Box::pin(multiplexer.send(outgoing)).await;
@@ -328,14 +347,24 @@ impl Transport {
         })
     }
 
-    fn pool(&self, connector: &Connector, tls: Option<Arc<Tls>>) -> Arc<Pool> {
+    fn pool(
+        &self,
+        connector: &Connector,
+        tls: Option<Arc<Tls>>,
+        address: Option<SocketAddr>,
+    ) -> Arc<Pool> {
         let thread = THREAD.with(Arc::downgrade);
         let mut all = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = all.iter().position(|one| one.thread.ptr_eq(&thread));
+        let known =
+            (all.iter()).position(|one| one.thread.ptr_eq(&thread) && one.address == address);
         let index = known.unwrap_or_else(|| {
             all.retain(|one| one.thread.strong_count() > 0);
             let pools = Default::default();
-            all.push(ThreadPools { thread, pools });
+            all.push(ThreadPools {
+                thread,
+                address,
+                pools,
+            });
             all.len() - 1
         });
         let pool = &mut all[index].pools[usize::from(tls.is_some())];
@@ -345,6 +374,7 @@ impl Transport {
                 tls: tls.clone(),
                 ..connector.clone()
             };
+            connector.resolver.chosen = address;
             let multiplexer = (self.multiplexes && connector.offers_http2)
                 .then(|| Multiplexer::new(connector.clone()));
             connector.offers_http2 &= multiplexer.is_none();

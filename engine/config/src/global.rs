@@ -188,10 +188,12 @@ pub struct Global {
     pub(crate) series_limits: series_limits::Values,
     pub(crate) extra_scrape_metrics: bool,
     pub(crate) job_options: JobOptions,
-    /// Whether one of the jobs' endpoints takes OTLP.
+    /// Whether one of the jobs' endpoints takes OTLP, or needs types as exact as for that.
     pub(crate) sends_otlp: bool,
-    /// Whether such a one gets only parts of scrapes, through aggregation or downsampling.
-    pub(crate) shapes_otlp: bool,
+    /// Whether one needs the types in parts of scrapes, as after aggregation or in its rules.
+    pub(crate) types_each_block: bool,
+    /// Whether one of them has `resource`.
+    pub(crate) logs_attributes: bool,
     /// What [`crate::Config`] has no field for.
     pub(crate) of_file: Arc<OfFile>,
 }
@@ -285,7 +287,8 @@ pub(crate) fn read(
         job_options: job_options::overridden(&options, fields),
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
         sends_otlp: false,
-        shapes_otlp: false,
+        types_each_block: false,
+        logs_attributes: false,
         of_file: Arc::default(),
     }
 }

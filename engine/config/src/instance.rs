@@ -31,6 +31,7 @@ const SECRET_BYTES_MAX: usize = 16 << 20;
 /// for a proxy's host.
 const TAKING_SECRETS: &[&str] = &[
     "access_key",
+    "authorization_header",
     "bearer_token",
     "ca",
     "cert",

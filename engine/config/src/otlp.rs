@@ -1,8 +1,11 @@
 //! Parses the keys of a `remote_write` entry that choose OTLP and set it up.
 
 use super::global::Global;
-use super::section::{Fields, Key, key};
-use ringscrape_model::otlp::{Encoding, Otlp, Transport};
+use super::section::{Fields, Key, Section, key};
+use percent_encoding::percent_decode_str;
+use ringscrape_model::labels::Labels;
+use ringscrape_model::names::Validation;
+use ringscrape_model::otlp::{Conversion, Encoding, Otlp, Resource, Transport, reads_family};
 use ringscrape_model::settings::Endpoint;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,6 +19,20 @@ pub(crate) const PROTOCOL_KEY: Key = key(
 
 pub(crate) const BYTES_KEY: Key = key(BYTES, "size", "1MiB (not in Prometheus)")
     .doc("Only for OTLP: the size of a request before compression, from 1KiB to 64MiB.");
+
+pub(crate) const RESOURCE: Section = Section::new("resource", RESOURCE_KEYS);
+const RESOURCE_KEYS: &[Key] = &[
+    key("labels", "list of texts", "none").doc("Labels that go to the resource, not to points."),
+    key("attributes", "mapping of texts", "none").doc("Set on every resource."),
+    key("attribute_list", "text", "none").doc("More of them, as in `OTEL_RESOURCE_ATTRIBUTES`."),
+    key("relabel_configs", "list of rules", "none")
+        .doc("Change the attributes last, and drop nothing. Not in stored configurations."),
+];
+
+const STRATEGIES: [(bool, &str); 2] = [
+    (true, "UnderscoreEscapingWithSuffixes"),
+    (false, "UnderscoreEscapingWithoutSuffixes"),
+];
 
 const BYTES: &str = "max_bytes_per_send";
 const BYTES_DEFAULT: u64 = 1 << 20;
@@ -42,6 +59,11 @@ pub(crate) fn read(entry: &Fields<'_>, queue: &Fields<'_>) -> Option<Otlp> {
             let advice = "is only for OTLP: set `protocol`, or use `max_samples_per_send`";
             queue.refuse(BYTES, format!("`{BYTES}` {advice}"));
         }
+        for key in ["resource", "start_time_metrics", "plaintext"] {
+            if entry.node(key).is_some() {
+                entry.refuse(key, format!("`{key}` is only for OTLP: set `protocol`"));
+            }
+        }
         return None;
     };
     if bytes.is_some_and(|bytes| !BYTES_ALLOWED.contains(&bytes)) {
@@ -55,14 +77,62 @@ pub(crate) fn read(entry: &Fields<'_>, queue: &Fields<'_>) -> Option<Otlp> {
         transport,
         encoding: (entry.choice("compression", &ENCODINGS)).unwrap_or(Encoding::Gzip),
         bytes_per_send_max: bytes.unwrap_or(BYTES_DEFAULT) as usize,
+        spreads_targets: transport == Transport::Grpc
+            && entry.flag("round_robin_dns") != Some(false),
     })
+}
+
+/// With `plaintext`, reads `url` as the collector reads an endpoint of gRPC.
+pub(crate) fn url(entry: &Fields<'_>) -> Option<String> {
+    let (is_plain, given) = (entry.flag("plaintext")?, entry.non_empty("url")?);
+    let url = match given.split_once("://").unwrap_or(("http", given)) {
+        ("http" | "dns", rest) if is_plain => format!("http://{rest}"),
+        ("http" | "dns", rest) => format!("https://{rest}"),
+        _ => return None,
+    };
+    Some(url::Url::parse(&url).ok()?.into())
+}
+
+pub(crate) fn conversion(entry: &Fields<'_>, is_stored: bool) -> Conversion {
+    let fields = entry.subsection("resource", &RESOURCE);
+    Conversion {
+        resource: entry.node("resource").map(|_| resource(&fields, is_stored)),
+        start_time_metrics: entry.texts("start_time_metrics").unwrap_or_default(),
+        adds_suffixes: entry.choice("translation_strategy", &STRATEGIES),
+    }
+}
+
+fn resource(fields: &Fields<'_>, is_stored: bool) -> Resource {
+    if is_stored && fields.node("relabel_configs").is_some() {
+        let message = "a resource's rules are allowed only in the node's configuration file";
+        fields.refuse("relabel_configs", message);
+        return Resource::default();
+    }
+    let mut pairs = Vec::from(fields.labels("attributes", str::to_owned).to_pairs());
+    let decoded = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into();
+    let list = fields.text("attribute_list").unwrap_or_default();
+    for pair in list.split_terminator(',') {
+        match pair.trim().split_once('=').filter(|it| !it.0.is_empty()) {
+            Some((name, value)) => pairs.push((decoded(name), decoded(value))),
+            None => fields.refuse("attribute_list", "write `attribute_list` as `a=1,b=2`"),
+        }
+    }
+    Resource {
+        labels: fields.texts("labels").unwrap_or_default(),
+        attributes: Labels::from_pairs(pairs),
+        rules: crate::relabel::rules(fields, "relabel_configs", Validation::Utf8),
+    }
 }
 
 /// Notes what the jobs that feed these endpoints must know of them.
 pub(crate) fn note(endpoints: &[Arc<Endpoint>], global: &mut Global) {
     let mut own = endpoints.iter().filter(|one| one.otlp().is_some());
-    global.sends_otlp = own.clone().next().is_some();
-    global.shapes_otlp = own.any(|one| one.shaping().is_some());
+    let mut conversions = endpoints.iter().map(|one| &one.settings().conversion);
+    let reads_types = conversions.clone().any(|one| one.adds_suffixes.is_some())
+        || (endpoints.iter()).any(|one| reads_family(&one.write_relabel_configs));
+    global.sends_otlp = reads_types || own.clone().next().is_some();
+    global.types_each_block = reads_types || own.any(|one| one.shaping().is_some());
+    global.logs_attributes = conversions.any(|one| one.resource.is_some());
 }
 
 #[cfg(test)]
@@ -84,6 +154,8 @@ mod tests {
             "protocol: remote_write",
             "protocol: otlp/http",
             "protocol: otlp/grpc",
+            "protocol: otlp/grpc, resource: {}",
+            "protocol: otlp/grpc, resource: {attributes: {a: b}}",
             "protocol: otlp/grpc, compression: zstd",
             "protocol: otlp/grpc, queue_config: {max_bytes_per_send: 2MiB}",
         ];
@@ -91,7 +163,7 @@ mod tests {
         assert_eq!(all[0], all[1]);
         assert_eq!(
             BTreeSet::from_iter(all.iter().map(|one| endpoint_hash(one))).len(),
-            5
+            7
         );
         assert_eq!(
             BTreeSet::from_iter(all.iter().map(|one| content_hash(one))).len(),
@@ -140,10 +212,34 @@ mod tests {
     }
 
     #[test]
+    fn with_plaintext_a_url_is_a_collectors_endpoint() {
+        for (given, is_plain, expected) in [
+            ("r:1", true, "http://r:1/"),
+            ("dns:///r:1", true, "http://r:1/"),
+            ("http://r:1", false, "https://r:1/"),
+            ("https://r:1", true, "https://r:1"),
+        ] {
+            let keys = format!("url: '{given}', protocol: otlp/grpc, plaintext: {is_plain}");
+            let text = format!("remote_write: [{{{keys}}}]");
+            let file = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
+            assert_eq!(file.remote_write[0].url, expected);
+        }
+    }
+
+    #[test]
     fn keys_of_the_other_protocol_are_refused() {
         for (keys, words) in [
             ("protocol: otlp", "otlp/grpc"),
             ("compression: gzip", "snappy"),
+            ("resource: {}", "only for OTLP"),
+            (
+                "protocol: otlp/http, resource: {attribute_list: a}",
+                "`a=1,b=2`",
+            ),
+            (
+                "authorization_header: a b, bearer_token: c",
+                "authorization_header",
+            ),
             ("protocol: otlp/http, compression: snappy", "gzip"),
             (
                 "protocol: otlp/http, protobuf_message: prometheus.WriteRequest",

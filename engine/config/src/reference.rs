@@ -55,6 +55,7 @@ pub(crate) const SECTIONS: &[(&Section, &str)] = &[
     ),
     (&remote_write::QUEUE, "`remote_write[].queue_config`"),
     (&remote_write::METADATA, "`remote_write[].metadata_config`"),
+    (&crate::otlp::RESOURCE, "`remote_write[].resource`"),
     (&routing::TENANT, "`remote_write[].tenant`"),
     (&routing::SPREAD, "`remote_write[].spread`"),
     (&routing::RATE_LIMIT, "`remote_write[].rate_limit`"),

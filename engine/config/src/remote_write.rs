@@ -20,6 +20,16 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
     &[
         key("url", "URL", "required").doc("Receives the samples."),
         otlp::PROTOCOL_KEY,
+        key("resource", "mapping", "none (not in Prometheus)")
+            .doc("For OTLP: makes [resources](otlp.md#resources) as a collector does."),
+        key("start_time_metrics", "list of texts", "none")
+            .doc("For OTLP: the metrics that give a page its [start time](otlp.md#start-times)."),
+        key("plaintext", "true or false", "none (not in Prometheus)")
+            .doc("For OTLP: if set, `url` needs no scheme; TLS is off if true and not `https://`."),
+        key("translation_strategy", "text", "none (not in Prometheus)")
+            .doc("Names series [as a collector does](collector.md#names-in-remote-write)."),
+        key("authorization_header", "secret", "none (not in Prometheus)")
+            .doc("The whole value of the header `Authorization`, of any type."),
         routing::URLS_KEY,
         routing::SPREAD_KEY,
         routing::TENANT_KEY,
@@ -54,8 +64,10 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
         key("send_exemplars", "true or false", "false").doc("Whether exemplars are sent."),
         key("send_native_histograms", "true or false", "false")
             .doc("Whether native histograms are sent. In 2.0 and OTLP they always are."),
-        key("round_robin_dns", "true or false", "false")
-            .doc("Whether each new connection tries the addresses of the host in a random order."),
+        key("round_robin_dns", "true or false", "false; true for gRPC").doc(
+            "Whether each new connection tries the addresses of the host in a random order. For \
+             gRPC, whether they [share the targets](otlp.md#several-gateways).",
+        ),
         key("failed_request_logging", "true or false", "false").doc(
             "Whether each failed request is logged at debug level, with its first 100 series.",
         ),
@@ -248,6 +260,7 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
     }
     .with_settings(|own| {
         own.otlp = otlp;
+        own.conversion = otlp::conversion(fields, global.is_stored);
         own.former_names = former_names;
         let shaping = super::shaping::read(fields, global, folder);
         own.shaping = (shaping != Default::default()).then(|| Arc::new(shaping));

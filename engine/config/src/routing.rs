@@ -89,7 +89,7 @@ pub(crate) const FRESH_FIRST: Section = Section::new(
 /// The entry's `url`, or all of its `urls`. Never empty.
 pub(crate) fn urls(fields: &Fields<'_>, is_stored: bool) -> Vec<String> {
     if fields.node("urls").is_none() {
-        return vec![fields.http_url("url")];
+        return vec![crate::otlp::url(fields).unwrap_or_else(|| fields.http_url("url"))];
     }
     let mut urls = fields.texts("urls").unwrap_or_default();
     let problem = if is_stored {

@@ -206,13 +206,14 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let checks_addresses = relabel_configs.is_empty() && !options.lenient_targets;
     let rules = rules(fields, global, naming, limits);
     let drops_lines = !rules.metric_relabel_configs.is_empty() || series_limits.any();
-    let types_each_block = global.shapes_otlp || (global.sends_otlp && drops_lines);
+    let types_each_block = global.types_each_block || (global.sends_otlp && drops_lines);
     let rules = rules.with_settings(|own| {
         *own = JobSettings {
             options,
             series_limits,
             feeds_otlp: global.sends_otlp,
             types_each_block,
+            logs_attributes: global.logs_attributes,
         }
     });
     ScrapeConfig {

@@ -160,6 +160,16 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
         hash.text(otlp.encoding.name());
         hash.number(otlp.bytes_per_send_max as u64);
     }
+    let conversion = &endpoint.settings().conversion;
+    if *conversion != Default::default() {
+        hash.number(conversion.adds_suffixes.map_or(2, u64::from));
+        hash.list(&conversion.start_time_metrics, |hash, name| hash.text(name));
+    }
+    if let Some(resource) = &conversion.resource {
+        hash.list(&resource.labels, |hash, name| hash.text(name));
+        hash.labels(&resource.attributes);
+        hash.relabel(&resource.rules);
+    }
     hash.routing(endpoint.routing());
     hash.client("http_client", &endpoint.http_client);
     hash.0.digest()

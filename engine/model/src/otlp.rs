@@ -1,5 +1,39 @@
 //! Defines the settings of an endpoint that takes OTLP instead of remote write.
 
+use crate::labels::Labels;
+use crate::relabel::Rules;
+
+/// The label in which `write_relabel_configs` find the name of a series' histogram or summary.
+pub const FAMILY_LABEL: &str = "__family__";
+
+/// Whether a rule has `FAMILY_LABEL` among its sources.
+pub fn reads_family(rules: &Rules) -> bool {
+    let sources = rules.configs().flat_map(|rule| &rule.source_labels);
+    sources.flatten().any(|name| name == FAMILY_LABEL)
+}
+
+/// The settings with which an endpoint sends what the OpenTelemetry Collector would.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Conversion {
+    /// `resource`.
+    pub resource: Option<Resource>,
+    /// `start_time_metrics`.
+    pub start_time_metrics: Vec<String>,
+    /// Set with `translation_strategy`: whether that is the one with suffixes.
+    pub adds_suffixes: Option<bool>,
+}
+
+/// How a resource is made.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Resource {
+    /// The labels that leave the points for it.
+    pub labels: Vec<String>,
+    /// `attributes` and `attribute_list`.
+    pub attributes: Labels,
+    /// `relabel_configs`.
+    pub rules: Rules,
+}
+
 /// How OTLP is sent to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Otlp {
@@ -9,6 +43,8 @@ pub struct Otlp {
     pub encoding: Encoding,
     /// `queue_config.max_bytes_per_send`: the size of a request before compression.
     pub bytes_per_send_max: usize,
+    /// `round_robin_dns`, for gRPC: whether the addresses of the host share the targets.
+    pub spreads_targets: bool,
 }
 
 /// What carries a request.

@@ -1,7 +1,7 @@
 //! Defines the settings of a job and of an endpoint that can grow: every new key gets a field here.
 
 use crate::job_options::JobOptions;
-use crate::otlp::Otlp;
+use crate::otlp::{Conversion, Otlp};
 use crate::relabel::shaping::Shaping;
 use crate::routing::Routing;
 use crate::series_limits::SeriesLimits;
@@ -18,6 +18,8 @@ pub struct JobSettings {
     pub feeds_otlp: bool,
     /// Whether each block declares the families of all its series, by their final names, for OTLP.
     pub types_each_block: bool,
+    /// Whether an endpoint has `resource`, for which the WAL needs the targets' attributes.
+    pub logs_attributes: bool,
 }
 
 /// What `Endpoint::settings` returns.
@@ -29,6 +31,8 @@ pub struct EndpointSettings {
     pub shaping: Option<Arc<Shaping>>,
     /// Set if the endpoint takes OTLP instead of remote write.
     pub otlp: Option<Otlp>,
+    /// What is done to the series after the rules.
+    pub conversion: Conversion,
     /// The former identities that the user has listed. Only these may be another tenant's.
     pub former_names: Vec<String>,
 }

@@ -119,7 +119,7 @@ impl TargetState {
     /// Restores the tracked series from the target's last record in the log. Returns `false` and
     /// does nothing after the first scrape, or if the record's target has different labels.
     pub fn restore(&mut self, scrape: &Scrape) -> bool {
-        if self.reported || scrape.target.labels != self.target.labels {
+        if self.reported || scrape.target.series_labels() != self.target.series_labels() {
             return false;
         }
         self.rare.taken_over.clear();
@@ -239,7 +239,7 @@ impl TargetState {
     }
 
     /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put
-    /// equal ones back, with the same id.
+    /// equal ones back, with the same id. Only the attributes may change, with a new id.
     pub fn replace_target(&mut self, target: Arc<wal::Target>) -> Arc<wal::Target> {
         std::mem::replace(&mut self.target, target)
     }
@@ -254,7 +254,7 @@ impl TargetState {
     pub fn restore_places(&mut self, scrape: &Scrape) {
         if let Some(admitted) = &mut self.admitted
             && !self.reported
-            && scrape.target.labels == self.target.labels
+            && scrape.target.series_labels() == self.target.series_labels()
         {
             admitted.inherit(scrape);
         }
@@ -264,7 +264,7 @@ impl TargetState {
     /// that have a place now. Does nothing if the record's target has different labels.
     pub fn claim_places(&mut self, record: Arc<Scrape>) {
         if let Some(admitted) = &mut self.admitted
-            && record.target.labels == self.target.labels
+            && record.target.series_labels() == self.target.series_labels()
         {
             admitted.set_claim(record);
         }
@@ -294,7 +294,7 @@ impl TargetState {
 
 fn oversized(target: &wal::Target, rules: &ScrapeRules) -> Vec<u16> {
     let limit = rules.label_value_length_limit;
-    let labels = target.labels.iter().enumerate();
+    let labels = target.series_labels().iter().enumerate();
     labels
         .filter(|(_, (_, value))| limit > 0 && value.len() as u64 > limit)
         .filter_map(|(index, _)| u16::try_from(index).ok())

@@ -14,6 +14,8 @@ class Receiver(service.MetricsServiceServicer):
     def Export(self, request, context):
         if dict(context.invocation_metadata()).get("authorization") != "Bearer sesame":
             context.abort(grpc.StatusCode.UNAUTHENTICATED, "who is it?")
+        if context.time_remaining() > 31:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "the call has no deadline")
         if next(self.calls) == 0:
             context.abort(grpc.StatusCode.UNAVAILABLE, "100% busy")
         response = messages.ExportMetricsServiceResponse()

@@ -2,6 +2,7 @@
 
 mod evidence;
 mod exporters;
+mod grpc;
 mod judge;
 mod node;
 mod plan;
@@ -111,8 +112,8 @@ fn run_seed(args: &FaultArgs, seed: u64) -> Result<bool, Error> {
         faults.retain(|fault| !is_disk(fault));
     }
     let mut schedule: String = faults.iter().map(|fault| format!("  {fault}\n")).collect();
-    let is_otlp = plan::is_otlp(seed);
-    schedule.extend(is_otlp.then_some("  the nodes send OTLP\n"));
+    let otlp = plan::otlp(seed);
+    schedule.extend(otlp.map(|protocol| format!("  the nodes send {protocol}\n")));
     output::print(&format!("schedule of seed {seed}:\n{schedule}"))?;
     let keep = |report: &str| match &args.keep {
         Some(to) => keep(
@@ -122,7 +123,7 @@ fn run_seed(args: &FaultArgs, seed: u64) -> Result<bool, Error> {
         ),
         None => Ok(()),
     };
-    let evidence = match play::play(args, &faults, is_otlp, dir.path()) {
+    let evidence = match play::play(args, &faults, otlp, dir.path()) {
         Ok(evidence) => evidence,
         Err(error) => return keep(&error.to_string()).and(Err(error)),
     };

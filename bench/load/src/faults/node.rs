@@ -68,7 +68,7 @@ pub(super) struct Site {
     pub(super) program: PathBuf,
     pub(super) dir: PathBuf,
     pub(super) proxy: SocketAddr,
-    pub(super) is_otlp: bool,
+    pub(super) otlp: Option<&'static str>,
 }
 
 /// One cluster node. The same value is kept across restarts of the node's process.
@@ -169,8 +169,8 @@ impl Node {
                 "authorization": {"credentials_file": "write-token"},
             }],
         });
-        if site.is_otlp {
-            config["remote_write"][0]["protocol"] = "otlp/http".into();
+        if let Some(protocol) = site.otlp {
+            config["remote_write"][0]["protocol"] = protocol.into();
         }
         write(&self.dir.join("config.yml"), &config.to_string())?;
         write(

@@ -97,9 +97,10 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Whether the nodes send OTLP instead of remote write.
-pub(super) fn is_otlp(seed: u64) -> bool {
-    Dice(!seed, 0).below(3) == 0
+/// The `protocol` of the nodes, if they send OTLP instead of remote write.
+pub(super) fn otlp(seed: u64) -> Option<&'static str> {
+    let mut dice = Dice(!seed, 0);
+    (dice.below(3) == 0).then(|| ["otlp/http", "otlp/grpc"][usize::from(dice.below(2) == 0)])
 }
 
 /// Random numbers that depend only on the seed.

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::FaultArgs;
 use super::evidence::{Counted, Evidence, Life, Ms, NUMBER, SECOND, now};
 use super::exporters::{self, Active, Exporters};
+use super::grpc::Gateway;
 use super::node::{Node, PATIENCE, Site};
 use super::plan::{Fault, Kind};
 use super::receiver::{self, Proxy};
@@ -67,7 +68,7 @@ struct Stage {
 pub(super) fn play(
     args: &FaultArgs,
     faults: &[Fault],
-    is_otlp: bool,
+    otlp: Option<&'static str>,
     dir: &Path,
 ) -> Result<Evidence, Error> {
     let (listener, first) = reserve(args.host)?;
@@ -77,12 +78,14 @@ pub(super) fn play(
     let listener =
         TcpListener::bind(address(1)).map_err(Error::io(format!("listen on {}", address(1))))?;
     let proxy = exporters::spawn("proxy", listener, Proxy::new(address(2), active.clone()))?;
+    let gateway = (otlp == Some("otlp/grpc")).then(|| Gateway::start(args.host.into(), address(1)));
+    let gateway = gateway.transpose().map_err(Error::io("serve gRPC"))?;
     let program = args.program.clone().map_or_else(std::env::current_exe, Ok);
     let site = Site {
         program: program.map_err(Error::io("find this program"))?,
         dir: dir.to_owned(),
-        proxy: address(1),
-        is_otlp,
+        proxy: gateway.as_ref().map_or(address(1), |own| own.address),
+        otlp,
     };
     let count = faults
         .iter()

@@ -9,7 +9,8 @@ const SECRET: &str = "<secret>";
 /// The placeholder for a secret inside a URL, where angle brackets are not allowed.
 const SECRET_IN_URL: &str = "xxxxx";
 /// A key that contains one of these words holds a secret.
-const SECRET_WORDS: [&str; 13] = [
+const SECRET_WORDS: [&str; 14] = [
+    "authorization_header",
     "external_id",
     "password",
     "passphrase",

@@ -25,7 +25,7 @@ pub(crate) fn is_client_key(name: &str) -> bool {
         .iter()
         .flat_map(|section| section.keys)
         .any(|key| key.name == name)
-        || ["sigv4", "azuread", "google_iam"].contains(&name)
+        || ["sigv4", "azuread", "google_iam", "authorization_header"].contains(&name)
 }
 
 /// Reads the HTTP client settings in one file or stored configuration.
@@ -73,7 +73,15 @@ impl<'a> Reader<'a> {
 
     /// Reads the client settings of a remote-write endpoint.
     pub(crate) fn endpoint_client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
-        let mut client = self.common(fields, self.clouds(fields));
+        let mut methods = self.clouds(fields);
+        if let Some(header) = fields.non_empty("authorization_header").map(str::trim) {
+            headers::check_line(fields, "authorization_header", header);
+            let (kind, secret) = header.split_once(' ').unwrap_or(("", header));
+            let (kind, credentials) = (kind.to_owned(), Source::Inline(Secret::new(secret)));
+            let auth = Auth::Authorization { kind, credentials };
+            methods.push(("authorization_header", auth));
+        }
+        let mut client = self.common(fields, methods);
         client.enable_http2 = fields.flag("enable_http2").unwrap_or(false);
         client.round_robin_dns = fields.flag("round_robin_dns").unwrap_or(false);
         client.digest = digest::of_endpoint(fields, &client);

@@ -72,6 +72,7 @@ enum Version {
 pub struct Deriver {
     external_labels: Labels,
     rules: Rules,
+    adds_suffixes: Option<bool>,
     shapes: AHashMap<Arc<Shape>, u32>,
     /// The index of the next new shape. An index is not used again while a cache has it.
     next_shape: u32,
@@ -101,6 +102,7 @@ impl Deriver {
         Self {
             external_labels: endpoint.external_labels.clone(),
             rules: endpoint.write_relabel_configs.clone(),
+            adds_suffixes: endpoint.settings().conversion.adds_suffixes,
             shapes: AHashMap::new(),
             next_shape: 0,
             targets: Generations::new(TARGETS_MAX),
@@ -167,7 +169,7 @@ impl Deriver {
 
     /// Counts the samples in `range` of a scrape that write relabelling keeps.
     pub fn kept(&mut self, scrape: &Scrape, target: &KnownTarget, range: Range<u32>) -> u32 {
-        if self.rules.is_empty() && self.spreader.is_none() && self.malformed_blocks == 0 {
+        if self.only_adds() && self.spreader.is_none() && self.malformed_blocks == 0 {
             return range.end - range.start;
         }
         let (mut at, mut kept) = (0, 0);
@@ -183,9 +185,14 @@ impl Deriver {
         kept
     }
 
+    /// Whether nothing is done to a series but to add external labels.
+    fn only_adds(&self) -> bool {
+        self.rules.is_empty() && self.adds_suffixes.is_none()
+    }
+
     /// Whether blocks pass through unchanged, because there are no external labels or rules.
     pub fn is_identity(&self) -> bool {
-        self.external_labels.is_empty() && self.rules.is_empty() && self.spreader.is_none()
+        self.external_labels.is_empty() && self.only_adds() && self.spreader.is_none()
     }
 
     /// The number of malformed blocks encountered. All their series are dropped.
@@ -352,7 +359,7 @@ impl Deriver {
             });
         }
         // Without rules it holds on to the block's labels, which may be a backlog's, until a sweep.
-        let held = usize::from(self.rules.is_empty()) * block.labels.memory_bytes();
+        let held = usize::from(self.only_adds()) * block.labels.memory_bytes();
         let bytes = block_bytes(&derived) + held;
         self.sources.insert(block.id, Arc::downgrade(block));
         self.blocks.insert(key, derived.clone(), bytes);
@@ -453,11 +460,11 @@ impl Deriver {
     }
 
     fn shape(&mut self, target: &Target, may_add: bool) -> (Arc<Shape>, u32) {
-        let mut shape = Shape::new(target, &self.rules);
+        let mut shape = Shape::new(target, &self.rules, self.adds_suffixes);
         if let Some((shape, index)) = self.shapes.get_key_value(&shape) {
             return (shape.clone(), *index);
         }
-        if self.rules.is_empty() {
+        if self.only_adds() {
             shape.set_only_external(&self.external_labels);
         } else if may_add {
             shape.find_added(&self.external_labels, &self.rules);

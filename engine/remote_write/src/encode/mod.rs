@@ -10,6 +10,7 @@
 pub(crate) mod canary;
 pub(crate) mod derive;
 mod external;
+pub(crate) mod families;
 pub(crate) mod generations;
 pub(crate) mod histograms;
 pub(crate) mod labels;
@@ -21,6 +22,7 @@ mod relabel;
 pub(crate) mod replica;
 pub(crate) mod spread;
 pub(crate) mod stamp;
+mod translation;
 pub(crate) mod wire;
 
 use histograms::{has_custom_buckets, put_histogram};

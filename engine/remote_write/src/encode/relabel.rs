@@ -7,8 +7,10 @@
 use super::TargetLabels;
 use super::external::External;
 use super::oversized::Oversized;
+use super::translation::{Translator, label_name};
 use super::wire::{Malformed, get_label, put_label};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
+use ringscrape_model::otlp::{FAMILY_LABEL, reads_family};
 use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole, Target};
 use std::hash::{Hash, Hasher};
@@ -26,6 +28,8 @@ pub(super) struct Shape {
     /// The labels that rules make of the target's alone, such as `instance` without its port. They
     /// get placeholders too, numbered after the target's.
     added: Vec<(Box<str>, Box<str>)>,
+    /// As in the endpoint's `Conversion`.
+    adds_suffixes: Option<bool>,
     /// Set if there are no rules.
     pub(super) external: Option<Arc<External>>,
 }
@@ -47,15 +51,17 @@ impl Hash for Shape {
 }
 
 impl Shape {
-    pub(super) fn new(target: &Target, rules: &Rules) -> Self {
-        let read = (0..=u16::MAX).zip(&target.labels);
-        let read = read.filter(|(_, (name, _))| rules.reads(name));
+    pub(super) fn new(target: &Target, rules: &Rules, adds_suffixes: Option<bool>) -> Self {
+        let is_renamed = |name| adds_suffixes.is_some() && label_name(name).is_some();
+        let read = (0..=u16::MAX).zip(target.series_labels());
+        let read = read.filter(|(_, (name, _))| rules.reads(name) || is_renamed(name));
         Self {
             names: target.labels.iter().map(|label| label.0.clone()).collect(),
             read: read
                 .map(|(index, label)| (index, label.1.clone()))
                 .collect(),
             added: Vec::new(),
+            adds_suffixes,
             external: None,
         }
     }
@@ -106,6 +112,24 @@ impl Shape {
         read.map(|(index, value)| (*index, &*self.names[usize::from(*index)], &**value))
     }
 
+    /// Gives labels the names of `translation_strategy`. Those that collide are joined.
+    fn rename(&self, labels: &mut LabelsBuilder) {
+        let text = |value: &Value| match value {
+            Value::Text(text) => Some(text.clone()),
+            Value::Target(index) => Some(self.read().find(|one| one.0 == *index)?.2.to_owned()),
+        };
+        let names = labels.iter().map(|(name, _)| name);
+        for (new, old) in
+            Vec::from_iter(names.filter_map(|it| Some((label_name(it)?, it.to_owned()))))
+        {
+            let mut values =
+                Vec::from_iter([&old, &new].iter().filter_map(|it| text(labels.get(it)?)));
+            values.dedup();
+            labels.remove(&old);
+            labels.set_text(&new, &values.join(";"));
+        }
+    }
+
     /// The number of a label's placeholder, or else its text.
     fn placeholder<'a>(&self, name: &str, value: &'a Value) -> Result<u16, &'a str> {
         let text = match value {
@@ -127,6 +151,9 @@ pub(super) fn relabel(
     rules: &Rules,
     oversized: &mut Option<Oversized>,
 ) -> Result<Block, Malformed> {
+    let reads_family = reads_family(rules);
+    let needs_types = reads_family || shape.adds_suffixes.is_some();
+    let mut translator = needs_types.then(|| Translator::new(block));
     let (id, stored, block) = (block.id, &block.labels, &*block.labels.get());
     // The caches tell the relabelled versions of a block apart.
     let with = |labels| Block {
@@ -153,7 +180,15 @@ pub(super) fn relabel(
             }
         }
         let own = &block.bytes[block.entry(index).0];
-        let verdict = room.apply(&mut labels, own.len());
+        (translator.iter_mut()).for_each(|own| own.begin(&mut labels, reads_family));
+        let mut verdict = room.apply(&mut labels, own.len());
+        if let (Some(translator), Ok(Verdict::Keep)) = (&translator, verdict) {
+            labels.remove(FAMILY_LABEL);
+            if let Some(adds_suffixes) = shape.adds_suffixes {
+                shape.rename(&mut labels);
+                verdict = Ok(translator.finish(&mut labels, adds_suffixes));
+            }
+        }
         if let Err(excess) = verdict {
             let first = || Oversized::new(own, excess);
             oversized.get_or_insert_with(first).indexes.push(index);

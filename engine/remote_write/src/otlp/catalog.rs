@@ -11,7 +11,8 @@ use crate::encode::labels::segments;
 use crate::encode::wire::{get_content, get_label, get_varint, put_varint};
 use ahash::AHashMap;
 use ringscrape_base::prefetch::prefetch;
-use ringscrape_wal::definition::{Block, BlockLabels};
+use ringscrape_model::otlp::Conversion;
+use ringscrape_wal::definition::{Block, BlockLabels, Target};
 use std::hash::Hash;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -103,7 +104,7 @@ impl TargetAttributes {
         for label in (0..=u16::MAX).map_while(|index| labels.get(index)) {
             let index = own.texts.push(label);
             own.names = xxh3_64_with_seed(label.0.as_bytes(), own.names);
-            if !is_of_origin(label.0) {
+            if !is_of_origin(label.0) && !label.0.starts_with(Target::ATTRIBUTE_PREFIX) {
                 own.bytes += own.texts.get(index as usize).len() as u32;
             }
         }
@@ -117,6 +118,8 @@ pub(super) struct Catalog {
     pub(super) series: Vec<Series>,
     pub(super) sets: Vec<Set>,
     pub(super) bounds: Vec<Bound>,
+    /// The series of `start_time_metrics`, each as its name's index there and its own index.
+    pub(super) starts: Box<[(usize, u32)]>,
     /// Where each name is in `spelled`, before and after write relabelling.
     names: Vec<[Range<u32>; 2]>,
     spelled: String,
@@ -127,13 +130,20 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    fn new(logged: &Block, sent: &Block, target: &TargetLabels) -> Self {
+    fn new(logged: &Block, sent: &Block, target: &TargetLabels, settings: &Conversion) -> Self {
         let before = logged.labels.peek();
         let after = match std::ptr::eq(logged, sent) {
             true => before.clone(),
             false => sent.labels.peek(),
         };
         let mut builder = Builder::default();
+        if let Some(resource) = &settings.resource {
+            builder.moved = &resource.labels;
+        }
+        let starts = (0..before.entries.len() as u32).filter_map(|index| {
+            let is_it = |name: &String| name_of(&before, index) == Some(name);
+            Some((settings.start_time_metrics.iter().position(is_it)?, index))
+        });
         let series = (0..after.entries.len().min(before.entries.len()) as u32).map(|index| {
             let series = builder.series((&before, &after), index, target);
             series.unwrap_or(Series::unsent(Series::MALFORMED))
@@ -141,6 +151,7 @@ impl Catalog {
         // A copy has no spare room, and leaves no gaps in the heap as shrinking would.
         Self {
             series: series.collect(),
+            starts: starts.collect(),
             ..builder.catalog.clone()
         }
     }
@@ -239,6 +250,8 @@ struct Label {
 #[derive(Default)]
 struct Builder<'a> {
     catalog: Catalog,
+    /// `resource.labels`.
+    moved: &'a [String],
     names: AHashMap<[&'a str; 2], u32>,
     labels: AHashMap<(&'a str, &'a str), Label>,
     holes: AHashMap<u16, Option<Label>>,
@@ -300,7 +313,7 @@ impl<'a> Builder<'a> {
                 number: index << 1,
                 hash: xxh3_64(encoded),
                 bytes: encoded.len() as u32,
-                is_of_origin: is_of_origin(label.0),
+                is_of_origin: leaves_point(label.0, self.moved),
             }
         })
     }
@@ -311,7 +324,7 @@ impl<'a> Builder<'a> {
                 number: u32::from(index) << 1 | 1,
                 hash: xxh3_64(&index.to_le_bytes()),
                 bytes: 0,
-                is_of_origin: is_of_origin(target.get(index)?.0),
+                is_of_origin: leaves_point(target.get(index)?.0, self.moved),
             })
         })
     }
@@ -359,6 +372,10 @@ pub(super) fn intern<K: Hash + Eq, T>(
     })
 }
 
+fn leaves_point(name: &str, moved: &[String]) -> bool {
+    is_of_origin(name) || moved.iter().any(|own| own == name)
+}
+
 fn name_of(block: &BlockLabels, index: u32) -> Option<&str> {
     let (bytes, mut at) = (block.bytes.get(block.entry(index).0)?, 0);
     let mut labels = std::iter::from_fn(|| get_label(bytes, &mut at).ok());
@@ -383,13 +400,14 @@ impl Catalogs {
         &mut self,
         (logged, sent): (&Block, &Arc<Block>),
         (labels, attributes): (&TargetLabels, &TargetAttributes),
+        settings: &Conversion,
     ) -> Arc<Catalog> {
         let key = (sent.labels.id(), attributes.names);
         if let Some((catalog, _)) = self.0.get(&key) {
             prefetch(logged.shared_families());
             return catalog;
         }
-        let catalog = Arc::new(Catalog::new(logged, sent, labels));
+        let catalog = Arc::new(Catalog::new(logged, sent, labels, settings));
         let kept = (catalog.clone(), Arc::downgrade(sent));
         self.0.insert(key, kept, catalog.memory_bytes());
         catalog

@@ -1,8 +1,9 @@
-//! Remembers the histograms whose counts decided how they went, so that their staleness markers,
-//! which have no counts, go the same way. All others take no memory here.
+//! Remembers the series whose counts or timestamps decided how they went, so that their staleness
+//! markers go the same way, and what `up` needs of a page that has failed.
 
 use super::wire::Shape;
 use ahash::AHashMap;
+use ringscrape_model::labels::Labels;
 use std::sync::Arc;
 
 /// An ending is kept this long after its last sample. A marker leaves it, as it may be read again.
@@ -15,6 +16,8 @@ pub(super) enum Ending {
     /// One point, with these encoded bounds.
     Native(Shape, Arc<[u8]>),
     Unsent,
+    /// With a timestamp of its own, which has decided its resource.
+    Timed,
 }
 
 /// By the hash of a point's name and labels, each with the time of its last record.
@@ -24,6 +27,9 @@ pub(super) type OfTarget = AHashMap<u64, (Ending, i64)>;
 #[derive(Debug, Default)]
 pub(crate) struct Endings {
     targets: AHashMap<u64, OfTarget>,
+    /// What `up` has of `target_info`, by the hash of its target and resource, with the time of the
+    /// last record. It is empty while a target has only failed.
+    pub(super) inherited: AHashMap<u64, (Labels, i64)>,
     /// The time of the oldest record since the last sweep. A backlog is read beside new records.
     oldest_ms: Option<i64>,
 }
@@ -42,6 +48,7 @@ impl Endings {
 
     pub(crate) fn sweep(&mut self) {
         if let Some(oldest_ms) = self.oldest_ms.take() {
+            (self.inherited).retain(|_, (_, at_ms)| at_ms.saturating_add(KEPT_MS) >= oldest_ms);
             self.targets.retain(|_, own| {
                 own.retain(|_, (_, at_ms)| at_ms.saturating_add(KEPT_MS) >= oldest_ms);
                 !own.is_empty()
@@ -51,7 +58,7 @@ impl Endings {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let places: usize = self.targets.values().map(|own| own.capacity()).sum();
-        places * size_of::<(u64, Ending, i64)>()
+        (places + self.inherited.capacity()) * size_of::<(u64, Ending, i64)>()
     }
 }
 

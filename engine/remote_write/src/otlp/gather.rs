@@ -1,16 +1,20 @@
 //! Gathers the samples of one record into points, wherever in the record a point's series are.
 
+mod resources;
+
 use super::catalog::{Catalog, Catalogs, Series, TargetAttributes, intern};
 use super::endings::{Ending, Endings, OfTarget};
-use super::meaning::{Families, Meaning, Role};
+use super::meaning::Meaning;
 use super::native;
-use super::origins::{Identity, identity, resource_head, scope_head};
 use super::plan::{Metric, Omission, Plan, Point};
 use super::values::{Lines, nanoseconds, put_exemplar, put_times};
-use super::wire::{Shape, part, put_fixed};
+use super::wire::{Shape, attributes_field, part, put_attribute, put_fixed};
+use crate::encode::families::{Families, Role};
 use crate::encode::{TargetLabels, positions, tail_from, take};
 use ahash::{AHashMap, AHashSet};
+use resources::{Info, Resource};
 use ringscrape_base::series::AUTOMATIC_NAMES;
+use ringscrape_model::otlp::Conversion;
 use ringscrape_wal::definition::{Block, FamilyKind};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::sync::Arc;
@@ -22,7 +26,8 @@ const SAMPLES_RESERVED: usize = 1 << 13;
 
 /// What decides a record's points, apart from its labels.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Options {
+pub(crate) struct Options<'a> {
+    pub(crate) conversion: &'a Conversion,
     /// The position of the first sample that is not in a batch yet.
     pub(crate) from: u32,
     pub(crate) exemplars: bool,
@@ -54,7 +59,7 @@ impl Buffers {
 /// Makes the points of a record. `relabelled` is as `template` in `encode::encode`.
 pub(crate) fn gather(
     (scrape, labels): (&Scrape, &TargetLabels),
-    options: Options,
+    options: Options<'_>,
     (kept, endings, spare): (&mut Catalogs, &mut Endings, &mut Buffers),
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
 ) -> Plan {
@@ -69,7 +74,7 @@ pub(crate) fn gather(
             blocks.push((&*run.block, is_stale));
             let sent = relabelled(&run.block);
             let sent = sent.as_ref().unwrap_or(&run.block);
-            kept.get((&run.block, sent), (labels, &target))
+            kept.get((&run.block, sent), (labels, &target), options.conversion)
         })
     }));
     catalogs.iter().for_each(|own| own.prefetch());
@@ -83,6 +88,9 @@ pub(crate) fn gather(
         groups: Groups::default(),
         known: Known::default(),
         infos: Vec::new(),
+        up: None,
+        start_ms: (options.conversion.start_time_metrics.first())
+            .and_then(|_| page_start_ms(scrape, &catalogs, &catalog_of_run)),
         endings: endings.take(scrape.target.key, scrape.timestamp_ms),
         at_ms: scrape.timestamp_ms,
         bounds: Arc::default(),
@@ -92,7 +100,7 @@ pub(crate) fn gather(
     gatherer.reserve(positions(scrape) as usize);
     gatherer.read(scrape, &catalog_of_run);
     spare.samples = gatherer.add_groups();
-    gatherer.add_resources();
+    gatherer.add_resources(&scrape.target, endings);
     endings.put_back(scrape.target.key, gatherer.endings);
     let mut plan = gatherer.plan;
     plan.points.sort_by_key(|point| point.first);
@@ -109,6 +117,8 @@ struct Sample {
     series: Series,
     time_ns: u64,
     bits: u64,
+    /// `Inherited` if it has a timestamp of its own.
+    info: Info,
 }
 
 impl Sample {
@@ -134,6 +144,8 @@ struct Names<'a> {
     /// Whether a `target_info` may end, so that markers need the resource as it was.
     may_end_info: bool,
     may_have_info: bool,
+    /// Whether there are live series beside the automatic ones.
+    has_page: bool,
 }
 
 impl<'a> Names<'a> {
@@ -149,6 +161,7 @@ impl<'a> Names<'a> {
         });
         let mut all = Vec::with_capacity(catalogs.iter().map(|own| own.names().len()).sum());
         let (mut starts, mut may_end_info) = (Vec::with_capacity(catalogs.len()), false);
+        let mut has_page = false;
         let (mut bare, mut with_total) = (Vec::new(), AHashSet::new());
         for (catalog, &(_, is_stale)) in catalogs.iter().zip(blocks) {
             starts.push(all.len() as u32);
@@ -165,10 +178,12 @@ impl<'a> Names<'a> {
                         bare.push((all.len(), names));
                     }
                 }
+                let is_automatic = AUTOMATIC_NAMES.contains(&names[0]);
+                has_page |= !is_stale && !is_automatic;
                 all.push(Name {
                     meaning: Meaning::new(names, found),
                     stem: None,
-                    is_automatic: AUTOMATIC_NAMES.contains(&names[0]),
+                    is_automatic,
                     latest: None,
                 });
             }
@@ -195,6 +210,7 @@ impl<'a> Names<'a> {
             all,
             starts,
             may_end_info,
+            has_page,
         }
     }
 }
@@ -222,18 +238,6 @@ impl Groups {
     }
 }
 
-/// Which `target_info` joins a resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Info {
-    Current,
-    /// The one that ends, for staleness markers.
-    Former,
-    /// None, for the automatic series: their resource must not change when a scrape fails.
-    Bare,
-}
-
-type Resource<'a> = (Identity<'a>, Info);
-
 /// The indexes of what the plan has so far.
 #[derive(Default)]
 struct Known<'a> {
@@ -245,15 +249,18 @@ struct Known<'a> {
 }
 
 struct Gatherer<'a> {
-    options: Options,
+    options: Options<'a>,
     sides: &'a OptionalColumns,
     target: &'a TargetAttributes,
     catalogs: &'a [Arc<Catalog>],
     names: Names<'a>,
     groups: Groups,
     known: Known<'a>,
-    /// The samples of `target_info`.
-    infos: Vec<Sample>,
+    /// The samples of `target_info`, each with whether it may be sent.
+    infos: Vec<(Sample, bool)>,
+    up: Option<Sample>,
+    /// For the points that have no start time of their own.
+    start_ms: Option<i64>,
     endings: OfTarget,
     at_ms: i64,
     /// The latest custom bounds, which the endings of a family share.
@@ -284,12 +291,14 @@ impl<'a> Gatherer<'a> {
                 let own = take(&mut timestamps, position, |side| side.index);
                 let timestamp_ms = own.map_or(scrape.timestamp_ms, |side| side.timestamp_ms);
                 let histogram = take(&mut histograms, position, |side| side.index);
+                let is_stale = position >= scrape.layout.len;
                 if take(&mut skipped, position, |index| *index).is_some() {
+                    self.add_unsent_info(catalog, entry, is_stale);
                     continue;
                 }
-                let bits = match position < scrape.layout.len {
-                    true => values.get(position as usize).map(|one| one.to_bits()),
-                    false => Some(STALE_NAN_BITS),
+                let bits = match is_stale {
+                    false => values.get(position as usize).map(|one| one.to_bits()),
+                    true => Some(STALE_NAN_BITS),
                 };
                 let series = all.get(entry as usize);
                 let series = series.filter(|one| one.name != Series::MALFORMED);
@@ -306,11 +315,13 @@ impl<'a> Gatherer<'a> {
                             series,
                             time_ns,
                             bits,
+                            info: own.map_or(Info::Current, |_| Info::Inherited),
                         };
                         self.add(sample, histogram.map(|side| &*side.bytes));
                         continue;
                     }
                 };
+                self.add_unsent_info(catalog, entry, is_stale);
                 self.plan.omitted.push((position, omission));
             }
         }
@@ -320,7 +331,7 @@ impl<'a> Gatherer<'a> {
     fn add(&mut self, sample: Sample, histogram: Option<&[u8]>) {
         let Name { meaning, stem, .. } = &self.names.all[sample.series.name as usize];
         if meaning.name == TARGET_INFO && histogram.is_none() {
-            return self.infos.push(sample);
+            return (self.infos).push((sample, sample.position >= self.options.from));
         }
         match (histogram, *stem) {
             _ if sample.position < self.options.from => {}
@@ -373,7 +384,7 @@ impl<'a> Gatherer<'a> {
     }
 
     /// For a staleness marker, what was noted of the last sample.
-    #[inline]
+    #[inline(always)]
     fn ending(&self, sample: &Sample) -> Option<&Ending> {
         let key =
             (sample.is_stale() && !self.endings.is_empty()).then(|| self.ending_key(sample))?;
@@ -420,6 +431,21 @@ impl<'a> Gatherer<'a> {
         self.add_point(sample, &[(0, sample)], kind, None).is_plain |= is_bucket;
     }
 
+    /// Adds a series that makes no point with its family. Its bound is spelled as receivers spell
+    /// those of points, so that it stays the same series, unless two would become equal.
+    fn add_part(&mut self, mut sample: Sample, keeps_spelling: bool) {
+        let bounds = &self.catalogs[sample.catalog as usize].bounds;
+        if let Some(bound) = bounds.get(sample.series.bound as usize)
+            && let Some(name) = self.meaning(&sample).role.bound_name()
+            && (bound.value.is_finite() && !keeps_spelling)
+        {
+            let field = attributes_field(Shape::Gauge.field());
+            put_attribute(&mut self.plan.values, field, name, &bound.value.to_string());
+            sample.series.bound = Series::NONE;
+        }
+        self.add_alone(sample);
+    }
+
     /// Returns their emptied buffer.
     fn add_groups(&mut self) -> Vec<(u32, Sample)> {
         let (mut groups, mut lines) = (std::mem::take(&mut self.groups), Lines::default());
@@ -452,7 +478,9 @@ impl<'a> Gatherer<'a> {
                 || lines.put(shape, &mut self.plan.values).is_none();
             self.note(&named, is_plain.then_some(Ending::Plain));
             if is_plain {
-                group.iter().for_each(|(_, sample)| self.add_alone(*sample));
+                for (_, sample) in group {
+                    self.add_part(*sample, lines.has_one_twice);
+                }
                 continue;
             }
             if matches!(self.meaning(&named).role, Role::Bucket | Role::Quantile) {
@@ -467,7 +495,7 @@ impl<'a> Gatherer<'a> {
 
     /// Completes the point of `samples`, whose numbers have just been encoded. It has the name and
     /// labels of `named`.
-    #[inline]
+    #[inline(always)]
     fn add_point(
         &mut self,
         named: Sample,
@@ -477,9 +505,13 @@ impl<'a> Gatherer<'a> {
     ) -> &mut Point {
         let metric = self.metric(&named, shape, is_plain);
         let (sides, Plan { values, points, .. }) = (self.sides, &mut self.plan);
-        let mut starts = tail_from(&sides.start_timestamps, named.position, |side| side.index);
-        let start = take(&mut starts, named.position, |side| side.index);
-        let start_ms = start.map(|side| side.timestamp_ms).or(created_ms);
+        let mut start_ms = created_ms;
+        if !sides.start_timestamps.is_empty() || self.start_ms.is_some() {
+            let mut starts = tail_from(&sides.start_timestamps, named.position, |side| side.index);
+            let start = take(&mut starts, named.position, |side| side.index);
+            let of_page = self.start_ms.filter(|_| shape != Shape::Gauge);
+            start_ms = start.map(|side| side.timestamp_ms).or(start_ms).or(of_page);
+        }
         put_times(shape, (start_ms, named.time_ns), named.is_stale(), values);
         let mut exemplars = 0;
         if self.options.exemplars && !sides.exemplars.is_empty() {
@@ -508,14 +540,18 @@ impl<'a> Gatherer<'a> {
         points.last_mut().expect("BUG: a point is gone")
     }
 
-    #[inline]
+    #[inline(always)]
     fn metric(&mut self, sample: &Sample, shape: Shape, is_plain: bool) -> u32 {
         let scope = self.scope(sample);
-        let name = &mut self.names.all[sample.series.name as usize];
-        let latest = name.latest.filter(|_| !is_plain);
-        if let Some((_, metric)) = latest.filter(|one| one.0 == (scope, shape)) {
-            return metric;
+        match &self.names.all[sample.series.name as usize].latest {
+            Some((latest, metric)) if *latest == (scope, shape) && !is_plain => *metric,
+            _ => self.other_metric(sample.series.name, scope, shape, is_plain),
         }
+    }
+
+    #[inline(never)]
+    fn other_metric(&mut self, name: u32, scope: u32, shape: Shape, is_plain: bool) -> u32 {
+        let name = &mut self.names.all[name as usize];
         let mut meaning = match is_plain {
             true => Meaning::plain(name.meaning.name),
             false => name.meaning,
@@ -535,71 +571,19 @@ impl<'a> Gatherer<'a> {
         name.latest = (!is_plain).then_some(((scope, shape), metric));
         metric
     }
+}
 
-    #[inline]
-    fn scope(&mut self, sample: &Sample) -> u32 {
-        let (catalog, known) = (&self.catalogs[sample.catalog as usize], &mut self.known);
-        let list = catalog.sets[sample.series.set as usize].origin;
-        let names = &self.names;
-        let info = if names.may_have_info && names.all[sample.series.name as usize].is_automatic {
-            Info::Bare
-        } else if names.may_end_info && sample.is_stale() {
-            Info::Former
-        } else {
-            Info::Current
-        };
-        let place = (sample.catalog, list, info);
-        if let Some((_, scope)) = known.latest_scope.filter(|latest| latest.0 == place) {
-            return scope;
-        }
-        let key = (catalog.hash(list, self.target), info);
-        let scope = intern(&mut known.scopes, key, &mut self.plan.scopes, || {
-            let labels = Vec::from_iter(catalog.labels(list, self.target));
-            let own = (identity(&labels), info);
-            let all = &mut known.resources_in_order;
-            let resource = intern(&mut known.resources, own, all, || own);
-            (resource, scope_head(&labels))
-        });
-        known.latest_scope = Some((place, scope));
-        scope
+/// The start time of a page, from the first of `start_time_metrics` that it has exactly once.
+fn page_start_ms(scrape: &Scrape, catalogs: &[Arc<Catalog>], of_run: &[u32]) -> Option<i64> {
+    let (mut found, mut position) = (Vec::new(), 0);
+    for (run, catalog) in scrape.layout.runs.iter().zip(of_run) {
+        let starts = catalogs[*catalog as usize].starts.iter();
+        let own = starts.filter(|(_, entry)| (run.from..run.to).contains(entry));
+        found.extend(own.map(|(rank, entry)| (*rank, position + entry - run.from)));
+        position += run.to.saturating_sub(run.from);
     }
-
-    /// Encodes the resources, each with the labels of its `target_info`. That stays a series if its
-    /// resource has several, or no other point.
-    fn add_resources(&mut self) {
-        let (catalogs, target) = (self.catalogs, self.target);
-        let labels = |sample: &Sample| {
-            let catalog = &catalogs[sample.catalog as usize];
-            let set = catalog.sets[sample.series.set as usize];
-            let bound = catalog.bounds.get(sample.series.bound as usize);
-            let bound = bound.map(|one| one.label.attributes);
-            let lists = [set.attributes].into_iter().chain(bound);
-            let identity = identity(&Vec::from_iter(catalog.labels(set.origin, target)));
-            let own = Vec::from_iter(lists.flat_map(|list| catalog.labels(list, target)));
-            let info = match sample.is_stale() {
-                true => Info::Former,
-                false => Info::Current,
-            };
-            ((identity, info), own)
-        };
-        let mut joined = AHashMap::new();
-        for (resource, own) in self.infos.iter().map(labels) {
-            let own = self.known.resources.contains_key(&resource).then_some(own);
-            let entry = joined.entry(resource);
-            entry.and_modify(|first| *first = None).or_insert(own);
-        }
-        for sample in std::mem::take(&mut self.infos) {
-            if sample.position >= self.options.from && joined[&labels(&sample).0].is_none() {
-                self.add_alone(sample);
-            }
-        }
-        for resource in &self.known.resources_in_order {
-            let info = joined
-                .get(resource)
-                .or_else(|| joined.get(&(resource.0, Info::Current)))
-                .filter(|_| resource.1 != Info::Bare);
-            let info = info.and_then(Option::as_deref).unwrap_or_default();
-            self.plan.resources.push(resource_head(resource.0, info));
-        }
-    }
+    found.sort_unstable();
+    let only = found.chunk_by(|a, b| a.0 == b.0).find(|it| it.len() == 1)?;
+    let seconds = scrape.values.get(only[0].1 as usize)?;
+    Some((seconds * 1e3).round() as i64).filter(|ms| *ms > 0)
 }

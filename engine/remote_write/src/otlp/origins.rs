@@ -1,10 +1,20 @@
 //! Converts between labels and a point's *origin*, which is its resource and its scope.
 
-use super::wire::{Open, attribute, part, parts, put_attribute, tag, text};
+use super::wire::{Open, attribute, part, parts, put_attribute, put_number, tag, text};
 use crate::encode::wire::{put_bytes, put_label};
+use ringscrape_exposition::protobuf::Fields;
+use ringscrape_model::labels::LabelsBuilder;
+use ringscrape_model::otlp::Resource;
+use ringscrape_wal::definition::Target;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The labels that identify a resource, each with its attribute.
 const IDENTITY: [(&str, &str); 2] = [("job", "service.name"), ("instance", "service.instance.id")];
+/// Receivers that store series put this attribute before the job's name.
+pub(super) const NAMESPACE: &str = "service.namespace";
+/// `dropped_attributes_count`. A 0 there means nothing to a receiver, so it marks the end of the
+/// attributes that were a series' labels.
+const END_OF_LABELS: u8 = 2;
 const SCOPE_PREFIX: &str = "otel_scope_";
 /// It has no version, which some receivers would make a label of every series.
 const OWN_SCOPE: &str = "ringscrape";
@@ -26,6 +36,61 @@ pub(super) type Identity<'a> = [Option<&'a str>; 2];
 
 pub(super) fn identity<'a>(labels: Labels<'a, '_>) -> Identity<'a> {
     IDENTITY.map(|(label, _)| value_of(labels, label))
+}
+
+/// That of an encoded `ResourceMetrics`.
+pub(super) fn identity_of(resource: &[u8]) -> Identity<'_> {
+    let first = || parts(part(resource, 1), 1).take(IDENTITY.len());
+    IDENTITY.map(|(_, name)| Some(first().map(attribute).find(|one| one.0 == name)?.1))
+}
+
+pub(super) fn hash(identity: Identity<'_>, seed: u64) -> u64 {
+    let values = identity.iter().flatten();
+    values.fold(seed, |hash, one| xxh3_64_with_seed(one.as_bytes(), hash))
+}
+
+/// Whether an attribute gives a resource's series another job or instance.
+pub(super) fn renames(identity: Identity<'_>, (name, value): (&str, &str)) -> bool {
+    let mut own = IDENTITY.iter().zip(identity);
+    name == NAMESPACE || own.any(|(names, own)| names.1 == name && own != Some(value))
+}
+
+/// Like `resource_head`, for an endpoint with `resource`. `moved` has the labels that it names.
+pub(super) fn configured_head(
+    (identity, moved): (Identity<'_>, Labels<'_, '_>),
+    (target, info): (&Target, Labels<'_, '_>),
+    settings: &Resource,
+) -> Vec<u8> {
+    let mut all = LabelsBuilder::new();
+    for (name, value) in &target.labels[target.series_labels().len()..] {
+        all.set_text(name.trim_start_matches(Target::ATTRIBUTE_PREFIX), value);
+    }
+    let [job, instance] = identity.map(Option::unwrap_or_default);
+    let (host, port) = match instance.rsplit_once(':') {
+        Some((host, port)) if host.ends_with(']') => (host.trim_matches(['[', ']']), port),
+        Some((host, port)) if !host.contains(':') => (host, port),
+        _ => (instance, ""),
+    };
+    let own = [(IDENTITY[0].1, job), (IDENTITY[1].1, instance)];
+    let server = [("server.address", host), ("server.port", port)];
+    let given = [&own, &server, info, moved].concat();
+    for (name, value) in given.into_iter().chain(settings.attributes.iter()) {
+        all.set_text(name, value);
+    }
+    // Rules that outgrow the limit on labels stop there, which is no reason to lose the points.
+    let _ = settings.rules.apply_changes(&mut all);
+    let mut out = Vec::new();
+    let resource = Open::new(&mut out, 1, 2);
+    for (name, _) in own.iter().chain(moved) {
+        if all.get(name).is_some() {
+            put_attribute(&mut out, 1, name, all.text(name));
+            all.remove(name);
+        }
+    }
+    put_number(&mut out, END_OF_LABELS, 0);
+    (all.iter()).for_each(|(name, _)| put_attribute(&mut out, 1, name, all.text(name)));
+    resource.close(&mut out);
+    out
 }
 
 /// The fields of a `ResourceMetrics` that precede its scopes. `info` is from `target_info`.
@@ -64,9 +129,12 @@ pub(super) fn scope_head(labels: Labels<'_, '_>) -> Vec<u8> {
 
 /// Appends the labels of which these two heads were made, in the encoding of remote write 1.0.
 pub(super) fn put_labels(resource: &[u8], scope: &[u8], out: &mut Vec<u8>) {
-    let attributes = parts(part(resource, 1), 1);
-    for (name, value) in attributes.take(IDENTITY.len()).map(attribute) {
-        if let Some((label, _)) = IDENTITY.iter().find(|(_, own)| *own == name) {
+    let mut fields = Fields::new(part(resource, 1)).map_while(Result::ok);
+    let end = fields.position(|(field, _)| field == u64::from(END_OF_LABELS));
+    let attributes = parts(part(resource, 1), 1).take(end.unwrap_or(IDENTITY.len()));
+    for (name, value) in attributes.map(attribute) {
+        let own = IDENTITY.iter().find(|(_, own)| *own == name);
+        if let Some(label) = own.map(|own| own.0).or(end.map(|_| name)) {
             put_label(out, label, value);
         }
     }

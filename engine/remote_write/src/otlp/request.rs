@@ -83,6 +83,11 @@ fn points(raw: &[u8]) -> impl Iterator<Item = (Path<'_>, &[u8])> {
     })
 }
 
+/// The resources of such a request, each after a hash of its job and instance.
+pub(crate) fn resources(raw: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    parts(raw, 1).map(|resource| (origins::hash(origins::identity_of(resource), 0), resource))
+}
+
 /// A request with the staleness marker of one gauge.
 pub(crate) fn marker(labels: &[(&str, &str)], timestamp_ms: i64) -> Vec<u8> {
     let (shape, mut metric, mut point) = (Shape::Gauge, Vec::new(), Vec::new());

@@ -1,7 +1,7 @@
 //! Encodes the fields of a point other than its attributes: times, numbers and exemplars.
 
-use super::meaning::Role;
 use super::wire::{Open, Shape, put_attribute, put_fixed, put_number, tag};
+use crate::encode::families::Role;
 use crate::encode::wire::{put_bytes, put_varint};
 use ringscrape_wal::scrape::Exemplar;
 
@@ -13,6 +13,11 @@ pub(super) fn nanoseconds(unix_ms: i64) -> Option<u64> {
 /// A count, unless it is negative, too large or has a fraction.
 pub(super) fn whole(value: f64) -> Option<u64> {
     Some(value as u64).filter(|count| *count as f64 == value && *count < u64::MAX)
+}
+
+/// Like `whole`, but cuts a fraction off.
+fn truncated(value: f64) -> Option<u64> {
+    Some(value as u64).filter(|count| value >= 0.0 && *count < u64::MAX)
 }
 
 /// Appends a point's times, and the flag "no recorded value" if it is stale.
@@ -75,7 +80,7 @@ pub(super) struct Lines {
     sum: Option<f64>,
     count: Option<f64>,
     created: Option<f64>,
-    has_one_twice: bool,
+    pub(super) has_one_twice: bool,
     counts: Vec<u64>,
 }
 
@@ -103,8 +108,7 @@ impl Lines {
         Some((seconds * 1e3).round() as i64)
     }
 
-    /// Appends the point's numbers. Returns `None`, and appends nothing, if no point can give the
-    /// values back.
+    /// Appends the point's numbers. Returns `None`, and appends nothing, if they make no point.
     pub(super) fn put(&mut self, shape: Shape, out: &mut Vec<u8>) -> Option<()> {
         let rise = |all: &[(f64, f64)]| all.is_sorted_by(|a, b| a.0 < b.0);
         if !rise(&self.bounded) {
@@ -121,17 +125,17 @@ impl Lines {
 
     fn put_histogram(&mut self, out: &mut Vec<u8>) -> Option<()> {
         let infinite = self.bounded.pop_if(|last| last.0 == f64::INFINITY);
-        let count = infinite.map(|last| last.1).or(self.count)?;
-        if self.count.is_some_and(|own| own != count)
-            || !self.bounded.iter().all(|one| one.0.is_finite())
-        {
+        let count = (self.count.and_then(truncated)).or_else(|| truncated(infinite?.1))?;
+        if !self.bounded.iter().all(|one| one.0.is_finite()) {
             return None;
         }
         self.counts.clear();
         let mut below = 0;
-        for value in self.bounded.iter().map(|one| one.1).chain([count]) {
-            let up_to = whole(value)?;
-            self.counts.push(up_to.checked_sub(below)?);
+        // An exporter that reads without a lock may contradict itself. As in the collector,
+        // `_count` decides. A bucket cannot be negative, so one that falls is empty.
+        for value in self.bounded.iter().map(|one| one.1 as u64).chain([count]) {
+            let up_to = value.clamp(below, count);
+            self.counts.push(up_to - below);
             below = up_to;
         }
         put_fixed(out, 4, below);
@@ -145,7 +149,7 @@ impl Lines {
 
     fn put_summary(&self, out: &mut Vec<u8>) -> Option<()> {
         let are_quantiles = self.bounded.iter().all(|one| (0.0..=1.0).contains(&one.0));
-        put_fixed(out, 4, whole(self.count.filter(|_| are_quantiles)?)?);
+        put_fixed(out, 4, truncated(self.count.filter(|_| are_quantiles)?)?);
         put_fixed(out, 5, self.sum.unwrap_or(0.0).to_bits());
         for (quantile, value) in &self.bounded {
             let message = Open::new(out, 6, 1);

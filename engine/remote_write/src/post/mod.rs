@@ -13,6 +13,7 @@
 //! `ringscrape_client` handles credentials, TLS, proxies and redirects.
 
 mod failed;
+mod gateways;
 mod limit;
 mod otlp;
 pub(crate) mod pace;
@@ -34,6 +35,7 @@ use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::otlp::{Otlp, Transport};
 use ringscrape_model::routing::Tenants;
 use ringscrape_model::settings::Endpoint;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
@@ -125,6 +127,7 @@ struct Call {
     tenant_header: Option<HeaderName>,
     began: Instant,
     renewal: Mutex<Renewal>,
+    gateways: Mutex<gateways::Gateways>,
 }
 
 impl Poster {
@@ -181,6 +184,9 @@ impl Poster {
             otlp::complete(&mut url, settings);
             if settings.transport == Transport::Grpc {
                 client = client.with_only_http2();
+                // The header has room for eight digits.
+                let timeout = format!("{}m", endpoint.remote_timeout_ms.clamp(1, 99_999_999));
+                headers.insert("grpc-timeout", timeout.parse().expect("BUG: not ASCII"));
             }
         }
         Ok(Self {
@@ -188,6 +194,7 @@ impl Poster {
                 client,
                 began: Instant::now(),
                 renewal: Mutex::default(),
+                gateways: Mutex::default(),
                 url,
                 otlp: endpoint.otlp(),
                 headers,
@@ -217,26 +224,25 @@ impl Poster {
 }
 
 impl Call {
-    async fn post(
-        &self,
-        Outgoing {
-            tenant, request, ..
-        }: Outgoing,
-    ) -> SendResult {
+    async fn post(&self, outgoing: Outgoing) -> SendResult {
+        let request = &outgoing.request;
         let mut headers = self.headers.clone();
         // Only the empty request that tests the connection has no tenant.
         if let Some(name) = &self.tenant_header
-            && let Some(tenant) = &tenant
+            && let Some(tenant) = &outgoing.tenant
             && let Ok(value) = HeaderValue::from_str(tenant)
         {
             headers.insert(name, value);
         }
         let started_ms = self.began.elapsed().as_millis() as u64;
-        let result = self.exchange(&request, headers).await;
+        let result = match self.otlp.filter(|otlp| otlp.spreads_targets) {
+            Some(otlp) => Box::pin(self.spread(&outgoing, headers, otlp.encoding)).await,
+            None => self.exchange(request, headers, None).await,
+        };
         if failed::is_failure(&result) {
             self.renew(request.attempt, &result, started_ms);
             if let Some(url) = &self.logged_as {
-                failed::log(url, self.otlp, &request, &result);
+                failed::log(url, self.otlp, request, &result);
             }
         }
         result
@@ -253,7 +259,12 @@ impl Call {
         }
     }
 
-    async fn exchange(&self, to_send: &Request, mut headers: HeaderMap) -> SendResult {
+    async fn exchange(
+        &self,
+        to_send: &Request,
+        mut headers: HeaderMap,
+        address: Option<SocketAddr>,
+    ) -> SendResult {
         let form = to_send.form;
         let body = match self.otlp {
             Some(settings) => otlp::frame(&to_send.body, settings, &mut headers),
@@ -272,7 +283,8 @@ impl Call {
             body,
         };
         let deadline = tokio::time::Instant::now() + self.timeout;
-        let mut response = match timeout_at(deadline, self.client.send(request)).await {
+        let sending = Box::pin(self.client.send_to(request, address));
+        let mut response = match timeout_at(deadline, sending).await {
             Ok(Ok(response)) => response,
             Ok(Err(failure)) if failure.may_have_arrived => {
                 return SendResult::Failed(failure.message);
@@ -306,6 +318,10 @@ impl Call {
         if let Some(advice) = explain::tls_complaint(code, &answer) {
             return SendResult::Unreached(advice.to_owned());
         }
+        if code / 100 == 2 && is_html(response.header("content-type"), &answer) {
+            let advice = "the response is a page of HTML: check `url` and the credentials";
+            return SendResult::Failed(advice.to_owned());
+        }
         let text = match (of_otlp, read) {
             (None, _) => self.client.redacted(&response, answer.trim()),
             (Some(Some(mut own)), _) => {
@@ -334,6 +350,14 @@ impl Call {
             written,
         }
     }
+}
+
+/// Whether a response is a web page, such as a proxy's login form. The type alone does not tell,
+/// because some frameworks give it to every response.
+fn is_html(content_type: Option<&str>, body: &str) -> bool {
+    let text = body.trim_start_matches('\u{feff}').trim().to_lowercase();
+    let is_declared = content_type.is_some_and(|kind| kind.contains("html"));
+    text.starts_with('<') && (is_declared || text.contains("<html"))
 }
 
 /// Sets the headers that tell the version and compression of remote write.

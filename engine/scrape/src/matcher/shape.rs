@@ -22,7 +22,7 @@ impl Shape {
     pub(crate) fn of(target: &Target, rules: &ScrapeRules) -> Self {
         let (relabel, options) = (&rules.metric_relabel_configs, &rules.options().series);
         let labels = target
-            .labels
+            .series_labels()
             .iter()
             .enumerate()
             .map(|(index, (name, value))| {
@@ -32,7 +32,7 @@ impl Shape {
                 };
                 (name.clone(), value)
             });
-        let read = (0..=u16::MAX).zip(&target.labels);
+        let read = (0..=u16::MAX).zip(target.series_labels());
         let read = read.filter(|(_, (name, _))| relabel.reads(name));
         Self {
             labels: labels.collect(),

@@ -240,6 +240,9 @@ impl TargetEntry {
         let (own, forced_error) = (assignment.slots, assignment.forced_error);
         if self.state.is_some() {
             self.state().set_rules(assignment.target.rules());
+            if assignment.target.attributes() != self.target.attributes() {
+                self.state().replace_target(logged(&assignment.target));
+            }
         }
         if self.is_active() {
             self.link = OnDemand::NONE;
@@ -284,12 +287,7 @@ impl TargetEntry {
     pub(crate) fn state(&mut self) -> &mut TargetState {
         let activity = self.activity.get_or_insert_with(|| Box::new(NO_ACTIVITY));
         let (key, labels) = (self.target.key.0, &self.target.labels);
-        let fresh = || {
-            TargetState::new(
-                wal::Target::new(key, labels.to_pairs()),
-                self.target.rules(),
-            )
-        };
+        let fresh = || TargetState::new(logged(&self.target), self.target.rules());
         let state = activity.state.get_or_insert_with(fresh);
         if let Some(id) = activity.resting_id.take() {
             let labels = labels.to_pairs();
@@ -303,6 +301,8 @@ impl TargetEntry {
         static NOBODY: LazyLock<Arc<wal::Target>> =
             LazyLock::new(|| wal::Target::new(0, Box::default()));
         let is_small = self.series < SMALL_SERIES && self.slots.interval_ms() > FREQUENT_MS;
+        // Attributes take too long to work out for each scrape.
+        let is_small = is_small && !self.target.scrape_config.rules.settings().logs_attributes;
         let activity = &mut **self;
         activity.trouble.free_if_empty();
         let Some(state) = &mut activity.state else {
@@ -352,4 +352,14 @@ impl TargetEntry {
             last_duration_s: self.last_duration_s,
         })
     }
+}
+
+/// The target as the WAL has it.
+fn logged(target: &CompactTarget) -> Arc<wal::Target> {
+    let mut labels = target.labels.to_pairs().into_vec();
+    for (name, value) in target.attributes() {
+        let name = format!("{}{name}", wal::Target::ATTRIBUTE_PREFIX);
+        labels.push((name.into(), value.into()));
+    }
+    wal::Target::new(target.key.0, labels.into())
 }

@@ -51,7 +51,7 @@ impl Catalog for Lookup<'_> {
 
     fn successor<'a>(&self, last: &Scrape, view: &'a View) -> Option<(u64, Option<&'a str>)> {
         let found =
-            (self.0).with_labels(&Labels::from_pairs(last.target.labels.iter().cloned()))?;
+            (self.0).with_labels(&Labels::from_pairs(last.target.series_labels().to_vec()))?;
         Some((found.key.0, view.owner_of(found.job, &found.spot)))
     }
 

@@ -62,6 +62,9 @@ impl Batcher {
 
     pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>) {
         let before = &self.endpoint;
+        if before.settings().conversion != endpoint.settings().conversion {
+            self.otlp.catalogs = Default::default();
+        }
         if before.external_labels != endpoint.external_labels
             || before.write_relabel_configs != endpoint.write_relabel_configs
         {

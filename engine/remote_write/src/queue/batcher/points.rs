@@ -25,7 +25,7 @@ type RecordKey = (Position, u64, i64);
 /// What a batcher keeps for OTLP.
 #[derive(Debug, Default)]
 pub(super) struct Prepared {
-    catalogs: Catalogs,
+    pub(super) catalogs: Catalogs,
     endings: Endings,
     buffers: Buffers,
     /// The records that did not fit into a batch, oldest first.
@@ -76,6 +76,7 @@ impl Batcher {
         let mut plan = self.otlp.take(record, from).unwrap_or_else(|| {
             let options = Options {
                 from,
+                conversion: &self.endpoint.settings().conversion,
                 exemplars: self.endpoint.send_exemplars,
                 help: self.endpoint.send_metadata,
                 timestamp_ms_min: sender.timestamp_ms_min(now),

@@ -207,6 +207,7 @@ pub(super) fn are_equal(a: &Endpoint, b: &Endpoint) -> bool {
         (one.otlp(), one.protobuf_message, sends, limits)
     };
     options(a) == options(b)
+        && a.settings().conversion == b.settings().conversion
         && a.external_labels == b.external_labels
         && a.write_relabel_configs.alone() == b.write_relabel_configs.alone()
         && a.routing().tenants == b.routing().tenants

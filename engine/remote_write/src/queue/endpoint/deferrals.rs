@@ -36,7 +36,16 @@ fn labels_hash(endpoint: &Endpoint) -> u64 {
         changing,
         endpoint.otlp().is_some(),
     );
-    xxh3_64(format!("{all:?}").as_bytes())
+    let own = &endpoint.settings().conversion;
+    let resource = own.resource.as_ref();
+    let resource = resource.map(|it| {
+        (
+            &it.labels,
+            &it.attributes,
+            Vec::from_iter(it.rules.configs()),
+        )
+    });
+    xxh3_64(format!("{all:?}{resource:?}{:?}", own.adds_suffixes).as_bytes())
 }
 
 impl EndpointQueue {

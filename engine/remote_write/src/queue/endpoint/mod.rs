@@ -182,6 +182,7 @@ impl EndpointQueue {
     /// the cause, so a new queue has to encode its samples again.
     pub fn is_stuck_with_old_labels(&self, from: &Endpoint, to: &Endpoint) -> bool {
         (from.external_labels != to.external_labels
+            || from.settings().conversion != to.settings().conversion
             || from
                 .write_relabel_configs
                 .configs()

@@ -65,6 +65,7 @@ impl Real {
             endpoint.protobuf_message = ProtobufMessage::Version2;
         }
         let otlp = Otlp {
+            spreads_targets: false,
             transport: Transport::Http,
             encoding: Encoding::None,
             bytes_per_send_max: 4 << 20,

@@ -71,9 +71,7 @@ fn a_type_is_that_of_the_own_page_also_under_a_new_name() {
 #[test]
 fn what_no_point_can_give_back_goes_as_plain_series() {
     for lines in [
-        &["h_bucket,le=1 2", "h_bucket,le=+Inf 1"][..],
-        &["h_bucket,le=1 0.5", "h_count 1"],
-        &["h_bucket,le=1 1", "h_bucket,le=1.0 1", "h_count 1"],
+        &["h_bucket,le=1 1", "h_bucket,le=1.0 1", "h_count 1"][..],
         &["h_bucket,le=many 1", "h_count 1"],
         &["h_bucket,le=1 1", "h_sum 1"],
         &["h_count -1", "s_count NaN"],
@@ -323,6 +321,7 @@ fn an_untyped_bucket_counts_as_plain() {
     let labels = crate::encode::TargetLabels::new(&record.target);
     let options = Options {
         from: 0,
+        conversion: &Default::default(),
         exemplars: false,
         help: false,
         timestamp_ms_min: None,
@@ -368,8 +367,8 @@ fn a_marker_ends_a_native_histogram_as_that_went() {
 
 #[test]
 fn markers_are_gauges_if_the_last_samples_of_their_own_target_were() {
-    let of = |key, count| page(key, &[("h", Histogram)], &["h_bucket,le=+Inf 1", count]);
-    let (odd, even) = (of(1, "h_count 2"), of(1, "h_count 1"));
+    let of = |key, count| page(key, &[("h", Histogram)], &["h_bucket,le=+Inf -1", count]);
+    let (odd, even) = (of(1, "h_count -1"), of(1, "h_count 1"));
     let markers = |before: &[&Scrape]| {
         let records = before.iter().copied().cloned().chain([ended(&even)]);
         let mut all = points(&sent(endpoint(), records));
@@ -380,7 +379,7 @@ fn markers_are_gauges_if_the_last_samples_of_their_own_target_were() {
     let whole = [["h_count stale", "h_bucket,le=inf stale"]];
     assert_eq!(markers(&[&even, &odd]), apart);
     assert_eq!(markers(&[&odd, &even]), whole);
-    assert_eq!(markers(&[&even, &of(2, "h_count 2")]), whole);
+    assert_eq!(markers(&[&even, &of(2, "h_count -1")]), whole);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests OTLP with OpenTelemetry's own decoder. Pages and received samples are lines of the form
 //! `name,label=value VALUE`.
 
+mod collector;
 mod mapping;
 mod responses;
 mod round_trip;
@@ -19,6 +20,7 @@ use ringscrape_wal::scrape::Scrape;
 
 fn endpoint_with(encoding: Encoding, bytes_per_send_max: usize) -> Endpoint {
     let otlp = Otlp {
+        spreads_targets: false,
         transport: Transport::Http,
         encoding,
         bytes_per_send_max,

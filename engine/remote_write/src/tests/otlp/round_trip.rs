@@ -32,9 +32,9 @@ fn lines() -> impl Strategy<Value = (Vec<String>, usize)> {
                         steps[..=at].iter().sum::<u32>()
                     ),
                 }));
-                // The first kind contradicts its count.
-                let infinite = count + u32::from(kind == 0);
-                lines.extend((kind < 3).then(|| format!("h_bucket,{labels},le=inf {infinite}")));
+                // The first kind has a bound that is no number.
+                let last = if kind == 0 { "many" } else { "inf" };
+                lines.extend((kind < 3).then(|| format!("h_bucket,{labels},le={last} {count}")));
                 lines.extend([
                     format!("{name}_sum,{labels} -1.5"),
                     format!("{name}_count,{labels} {count}"),
