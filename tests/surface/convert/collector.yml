@@ -13,7 +13,7 @@ receivers:
         - {job_name: second, scrape_interval: 1s, static_configs: [{targets: ["TARGET"]}]}
 processors:
   batch:
-  transform/names: {}
+  transform/names: {metric_statements: ['set(metric.name, "m")']}
 extensions:
   basicauth/out: {client_auth: {username: edge, password: "${env:SITE}"}}
 exporters:

@@ -54,7 +54,7 @@ pub(crate) enum ConvertCommand {
     },
     /// Convert the prometheus receivers of an OpenTelemetry Collector, and their exporters.
     Otelcol {
-        /// The collector's configuration file, or an OpenTelemetryCollector resource.
+        /// The collector's configuration file, or manifests or Helm values that contain it.
         file: PathBuf,
     },
 }

@@ -2,7 +2,7 @@
 //! have in common.
 
 use super::report::Report;
-use super::tree::{Mapping, absolute, as_text, matching, text};
+use super::tree::{Mapping, absolute, as_text, is, items, matching, text};
 use ringscrape_config::yaml::{Entry, Node, Value};
 
 /// Each row has a key of the component, and the path that it gets in `remote_write`.
@@ -54,7 +54,7 @@ const SIGV4: Keys = &[
 ];
 /// Keys that tune queues, connections and the collector itself.
 const NOT_NEEDED: &str = "sending_queue retry_on_failure remote_write_queue wal keepalive \
-    read_buffer_size write_buffer_size balancer_name wait_for_ready max_idle_conns timeout \
+    read_buffer_size write_buffer_size evaluationInterval wait_for_ready max_idle_conns timeout \
     max_idle_conns_per_host max_conns_per_host idle_conn_timeout compression_params encoding \
     max_batch_size_bytes max_batch_request_parallelism reload_interval debug_metrics api_server \
     traces_endpoint logs_endpoint profiles_endpoint target_info";
@@ -86,8 +86,10 @@ pub(super) fn report_processor(kind: &str, place: &str, report: &mut Report) {
     let advice = match kind.replace('_', "").as_str() {
         "batch" | "memorylimiter" => return report.not_needed(place),
         "cumulativetodelta" => "deltas are not sent: send to a collector that has this processor",
-        "k8sattributes" => "add the labels of discovery with `relabel_configs`",
-        _ => "write it as `write_relabel_configs`, or send to a collector that has it",
+        "metricstarttime" => "set `start_time_metrics` for OTLP, or send to a collector",
+        "k8sattributes" => "send to a collector that has it, and finds pods by `k8s.pod.uid`",
+        "resourcedetection" => "write its results in OTLP's `resource.attributes`, or as labels",
+        _ => "send to a collector that has it",
     };
     report.lost(place, advice);
 }
@@ -96,7 +98,7 @@ pub(super) fn report_processor(kind: &str, place: &str, report: &mut Report) {
 pub(super) fn report_rest(place: &str, rest: &Mapping, report: &mut Report) {
     for Entry { key, node, .. } in rest.entries() {
         let what = format!("{place}: `{key}`");
-        let is_off = as_text(node.child("enabled").unwrap_or(node)) == Some("false");
+        let is_off = is(node.child("enabled").or(Some(node)), false);
         if NOT_NEEDED.split_whitespace().any(|known| known == key) {
             report.not_needed(&what);
         } else if !is_off && !key.starts_with("unconverted_") && !matches!(node.value, Value::Null)
@@ -107,7 +109,7 @@ pub(super) fn report_rest(place: &str, rest: &Mapping, report: &mut Report) {
 }
 
 /// A rule that adds a label to the series that lack it. The value may have variables.
-pub(super) fn default_label(label: &Entry) -> Node {
+fn default_label(label: &Entry) -> Node {
     let rule = matching(&label.key, "").with("target_label", text(&label.key));
     rule.with("replacement", label.node.clone()).into_node()
 }
@@ -136,8 +138,15 @@ impl Exporter<'_> {
     pub(super) fn convert(mut self, auth: Option<(&str, Mapping)>, report: &mut Report) -> Mapping {
         let protocol = protocol(self.kind).expect("BUG: an exporter has no protocol");
         let (mut endpoint, mut tls) = (Mapping::default(), self.settings.take_mapping("tls"));
-        let is_insecure = tls.take_text("insecure").is_some_and(|flag| flag == "true");
-        endpoint.set("url", text(&self.url(protocol, is_insecure, report)));
+        // An authority turns TLS on whatever `insecure` says.
+        let has_authority = tls.get("ca_file").or(tls.get("ca_pem")).is_some();
+        let insecure = tls.take("insecure").or(self.settings.take("insecure"));
+        let insecure = insecure.filter(|_| !has_authority);
+        let url = self.url(protocol, insecure.unwrap_or(text("false")), &mut endpoint);
+        endpoint.set("url", text(&url));
+        if self.settings.take_text("balancer_name").as_deref() == Some("pick_first") {
+            endpoint.set("round_robin_dns", text("false"));
+        }
         let compression = self.settings.take_text("compression");
         if protocol == "remote_write" {
             self.convert_names(&mut endpoint, report);
@@ -149,12 +158,11 @@ impl Exporter<'_> {
                 Some("zstd") => endpoint.set("compression", text("zstd")),
                 Some(_) => report.note(self.place, "gzip replaces its `compression`"),
             }
-            let note = "a resource gets no `server.*`, `url.scheme` or `k8s.*` attributes";
-            report.note("OTLP", note);
+            endpoint.set("resource", Mapping::default().into_node());
         }
         endpoint.set("send_exemplars", text("true"));
         move_keys(EXPORTER, &mut self.settings, &mut endpoint);
-        self.convert_headers(&mut endpoint, report);
+        self.convert_headers(&mut endpoint);
         self.convert_tls(tls, &["tls_config"], &mut endpoint, report);
         if let Some((kind, settings)) = auth {
             self.convert_auth(kind, settings, &mut endpoint, report);
@@ -163,7 +171,7 @@ impl Exporter<'_> {
         endpoint
     }
 
-    fn url(&mut self, protocol: &str, is_insecure: bool, report: &mut Report) -> String {
+    fn url(&mut self, protocol: &str, insecure: Node, endpoint: &mut Mapping) -> String {
         let given = self.settings.take_text("endpoint").unwrap_or_default();
         if protocol == "otlp/http" {
             let usual = || format!("{}/v1/metrics", given.trim_end_matches('/'));
@@ -173,9 +181,11 @@ impl Exporter<'_> {
         if protocol == "remote_write" || given.starts_with("https://") {
             return given;
         }
-        if !given.ends_with(|last: char| last.is_ascii_digit()) {
-            let note = "`url` takes its `endpoint` for a host and port, without a scheme";
-            report.note(self.place, note);
+        let [is_insecure, is_secure] = [true, false].map(|value| is(Some(&insecure), value));
+        // A variable may hold the scheme, or decide it.
+        if !given.starts_with(|c: char| c.is_ascii() && c != '$') || is_insecure == is_secure {
+            endpoint.set("plaintext", insecure);
+            return given;
         }
         // For gRPC, `http://` alone does not turn TLS off.
         let address = given
@@ -196,41 +206,41 @@ impl Exporter<'_> {
         }
         endpoint.append("write_relabel_configs", rules);
         endpoint.set("send_native_histograms", text("true"));
-        self.settings.take("add_metric_suffixes");
-        let note = "names get no suffixes, and no `target_info` is added";
-        report.note(self.place, note);
+        let usual = match is(self.settings.take("add_metric_suffixes").as_ref(), false) {
+            true => text("UnderscoreEscapingWithoutSuffixes"),
+            false => text("UnderscoreEscapingWithSuffixes"),
+        };
+        let given = self.settings.take("translation_strategy");
+        endpoint.set("translation_strategy", given.unwrap_or(usual));
+        report.note(self.place, "no `target_info` is added to what is scraped");
     }
 
-    fn convert_headers(&mut self, endpoint: &mut Mapping, report: &mut Report) {
+    fn convert_headers(&mut self, endpoint: &mut Mapping) {
         let Some(given) = self.settings.take("headers") else {
             return;
         };
-        let of_list = || {
-            super::tree::items(given.clone())
-                .iter()
-                .try_fold(Mapping::default(), |all, pair| {
-                    Some(all.with(as_text(pair.child("name")?)?, pair.child("value")?.clone()))
-                })
-        };
-        let Some(headers) = Mapping::of(&given).or_else(of_list) else {
-            return endpoint.mark_unconverted("headers", given);
-        };
-        for Entry { key, node, .. } in headers.entries() {
-            let words = as_text(node).and_then(|it| it.split_once(' '));
-            match (key.to_ascii_lowercase().as_str(), words) {
-                ("authorization", Some((scheme, secret)))
-                    if !scheme.eq_ignore_ascii_case("basic") =>
-                {
-                    endpoint.set_path(&["authorization", "type"], text(scheme));
-                    endpoint.set_path(&["authorization", "credentials"], text(secret));
-                }
-                ("authorization", _) => {
-                    let advice =
-                        "write the header `Authorization` as `basic_auth` or `authorization`";
-                    report.lost(self.place, advice);
-                    endpoint.mark_unconverted("authorization", node.clone());
-                }
-                _ => endpoint.set_path(&["headers", key], node.clone()),
+        let mut headers = Vec::new();
+        for one in items(given.clone()) {
+            match (
+                Mapping::of(&one),
+                one.child("name").and_then(as_text),
+                one.child("value"),
+            ) {
+                (_, Some(name), Some(value)) => headers.push((name.to_owned(), value.clone())),
+                (Some(all), ..) => headers.extend(
+                    all.entries()
+                        .iter()
+                        .map(|it| (it.key.clone(), it.node.clone())),
+                ),
+                _ => return endpoint.mark_unconverted("headers", given),
+            }
+        }
+        for (name, value) in headers {
+            let token = as_text(&value).and_then(|it| it.strip_prefix("Bearer "));
+            match (name.eq_ignore_ascii_case("authorization"), token) {
+                (true, Some(it)) => endpoint.set_path(&["authorization", "credentials"], text(it)),
+                (true, None) => endpoint.set("authorization_header", value),
+                _ => endpoint.set_path(&["headers", &name], value),
             }
         }
     }
@@ -257,6 +267,9 @@ impl Exporter<'_> {
             "bearertokenauth" | "bearer" => BEARER,
             "oauth2client" | "oauth2" => OAUTH2,
             "sigv4auth" | "sigv4" => SIGV4,
+            "googleclientauth" if auth.entries().is_empty() => {
+                return to.set("google_iam", auth.into_node());
+            }
             _ => {
                 report.lost(&place, "there is no equivalent");
                 return to.mark_unconverted("auth", text(kind));

@@ -28,6 +28,13 @@ pub(super) fn as_text(node: &Node) -> Option<&str> {
     }
 }
 
+/// Whether a node is this truth value, in any of its spellings.
+pub(super) fn is(node: Option<&Node>, value: bool) -> bool {
+    let text = node.and_then(as_text).unwrap_or_default();
+    let words = [["false", "no", "off"], ["true", "yes", "on"]][usize::from(value)];
+    words.contains(&&*text.to_lowercase())
+}
+
 /// The items of a list. Any other value counts as a list of one, so that it is not lost.
 pub(super) fn items(node: Node) -> Vec<Node> {
     match node.value {
@@ -65,6 +72,10 @@ impl Mapping {
 
     pub(super) fn list(&self, key: &str) -> Vec<Node> {
         self.get(key).cloned().map(items).unwrap_or_default()
+    }
+
+    pub(super) fn texts(&self, key: &str) -> Vec<String> {
+        Vec::from_iter(self.list(key).iter().filter_map(as_text).map(String::from))
     }
 
     pub(super) fn take(&mut self, key: &str) -> Option<Node> {

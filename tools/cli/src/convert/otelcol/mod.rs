@@ -1,104 +1,178 @@
 //! Converts the pipelines of an OpenTelemetry Collector that begin with a `prometheus` receiver.
 
+mod allocator;
+mod documents;
+mod processors;
 mod variables;
 
 use super::alloy::guards::{self, ROUTE_LABEL};
-use super::otel_parts::{self, Exporter, default_label};
-use super::read_file;
+use super::otel_parts::{self, Exporter};
 use super::report::Report;
-use super::tree::{Mapping, as_text, set_label, text};
-use crate::advice::Format;
-use ringscrape_config::parse_with_references;
+use super::tree::{Mapping, as_text, is, matching, set_label, text};
+use documents::Collector;
+use processors::Changes;
 use ringscrape_config::yaml::Node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const COLLECTOR: &str = "the collector";
+const RULES: &str = "write_relabel_configs";
+const ADDRESS: &str = "server.address";
+const START: &str = "process_start_time_seconds";
+/// The hosts that get no `server.address` in the collector.
+const LOCAL_HOSTS: &str = r"localhost|127\.[\d.]+|0\.0\.0\.0|::1?";
 
-/// The receivers whose samples each exporter gets.
-type Routes = BTreeMap<String, BTreeSet<String>>;
+/// An exporter, and the processors before it.
+type Way = (String, Vec<String>);
+/// The receivers whose samples go each way.
+type Routes = BTreeMap<Way, BTreeSet<String>>;
 
 pub(super) fn convert(path: &Path, report: &mut Report) -> Result<Mapping, String> {
-    let file = read(path)?;
-    let routes = routes(&file, report);
-    let receivers = BTreeSet::from_iter(routes.values().flatten());
-    let is_routed = routes.values().any(|own| own.len() < receivers.len());
-    let component = |section: &str, id: &str| {
-        let found = file.mapping(section).get(id).and_then(Mapping::of);
-        found.ok_or_else(|| format!("{}: `{section}` has no mapping `{id}`", path.display()))
+    let mut all = documents::read(path)?;
+    all.iter_mut().for_each(Collector::add_defaults);
+    let scrapes = |one: &&Collector| !routes(&one.file, &mut Report::default()).is_empty();
+    if all.iter().filter(scrapes).count() > 1 {
+        report.lost("further collectors", "give each a file of its own");
+    }
+    let config = match all.iter().find(scrapes).or(all.first()) {
+        Some(collector) => convert_one(collector, report),
+        None => Err("it has no `service.pipelines`: give the collector's whole file".to_owned()),
     };
-    let mut config = Mapping::default();
-    for id in &receivers {
-        let mut own = receiver(id, component("receivers", id)?, report);
-        if receivers.len() == 1 {
-            config = own;
-            break;
-        }
-        let global = own.take_mapping("global");
-        let mark = is_routed.then(|| set_label(Mapping::default(), ROUTE_LABEL, id));
-        own.change_each("scrape_configs", |job| {
-            inherit(job, &global);
-            job.append("relabel_configs", Vec::from_iter(mark.clone()));
-        });
-        config.append("scrape_configs", own.take_list("scrape_configs"));
-        otel_parts::report_rest(&format!("receiver {id}"), &own, report);
-    }
-    for (id, own) in &routes {
-        let mut settings = component("exporters", id)?;
-        let auth = settings.take_mapping("auth");
-        let auth = auth
-            .text("authenticator")
-            .map(|id| Ok::<_, String>((kind(id), component("extensions", id)?)));
-        let exporter = Exporter {
-            kind: kind(id),
-            place: &format!("exporter {id}"),
-            settings,
-        };
-        let mut endpoint = exporter
-            .convert(auth.transpose()?, report)
-            .with("name", text(id));
-        let marks = Vec::from_iter(own.iter().map(String::as_str));
-        let mut rules =
-            Vec::from_iter((own.len() < receivers.len()).then(|| guards::select(&marks)));
-        rules.extend(is_routed.then(|| set_label(Mapping::default(), ROUTE_LABEL, "")));
-        rules.extend(endpoint.take_list("write_relabel_configs"));
-        endpoint.append("write_relabel_configs", rules);
-        config.append("remote_write", vec![endpoint.into_node()]);
-    }
-    if routes.is_empty() {
-        let reason = "none leads from a `prometheus` receiver to OTLP or remote write";
-        report.lost("pipelines", reason);
-    }
-    let mut config = config.into_node();
+    let mut config = config.map_err(|error| format!("{}: {error}", path.display()))?;
     variables::rewrite(&mut config, "", report);
     Ok(Mapping::of(&config).unwrap_or_default())
 }
 
-/// Reads a collector's file, or the one in the Operator's resource or the chart's values.
-fn read(path: &Path) -> Result<Mapping, String> {
-    if let Some(format) = Format::of(path).filter(|format| *format != Format::Collector) {
-        return Err(format.advice(path));
+fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, String> {
+    collector.report_additions(report);
+    let (file, routes) = (&collector.file, routes(&collector.file, report));
+    let receivers = BTreeSet::from_iter(routes.values().flatten());
+    let allocator = collector.holder.mapping("targetAllocator");
+    let has_allocator = is(allocator.get("enabled"), true);
+    let (mut config, mut objects) = (Mapping::default(), allocator.mapping("prometheusCR"));
+    if has_allocator && is(objects.take("enabled").as_ref(), true) {
+        let is_alpha = collector.object.text("apiVersion") == Some("opentelemetry.io/v1alpha1");
+        allocator::convert(objects, is_alpha, &mut config, report);
     }
-    let shown = path.display();
-    let parse = |text: &str, part: &str| {
-        parse_with_references(text).map_err(|(at, message)| {
-            format!(
-                "{shown}{part}:{}:{}: not YAML: {message}",
-                at.line, at.column
-            )
-        })
+    if has_allocator {
+        report.note(
+            "`targetAllocator`",
+            "give several replicas --cluster.enabled",
+        );
+    }
+    // The allocator serves the receiver `prometheus`, and its objects' jobs cannot be marked.
+    let is_marked = |id: &&str| receivers.len() > 1 && *id != "prometheus";
+    let mark = |id| Some(id).filter(is_marked).unwrap_or("");
+    let mut labelling = Vec::new();
+    for id in &receivers {
+        let settings = component(file, "receivers", id, report)?;
+        let mut own = receiver(id, settings, has_allocator, report);
+        let mut global = own.mapping("global");
+        // Unlike in Prometheus, these replace a series' own labels.
+        for label in global.mapping("external_labels").entries() {
+            let rule = matching(ROUTE_LABEL, mark(id)).with("target_label", text(&label.key));
+            labelling.push(rule.with("replacement", label.node.clone()).into_node());
+        }
+        if receivers.len() == 1 && config.entries().is_empty() {
+            config = own;
+            break;
+        }
+        own.take("global");
+        global.set_default("scrape_interval", "1m");
+        let rule = is_marked(&id.as_str()).then(|| set_label(Mapping::default(), ROUTE_LABEL, id));
+        own.change_each("scrape_configs", |job| {
+            inherit(job, &global);
+            job.append("relabel_configs", Vec::from_iter(rule.clone()));
+        });
+        config.append("scrape_configs", own.take_list("scrape_configs"));
+        otel_parts::report_rest(&format!("receiver {id}"), &own, report);
+    }
+    let fallback = text("PrometheusText0.0.4");
+    config.set_path(&["global", "fallback_scrape_protocol"], fallback);
+    labelling.extend((receivers.len() > 1).then(|| set_label(Mapping::default(), ROUTE_LABEL, "")));
+    for (way @ (id, processors), own) in &routes {
+        let mut endpoint = endpoint(file, way, report)?;
+        let is_shared = routes.keys().filter(|other| other.0 == *id).count() > 1;
+        let after = processors.iter().filter(|_| is_shared);
+        let name = after.fold(id.clone(), |name, processor| name + "+" + processor);
+        let marks = Vec::from_iter(own.iter().map(|id| mark(id)));
+        let select = Vec::from_iter((own.len() < receivers.len()).then(|| guards::select(&marks)));
+        let rules = [select, labelling.clone(), endpoint.take_list(RULES)].concat();
+        endpoint.append(RULES, rules);
+        let endpoint = endpoint.with("name", text(&name)).into_node();
+        config.append("remote_write", vec![endpoint]);
+    }
+    if routes.is_empty() {
+        let reason = "none leads from a `prometheus` receiver to OTLP or remote write";
+        report.lost("pipelines", reason);
+    } else if config.list("scrape_configs").is_empty()
+        && (config
+            .get("kubernetes_monitors")
+            .or(config.get("scrape_config_files")))
+        .is_none()
+    {
+        report.lost(
+            "receivers",
+            "they have no jobs: add those that are kept elsewhere",
+        );
+    }
+    Ok(config.into_node())
+}
+
+fn component(file: &Mapping, part: &str, id: &str, report: &mut Report) -> Result<Mapping, String> {
+    let mut found = file.mapping(part).take(id);
+    (found.iter_mut()).for_each(|node| variables::settle(node, "config", report));
+    (found.as_ref().and_then(Mapping::of)).ok_or(format!("`{part}` has no mapping `{id}`"))
+}
+
+fn endpoint(
+    file: &Mapping,
+    (id, processors): &Way,
+    report: &mut Report,
+) -> Result<Mapping, String> {
+    let mut settings = component(file, "exporters", id, report)?;
+    let auth = settings.take_mapping("auth");
+    let auth = match auth.text("authenticator") {
+        Some(id) => Some((kind(id), component(file, "extensions", id, report)?)),
+        None => None,
     };
-    let root = parse(&read_file(path)?, "")?;
-    let held = root
-        .child("spec")
-        .unwrap_or(&root)
-        .child("config")
-        .unwrap_or(&root);
-    let held = as_text(held).map_or_else(|| Ok(held.clone()), |text| parse(text, ", `config`"))?;
-    let file = Mapping::of(&held).filter(|file| file.mapping("service").get("pipelines").is_some());
-    file.ok_or_else(|| {
-        format!("{shown} has no `service.pipelines`: give the collector's whole file")
-    })
+    let exporter = Exporter {
+        kind: kind(id),
+        place: &format!("exporter {id}"),
+        settings,
+    };
+    let (mut endpoint, mut changes) = (exporter.convert(auth, report), Changes::default());
+    let is_otlp = endpoint.get("protocol").is_some();
+    for id in processors {
+        // A chart may define the processor.
+        let mut own = component(file, "processors", id, report).unwrap_or_default();
+        if let Some(size) = own
+            .take("send_batch_max_size")
+            .filter(|it| as_text(it) != Some("0"))
+        {
+            endpoint.set_path(&["queue_config", "max_samples_per_send"], size);
+        }
+        if own.texts("detectors").iter().any(|one| one == "system") {
+            let note = "set HOSTNAME to the collector's `host.name`, the same on all nodes";
+            report.note(&format!("processor {id}"), note);
+        }
+        let has_start =
+            own.text("strategy") == Some("start_time_metric") && own.entries().len() == 1;
+        match changes.clone().and(kind(id), &own) {
+            Some(new) if is_otlp || new.resource.entries().is_empty() => changes = new,
+            _ if is_otlp && has_start => endpoint.append("start_time_metrics", vec![text(START)]),
+            _ => otel_parts::report_processor(kind(id), &format!("processor {id}"), report),
+        }
+    }
+    changes.rules.extend(endpoint.take_list(RULES));
+    endpoint.append(RULES, changes.rules);
+    if is_otlp {
+        let mut rules = vec![set_label(matching(ADDRESS, LOCAL_HOSTS), ADDRESS, "")];
+        rules.extend(changes.resource.take_list("relabel_configs"));
+        changes.resource.append("relabel_configs", rules);
+        endpoint.set("resource", changes.resource.into_node());
+    }
+    Ok(endpoint)
 }
 
 /// The type of the component `type/name`.
@@ -107,14 +181,14 @@ fn kind(id: &str) -> &str {
 }
 
 fn routes(file: &Mapping, report: &mut Report) -> Routes {
-    let mut routes = Routes::new();
-    for pipeline in file.mapping("service").mapping("pipelines").entries() {
+    let (mut routes, all) = (
+        Routes::new(),
+        component(file, "service", "pipelines", report),
+    );
+    for pipeline in all.unwrap_or_default().entries() {
         let parts = Mapping::of(&pipeline.node).unwrap_or_default();
-        let ids =
-            |key| Vec::from_iter(parts.list(key).iter().filter_map(as_text).map(String::from));
-        let (scraping, others): (Vec<_>, Vec<_>) = ids("receivers")
-            .into_iter()
-            .partition(|id| kind(id) == "prometheus");
+        let ids = parts.texts("receivers").into_iter();
+        let (scraping, others): (Vec<_>, Vec<_>) = ids.partition(|id| kind(id) == "prometheus");
         if scraping.is_empty() {
             report.stays(COLLECTOR, &format!("pipeline {}", pipeline.key));
             continue;
@@ -122,12 +196,10 @@ fn routes(file: &Mapping, report: &mut Report) -> Routes {
         for id in others {
             report.stays(COLLECTOR, &format!("receiver {id}"));
         }
-        for id in ids("processors") {
-            otel_parts::report_processor(kind(&id), &format!("processor {id}"), report);
-        }
-        for id in ids("exporters") {
+        for id in parts.texts("exporters") {
             if otel_parts::takes_exporter(kind(&id), &format!("exporter {id}"), report) {
-                routes.entry(id).or_default().extend(scraping.clone());
+                let way = (id, parts.texts("processors"));
+                routes.entry(way).or_default().extend(scraping.clone());
             }
         }
     }
@@ -135,20 +207,24 @@ fn routes(file: &Mapping, report: &mut Report) -> Routes {
 }
 
 /// Returns the receiver's Prometheus configuration.
-fn receiver(id: &str, mut settings: Mapping, report: &mut Report) -> Mapping {
+fn receiver(id: &str, mut settings: Mapping, has_allocator: bool, report: &mut Report) -> Mapping {
     let (place, mut config) = (format!("receiver {id}"), settings.take_mapping("config"));
-    if settings.take("target_allocator").is_some() {
+    if settings.take("target_allocator").is_some() && !(has_allocator && id == "prometheus") {
         let advice = "add its jobs to `scrape_configs`, and its selectors to `kubernetes_monitors`; \
                       let --cluster.enabled share the targets";
         report.lost(&format!("{place}: `target_allocator`"), advice);
+    }
+    settings.take("start_time_metric_regex");
+    if is(settings.take("use_start_time_metric").as_ref(), true) {
+        report.lost(
+            &format!("{place}: start times"),
+            "set OTLP's `start_time_metrics`",
+        );
     }
     if let Some(flag) = settings.take("report_extra_scrape_metrics") {
         config.set_path(&["global", "extra_scrape_metrics"], flag);
     }
     otel_parts::report_rest(&place, &settings, report);
-    config.change_each("scrape_configs", |job| {
-        job.set_default("fallback_scrape_protocol", "PrometheusText0.0.4");
-    });
     config
 }
 
@@ -158,14 +234,7 @@ fn inherit(job: &mut Mapping, global: &Mapping) {
     for entry in global.entries() {
         let interval_ms = job.get("scrape_interval").and_then(ms);
         match entry.key.as_str() {
-            "evaluation_interval" => {}
-            "external_labels" => {
-                let labels = global.mapping("external_labels");
-                job.append(
-                    "relabel_configs",
-                    labels.entries().iter().map(default_label).collect(),
-                );
-            }
+            "evaluation_interval" | "external_labels" => {}
             key if job.get(key).is_some() => {}
             "scrape_timeout" if interval_ms.is_some() && ms(&entry.node) > interval_ms => {
                 job.set(

@@ -2,7 +2,57 @@
 
 use crate::convert::EXPAND_ENV;
 use crate::convert::report::Report;
+use crate::convert::tree::{absolute, as_text, text};
+use ringscrape_config::parse_with_references;
 use ringscrape_config::yaml::{Node, Value};
+
+/// The keys whose values decide the form of the new file, which is parsed before it is expanded.
+const OF_FORM: &str = "config scrape_configs static_configs targets labels external_labels headers \
+    receivers processors exporters detectors enabled override add_metric_suffixes min_version \
+    max_version authenticator action compression balancer_name";
+/// The keys that have a twin ending in `_file`.
+const WITH_FILE: [&str; 4] = ["username", "password", "credentials", "client_secret"];
+
+/// Replaces the references that cannot wait until the new file is read, with values from this
+/// process' environment or from files.
+pub(super) fn settle(node: &mut Node, key: &str, report: &mut Report) {
+    let is_of_form = OF_FORM.split_whitespace().any(|known| known == key);
+    match &mut node.value {
+        Value::Text(text) if is_of_form && text.starts_with("${") => {
+            match value_now(text).map(|it| parse_with_references(&it)) {
+                Some(Ok(new)) => {
+                    report.note(&format!("`{key}`"), "its present value is written out");
+                    *node = new;
+                }
+                _ => report.lost(&format!("`{key}`"), "give `convert` its variable or file"),
+            }
+        }
+        Value::Text(_) | Value::Null => {}
+        Value::List(items) => {
+            let key = if key == "targets" { "" } else { key };
+            items.iter_mut().for_each(|item| settle(item, key, report));
+        }
+        Value::Map(entries) => {
+            for entry in entries {
+                entry.key = value_now(&entry.key).unwrap_or_else(|| entry.key.clone());
+                if entry.key.contains("${") {
+                    report.lost(&format!("a key in `{key}`"), "write the variable's value");
+                }
+                settle(&mut entry.node, &entry.key, report);
+            }
+        }
+    }
+}
+
+fn value_now(text: &str) -> Option<String> {
+    let inner = text.strip_prefix("${")?.strip_suffix('}')?;
+    if let Some(path) = inner.strip_prefix("file:") {
+        return crate::convert::read_file(path.as_ref()).ok();
+    }
+    let (name, default) = inner.split_once(":-").unzip();
+    let value = std::env::var(name.unwrap_or(inner).trim_start_matches("env:"));
+    value.ok().or(default.map(String::from))
+}
 
 /// Rewrites all texts in `node`, which is the value of `key`.
 pub(super) fn rewrite(node: &mut Node, key: &str, report: &mut Report) {
@@ -12,6 +62,13 @@ pub(super) fn rewrite(node: &mut Node, key: &str, report: &mut Report) {
         Value::List(items) => items.iter_mut().for_each(|item| rewrite(item, key, report)),
         Value::Map(entries) => {
             for entry in entries {
+                let path = as_text(&entry.node).and_then(|it| it.strip_prefix("${file:"));
+                if let Some(path) = path.and_then(|it| it.strip_suffix('}'))
+                    && WITH_FILE.contains(&&*entry.key)
+                {
+                    entry.node = absolute(text(path));
+                    entry.key += "_file";
+                }
                 let key = if key == "external_labels" {
                     key
                 } else {
@@ -24,8 +81,23 @@ pub(super) fn rewrite(node: &mut Node, key: &str, report: &mut Report) {
 }
 
 fn rewritten(mut rest: &str, key: &str, report: &mut Report) -> String {
+    if rest.contains("{{") {
+        report.lost(&format!("`{key}`"), "it is a template: fill it in first");
+    }
     let mut text = String::new();
     while let Some((before, after)) = rest.split_once('$') {
+        let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        let name = after.split(|c| !is_word(c)).next().unwrap_or_default();
+        let is_upper = name.starts_with(char::is_uppercase) && !name.contains(char::is_lowercase);
+        if is_upper && !before.ends_with(is_word) {
+            report.note(
+                &format!("`{key}`"),
+                "`$VAR` is expanded, as by old collectors",
+            );
+            text.extend([before, "${", name, "}"]);
+            rest = &after[name.len()..];
+            continue;
+        }
         let (new, used) = match after.as_bytes() {
             [b'$', ..] if key == "external_labels" => ("$$", 1),
             [b'$', b'{', first, ..] if !first.is_ascii_digit() => {
