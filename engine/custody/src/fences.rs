@@ -197,8 +197,15 @@ impl SavedFences {
         found.map(|(node, _)| node.as_str())
     }
 
+    /// Whether those of the `fences` that wait for `source` are saved as they are.
+    pub(crate) fn is_current_for(&self, source: &Source, fences: &[Fence]) -> bool {
+        let saved = self.0.get(&source.node).into_iter().flatten();
+        let present = Self::of(fences.iter().filter(|one| one.source == *source));
+        (saved.filter(|one| one.log == source.log)).eq(present.0.values().flatten())
+    }
+
     /// Leaves out the fences whose position is not known yet.
-    pub(crate) fn of(fences: &[Fence]) -> Self {
+    pub(crate) fn of<'a>(fences: impl IntoIterator<Item = &'a Fence>) -> Self {
         let mut file = Self::default();
         for fence in fences {
             let Some(from) = &fence.from else {

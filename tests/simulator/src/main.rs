@@ -11,6 +11,10 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+/// The system's allocator would take a fifth of a long drill's time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const EXAMPLES: &str = "\
 Examples:
   50 nodes, joins, leaves, crashes, restarts, costs:    --nodes 50 --rounds 8 --costs

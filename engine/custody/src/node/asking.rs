@@ -270,7 +270,11 @@ impl Custody {
             (one.unanswered_since_ms).is_some_and(|at_ms| at_ms < now.unix_ms - GONE_MS)
         };
         self.give_up(&id, is_gone, "the node has been silent for a week");
-        self.save(&id);
+        // Comparing all fences after each round would take time with the square of their number.
+        let saved = (self.logs.get(&id)).and_then(|log| Some((log.saved.as_ref()?, &log.fences)));
+        if !saved.is_some_and(|(saved, fences)| saved.is_current_for(&source, fences)) {
+            self.save(&id);
+        }
         let Some(log) = self.logs.get_mut(&id) else {
             return;
         };

@@ -276,6 +276,13 @@ impl Custody {
         long.map(|one| one.source.node.clone()).collect()
     }
 
+    /// The log for which the fence with this number waits.
+    #[doc(hidden)]
+    pub fn source_of(&self, number: u64) -> Option<&Source> {
+        let found = self.all_fences().find(|one| one.number == number);
+        found.map(|one| &one.source)
+    }
+
     /// Whether samples have been waiting for a while. The node may then make no requests, so it
     /// must probe its receivers: the peer that it waits for may need it as a relay, and fences
     /// stay closed for as long as a receiver seems to be down.

@@ -28,6 +28,8 @@ pub(super) struct Errands {
     asked: BTreeMap<Ticket, (Ms, Reply)>,
     /// The questions of peers, each with who asked it under which ticket.
     askers: BTreeMap<Ticket, (Process, Ticket)>,
+    /// For the story: what each fence was last said to wait for.
+    told: BTreeMap<u64, Arc<[String]>>,
 }
 
 enum Input {
@@ -338,7 +340,8 @@ impl Drill {
     /// Notes the effects that change something.
     fn tell_story(&mut self, id: NodeId, effect: &Effect) {
         match effect {
-            Effect::SaveFences(_, log, fences) if self.story.is_some() => {
+            _ if self.story.is_none() => {}
+            Effect::SaveFences(_, log, fences) => {
                 let file = serde_json::json!(fences);
                 let counts = file.as_object().into_iter().flatten();
                 let counts = counts.map(|(node, all)| (node, all.as_array().map_or(0, Vec::len)));
@@ -347,7 +350,8 @@ impl Drill {
             }
             Effect::AskShards(_, log, ShardQuestion::Hold { fence, targets, .. }) => {
                 let keys = Vec::from_iter(targets.iter().flat_map(|keys| keys.iter()));
-                self.note(id, format_args!("closes {fence} in {log:?} for {keys:x?}"));
+                let source = self.nodes[id].custody.source_of(*fence).cloned();
+                self.note(id, format_args!("closes {fence} in {log:?} behind {source:?} for {keys:x?}"));
             }
             Effect::Copy {
                 log,
@@ -355,9 +359,13 @@ impl Drill {
                 id: as_id,
                 ..
             } => self.note(id, format_args!("copies {log:?} to {node} as {as_id}")),
-            Effect::Release { lacking, .. } if !lacking.is_empty() => {}
+            Effect::Release { log, fence, lacking } => {
+                let node = &mut self.nodes[id];
+                if node.errands.told.insert(*fence, lacking.clone()).as_ref() != Some(lacking) {
+                    self.note(id, format_args!("opens {fence} in {log:?} but for {lacking:?}"));
+                }
+            }
             Effect::Finished(_, Reply::Marks(_))
-            | Effect::Release { .. }
             | Effect::Tell(..)
             | Effect::Note(_) => {
                 self.note(id, format_args!("{effect:?}"));
