@@ -367,3 +367,29 @@ fn a_series_that_stays_out_of_order_does_not_use_up_the_credit_for_searches() {
     simulate(3_584, true).expect("everything arrives");
     simulate(7_325_587_518_021_826_961, true).expect("everything arrives");
 }
+
+#[test]
+fn records_that_were_overtaken_take_no_others_along() {
+    for seed in 0..8 {
+        let mut world = World::new(Rng(seed), [4; 37].into_iter(), 1 << 20);
+        // Another node has sent most targets for 20 rounds.
+        let until_ms = world.now_ms as i64 + 205_000;
+        world.scrape_all(24, 0);
+        for target in (0..37).filter(|target| seed % 2 == 0 || target % 18 != 17) {
+            for series in (0..4).map(|index| series_of(target, index)) {
+                world
+                    .logged
+                    .get_mut(&series)
+                    .unwrap()
+                    .splice(..20, [(until_ms, 0)]);
+                world.receiver.stored.insert(series, vec![(until_ms, 0)]);
+            }
+        }
+        world.finish();
+        assert_eq!(
+            samples(&world.receiver.stored),
+            samples(&world.logged),
+            "{seed}"
+        );
+    }
+}

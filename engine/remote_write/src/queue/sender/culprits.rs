@@ -2,10 +2,11 @@
 //!
 //! A receiver that refuses a metric or a kind of metric does so for all targets.
 
-use crate::queue::batch::Series;
+use crate::queue::batch::{Payload, RecordSlice, Series};
 use ahash::AHashSet;
 
 const NAMES_MAX: usize = 4_096;
+const TARGETS_MAX: usize = 200_000;
 /// After this many culprits in a row, all series of their kind are expected to fail.
 const STREAK: u32 = 16;
 
@@ -19,6 +20,10 @@ pub(super) struct Culprits {
     streak: u32,
     /// The label hashes of the series that were out of order. Another sender may be far ahead.
     late: AHashSet<u64>,
+    /// The targets that were out of order alone, and have had nothing accepted since.
+    late_targets: AHashSet<u64>,
+    /// The time of the newest scrape that was refused so.
+    late_until_ms: i64,
 }
 
 impl Culprits {
@@ -36,6 +41,39 @@ impl Culprits {
             self.late.clear();
         }
         self.late.insert(hash);
+    }
+
+    /// Notes that a request with nothing but this record was out of order.
+    pub(super) fn add_late_record(&mut self, record: &RecordSlice) {
+        if self.late_targets.len() >= TARGETS_MAX {
+            self.late_targets.clear();
+        }
+        self.late_targets.insert(record.target);
+        self.late_until_ms = self.late_until_ms.max(record.timestamp_ms);
+    }
+
+    pub(super) fn note_in_order(&mut self, payload: &Payload) {
+        if !self.late_targets.is_empty() {
+            for record in &payload.slices {
+                self.late_targets.remove(&record.target);
+            }
+        }
+    }
+
+    /// Whether the series or its target is known to be out of order.
+    pub(super) fn is_late(&self, series: &Series) -> bool {
+        self.late_targets.contains(&series.record.target) || self.late.contains(&series.hash)
+    }
+
+    /// Marks the series of the newest record, if that may be the first that is in order again. What
+    /// another node has overtaken ends at about the same time for all targets.
+    pub(super) fn newest_untried(&self, all: &[Series]) -> Option<Vec<bool>> {
+        let newest = all
+            .iter()
+            .map(|one| one.record)
+            .max_by_key(|it| it.timestamp_ms);
+        let newest = newest.filter(|it| it.timestamp_ms > self.late_until_ms)?;
+        dividing(all, |one| one.record.position == newest.position)
     }
 
     /// Says of each series whether it has not been out of order, if that divides them.

@@ -83,6 +83,7 @@ impl Sender {
     pub(super) fn taken(&mut self, payload: &Payload) {
         let flow = &mut *self.flow;
         flow.budget.note_taken();
+        flow.culprits.note_in_order(payload);
         if flow.refusals.concern(payload) || payload.history.is_searched() {
             let all = payload.list();
             flow.culprits.note_accepted(&all);
@@ -161,12 +162,15 @@ impl Sender {
         // order before, or a target that may be sound.
         let targets = payload.targets();
         let has_sound_target = targets.len() > 1
-            && cause == Cause::Refused
             && !is_in_vain
             && !budget.is_full()
-            && targets
-                .iter()
-                .any(|key| self.flow.refusals.could_add_target(*key));
+            && match cause {
+                Cause::Refused => {
+                    (targets.iter()).any(|key| self.flow.refusals.could_add_target(*key))
+                }
+                Cause::OutOfOrder => !all.iter().all(|one| self.flow.culprits.is_late(one)),
+                _ => false,
+            };
         let is_free = has_sound_target
             || (are_unlike.is_some()
                 && (cause == Cause::OutOfOrder || all.iter().any(|one| one.kind != all[0].kind)));
@@ -204,7 +208,9 @@ impl Sender {
         if may_drop && is_last_step {
             self.flow.note_progress(now);
             let has_many = self.flow.window.get(sequence).found.len() >= FOUND_MANY;
-            if is_saving || (are_suspects && (is_in_vain || has_many)) || !self.spare_some(sequence)
+            if is_saving
+                || (are_suspects && (is_in_vain || has_many))
+                || !self.spare_some(sequence, &all, cause)
             {
                 if !are_suspects && !is_spent {
                     self.expect_more_refusals(sequence);
@@ -242,7 +248,7 @@ impl Sender {
 
     /// Splits a payload that is about to be dropped, if it has more than Prometheus would lose:
     /// more samples than a plain request, or newer records, in which the fault may have ended.
-    fn spare_some(&mut self, sequence: u64) -> bool {
+    fn spare_some(&mut self, sequence: u64, all: &[Series], cause: Cause) -> bool {
         let (payload, plain) = (
             &self.flow.window.get(sequence).payloads[0],
             self.flow.size.plain(),
@@ -251,7 +257,10 @@ impl Sender {
             self.split_into_rounds(sequence);
             return true;
         }
-        let are_first = Vec::from_iter((0..payload.series).map(|index| index < plain));
+        let are_first = match self.flow.culprits.newest_untried(all) {
+            Some(newest) if cause == Cause::OutOfOrder && payload.series <= plain => newest,
+            _ => Vec::from_iter((0..payload.series).map(|index| index < plain)),
+        };
         self.split_first(sequence, &are_first)
     }
 
@@ -311,6 +320,9 @@ impl Sender {
             if is_narrow || refusals.is_suspect(series) {
                 refusals.suspect(series, now.monotonic_ms);
             }
+        }
+        if let (Cause::OutOfOrder, [record]) = (cause, &payload.slices[..]) {
+            flow.culprits.add_late_record(record);
         }
         if is_late && all.len() == 1 {
             flow.culprits.add_late(all[0].hash);
