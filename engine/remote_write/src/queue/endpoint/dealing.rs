@@ -319,7 +319,12 @@ impl EndpointQueue {
         let count = self.tenants.len();
         self.tenants.retain(|one| {
             let is_recent = now.monotonic_ms < one.used_at_ms + IDLE_MS_MAX;
-            is_recent || one.in_flight > 0 || one.is_split() || one.newest().oldest().is_some()
+            let stays =
+                is_recent || one.in_flight > 0 || one.is_split() || one.newest().oldest().is_some();
+            if !stays {
+                self.in_step.withdraw(&one.id, now);
+            }
+            stays
         });
         if self.tenants.len() < count {
             let ids = self.tenants.iter().map(|one| one.id.clone());

@@ -41,6 +41,16 @@ fn receiver_of(endpoint: &Endpoint) -> u64 {
     hasher.digest()
 }
 
+impl InStep {
+    /// Ends the front of a tenant that the queue forgets. Others would go on waiting for it.
+    pub(super) fn withdraw(&self, tenant: &str, now: Now) {
+        if let Some(member) = &self.member {
+            let key = xxh3_64_with_seed(tenant.as_bytes(), self.receiver);
+            (member.fronts.lock()).tell((member.id, false), key, None, now);
+        }
+    }
+}
+
 impl EndpointQueue {
     /// Keeps the queue in step with the others in `fronts`, unless it has `fresh_first`. Its log
     /// has no unsent record from before `begin_ms`.
