@@ -201,10 +201,8 @@ scrape_configs:
         paged.remove(&format!("{outside} outside"));
         assert_eq!(paged, BTreeSet::new());
         self.wait("the status has no incident", || {
-            // A kill costs the last moment's samples, which the status shows for an hour.
             let text = self.ask("cluster status");
-            let mut incidents = text.lines().filter(|line| line.starts_with("! "));
-            incidents.all(|line| inside == "Down" && line == "! Samples were lost")
+            !text.lines().any(|line| line.starts_with("! "))
         });
     }
 
@@ -281,7 +279,6 @@ fn a_hung_disk() {
 fn a_lost_node() {
     isolated(|| {
         let Some(mut bed) = Bed::start() else { return };
-        bed.wait_minutes(1);
         bed.nodes[2].kill();
         list("inside.json", &bed.nodes[..2]);
         bed.wait_incident(["Down"; 2], &["c is dead"]);
@@ -290,7 +287,6 @@ fn a_lost_node() {
         bed.wait_over(["Down"; 2]);
 
         // This time it does not return.
-        bed.wait_minutes(1);
         bed.nodes[2].kill();
         list("inside.json", &bed.nodes[..2]);
         list("outside.json", &bed.nodes[..2]);

@@ -69,7 +69,10 @@ impl Resting {
             seen.insert(cursor.endpoint.clone(), (name.clone(), rounds));
             // After a healthy pause the next request may come at any moment.
             let is_stuck = rounds >= STUCK_ROUNDS && cursors.is_stalled(&cursor.endpoint);
-            if !(has_ended || is_stuck || before.iter().any(|mark| mark.name == name)) {
+            // So may a new run's first one, unless it has to repeat those of the last.
+            let stays = cursor.low_water < cursor.highest_sent
+                && before.iter().any(|mark| mark.name == name);
+            if !(has_ended || is_stuck || stays) {
                 continue;
             }
             let mut names = cursors.former(&cursor.endpoint);
@@ -93,6 +96,17 @@ impl Resting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clean_stop_does_not_vouch_for_the_next_run() {
+        let (at, mut cursors) = (Position::new, CursorSet::default());
+        cursors.configure(["e"], at(1, 0), 0);
+        cursors.advance("e", at(1, 10), at(1, 10));
+        Resting::new(&cursors, at(1, 0)).mark(&mut cursors, true);
+        assert_eq!(doubt_end(&cursors, "e", at(2, 0)), at(1, 0));
+        Resting::new(&cursors, at(2, 0)).mark(&mut cursors, false);
+        assert_eq!(doubt_end(&cursors, "e", at(3, 0)), at(3, 0));
+    }
 
     #[test]
     fn a_stuck_or_stopped_cursor_is_exact_but_for_the_doubt_that_a_kill_left() {
