@@ -169,6 +169,19 @@ impl Backlog {
         bytes_max: Option<u64>,
         oldest_ms: Option<i64>,
     ) -> Vec<(DeletionCause, u64)> {
+        self.retain_counting(bytes_max, oldest_ms, |this, segment, (from, to)| {
+            samples_between(&*this.storage, &this.dir, segment, from, to)
+        })
+    }
+
+    /// Like `retain`, but `count` tells what is lost between two offsets of a segment.
+    #[doc(hidden)]
+    pub fn retain_counting(
+        &mut self,
+        bytes_max: Option<u64>,
+        oldest_ms: Option<i64>,
+        count: impl Fn(&Self, u64, (u32, u32)) -> Result<u64, ReadError>,
+    ) -> Vec<(DeletionCause, u64)> {
         // Until the endpoints are configured, it is unknown which samples are unacknowledged, so
         // losses cannot be counted.
         let Some(low_water) = self.cursors.low_water(self.end) else {
@@ -186,9 +199,8 @@ impl Backlog {
         let mut lost = Vec::new();
         for deletion in &deletions {
             self.to_delete.push(deletion.segment);
-            if let Some((from, to)) = deletion.lost {
-                let counted =
-                    samples_between(&*self.storage, &self.dir, deletion.segment, from, to);
+            if let Some(offsets) = deletion.lost {
+                let counted = count(self, deletion.segment, offsets);
                 // An unreadable segment counts as entirely lost.
                 lost.push((deletion.cause, counted.unwrap_or(deletion.samples)));
             }

@@ -25,7 +25,7 @@ pub mod labels;
 pub mod survey;
 /// Lists the records of a segment file without decoding their values, and reports its damage.
 pub mod walk {
-    pub use crate::walk::{RecordHead, Walked, walk};
+    pub use crate::walk::{RecordHead, Walked, walk, walk_decoding};
 }
 
 /// Whether a record in `dir` has version 3, which the releases up to `f3ba5ddf` would skip.

@@ -2,7 +2,7 @@
 
 use crate::definition::{Route, Target};
 use crate::error::{Damage, DamageKind, ReadError};
-use crate::scrape::Position;
+use crate::scrape::{Position, Scrape};
 use crate::segment::file::{FrameError, SegmentFile};
 use crate::segment::load::Loader;
 use crate::segment::scan::scan_each;
@@ -63,6 +63,20 @@ pub fn walk(
     segment: u64,
     each: &mut dyn FnMut(&RecordHead),
 ) -> Result<Walked, ReadError> {
+    walk_decoding(storage, dir, segment, &mut |head, _| each(head))
+}
+
+/// Decodes a record, unless that is damaged or cannot be read.
+type Decode<'a> = &'a mut dyn FnMut() -> Option<Arc<Scrape>>;
+
+/// Like [`walk`], but `each` may have a record decoded.
+#[doc(hidden)]
+pub fn walk_decoding(
+    storage: &dyn Storage,
+    dir: &Path,
+    segment: u64,
+    each: &mut dyn FnMut(&RecordHead, Decode<'_>),
+) -> Result<Walked, ReadError> {
     let file = match SegmentFile::open(storage, dir, segment) {
         Ok(file) => file,
         Err(FrameError::Io(error)) => return Err(error),
@@ -78,16 +92,19 @@ pub fn walk(
             .target(&file, summary.references.target, len)
             .and_then(|target| Ok((target, loader.route(&file, summary.references.route, len)?)));
         match loaded {
-            Ok((target, route)) => each(&RecordHead {
-                position: at(offset),
-                end: at(end),
-                timestamp_ms: summary.timestamp_ms,
-                values: record.values.to_native(),
-                samples: summary.samples,
-                bytes: end - offset,
-                target,
-                route,
-            }),
+            Ok((target, route)) => each(
+                &RecordHead {
+                    position: at(offset),
+                    end: at(end),
+                    timestamp_ms: summary.timestamp_ms,
+                    values: record.values.to_native(),
+                    samples: summary.samples,
+                    bytes: end - offset,
+                    target,
+                    route,
+                },
+                &mut || loader.scrape(&file, offset, len, record).ok(),
+            ),
             Err(FrameError::Io(error)) => return Err(error),
             Err(FrameError::Damage(_)) => {
                 references.push(Damage::new(segment, offset..end, DamageKind::Reference))

@@ -361,6 +361,8 @@ impl Shard {
                 for poster in posters {
                     task::spawn(poster.run());
                 }
+                let endpoints = links.iter().map(|link| link.endpoint.clone());
+                self.log_tasks.driver().set_endpoints(endpoints.collect());
                 self.delivery.queue_endpoints(links);
                 // Later questions are about the new endpoints.
                 (self.delivery).apply_endpoints(&mut self.log.borrow_mut(), sending_now());

@@ -20,6 +20,7 @@ pub(crate) mod oversized;
 pub(crate) mod references;
 mod relabel;
 pub(crate) mod replica;
+pub(crate) mod share;
 pub(crate) mod spread;
 pub(crate) mod stamp;
 mod translation;

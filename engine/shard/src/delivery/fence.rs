@@ -24,6 +24,8 @@ pub(super) struct Fence {
     pub(super) live_from: Position,
     /// What lacked at the latest release.
     pub(super) lacking: Option<Vec<String>>,
+    /// Whether the present endpoints have had that release.
+    pub(super) is_applied: bool,
 }
 
 impl Fence {

@@ -240,6 +240,7 @@ impl Delivery {
         }
         log.cursors_mut().configure(identities, start, now.unix_ms);
         self.old_logs.set_endpoints(named.clone(), now.unix_ms);
+        (self.site.fences.values_mut()).for_each(|one| one.is_applied = false);
         let mut before = std::mem::take(&mut self.outlets);
         for ((link, named), continued) in links.into_iter().zip(named).zip(continued) {
             let identity = link.endpoint.identity.as_str();
@@ -481,7 +482,8 @@ impl Delivery {
 
     /// The next piece of blocking work on a log of an earlier shard count, if one is due.
     pub fn take_job(&mut self, log: &ShardLog, now: Now) -> Option<Job> {
-        self.old_logs.take_job(log, now)
+        let endpoints = self.outlets.iter().map(|one| one.endpoint.clone());
+        self.old_logs.take_job(log, endpoints, now)
     }
 
     /// Takes the result of a job. The live `log` counts what was damaged or deleted unsent.

@@ -42,6 +42,7 @@ impl Delivery {
             targets: targets.to_vec(),
             from: from.unwrap_or_default().to_vec(),
             lacking: None,
+            is_applied: false,
         };
         (self.outlets.iter_mut()).for_each(|outlet| outlet.hold(handover, &fence));
         self.site.fences.insert(handover, fence);
@@ -51,6 +52,11 @@ impl Delivery {
     /// Releases the records held back for a handover, for all endpoints and tenants except those in
     /// `lacking`, which still lack the previous owner's samples.
     pub fn release(&mut self, handover: u64, lacking: &[String], now: Now) {
+        // In an outage, the same answer comes for each fence again and again.
+        let is_known = |it: &Fence| it.is_applied && it.lacking.as_deref() == Some(lacking);
+        if self.site.fences.get(&handover).is_some_and(is_known) {
+            return;
+        }
         let oldest_ms = routing::oldest_in(lacking);
         for outlet in &mut self.outlets {
             if oldest_ms.is_some() {
@@ -63,7 +69,7 @@ impl Delivery {
         if lacking.is_empty() {
             self.site.fences.remove(&handover);
         } else if let Some(fence) = self.site.fences.get_mut(&handover) {
-            fence.lacking = Some(lacking.to_vec());
+            (fence.lacking, fence.is_applied) = (Some(lacking.to_vec()), true);
         }
         // The released samples have already been delayed.
         self.hurry(now);

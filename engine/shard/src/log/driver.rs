@@ -23,6 +23,7 @@ use super::gate::Gate;
 use super::pace::{LogState, Pace};
 use super::resting::Resting;
 use futures_util::future::join4;
+use ringscrape_config::Endpoint;
 use ringscrape_wal::caps::CapAlarms;
 use ringscrape_wal::log::{ShardLog, Write};
 use ringscrape_wal::scrape::Position;
@@ -65,6 +66,7 @@ struct Shared<D: Disk> {
     disk: D,
     log: Rc<RefCell<ShardLog>>,
     options: DriverOptions,
+    endpoints: RefCell<Vec<Arc<Endpoint>>>,
     /// The segment that is being written.
     current: RefCell<Option<OpenFile<D::File>>>,
     /// Finished segments that wait to be synced and closed.
@@ -138,6 +140,7 @@ impl<D: Disk> Driver<D> {
             disk,
             log,
             options,
+            endpoints: RefCell::default(),
             current: RefCell::new(None),
             closing: RefCell::new(VecDeque::new()),
             stop: Cell::new(false),
@@ -193,6 +196,12 @@ impl<D: Disk> Driver<D> {
     pub fn is_busy(&self) -> bool {
         let gates = [&self.0.writing, &self.0.syncing, &self.0.thin.gate];
         self.0.active.get() > 0 || gates.iter().any(|gate| gate.is_open())
+    }
+
+    /// Sets the endpoints, whose settings tell which of the deleted samples are lost.
+    #[doc(hidden)]
+    pub fn set_endpoints(&self, endpoints: Vec<Arc<Endpoint>>) {
+        self.0.endpoints.replace(endpoints);
     }
 
     /// Tells `run` to close the segment, write and sync everything, save the cursors and return.

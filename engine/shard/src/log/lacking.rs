@@ -1,56 +1,92 @@
 //! Counts the samples that are lost with a segment.
 //!
-//! One tenant or deferred series can keep a cursor in a segment whose other samples are long sent.
+//! One tenant, URL or deferred series can keep a segment whose other samples are long sent.
 
-use ringscrape_remote_write::internal::{deferred_in, is_unsent, may_be_held};
+use ringscrape_config::Endpoint;
+use ringscrape_remote_write::internal::{Share, deferred_in, is_unsent, may_be_held};
 use ringscrape_wal::cursor::{Cursor, CursorSet, Part};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::recovery::samples_between;
 use ringscrape_wal::storage::Storage;
-use ringscrape_wal::tools::walk::{RecordHead, walk};
+use ringscrape_wal::tools::walk::{RecordHead, walk_decoding};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The cursors that have not passed a segment.
-pub(super) struct Lacking {
+pub(crate) struct Lacking {
     segment: u64,
-    cursors: Vec<(Cursor, Vec<Part>)>,
+    all: Vec<Behind>,
+}
+
+struct Behind {
+    cursor: Cursor,
+    parts: Vec<Part>,
+    /// Set if the endpoint is one of several URLs.
+    share: Option<Share>,
+}
+
+impl Behind {
+    fn lacks(&self, head: &RecordHead) -> bool {
+        let Self { cursor, parts, .. } = self;
+        if parts.is_empty() {
+            return head.position >= cursor.low_water;
+        }
+        // Those counts are up to a second old. What was read since may have been deferred too.
+        let mut counts = parts.iter().filter(|part| part.name.contains("deferred "));
+        let by_cursor = head.position >= cursor.low_water.max(cursor.highest_sent);
+        is_unsent(parts, &head.target, head.position, by_cursor)
+            || may_be_held(parts, &head.target, head.position)
+            || counts.any(|part| head.position >= part.highest_sent)
+    }
 }
 
 impl Lacking {
-    pub(super) fn of(all: &CursorSet, segment: u64) -> Self {
-        let behind = all.holding().filter(|it| it.low_water.segment <= segment);
-        let cursors = Vec::from_iter(behind.map(|it| (it.clone(), all.parts(&it.endpoint))));
-        Self { segment, cursors }
+    pub(crate) fn of(cursors: &CursorSet, endpoints: &[Arc<Endpoint>], segment: u64) -> Self {
+        let describe = |cursor: &Cursor| {
+            let own = endpoints.iter().find(|it| *it.identity == *cursor.endpoint);
+            let url = own.filter(|it| it.routing().spread.is_some());
+            Behind {
+                cursor: cursor.clone(),
+                parts: cursors.parts(&cursor.endpoint),
+                share: url.map(|it| Share::new(it, &cursors.inheritance(&cursor.endpoint))),
+            }
+        };
+        let behind = cursors
+            .holding()
+            .filter(|it| it.low_water.segment <= segment);
+        let all = behind.map(describe).collect();
+        Self { segment, all }
+    }
+
+    /// Also counts what has been in requests, for a log that may have no queue to repeat them.
+    pub(crate) fn with_requested(mut self) -> Self {
+        self.all.iter_mut().for_each(|one| one.parts.clear());
+        self
     }
 
     /// The samples at these offsets that some endpoint will not get. Blocks on the disk.
-    pub(super) fn count(
-        &self,
+    pub(crate) fn count(
+        mut self,
         storage: &dyn Storage,
         dir: &Path,
         offsets: Range<u32>,
     ) -> Result<u64, ReadError> {
         let all = samples_between(storage, dir, self.segment, offsets.start, offsets.end)?;
-        if self.cursors.iter().all(|(_, parts)| parts.is_empty()) {
+        if (self.all.iter()).all(|one| one.parts.is_empty() && one.share.is_none()) {
             return Ok(all);
         }
-        let deferred = (self.cursors.iter()).map(|(_, parts)| deferred_in(parts, self.segment));
+        let deferred = (self.all.iter()).map(|one| deferred_in(&one.parts, self.segment));
         let mut samples = deferred.max().unwrap_or(0);
-        // Those counts are up to a second old. What was read since may have been deferred too.
-        let parts = self.cursors.iter().flat_map(|(_, parts)| parts);
-        let counts = parts.filter(|part| part.name.contains("deferred "));
-        let counted_until = counts.map(|part| part.highest_sent).min();
-        walk(storage, dir, self.segment, &mut |head: &RecordHead| {
-            let lacks = |(cursor, parts): &(Cursor, Vec<Part>)| {
-                let by_cursor = head.position >= cursor.low_water.max(cursor.highest_sent);
-                is_unsent(parts, &head.target, head.position, by_cursor)
-                    || may_be_held(parts, &head.target, head.position)
-                    || counted_until.is_some_and(|until| head.position >= until)
-            };
-            if offsets.contains(&head.position.offset) && self.cursors.iter().any(lacks) {
-                samples += u64::from(head.samples);
-            }
+        walk_decoding(storage, dir, self.segment, &mut |head, decode| {
+            let is_lost = offsets.contains(&head.position.offset);
+            let lacking = self.all.iter_mut().filter(|one| is_lost && one.lacks(head));
+            let shares: Option<Vec<_>> = lacking.map(|one| one.share.as_mut()).collect();
+            let shared = shares.and_then(|shares| match shares.is_empty() {
+                true => Some(0),
+                false => Some(Share::count(shares, &*decode()?, head.position)),
+            });
+            samples += u64::from(shared.unwrap_or(head.samples));
         })?;
         Ok(samples.min(all))
     }

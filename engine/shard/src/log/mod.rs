@@ -5,7 +5,7 @@ pub mod driver;
 pub mod files;
 pub(crate) mod folder;
 mod gate;
-mod lacking;
+pub(crate) mod lacking;
 pub(crate) mod ledger;
 pub(crate) mod live;
 pub(crate) mod newer;

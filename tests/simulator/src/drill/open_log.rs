@@ -239,6 +239,7 @@ impl OpenLog {
                 }
             };
             let links = endpoints.iter().map(link).collect();
+            part.driver.set_endpoints(endpoints.to_vec());
             part.delivery.queue_endpoints(links);
             (part.delivery).apply_endpoints(&mut part.log.borrow_mut(), now(now_ms));
             part.due_ms.set(0);

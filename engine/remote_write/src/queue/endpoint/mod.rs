@@ -20,6 +20,7 @@ pub use super::fences::Asker;
 pub use super::fronts::{Fronts, Member, Standing};
 pub use super::rate::Rate;
 pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
+pub use crate::encode::share::Share;
 pub use crate::encode::spread::is_for;
 pub use saved::{deferred_in, is_unsent, may_be_held};
 pub use seats::Seats;

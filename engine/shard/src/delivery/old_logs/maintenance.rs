@@ -2,9 +2,11 @@
 //!
 //! These functions block on the disk.
 
+use crate::log::lacking::Lacking;
 use crate::log::live::CURSOR_KEEP_MS;
 use crate::log::newer;
 use crate::log::note_orphan;
+use ringscrape_config::Endpoint;
 use ringscrape_wal::backlog::Backlog;
 use ringscrape_wal::error::{Damage, ReadError};
 use ringscrape_wal::log::{EndpointCap, Loss};
@@ -41,6 +43,8 @@ pub(super) enum Work {
 /// The size and age limits, which a directory shares with the other logs.
 #[derive(Debug, Default)]
 pub(super) struct Limits {
+    /// These tell which of the deleted samples are lost.
+    pub(super) settings: Vec<Arc<Endpoint>>,
     pub(super) bytes_max: Option<u64>,
     pub(super) oldest_ms: Option<i64>,
     pub(super) endpoints: Vec<EndpointCap>,
@@ -140,7 +144,14 @@ pub(super) fn maintain(
         .iter()
         .flat_map(|cap| backlog.cut(cap, now_ms))
         .collect();
-    let lost = backlog.retain(limits.bytes_max, limits.oldest_ms);
+    let lost = backlog.retain_counting(
+        limits.bytes_max,
+        limits.oldest_ms,
+        |log, segment, (from, to)| {
+            let lacking = Lacking::of(log.cursors(), &limits.settings, segment);
+            lacking.with_requested().count(storage, log.dir(), from..to)
+        },
+    );
     let (is_done, error) = match backlog.release() {
         Ok(is_done) => (is_done, None),
         Err(error) => (false, Some(error)),

@@ -22,6 +22,7 @@ use crate::interface::{FromShard, HANDOVERS_PER_MESSAGE_MAX, ShardIndex};
 use crate::log::live::RESTORE_AGE_MS_MAX;
 use dir::{Dir, RETRY_MS};
 use maintenance::{Limits, Work};
+use ringscrape_config::Endpoint;
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Left;
 use ringscrape_wal::backlog::Backlog;
@@ -298,7 +299,12 @@ impl OldShardLogs {
 
     /// The next job that is due: to open a directory, or to save its cursors and delete segments.
     /// The `live` log shares one size limit with the old logs.
-    pub(super) fn take_job(&mut self, live: &ShardLog, now: Now) -> Option<Job> {
+    pub(super) fn take_job(
+        &mut self,
+        live: &ShardLog,
+        endpoints: impl Iterator<Item = Arc<Endpoint>>,
+        now: Now,
+    ) -> Option<Job> {
         self.report_last();
         self.report_sent();
         let is_due = |dir: &Dir| !dir.is_done && now.monotonic_ms >= dir.retry_at_ms;
@@ -308,7 +314,7 @@ impl OldShardLogs {
         let is_newest = self.all.last().map(|log| log.generation) == Some(dir.generation);
         let work = match log {
             Some(backlog) => Work::Maintain {
-                limits: self.limits(live, now),
+                limits: self.limits(live, endpoints.collect(), now),
                 backlog: Box::new(backlog),
             },
             None => Work::Open {
@@ -328,8 +334,9 @@ impl OldShardLogs {
         })
     }
 
-    fn limits(&self, live: &ShardLog, now: Now) -> Limits {
+    fn limits(&self, live: &ShardLog, settings: Vec<Arc<Endpoint>>, now: Now) -> Limits {
         Limits {
+            settings,
             bytes_max: live.retention_bytes(),
             oldest_ms: i64::try_from(self.age_ms_max)
                 .ok()

@@ -154,7 +154,11 @@ impl<D: Disk> Shared<D> {
             return;
         };
         let (dir, segment) = (self.options.dir.clone(), deletion.segment);
-        let lacking = Lacking::of(self.log.borrow().cursors(), segment);
+        let lacking = Lacking::of(
+            self.log.borrow().cursors(),
+            &self.endpoints.borrow(),
+            segment,
+        );
         let count = move |storage: &dyn Storage| lacking.count(storage, &dir, from..to);
         let counted = self.disk.blocking(count).await;
         // If the segment cannot be read, count all of its samples as lost.
